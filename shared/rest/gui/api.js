@@ -92,6 +92,8 @@ function tell(what) {
 
 /** An answer and its headers. A node that does not answer soon, or that lacks the others, is asked for what it knows by itself. */
 export async function read(path) {
+  // A slow disk or a busy reader of past calls says nothing about the control plane, and a second request would add to the load.
+  if (path.startsWith('/traffic/history')) return answered(path, { signal: AbortSignal.timeout(LONG_PATIENCE) });
   const start = Date.now();
   let way = LATE;
   // A proxy or zone that hangs is no trouble of the control plane.
@@ -162,6 +164,12 @@ export function nextOf(list) {
   if (!list.next) return null;
   const { pathname, search } = new URL(list.next);
   return pathname + search;
+}
+
+/** Reads the items of all pages of a list. */
+export async function getAll(path) {
+  const list = await get(path);
+  return list.next ? [...list.items, ...await getAll(nextOf(list))] : list.items;
 }
 
 // What happens in the mesh. Pages are read again when something does.

@@ -1,6 +1,6 @@
 // Whether a zone or a proxy works, from what the control plane knows of it.
 import { html } from './preact.js';
-import { Badge } from './parts.js';
+import { Ago, Badge } from './parts.js';
 
 /** The newest connection of an insight. `isOpen`: it still is. */
 export function connection(insight) {
@@ -16,7 +16,8 @@ function closed({ networking = {} }) {
   return { unready, all: places.length };
 }
 
-export function proxyHealth({ dataplane = {}, dataplaneInsight }) {
+export function proxyHealth({ dataplane = {}, dataplaneInsight, lost }) {
+  if (lost) return { kind: 'bad', word: 'offline', why: html`lost <${Ago} time=${lost.time} />: ${lost.message}` };
   const { last, isOpen } = connection(dataplaneInsight);
   if (!isOpen) return { kind: 'bad', word: 'offline', why: last ? 'its connection ended' : 'it was never connected' };
   const { unready, all } = closed(dataplane);
@@ -35,4 +36,4 @@ export function zoneHealth({ zone = {}, zoneInsight }) {
   return { kind: 'bad', word: 'offline', why: last ? 'its connection ended' : 'it was never connected' };
 }
 
-export const Health = ({ of: { kind, word, why } }) => html`<${Badge} kind=${kind}>${word}<//>${why && ` ${why}`}`;
+export const Health = ({ of: { kind, word, why } }) => html`<${Badge} kind=${kind}>${word}<//>${why && html` ${why}`}`;

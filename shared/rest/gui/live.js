@@ -10,9 +10,9 @@ const LONG_PAUSE = 10_000;
 
 /**
  * The answer at `path`, read again every 2 s while the page is visible. `null`: nothing is asked. What is known stays until there is something newer: `path` and
- * `at` say what it answers, and when.
+ * `at` say what it answers, and when. With `pause`, no request follows an answer sooner than that many milliseconds. `reader` makes the request.
  */
-export function useLive(path) {
+export function useLive(path, { pause: shortest = 0, reader = get } = {}) {
   const [state, set] = useState({});
   useEffect(() => {
     if (!path) return undefined;
@@ -20,14 +20,19 @@ export function useLive(path) {
     let isReading = false;
     let hasFailed = false;
     let timer = null;
+    let earliest = 0;
     const read = async () => {
       if (isReading || document.hidden) return;
       clearTimeout(timer);
+      if (performance.now() < earliest) {
+        timer = setTimeout(read, earliest - performance.now());
+        return;
+      }
       isReading = true;
       const start = Date.now();
       let pause = LONG_PAUSE;
       try {
-        const answer = await get(path);
+        const answer = await reader(path);
         pause = Math.max(PAUSE, SPARED * (Date.now() - start));
         hasFailed = false;
         if (isShown) set({ answer, path, at: new Date() });
@@ -36,6 +41,7 @@ export function useLive(path) {
         if (isShown) set((old) => ({ ...old, error }));
       }
       isReading = false;
+      earliest = performance.now() + shortest;
       if (isShown) timer = setTimeout(read, pause);
     };
     read();

@@ -11,7 +11,7 @@ function short(value) {
 }
 
 export const count = (value) => whole.format(value ?? 0);
-export const rate = short;
+export const rate = (value) => (value === undefined ? '–' : short(value));
 /** `value`: between 0 and 1. */
 export const share = (value) => `${short((value ?? 0) * 100)} %`;
 /** Envoy counts whole milliseconds. */
@@ -19,6 +19,10 @@ export const milliseconds = (value) => (value === undefined ? '–' : value < 1 
 
 /** From this share on, failed calls are marked. */
 export const MANY = 0.05;
+/** Below so many calls, a share of failed ones says little. */
+const FEW = 20;
+
+export const isFailing = ({ calls, failedShare }) => calls >= FEW && failedShare >= MANY;
 
 const CAUSES = [
   ['timeouts', 'timeouts'],

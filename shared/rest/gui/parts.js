@@ -1,9 +1,14 @@
 // Parts that several pages are made of. Texts of users become text nodes, never markup.
-import { html, useEffect, useState } from './preact.js';
+import { html, useEffect, useRef, useState } from './preact.js';
 import { Refusal, get, nextOf, onChange } from './api.js';
+import { Skippable } from './keyboard.js';
+import { count } from './numbers.js';
 
 /** Address of a page. It mirrors the path of the API that the page shows. */
 export const to = (...segments) => `#/${segments.map(encodeURIComponent).join('/')}`;
+
+/** The API's path of a list, in one mesh or in all. */
+export const listPath = (mesh, collection) => `/${mesh ? `meshes/${encodeURIComponent(mesh)}/` : ''}${collection}`;
 
 export const nameOf = (resource) => resource.labels?.['kuma.io/display-name'] ?? resource.name;
 export const zoneOf = (resource) => resource.labels?.['kuma.io/zone'] ?? '';
@@ -48,6 +53,14 @@ export function Shown({ path, children }) {
 /** A word with a colour: `good`, `fair`, `bad` or `quiet`. */
 export const Badge = ({ kind, children }) => html`<span class="badge ${kind}">${children}</span>`;
 
+/** Buttons of which one is pressed. `options`: a value and a title for each. */
+export const Choice = ({ name, options, value, choose }) => html`<span class="choice" role="group" aria-label=${name}>${options.map(([option, title]) => html`
+  <button aria-pressed=${option === value} onClick=${() => choose(option)}>${title}</button>`)}</span>`;
+
+/** Zones without numbers, and why. */
+export const Missing = ({ missing = [] }) => missing.length > 0 && html`<ul class="missing">${missing.map(({ zone, reason }) => html`
+  <li>Zone ${zone} is missing here: ${reason}</li>`)}</ul>`;
+
 const STEPS = [[86_400, 'd'], [3_600, 'h'], [60, 'min'], [1, 's']];
 
 /** How long ago a time is, and the time itself for who points at it. */
@@ -58,20 +71,42 @@ export function Ago({ time }) {
   return html`<time datetime=${time} title=${new Date(time).toLocaleString()}>${Math.floor(seconds / size)} ${unit} ago</time>`;
 }
 
+/** The frame of a table. If the table is too wide, the frame takes the focus, so that the arrow keys scroll it. */
+export function Scroll({ children }) {
+  const frame = useRef(null);
+  const [isWide, set] = useState(false);
+  useEffect(() => {
+    const element = frame.current;
+    const observer = new ResizeObserver(() => set(element.scrollWidth > element.clientWidth));
+    [element, element.firstElementChild].forEach((part) => observer.observe(part));
+    return () => observer.disconnect();
+  }, []);
+  return html`<div class="scroll" ref=${frame} tabindex=${isWide ? 0 : undefined}>${children}</div>`;
+}
+
 /** `columns`: a heading, what makes a cell from a row, and the cells' class if they have one. `labelled`: id of the heading that names the table. */
 export function Table({ columns, rows, keyOf, kind, labelled, empty = 'There is nothing here.' }) {
   if (!rows.length) return html`<p class="quiet">${empty}</p>`;
-  return html`<div class="scroll"><table class=${kind} aria-labelledby=${labelled}>
+  return html`<${Skippable} size=${rows.length} what="rows"><${Scroll}><table class=${kind} aria-labelledby=${labelled}>
     <thead><tr>${columns.map(([heading, , type]) => html`<th scope="col" class=${type}>${heading}</th>`)}</tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${keyOf?.(row)}>${columns.map(([, cell, type]) => html`<td class=${type}>${cell(row)}</td>`)}</tr>`)}</tbody>
-  </table></div>`;
+  </table><//><//>`;
 }
 
 /** Items of a page of a list. */
 const SIZE = 100;
 
-/** A list of the API with a field to search by name, page after page. */
-export function List({ path, columns, empty }) {
+/** Urgent rows that are shown at first. */
+const URGENT = 20;
+
+const keyOfResource = ({ mesh, name, lost }) => [mesh, name, lost?.time].join('/');
+
+/**
+ * A list of the API with a field to search by name, page after page. `urgent`: rows that come first, on whichever page the API has them. `note(number)` says
+ * what these rows are.
+ */
+export function List({ path, columns, empty, urgent = [], note }) {
+  const [isWhole, showAll] = useState(false);
   const [name, search] = useState('');
   const [pages, more] = useState([]);
   const joint = path.includes('?') ? '&' : '?';
@@ -79,15 +114,20 @@ export function List({ path, columns, empty }) {
   useEffect(() => more([]), [first]);
   const { answer, error } = useAnswer(first);
   const next = nextOf(pages.at(-1) ?? answer ?? {});
-  const rows = [answer, ...pages].flatMap((page) => page?.items ?? []);
+  const found = urgent.filter((row) => row.name.includes(name));
+  const top = isWhole ? found : found.slice(0, URGENT);
+  const moved = new Set(top.map(keyOfResource));
+  const items = [answer, ...pages].flatMap((page) => page?.items ?? []);
+  const rows = [...top, ...items.filter((row) => !moved.has(keyOfResource(row)))];
   return html`
     <p class="tools">
       <input type="search" placeholder="Search by name" aria-label="Search by name" value=${name} onInput=${(event) => search(event.target.value)} />
-      ${answer && html`<span class="quiet">${answer.total ?? rows.length} in all</span>`}
+      ${answer && html`<span class="quiet">${count(answer.total ?? items.length)} in all${found.length > 0 && `, ${note(count(found.length))}`}</span>`}
+      ${found.length > top.length && html`<button onClick=${() => showAll(true)}>Show all ${count(found.length)} first</button>`}
     </p>
     <${Problem} error=${error} />
-    ${answer && html`<${Table} columns=${columns} rows=${rows} empty=${name ? 'Nothing has such a name.' : empty} />`}
-    ${next && html`<button onClick=${() => get(next).then((page) => more([...pages, page]))}>Show more</button>`}`;
+    ${answer && html`<${Table} kind="list" columns=${columns} rows=${rows} keyOf=${keyOfResource} empty=${name ? 'Nothing has such a name.' : empty} />`}
+    ${next && html`<p><button onClick=${() => get(next).then((page) => more([...pages, page]))}>Show more</button></p>`}`;
 }
 
 /** Names and values below each other; those without a value are left out. */
@@ -99,12 +139,13 @@ const GLOBAL_PATHS = { Zone: 'zones', Mesh: 'meshes' };
 
 /** What a zone has made has a hash behind its name at the global control plane (`shared/model/src/hash.rs`). */
 const SUFFIX = /-[24-9b-df-hj-np-tv-xz]{16}$/;
+export const withoutHash = (name) => name.replace(SUFFIX, '');
 
 /** What an event is about, with a link where there is a page for it. */
 function Subject({ subject, paths }) {
   const { kind, mesh, name } = subject;
   const path = GLOBAL_PATHS[kind] ?? paths[kind];
-  const text = `${kind} ${name?.replace(SUFFIX, '') ?? ''}`;
+  const text = `${kind} ${withoutHash(name ?? '')}`;
   if (!path || !name) return text;
   return html`<a href=${mesh ? to('meshes', mesh, path, name) : to(path, name)}>${text}</a>`;
 }
@@ -114,13 +155,14 @@ export function Events({ query, empty = 'Nothing has happened.' }) {
   const paths = usePaths();
   const columns = [
     ['When', (event) => html`<${Ago} time=${event.time} />`],
-    ['', (event) => event.type === 'Warning' && html`<${Badge} kind="bad">warning<//>`],
-    ['What', (event) => html`${event.reason}${event.count > 1 && html` <span class="quiet">${event.count}×</span>`}`],
+    ['What', (event) => html`${event.type === 'Warning' && html`<${Badge} kind="bad">warning<//> `}${event.reason}
+      ${event.count > 1 && html` <span class="quiet">${event.count}×</span>`}`, 'whole'],
     ['About', (event) => html`<${Subject} subject=${event.subject} paths=${paths} />`],
     ['Zone', (event) => event.zone],
-    ['', (event) => event.message],
+    ['Message', (event) => event.message, 'long'],
   ];
-  return html`<${Shown} path=${`/events?${query}`}>${({ items }) => html`<${Table} columns=${columns} rows=${items} empty=${empty} />`}<//>`;
+  return html`<${Shown} path=${`/events?${query}`}>${({ items }) => html`
+    <${Table} kind="list" columns=${columns} rows=${items} keyOf=${({ id }) => id} empty=${empty} />`}<//>`;
 }
 
 /** Paths of the API by type of resource. */

@@ -1,0 +1,92 @@
+// Shows calls over the last hour, day or week: as charts, and in words.
+import { html, useState } from './preact.js';
+import { Chart } from './chart.js';
+import { useLive } from './live.js';
+import { count, milliseconds, rate, share } from './numbers.js';
+import { Choice, Missing } from './parts.js';
+
+/** The control plane reads its disk for each answer. The page waits this many milliseconds between two requests. */
+const PAUSE = 30_000;
+
+const CLOCK = { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' };
+const WEEKDAY = { weekday: 'short' };
+
+/** `window` and `step` are the API's parameters. The time axis has a `label` after every `minutes`. `time` is the format that names one step. */
+const RANGES = {
+  hour: { window: '1h', step: '1m', minutes: 15, label: CLOCK, time: CLOCK },
+  day: { window: '24h', step: '10m', minutes: 360, label: CLOCK, time: { ...WEEKDAY, ...CLOCK } },
+  week: { window: '168h', step: '1h', minutes: 1440, label: WEEKDAY, time: { ...WEEKDAY, ...CLOCK } },
+};
+
+const timeOf = ({ at }, format) => new Date(at).toLocaleString([], format);
+
+/** Finds the steps at round local times. */
+function marksOf(steps, { minutes, label }) {
+  const period = ({ at }) => Math.floor((Date.parse(at) / 60_000 - new Date(at).getTimezoneOffset()) / minutes);
+  return steps.flatMap((step, at) => (at > 0 && period(step) > period(steps[at - 1]) ? [{ at, text: timeOf(step, label) }] : []));
+}
+
+/** A step without calls has no share. */
+const percent = (field) => (step) => (step.calls ? 100 * step[field] : undefined);
+
+/** Each line has a name, a class, and a function that reads its value from a step. */
+const CHARTS = [
+  { title: 'Calls per second', unit: 'calls/s', least: 0.1, format: rate, lines: [
+    ['all', 'all', (step) => step.callsPerSecond],
+    ['failed', 'failed', (step) => step.callsPerSecond * step.failedShare],
+    ['refused', 'refused', (step) => step.callsPerSecond * step.refusedShare],
+  ] },
+  { title: 'Failed and refused, %', unit: '%', least: 1, format: rate, lines: [
+    ['failed', 'failed', percent('failedShare')],
+    ['refused', 'refused', percent('refusedShare')],
+  ] },
+  { title: 'Latency, ms', unit: 'ms', least: 2, format: milliseconds, lines: [
+    ['p50', 'all', (step) => step.latency?.p50],
+    ['p99', 'tail', (step) => step.latency?.p99],
+  ] },
+];
+
+/** Describes a line for screen readers: "failed: usually 0.1 %, at most 31 % at 14:02." */
+function described({ name, values }, { unit, format }, times) {
+  const known = values.filter((value) => value !== undefined).toSorted((a, b) => a - b);
+  const most = known.at(-1);
+  if (!most) return `${name}: ${known.length ? `${format(0)} ${unit}` : 'no values'}.`;
+  return `${name}: usually ${format(known[Math.floor(known.length / 2)])} ${unit}, at most ${format(most)} ${unit} at ${times[values.lastIndexOf(most)]}.`;
+}
+
+function Charts({ steps, range }) {
+  const [pointed, point] = useState(null);
+  const sum = (field) => steps.reduce((all, step) => all + step[field], 0);
+  const calls = sum('calls');
+  if (!calls) return html`<p class="sums">No calls in the last ${range}.</p>`;
+  const part = (field) => html`<span class="whole">${share(sum(field) / calls)} ${field}</span>`;
+  const format = new Intl.DateTimeFormat([], RANGES[range].time);
+  const times = steps.map(({ at }) => format.format(new Date(at)));
+  const marks = marksOf(steps, RANGES[range]);
+  return html`<div class="charts">${CHARTS.map((chart) => {
+    const lines = chart.lines.map(([name, kind, valueOf]) => ({ name, kind, values: steps.map(valueOf) }));
+    const description = lines.map((line) => described(line, chart, times)).join(' ');
+    return html`<${Chart} ...${chart} lines=${lines} description=${description} marks=${marks} pointed=${pointed} point=${point} />`;
+  })}</div>
+  <p class="sums">In the last ${range}: ${count(calls)} calls, ${part('failed')}, ${part('refused')}.
+    ${' '}<span class="quiet">${pointed === null ? 'The faint end of a line is not complete yet.' : `The legends show ${times[pointed]}.`}</span></p>`;
+}
+
+/** `filter`: the API's parameters that choose the calls. `about` names these calls. */
+export function Timeline({ filter, about, isPaused }) {
+  const [range, choose] = useState('hour');
+  const { window, step } = RANGES[range];
+  const wanted = `/traffic/history?${new URLSearchParams({ ...filter, window, step })}`;
+  const { answer, path, error, at } = useLive(isPaused ? null : wanted, { pause: PAUSE });
+  // An answer for another range or filter must not appear below this heading.
+  const shown = path === wanted ? answer : undefined;
+  if (error?.status === 404) return null;
+  return html`<section id="timeline">
+    <div class="title"><h2>Calls over time <span class="quiet">${about}</span></h2>
+      <${Choice} name="Time range" value=${range} choose=${choose} options=${Object.keys(RANGES).map((name) => [name, `last ${name}`])} /></div>
+    ${error && html`<p class="problem">Could not read the history of calls${shown && ` after ${at.toLocaleTimeString()}`}: ${error.message}</p>`}
+    <${Missing} missing=${shown?.missing} />
+    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} />`}
+    ${!shown && !error && html`<p class="quiet awaited">${isPaused ? 'The page is paused.' : 'Loading…'}</p>`}
+  </section>`;
+}
