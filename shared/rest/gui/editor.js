@@ -2,6 +2,7 @@
 import { html, useState } from './preact.js';
 import { apply } from './api.js';
 import { Changes } from './difference.js';
+import { Button } from './keyboard.js';
 import { Problem, useAnswer } from './parts.js';
 import { Done } from './takeback.js';
 
@@ -32,7 +33,7 @@ export function Editor({ text: given, read }) {
   return html`
     <textarea spellcheck="false" aria-label="YAML" rows=${Math.min(40, text.split('\n').length + 2)} value=${text} onInput=${edit}></textarea>
     <p class="tools">
-      <button disabled=${isBusy || !text.trim()} onClick=${() => run(true)}>Show what would change</button>
+      <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true)}>Show what would change<//>
       <button class="main" disabled=${isBusy || !isSeen} onClick=${() => run(false)}>Apply</button>
     </p>
     <${Problem} error=${error} />

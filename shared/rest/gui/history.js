@@ -2,6 +2,7 @@
 import { html, useState } from './preact.js';
 import { get, nextOf } from './api.js';
 import { Changes, nameOf } from './difference.js';
+import { Skippable } from './keyboard.js';
 import { Ago, Problem, to, useAnswer } from './parts.js';
 import { useRevision } from './revisions.js';
 import { RollBack, TakeBack } from './takeback.js';
@@ -68,6 +69,8 @@ export function History({ only }) {
     <h1>History ${only && html`<span class="quiet">of ${only.type} ${only.name}</span>`}</h1>
     <${Problem} error=${error} />
     ${answer && !entries.length && html`<p class="quiet">Nothing has changed since revision ${answer.oldest}, the oldest that is kept.</p>`}
-    <ol class="log">${entries.map((entry) => html`<${Entry} key=${entry.revision} entry=${entry} history=${answer.history} only=${only} />`)}</ol>
-    ${next && html`<button onClick=${() => get(next).then((page) => more([...pages, page]))}>Show more</button>`}`;
+    <${Skippable} size=${entries.length} what="revisions">
+      <ol class="log">${entries.map((entry) => html`<${Entry} key=${entry.revision} entry=${entry} history=${answer.history} only=${only} />`)}</ol>
+    <//>
+    ${next && html`<p><button onClick=${() => get(next).then((page) => more([...pages, page]))}>Show more</button></p>`}`;
 }

@@ -1,12 +1,13 @@
 // The frame around all pages, and which page an address shows. Addresses are those of the API: #/meshes/default/meshservices.
-import { html, render, useEffect, useState } from './preact.js';
+import { html, render, useEffect, useRef, useState } from './preact.js';
 import { followEvents, onTrouble, token } from './api.js';
 import { Apply } from './editor.js';
 import { History, Revision } from './history.js';
+import { Skip } from './keyboard.js';
 import { Collection } from './lists.js';
 import { Mesh, Meshes } from './mesh.js';
 import { Nodes, Overview } from './overview.js';
-import { Events, useAnswer } from './parts.js';
+import { Events, useAnswer, withoutHash } from './parts.js';
 import { ByKri, Resource } from './resource.js';
 import { Traffic } from './traffic.js';
 import { Why } from './why.js';
@@ -17,11 +18,13 @@ const MENU = [
   ['history', 'History'], ['events', 'Events'], ['apply', 'Apply'],
 ];
 
-function AllEvents() {
+/** `subject`: the kind, mesh and name of one subject, or empty for all events. */
+function AllEvents({ subject }) {
   const [type, choose] = useState('');
-  return html`<h1>Events</h1>
+  const only = subject.length ? `&subject=${subject.map(encodeURIComponent).join('/')}` : '';
+  return html`<h1>Events ${only && html`<span class="quiet">of ${subject[0]} ${withoutHash(subject.at(-1))}</span>`}</h1>
     <p class="tools"><label><input type="checkbox" checked=${type} onChange=${(event) => choose(event.target.checked ? '&type=Warning' : '')} /> only warnings</label></p>
-    <${Events} query=${`size=100${type}`} />`;
+    <${Events} query=${`size=100${type}${only}`} />`;
 }
 
 function Login() {
@@ -52,7 +55,7 @@ function page(address) {
   if (!first) return html`<${Overview} />`;
   if (first === 'login') return html`<${Login} />`;
   if (first === 'nodes') return html`<${Nodes} />`;
-  if (first === 'events') return html`<${AllEvents} />`;
+  if (first === 'events') return html`<${AllEvents} subject=${address.slice(1)} />`;
   if (first === 'apply') return html`<${Apply} />`;
   if (first === 'traffic') return html`<${Traffic} searched=${second} />`;
   if (first === 'history') return past(address.slice(1));
@@ -84,6 +87,8 @@ const address = () => window.location.hash.replace(/^#?\/?/, '').split('/').filt
 function App() {
   const [shown, show] = useState(address());
   const { answer: site } = useAnswer('/');
+  const main = useRef(null);
+  const first = useRef(shown);
   const plane = site?.zone ? `zone ${site.zone}` : 'global';
   const menu = MENU.filter(([path]) => path !== 'zones' || !site?.zone);
   document.title = [shown.at(-1), 'Ursa', site && plane].filter(Boolean).join(' · ');
@@ -95,14 +100,17 @@ function App() {
     window.addEventListener('hashchange', move);
     return () => window.removeEventListener('hashchange', move);
   }, []);
+  // A new page takes the focus, so that the keyboard and screen readers continue there.
+  useEffect(() => { if (shown !== first.current && !main.current.contains(document.activeElement)) main.current.focus({ preventScroll: true }); }, [shown]);
   return html`
     <header>
+      <${Skip} target=${main}>Skip to content<//>
       <a class="brand" href="#/"><img src="icon.svg" alt="" width="24" height="24" /> Ursa <span class="quiet">${site && plane}</span></a>
       <nav>${menu.map(([path, title]) => html`<a href=${`#/${path}`} aria-current=${(shown[0] ?? '') === path ? 'page' : undefined}>${title}</a>`)}</nav>
       <span class="who"><${Who} /></span>
     </header>
     <${Trouble} />
-    <main key=${shown.join('/')}>${page(shown)}</main>
+    <main key=${shown.join('/')} ref=${main} tabindex="-1">${page(shown)}</main>
     <footer class="quiet">${site?.hostname} ${site?.version}</footer>`;
 }
 

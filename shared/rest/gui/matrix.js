@@ -2,7 +2,7 @@
 import { html } from './preact.js';
 import { FIGURES } from './edges.js';
 import { MANY, rate, share } from './numbers.js';
-import { Table } from './parts.js';
+import { Scroll, Table } from './parts.js';
 
 /** With more zones, a list of the busiest pairs is easier to read than a table of all. */
 const MAX_ZONES = 8;
@@ -26,9 +26,9 @@ export function Matrix({ zones }) {
   const cells = new Map(zones.map((zone) => [`${zone.from} ${zone.to}`, zone]));
   return html`<section>
     <h2 id="zones">Zone to zone <span class="quiet">calls/s, and how many fail</span></h2>
-    ${Math.max(froms.length, tos.length) > MAX_ZONES ? html`<${Pairs} zones=${zones} />` : html`<div class="scroll"><table class="matrix" aria-labelledby="zones">
+    ${Math.max(froms.length, tos.length) > MAX_ZONES ? html`<${Pairs} zones=${zones} />` : html`<${Scroll}><table class="matrix" aria-labelledby="zones">
       <thead><tr><th scope="col">from ↓ to →</th>${tos.map((to) => html`<th scope="col">${nameOf(to)}</th>`)}</tr></thead>
       <tbody>${froms.map((from) => html`<tr><th scope="row">${from}</th>${tos.map((to) => html`<${Cell} of=${cells.get(`${from} ${to}`)} />`)}</tr>`)}</tbody>
-    </table></div>`}
+    </table><//>`}
   </section>`;
 }

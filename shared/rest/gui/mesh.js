@@ -31,6 +31,7 @@ function Kinds({ mesh }) {
 
 export const Mesh = ({ name }) => html`<h1>Mesh ${name}</h1>
   <p><a class="button" href=${to('apply')}>Add or change</a> <a class="button" href=${to('meshes', name, '_why')}>Why does a call not work?</a></p>
+  <h2 class="unseen">Resources</h2>
   <${Kinds} mesh=${name} />
   <h2>Events</h2>
   <${Events} query=${`mesh=${encodeURIComponent(name)}&size=15`} />`;

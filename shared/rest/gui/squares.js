@@ -1,7 +1,8 @@
-// Zones, with a square for each service that is called: darker with more calls. Those that fail have their names.
+// Zones, with a square for each service that is called: its colour is stronger with more calls. Those that fail have their names.
 import { html, useState } from './preact.js';
 import { wordsOf } from './alarms.js';
-import { MANY, count, rate, share } from './numbers.js';
+import { Skippable } from './keyboard.js';
+import { count, isFailing, rate, share } from './numbers.js';
 import { Badge, to, useAnswer } from './parts.js';
 import { keyOf, pageOf } from './services.js';
 
@@ -10,19 +11,17 @@ const NAMED = 8;
 /** Shades of squares, and the factor of calls between two of them. */
 const SHADES = 6;
 const FACTOR = 4;
-/** Below so many calls, a share of failed ones says little. */
-const FEW = 20;
 
-/** 1 to 6, the darkest for the most calls. */
+/** 1 to 6, the strongest for the most calls. */
 const shade = (calls, most) => Math.max(1, SHADES - Math.floor(Math.log(most / Math.max(calls, 1)) / Math.log(FACTOR)));
 
 /** What is wrong with a service, if anything is: `{kind, text}`. */
-function troubleOf({ calls, failedShare }, alarm) {
+function troubleOf(service, alarm) {
   if (alarm) {
     const [what, now] = wordsOf(alarm);
     return { kind: alarm.certain ? 'bad' : 'fair', text: alarm.what === 'slow' ? now : `${now} ${alarm.what === 'refused' ? '4xx' : what}` };
   }
-  return calls >= FEW && failedShare >= MANY ? { kind: 'fair', text: `${share(failedShare)} fail` } : null;
+  return isFailing(service) ? { kind: 'fair', text: `${share(service.failedShare)} fail` } : null;
 }
 
 const STEPS = { ArrowRight: 'nextElementSibling', ArrowDown: 'nextElementSibling', ArrowLeft: 'previousElementSibling', ArrowUp: 'previousElementSibling' };
@@ -35,7 +34,7 @@ function move(event) {
   next.focus();
 }
 
-const Named = ({ service, trouble }) => html`<li><a class=${trouble?.kind ?? ''} href=${pageOf(service.mesh, service)}>
+const Named = ({ service, trouble }) => html`<li><a class=${trouble?.kind ?? ''} href=${pageOf(service.mesh, service)} title=${service.name}>
   <b>${service.name}</b> <span>${trouble?.text ?? `${rate(service.callsPerSecond)}/s`}</span></a></li>`;
 
 function Squares({ services, most }) {
@@ -43,7 +42,8 @@ function Squares({ services, most }) {
   // The newest numbers of it.
   const service = services.find((one) => keyOf(one.mesh, one) === shown);
   const words = ({ name, callsPerSecond, failedShare }) => `${name}: ${rate(callsPerSecond)} calls/s, ${share(failedShare)} fail`;
-  return html`<ul class="squares" onKeyDown=${move} onMouseLeave=${() => show(null)}>${services.map((one, at) => {
+  return html`<ul class="squares" aria-label="Other services. Use the arrow keys." onKeyDown=${move}
+    onMouseLeave=${() => show(null)}>${services.map((one, at) => {
     const key = keyOf(one.mesh, one);
     return html`<li key=${key}><a class="shade${shade(one.calls, most)}" href=${pageOf(one.mesh, one)} tabindex=${at ? -1 : 0} aria-label=${words(one)}
       onMouseEnter=${() => show(key)} onFocus=${() => show(key)} onBlur=${() => show(null)}></a></li>`;
@@ -63,7 +63,8 @@ function Zone({ name, services, alarms, most, hasPage }) {
     <h3>${name && hasPage ? html`<a href=${to('zones', name)}>${name}</a>` : name || 'in no zone'}
       ${ofZone.length > 0 && html` <${Badge} kind=${wrong ? 'bad' : 'fair'}>${wrong || ofZone.length} ${wrong ? 'wrong' : 'may be wrong'}<//>`}</h3>
     <p class="quiet">${rate(calls)} calls/s · ${count(services.length)} ${services.length === 1 ? 'service' : 'services'}</p>
-    ${named.length > 0 && html`<ul class="named">${named.map((one) => html`<${Named} key=${keyOf(one.service.mesh, one.service)} ...${one} />`)}</ul>`}
+    ${named.length > 0 && html`<${Skippable} size=${named.length} what="services">
+      <ul class="named">${named.map((one) => html`<${Named} key=${keyOf(one.service.mesh, one.service)} ...${one} />`)}</ul><//>`}
     ${others.length > 0 && html`<${Squares} services=${others} most=${most} />`}
   </section>`;
 }
@@ -81,7 +82,7 @@ export function Zones({ services, alarms = [] }) {
   const most = Math.max(...services.map(({ calls }) => calls));
   const names = [...zones.keys()].toSorted((a, b) => !a - !b || a.localeCompare(b));
   const hasSquares = [...zones.values()].some(({ length }) => length > NAMED);
-  return html`<h2>Zones and services ${hasSquares && html`<span class="quiet">a square is a service, darker with more calls</span>`}</h2>
+  return html`<h2>Zones and services ${hasSquares && html`<span class="quiet">a square is a service; a stronger colour means more calls</span>`}</h2>
     <div class="zones">${names.map((name) => html`<${Zone} key=${name} name=${name} services=${zones.get(name)} alarms=${byService} most=${most}
       hasPage=${site?.mode === 'global'} />`)}</div>`;
 }
