@@ -1,11 +1,12 @@
 // A resource: what it says, what it is about, and what happened to it.
 import { html, useState } from './preact.js';
 import { apply, getText, read } from './api.js';
-import { Callers, ServiceAlarms } from './callers.js';
+import { Callers, ServiceState, ServiceTimeline } from './callers.js';
+import { Conditions } from './conditions.js';
 import { Editor } from './editor.js';
 import { Health, connection, proxyHealth } from './health.js';
 import { Ago, Events, Facts, Problem, Shown, Table, isWritable, nameOf, to, useAnswer, zoneOf } from './parts.js';
-import { collectionOf } from './services.js';
+import { collectionOf, isService } from './services.js';
 import { toYaml, written } from './yaml.js';
 
 const PROXY = [
@@ -23,8 +24,6 @@ const Hostnames = ({ path }) => html`<h2>Called by these names</h2>
     ['Name', ({ hostname }) => html`<code>${hostname}</code>`],
     ['In zone', ({ zones }) => (zones ?? []).map((zone) => zone.name).join(', ')],
   ]} />`}<//>`;
-
-const NAMED = ['meshservices', 'meshmultizoneservices', 'meshexternalservices'];
 
 /** What several policies together say of a proxy. `only`: those of one type, at length. */
 function Rules({ path, title, only, empty }) {
@@ -44,7 +43,7 @@ function Rules({ path, title, only, empty }) {
       ...(only ? [] : [['Type', ({ type }) => type]]),
       ['About', ({ about }) => about],
       ['From', ({ rule }) => [...new Set(origins(rule))].join(', ')],
-      ['', ({ rule }) => html`<details open=${Boolean(only)}><summary>what it says</summary><pre>${conf(rule)}</pre></details>`],
+      ['Rule', ({ rule }) => html`<details open=${Boolean(only)}><summary>what it says</summary><pre>${conf(rule)}</pre></details>`],
     ]} />`}<//>`;
 }
 
@@ -64,7 +63,7 @@ function Envoy({ path }) {
   const ask = (question) => getText(`${path}/${question}`).then((text) => set({ asked: question, answer: text }), (failure) => set({ error: failure }));
   return html`<h2>Ask its Envoy</h2>
     <p class="tools">${QUESTIONS.map(([question, title]) => html`<button aria-pressed=${asked === question} onClick=${() => ask(question)}>${title}</button>`)}</p>
-    <${Problem} error=${error} />${answer !== undefined && html`<pre class="tall">${answer}</pre>`}`;
+    <${Problem} error=${error} />${answer !== undefined && html`<pre class="tall" tabindex="0">${answer}</pre>`}`;
 }
 
 /** How a proxy is. */
@@ -123,24 +122,25 @@ export function Resource({ path, collection }) {
     <p class="quiet"><a href=${back}>${kind?.pluralDisplayName ?? collection}</a></p>
     <h1>${nameOf(resource)}</h1>
     <${Problem} error=${error ?? failure} />
-    ${resource.status?.conditions?.filter(({ status }) => status === 'False').map(({ type, message }) => html`<div class="problem">${type}: ${message}</div>`)}
+    <${Conditions} of=${resource} />
     ${collection === 'dataplanes' && html`<${Proxy} path=${path} />`}
-    ${NAMED.includes(collection) && html`<${ServiceAlarms} resource=${resource} />`}
+    ${isService(collection) && html`<${ServiceState} resource=${resource} />`}
     <${Facts} facts=${[
       ['Zone', zoneOf(resource)],
       ['Namespace', resource.labels?.['k8s.kuma.io/namespace']],
       ['Changed', html`<${Ago} time=${resource.modificationTime} />${past && html` · <a href=${past}>history</a>`}`],
       ['Made', html`<${Ago} time=${resource.creationTime} />`],
     ]} />
-    ${NAMED.includes(collection) && html`<${Callers} resource=${resource} />`}
+    ${isService(collection) && html`<${Callers} resource=${resource} /><${ServiceTimeline} resource=${resource} />`}
+    <h2>Definition</h2>
     ${canChange && html`<p class="tools"><button onClick=${edited ? () => edit(null) : change}>${edited ? 'Close' : 'Change'}</button> <button onClick=${remove}>Delete</button></p>`}
     ${edited ? html`<${Editor} ...${edited} />` : html`<pre>${toYaml(written(resource))}</pre>`}
     ${collection === 'dataplanes' && html`<${Rules} path=${path} title="Policies that apply" empty="There are none." />`}
     ${collection === 'dataplanes' && html`<${Envoy} path=${path} />`}
     ${kind?.policy && html`<${Proxies} title="Proxies that it applies to" path=${`${path}/_resources/dataplanes`} />`}
-    ${NAMED.includes(collection) && html`<${Hostnames} path=${path} />`}
+    ${isService(collection) && html`<${Hostnames} path=${path} />`}
     ${collection === 'meshservices' && html`<${Proxies} title="Its proxies" path=${`${path}/_dataplanes`} /><${Permissions} path=${path} />`}
-    ${NAMED.includes(collection) && html`<p><a href=${to('meshes', resource.mesh, '_why')}>Why does a call not work?</a></p>`}
+    ${isService(collection) && html`<p><a href=${to('meshes', resource.mesh, '_why')}>Why does a call not work?</a></p>`}
     <h2>Events</h2>
     ${kind && html`<${Events} query=${`size=10&subject=${[kind.name, resource.mesh, resource.name].filter(Boolean).map(encodeURIComponent).join('/')}`} />`}`;
 }
