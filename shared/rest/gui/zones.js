@@ -2,7 +2,7 @@
 import { html } from './preact.js';
 import { Ago, Events, Facts, List, Shown, to, useAnswer } from './parts.js';
 import { Health, connection, zoneHealth } from './health.js';
-import { PROXIES } from './lists.js';
+import { Proxies } from './lists.js';
 
 function Changes({ zone }) {
   if (!zone) return null;
@@ -34,6 +34,6 @@ export const Zone = ({ name }) => html`<h1>Zone ${name}</h1>
     ]} />`;
   }}<//>
   <h2>Proxies</h2>
-  <${List} path=${`/dataplanes/_overview?zone=${encodeURIComponent(name)}`} columns=${PROXIES} empty="It has no proxies." />
+  <${Proxies} zone=${name} empty="It has no proxies." />
   <h2>Events</h2>
   <${Events} query=${`zone=${encodeURIComponent(name)}&size=20`} />`;
