@@ -1,6 +1,6 @@
 //! The program `zone-cp`.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, sync::Arc};
 
 use clap::Parser;
 use ursa_runtime::{config, telemetry, tls};
@@ -9,6 +9,7 @@ use ursa_zone_cp::{
     cli::{Cli, Command},
     config::Config,
 };
+use ursa_zone_envoy::Encoder;
 
 /// A control plane allocates from all threads, mostly small things, and lives for months: the system's allocator costs a sixth of the
 /// processor under load, and more memory.
@@ -34,7 +35,7 @@ fn main() -> ExitCode {
         tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?
-            .block_on(app::run(config))?
+            .block_on(app::run(config, Arc::new(Encoder::default())))?
             .exit()
     })
 }

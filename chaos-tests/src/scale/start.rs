@@ -1,5 +1,5 @@
 //! How long an Envoy takes to start in a mesh with many services, and how much processor time. Each service gives it 250 metrics:
-//! `zone-cp/src/dp/bootstrap/stats_tags.rs` says what makes their names slow.
+//! `zone-cp/server/src/dp/bootstrap/stats_tags.rs` says what makes their names slow.
 //!
 //! In: the built `zone-cp`, a real Envoy. Out: for each number of services the time until the Envoy is ready for traffic.
 //! The Envoy is started as `dataplane` starts it, with the bootstrap that the control plane gives, and may call every service by name.

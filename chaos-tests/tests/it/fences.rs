@@ -154,7 +154,16 @@ fn only_the_store_knows_raft_and_sled() {
 
 #[test]
 fn only_the_zone_compiles_the_types_of_envoy() {
-    assert_eq!(Graph::read().dependents_of("envoy-types"), ["ursa-zone-cp", "ursa-zone-envoy"]);
+    assert_eq!(
+        Graph::read().dependents_of("envoy-types"),
+        ["ursa-zone-cp", "ursa-zone-envoy", "ursa-zone-xds"]
+    );
+}
+
+/// Otherwise a change of one policy compiles more than its crate and `main.rs`.
+#[test]
+fn only_the_program_depends_on_the_effects_of_policies() {
+    assert_eq!(Graph::read().dependents_of("ursa-zone-envoy"), ["ursa-chaos-tests", "ursa-zone-cp"]);
 }
 
 #[test]
@@ -345,8 +354,8 @@ fn named_outside(texts: &[&str], allowed: &[&str]) -> Vec<String> {
 const NONE: Vec<String> = Vec::new();
 
 #[test]
-fn the_types_of_envoy_stay_in_their_crate() {
-    assert_eq!(named_outside(&["envoy_types"], &["zone-cp/envoy/src"]), NONE);
+fn the_types_of_envoy_stay_in_their_crates() {
+    assert_eq!(named_outside(&["envoy_types"], &["zone-cp/envoy/src", "zone-cp/xds/src"]), NONE);
 }
 
 #[test]

@@ -53,8 +53,9 @@ use ursa_zone_cp::{
     to_store::Propose,
     traffic::Traffic,
 };
-use ursa_zone_envoy::{Encoder, snapshot::XdsType, xds::server::Server as Xds};
+use ursa_zone_envoy::Encoder;
 use ursa_zone_world::world::World;
+use ursa_zone_xds::{server::Server as Xds, snapshot::XdsType};
 
 /// Less than any timer of the programs: it ends a wait as soon as nothing but timers is left.
 const NO_TIME: Duration = Duration::from_millis(1);
@@ -320,7 +321,7 @@ impl Zone {
             worlds: world_views,
             connections,
             insights: Insights::new(zone.clone(), "z", memory.observed.clone(), memory.views.subscribe()),
-            encoder: Arc::new(Encoder::default()),
+            generator: Arc::new(Encoder::default()),
             metrics: XdsMetrics::default(),
             stages: Stages::new(1024),
             events: Recorder::default(),

@@ -1,4 +1,4 @@
-//! What Envoy is configured with, and how it gets it. Builds the configuration of one proxy.
+//! What Envoy is configured with. Builds the configuration of one proxy.
 //! In: the [`World`] and the proxy's id. Out: a [`ProxySnapshot`]: everything its Envoy is served, encoded, with versions.
 //! Invariant: pure. No clock, no I/O, no randomness; equal worlds give equal versions, and what a proxy does not depend on
 //! leaves its versions alone. Everything that is named is contained ([`plan::check`]).
@@ -8,7 +8,7 @@
 //! ```
 //! Routes and HTTP permissions travel over RDS, which Kuma inlines in the listener: a change of them then closes no connection. What a kind of
 //! policy does stands in one file of [`policy`]. Not here: how a snapshot reaches Envoy
-//! ([`crate::xds`]).
+//! ([`ursa_zone_xds`]).
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -19,6 +19,7 @@ use ursa_zone_world::{
     reads::Reads,
     world::{MeshWorld, World},
 };
+use ursa_zone_xds::{Generator, quotas};
 
 mod encode;
 mod endpoints;
@@ -28,20 +29,17 @@ mod outbound;
 mod outside;
 pub mod plan;
 mod policy;
-pub mod quotas;
 mod routes;
 mod shared_outbounds;
-pub mod snapshot;
 mod tls;
 mod transparent;
-pub mod xds;
 mod zone_egress;
 mod zone_ingress;
 
 pub use encode::{Encoder, tell_program};
-pub use inbound::without_application;
 pub use plan::Plan;
 pub use shared_outbounds::Outbounds;
+pub use ursa_zone_xds::snapshot;
 
 use encode::ForAll;
 use plan::{Listener, Socket, listener::Source};
@@ -58,14 +56,28 @@ pub fn build(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<ProxyS
     build_tracked(world, proxy, encoder).map(|(snapshot, _)| snapshot)
 }
 
-/// [`build`], with or without the policies that only show what they would do.
-pub fn build_with(world: &World, proxy: &ProxyId, encoder: &Encoder, shadow: Shadow) -> Option<ProxySnapshot> {
-    plan_with(world, proxy, shadow, encoder).map(|(plan, _)| encoder.snapshot(world, plan))
-}
-
 /// [`build`], and what it read of the mesh.
 pub fn build_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(ProxySnapshot, Reads)> {
     plan_with(world, proxy, Shadow::Ignored, encoder).map(|(plan, reads)| (encoder.snapshot(world, plan), reads))
+}
+
+impl Generator for Encoder {
+    fn generate(&self, world: &World, proxy: &ProxyId) -> Option<(ProxySnapshot, Reads)> {
+        build_tracked(world, proxy, self)
+    }
+
+    fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot> {
+        let encoder = Self::default();
+        plan_with(world, proxy, shadow, &encoder).map(|(plan, _)| encoder.snapshot(world, plan))
+    }
+
+    fn tell_program(&self, snapshot: &mut ProxySnapshot, workdir: &str) {
+        tell_program(self, snapshot, workdir);
+    }
+
+    fn inbound_warnings(&self, dataplane: &Dataplane) -> Vec<String> {
+        inbound::without_application(dataplane)
+    }
 }
 
 /// What [`build`] would encode, in our own model: for tests, dry runs and diffs.

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+pub use ursa_zone_xds::names::{INBOUND, inbound};
+
 use super::plan::{Socket, listener::Direction};
 
 /// The secret with the trust bundles of all trust domains.
@@ -15,14 +17,6 @@ pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";
 pub fn passthrough(direction: Direction, ipv6: bool) -> String {
     let direction = if direction == Direction::Inbound { "inbound" } else { "outbound" };
     format!("self_transparentproxy_passthrough_{direction}_ipv{}", if ipv6 { 6 } else { 4 })
-}
-
-/// What [`inbound`] begins with.
-pub const INBOUND: &str = "self_inbound_dp_";
-
-/// Listener, cluster, routes and statistics of an inbound.
-pub fn inbound(section: &str) -> String {
-    format!("{INBOUND}{section}")
 }
 
 /// Listener of a zone ingress.

@@ -24,7 +24,7 @@ use ursa_pki::token::{self, DataplaneClaims, SigningKey};
 use ursa_proto::peer::{QuotaAnswer, QuotaRequest};
 use ursa_sync::quotas::{Ledger, Quotas};
 use ursa_zone_cp::{dp::ads::Registrar, quotas::RateLimiter};
-use ursa_zone_envoy::quotas::{KEY, PATIENCE};
+use ursa_zone_xds::quotas::{KEY, PATIENCE};
 
 use crate::{
     common::{MESH, MemoryStore, put},

@@ -9,12 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::xds_support::{BAD, Config, Envoy, KINDS, Link, Refusal, is_bad, snapshot};
 use proptest::prelude::*;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
-use ursa_zone_envoy::{
+use ursa_zone_xds::{
+    machine::{Action, Event, Machine, Report},
+    response::Response,
     snapshot::XdsType,
-    xds::{
-        machine::{Action, Event, Machine, Report},
-        response::Response,
-    },
 };
 
 #[derive(Clone, Debug)]

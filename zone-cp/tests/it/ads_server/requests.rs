@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, body::Body};
 use tower::Service as _;
 use ursa_proto::discovery::DeltaDiscoveryRequest;
-use ursa_zone_envoy::xds::{
+use ursa_zone_xds::{
     response::Response,
     server::{DeltaAds, Requests, Server},
 };

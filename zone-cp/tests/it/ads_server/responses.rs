@@ -8,9 +8,9 @@ use prost::Message as _;
 use tonic::{Code, Request, Status, body::Body};
 use tower::Service as _;
 use ursa_proto::discovery::{DeltaDiscoveryResponse, Resource};
-use ursa_zone_envoy::{
+use ursa_zone_xds::{
+    server::{DeltaAds, Requests, Response, Server},
     snapshot::{XdsResource, XdsType},
-    xds::server::{DeltaAds, Requests, Response, Server},
 };
 
 /// The parts of a response.

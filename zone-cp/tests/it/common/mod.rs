@@ -174,7 +174,7 @@ impl TestZone {
             worlds: world_views.clone(),
             connections: connections.clone(),
             insights: Insights::new(zone.clone(), "test", observed.clone(), store.subscribe()),
-            encoder: Arc::new(Encoder::default()),
+            generator: Arc::new(Encoder::default()),
             metrics: metrics.clone(),
             stages: Stages::new(1024),
             events: events.clone(),
@@ -186,11 +186,12 @@ impl TestZone {
         let address = listener.local_addr().unwrap();
         let nodes: Arc<Mutex<Vec<String>>> = Arc::default();
         let hosts = nodes.clone();
-        let app = tonic::service::Routes::new(ursa_zone_envoy::xds::server::Server::new(ads))
+        let app = tonic::service::Routes::new(ursa_zone_xds::server::Server::new(ads))
             .into_axum_router()
             .merge(drain::router(drain))
             .merge(names::router(callable))
             .merge(bootstrap::router(Bootstrap {
+                generator: Arc::new(Encoder::default()),
                 registrar,
                 refusals: connections.refusals().clone(),
                 events: events.clone(),

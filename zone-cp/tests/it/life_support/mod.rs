@@ -60,11 +60,9 @@ use ursa_zone_cp::{
     to_store::Propose,
     traffic::Traffic as Counted,
 };
-use ursa_zone_envoy::{
-    Encoder,
-    xds::{hds::HealthDiscoveryServiceServer, rate_limits::RateLimitServiceServer},
-};
+use ursa_zone_envoy::Encoder;
 use ursa_zone_world::world::World;
+use ursa_zone_xds::{hds::HealthDiscoveryServiceServer, rate_limits::RateLimitServiceServer};
 
 use crate::common::{MESH, MemoryStore, put};
 
@@ -213,13 +211,19 @@ impl Life {
         let taking = limiter.clone();
         tasks.spawn("quotas", OnExit::Shutdown, |cancel| taking.run(cancel));
         let traffic = Counted::new(zone.clone());
-        let inspection = Inspection::new(world_views.clone(), connections.clone(), questions.desk.clone(), traffic.clone());
+        let inspection = Inspection::new(
+            world_views.clone(),
+            connections.clone(),
+            questions.desk.clone(),
+            traffic.clone(),
+            Arc::new(Encoder::default()),
+        );
         let ads = AdsServer {
             registrar: registrar.clone(),
             worlds: world_views,
             connections: connections.clone(),
             insights: Insights::new(zone.clone(), "test", self.observed.clone(), self.store.subscribe()),
-            encoder: Arc::new(Encoder::default()),
+            generator: Arc::new(Encoder::default()),
             metrics: metrics.clone(),
             stages: Stages::new(1024),
             events: Default::default(),
@@ -227,7 +231,7 @@ impl Life {
             tasks: tasks.clone(),
             require_token: true,
         };
-        let app: Router = tonic::service::Routes::new(ursa_zone_envoy::xds::server::Server::new(ads))
+        let app: Router = tonic::service::Routes::new(ursa_zone_xds::server::Server::new(ads))
             .add_service(HealthDiscoveryServiceServer::new(hds))
             .add_service(RateLimitServiceServer::new(limiter))
             .into_axum_router()
@@ -235,6 +239,7 @@ impl Life {
             .merge(names::router(callable))
             .merge(questions::router(questions))
             .merge(bootstrap::router(Bootstrap {
+                generator: Arc::new(Encoder::default()),
                 registrar,
                 refusals: connections.refusals().clone(),
                 events: Default::default(),

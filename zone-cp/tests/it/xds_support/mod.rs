@@ -10,13 +10,11 @@ use std::{
 use proptest::prelude::*;
 use prost::Message as _;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, ErrorDetail};
-use ursa_zone_envoy::{
+use ursa_zone_xds::{
+    machine::{Action, Event, Machine, Report},
+    response::Response,
+    server::Response as _,
     snapshot::{Common, Name, ProxySnapshot, Resources, XdsResource, XdsType},
-    xds::{
-        machine::{Action, Event, Machine, Report},
-        response::Response,
-        server::Response as _,
-    },
 };
 
 /// The message that a client reads.

@@ -25,7 +25,7 @@ use ursa_model::envoy;
 use ursa_pki::node::{CA_LIFE, ClusterCa, ClusterName, node_uri};
 use ursa_runtime::{Backoff, CancellationToken, lease::within};
 use ursa_state::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_PATIENCE};
-use ursa_zone_envoy::snapshot::{ProxySnapshot, XdsResource, XdsType};
+use ursa_zone_xds::snapshot::{ProxySnapshot, XdsResource, XdsType};
 
 /// Of a Dataplane that names no other (`networking.admin.port`). Kuma's.
 pub const PORT: u32 = 9901;

@@ -2,8 +2,8 @@
 //! since Envoy has to have the listeners first.
 
 use std::sync::Arc;
-use ursa_zone_envoy::snapshot::Settings;
 use ursa_zone_world::directory::Records;
+use ursa_zone_xds::snapshot::Settings;
 
 use super::{Connection, Registration};
 

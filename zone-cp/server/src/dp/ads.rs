@@ -18,20 +18,18 @@ use ursa_runtime::{
 };
 use ursa_state::events::{self, Reason, Recorder, Subject};
 use ursa_traffic::cause::Revision;
-use ursa_zone_envoy::{
-    Encoder, build_tracked, names,
-    snapshot::{ProxySnapshot, XdsType},
-    tell_program,
-    xds::{
-        machine::{Action, Event, Machine, Report},
-        response::{Response, Sent},
-        server::{DeltaAds, Requests},
-    },
-};
 use ursa_zone_world::{
     phase::Phase,
     proxy::{Files, NewStream, ProxyId, ProxyProcess},
     world::{MeshWorld, World},
+};
+use ursa_zone_xds::{
+    Generator,
+    machine::{Action, Event, Machine, Report},
+    names,
+    response::{Response, Sent},
+    server::{DeltaAds, Requests},
+    snapshot::{ProxySnapshot, XdsType},
 };
 
 pub use super::registrar::{Registered, Registrar, Unregistered};
@@ -67,7 +65,7 @@ pub struct AdsServer {
     pub worlds: watch::Receiver<Arc<World>>,
     pub connections: Connections,
     pub insights: Insights,
-    pub encoder: Arc<Encoder>,
+    pub generator: Arc<dyn Generator>,
     pub metrics: XdsMetrics,
     pub stages: Stages,
     pub events: Recorder,
@@ -394,12 +392,12 @@ impl StreamTask<'_> {
         // Without its mesh a proxy keeps what it has.
         let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
         let svid = world.svids.get(self.proxy);
-        let Some((mut snapshot, reads)) = build_tracked(&world, self.proxy, &self.server.encoder) else {
+        let Some((mut snapshot, reads)) = self.server.generator.generate(&world, self.proxy) else {
             // Deleted under a connected proxy, whose next stream brings it again if it may.
             return Err(Status::unavailable("the Dataplane of this proxy is gone, connect again"));
         };
         if let Some(files) = &self.told_at {
-            tell_program(&self.server.encoder, &mut snapshot, &files.workdir);
+            self.server.generator.tell_program(&mut snapshot, &files.workdir);
             if let Some(Err(why)) = self.registration.door().map(|door| door.add_to(&mut snapshot, &files.workdir)) {
                 warn!(why, "the proxy's Envoy cannot be asked");
             }

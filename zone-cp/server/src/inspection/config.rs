@@ -10,24 +10,24 @@ use serde_json::{Map, Value, json};
 use ursa_model::envoy;
 use ursa_policy::Shadow;
 use ursa_state::question::{MAX_ANSWER, NoAnswer, Question};
-use ursa_zone_envoy::{
-    Encoder, build_with,
+use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_zone_xds::{
+    Generator,
     snapshot::{ProxySnapshot, XdsType},
 };
-use ursa_zone_world::{proxy::ProxyId, world::World};
 
 const REDACTED: &str = "[redacted]";
 
 /// The answer to [`Question::Config`].
-pub(super) fn answer(world: &World, proxy: &ProxyId, question: &Question) -> Result<Bytes, NoAnswer> {
+pub(super) fn answer(generator: &dyn Generator, world: &World, proxy: &ProxyId, question: &Question) -> Result<Bytes, NoAnswer> {
     let Question::Config { shadow, diff } = *question else {
         return Err(NoAnswer::unanswered("only Envoy knows that"));
     };
     let wanted = if shadow { Shadow::Included } else { Shadow::Ignored };
-    let xds = config(world, proxy, wanted)?;
+    let xds = config(generator, world, proxy, wanted)?;
     let mut answer = Map::new();
     if diff {
-        let now = config(world, proxy, Shadow::Ignored)?;
+        let now = config(generator, world, proxy, Shadow::Ignored)?;
         answer.insert("diff".into(), json!(json_patch::diff(&now, &xds)));
     }
     answer.insert("xds".into(), xds);
@@ -41,9 +41,8 @@ pub(super) fn answer(world: &World, proxy: &ProxyId, question: &Question) -> Res
     }
 }
 
-fn config(world: &World, proxy: &ProxyId, shadow: Shadow) -> Result<Value, NoAnswer> {
-    // Not the one that proxies are served with, which would remember what nobody gets.
-    let snapshot = build_with(world, proxy, &Encoder::default(), shadow);
+fn config(generator: &dyn Generator, world: &World, proxy: &ProxyId, shadow: Shadow) -> Result<Value, NoAnswer> {
+    let snapshot = generator.preview(world, proxy, shadow);
     let snapshot = snapshot.ok_or_else(|| NoAnswer::unanswered(format_args!("the control plane does not know proxy {proxy} yet")))?;
     shown(&snapshot).map_err(|why| NoAnswer::unanswered(format_args!("the configuration cannot be shown: {why}")))
 }

@@ -21,8 +21,8 @@ use ursa_model::{Kind, Kri, ResourceKey, kind::dataplane::TransparentProxying, l
 use ursa_pki::{Bundle, TrustedCa};
 use ursa_runtime::{serve, throttle::Throttle};
 use ursa_state::events::{Reason, Recorder, Report, Subject};
-use ursa_zone_envoy::{quotas::cluster, without_application};
 use ursa_zone_world::proxy::{PROXY, ProxyId};
+use ursa_zone_xds::{Generator, quotas::cluster};
 
 use super::{
     admission,
@@ -39,6 +39,7 @@ const MAX_BODY: usize = 1024 * 1024;
 #[derive(Clone)]
 pub struct Bootstrap {
     pub registrar: Registrar,
+    pub generator: Arc<dyn Generator>,
     /// Refusals are logged once a minute each.
     pub refusals: Throttle,
     /// And reported there.
@@ -309,7 +310,7 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
             None
         }
     };
-    warnings.extend(without_application(&registered.spec));
+    warnings.extend(bootstrap.generator.inbound_warnings(&registered.spec));
     warnings.extend(registered.spec.without_listener());
     warnings.extend(bootstrap.registrar.without_service(&registered));
     warnings.extend(bootstrap.registrar.not_called(&registered));

@@ -7,9 +7,9 @@ use std::{
 };
 
 use ursa_runtime::{backoff::Backoff, lease::Deadline};
-use ursa_zone_envoy::{
+use ursa_zone_xds::{
+    machine::Machine,
     snapshot::{ProxySnapshot, XdsType},
-    xds::machine::Machine,
 };
 
 /// A listener that lacked a socket is tried again after the first of these at the earliest, and then after ever longer. A timer, because

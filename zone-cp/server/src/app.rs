@@ -19,12 +19,9 @@ use ursa_runtime::{
 };
 use ursa_state::Role;
 use ursa_sync::{ClientConfig, ClientParts, KdsClient, Metrics, client::Token, quotas::Quotas};
-use ursa_zone_envoy::{
-    Encoder,
-    xds::{hds::HealthDiscoveryServiceServer, rate_limits::RateLimitServiceServer, server},
-};
 use ursa_zone_kubernetes::Cluster;
 use ursa_zone_world::world::World;
+use ursa_zone_xds::{Generator, hds::HealthDiscoveryServiceServer, rate_limits::RateLimitServiceServer, server};
 
 use crate::{
     config::Config,
@@ -60,15 +57,15 @@ const MONITORING: u16 = 5676;
 /// Largest report of health, in bytes: its first message has the node's metadata.
 const MAX_HDS_MESSAGE: usize = 4 * 1024 * 1024;
 
-/// Runs until told to stop.
+/// Runs until told to stop. `generator` makes the configurations of proxies.
 ///
 /// # Errors
 /// What keeps the program from starting, with the way out.
-pub fn run(config: Config) -> BoxFuture<'static, Result<ExitStatus>> {
+pub fn run(config: Config, generator: Arc<dyn Generator>) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         log_effective(&config);
         loop {
-            let ended = run_once(config.clone()).await?;
+            let ended = run_once(config.clone(), generator.clone()).await?;
             if !standby::stands_by(&ended) {
                 return Ok(ended);
             }
@@ -77,7 +74,7 @@ pub fn run(config: Config) -> BoxFuture<'static, Result<ExitStatus>> {
 }
 
 /// Until told to stop, or until another node of the zone is active.
-fn run_once(config: Config) -> BoxFuture<'static, Result<ExitStatus>> {
+fn run_once(config: Config, generator: Arc<dyn Generator>) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         let zone: ZoneName = config.zone.parse().context("zone")?;
         let site = Site::Zone {
@@ -104,7 +101,7 @@ fn run_once(config: Config) -> BoxFuture<'static, Result<ExitStatus>> {
             false => None,
         };
         let (host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
-        let starting = Box::pin(serve(&host, &config, zone, site, cluster.as_ref(), serving));
+        let starting = Box::pin(serve(&host, &config, zone, site, cluster.as_ref(), generator, serving));
         let status = host.run_from(starting, config.shutdown_grace).await?;
         if let Some(cluster) = &cluster {
             cluster.release().await;
@@ -114,7 +111,15 @@ fn run_once(config: Config) -> BoxFuture<'static, Result<ExitStatus>> {
 }
 
 /// The start after the store is open: once it is this node's turn.
-async fn serve(host: &Host, config: &Config, zone: ZoneName, site: Site, cluster: Option<&Cluster>, serving: ReadinessGuard) -> Result<()> {
+async fn serve(
+    host: &Host,
+    config: &Config,
+    zone: ZoneName,
+    site: Site,
+    cluster: Option<&Cluster>,
+    generator: Arc<dyn Generator>,
+    serving: ReadinessGuard,
+) -> Result<()> {
     let serving = standby::turn(host, &[config.api.address, config.dp_server.address], serving).await?;
     standby::keep(host);
     host.keep_history(&config.history);
@@ -164,6 +169,7 @@ async fn serve(host: &Host, config: &Config, zone: ZoneName, site: Site, cluster
         connections.clone(),
         desk.clone(),
         traffic.clone(),
+        generator.clone(),
     ));
     host.plane.answer_questions(inspection.clone());
 
@@ -195,6 +201,7 @@ async fn serve(host: &Host, config: &Config, zone: ZoneName, site: Site, cluster
         store,
         connections,
         worlds: world_views.clone(),
+        generator,
         desk,
         traffic,
         zone_acks,
@@ -230,6 +237,7 @@ struct Proxies {
     store: Arc<dyn Propose>,
     connections: Connections,
     worlds: watch::Receiver<Arc<World>>,
+    generator: Arc<dyn Generator>,
     /// Where they are asked about their Envoys.
     desk: Desk,
     /// What they count of their calls.
@@ -248,6 +256,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         store,
         connections,
         worlds,
+        generator,
         desk,
         traffic,
         zone_acks,
@@ -303,7 +312,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         worlds,
         connections,
         insights: insights.clone(),
-        encoder: Arc::new(Encoder::default()),
+        generator: generator.clone(),
         metrics,
         stages: host.stages.clone(),
         events: host.events.clone(),
@@ -328,6 +337,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         .merge(reports::router(counted))
         .merge(bootstrap::router(Bootstrap {
             registrar,
+            generator,
             refusals,
             events: host.events.clone(),
             ca_pem: host.tls.ca_pem().into(),

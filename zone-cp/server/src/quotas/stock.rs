@@ -9,7 +9,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use ursa_proto::peer::{QuotaAsk, QuotaGrant};
-use ursa_zone_envoy::quotas::Terms;
+use ursa_zone_xds::quotas::Terms;
 
 /// The part of a second for which requests are taken in advance.
 const AHEAD: u32 = 5;

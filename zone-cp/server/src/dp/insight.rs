@@ -17,8 +17,8 @@ use ursa_model::{
 };
 use ursa_runtime::heartbeat;
 use ursa_state::{Observed, View, observed::Observation};
-use ursa_zone_envoy::snapshot::XdsType;
 use ursa_zone_world::proxy::{IssuedSvid, ProxyId};
+use ursa_zone_xds::snapshot::XdsType;
 
 /// How often changed counters are written. Nothing waits for them.
 const FLUSH: Duration = Duration::from_secs(1);

@@ -5,10 +5,10 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
-use ursa_zone_envoy::snapshot::XdsType;
+use ursa_zone_xds::snapshot::XdsType;
 
 #[cfg(test)]
-#[path = "../../shared/runtime/src/testing/openmetrics.rs"]
+#[path = "../../../shared/runtime/src/testing/openmetrics.rs"]
 mod openmetrics;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -19,8 +19,8 @@ use ursa_runtime::{
     lease, serve,
     tasks::{OnExit, Tasks},
 };
-use ursa_zone_envoy::xds::hds::{self, HealthDiscoveryService, Message, Specifier};
 use ursa_zone_world::proxy::ProxyId;
+use ursa_zone_xds::hds::{self, HealthDiscoveryService, Message, Specifier};
 
 use super::{auth, registrar::Registrar};
 use crate::connections::Connections;

@@ -1,4 +1,4 @@
-//! One proxy's full configuration, encoded: what [`crate::build()`] makes and the xDS machine serves.
+//! One proxy's full configuration, encoded: what a [`crate::Generator`] makes and the xDS machine serves.
 //! Versions are hashes of our own model, never of encoded protobuf, whose maps have no order.
 
 use std::{

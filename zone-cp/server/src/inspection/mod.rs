@@ -12,6 +12,7 @@ use ursa_model::Resource;
 use ursa_state::question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Respondent};
 use ursa_traffic::Query;
 use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_zone_xds::Generator;
 
 use crate::{
     connections::{
@@ -32,18 +33,26 @@ pub struct Inspection {
     connections: Connections,
     desk: Desk,
     traffic: Traffic,
+    generator: Arc<dyn Generator>,
     places: Arc<Semaphore>,
     /// Made when the first stock proxy is asked.
     authority: Arc<Mutex<Option<Authority>>>,
 }
 
 impl Inspection {
-    pub fn new(worlds: watch::Receiver<Arc<World>>, connections: Connections, desk: Desk, traffic: Traffic) -> Self {
+    pub fn new(
+        worlds: watch::Receiver<Arc<World>>,
+        connections: Connections,
+        desk: Desk,
+        traffic: Traffic,
+        generator: Arc<dyn Generator>,
+    ) -> Self {
         Self {
             worlds,
             connections,
             desk,
             traffic,
+            generator,
             places: Arc::new(Semaphore::new(MAX_QUESTIONS)),
             authority: Arc::default(),
         }
@@ -51,8 +60,8 @@ impl Inspection {
 
     async fn answer(&self, proxy: &ProxyId, question: Question) -> Result<Bytes, NoAnswer> {
         let Some(request) = question.to_envoy() else {
-            let (world, proxy) = (self.worlds.borrow().clone(), proxy.clone());
-            let built = tokio::task::spawn_blocking(move || config::answer(&world, &proxy, &question)).await;
+            let (generator, world, proxy) = (self.generator.clone(), self.worlds.borrow().clone(), proxy.clone());
+            let built = tokio::task::spawn_blocking(move || config::answer(generator.as_ref(), &world, &proxy, &question)).await;
             return built.unwrap_or_else(|failed| {
                 error!(error = %failed, "the configuration of a proxy could not be shown");
                 Err(NoAnswer::unanswered(

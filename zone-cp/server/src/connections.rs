@@ -21,7 +21,6 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use ursa_runtime::{lease::within, throttle::Throttle};
 use ursa_state::GlobalRevision;
-use ursa_zone_envoy::snapshot::Settings;
 use ursa_zone_world::{
     changes::Topic,
     directory::Records,
@@ -29,6 +28,7 @@ use ursa_zone_world::{
     reads::Reads,
     world::World,
 };
+use ursa_zone_xds::snapshot::Settings;
 
 mod contests;
 pub mod door;

@@ -16,14 +16,14 @@ use ursa_traffic::{
     cause::Revision,
     lookout::{self, Lookout, Touch},
 };
-use ursa_zone_envoy::{
-    names,
-    snapshot::{ProxySnapshot, XdsType},
-};
 use ursa_zone_world::{
     proxy::ProxyId,
     services::{is_local, selects},
     world::World,
+};
+use ursa_zone_xds::{
+    names,
+    snapshot::{ProxySnapshot, XdsType},
 };
 
 mod metrics;

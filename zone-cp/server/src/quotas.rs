@@ -2,7 +2,7 @@
 //! In: a question of a proxy for each request ([`Terms`]). Out: whether it may pass.
 //!
 //! What all zones share is taken from the global in advance ([`stock`]), so that a request seldom waits for it. While the global cannot be reached,
-//! a zone keeps to the share that it had. While this control plane cannot be reached, Envoy lets requests pass, and seldom asks ([`ursa_zone_envoy::quotas::cluster`]).
+//! a zone keeps to the share that it had. While this control plane cannot be reached, Envoy lets requests pass, and seldom asks ([`ursa_zone_xds::quotas::cluster`]).
 
 use std::{
     collections::{HashMap, HashSet},
@@ -26,11 +26,11 @@ use tracing::{info, warn};
 use ursa_proto::peer::QuotaRequest;
 use ursa_runtime::{error::Chain, lease::within};
 use ursa_sync::quotas::{MAX_ASKS, Quotas};
-use ursa_zone_envoy::{
-    quotas::{KEY, Terms},
-    xds::rate_limits::{self, Answer, Question, RateLimitService},
-};
 use ursa_zone_world::proxy::ProxyId;
+use ursa_zone_xds::{
+    quotas::{KEY, Terms},
+    rate_limits::{self, Answer, Question, RateLimitService},
+};
 
 use crate::dp::{ads::Registrar, auth};
 

@@ -1,0 +1,23 @@
+//! The interface between the code that serves configurations and the code that makes them. Neither depends on the other, so a change of a policy
+//! does not compile the server again.
+
+use ursa_model::kind::dataplane::Dataplane;
+use ursa_policy::Shadow;
+use ursa_zone_world::{proxy::ProxyId, reads::Reads, world::World};
+
+use crate::snapshot::ProxySnapshot;
+
+/// Makes the configurations of proxies. Equal worlds give equal versions.
+pub trait Generator: Send + Sync + 'static {
+    /// The configuration that a proxy is served, and what it was made from. `None`: the world has no such proxy.
+    fn generate(&self, world: &World, proxy: &ProxyId) -> Option<(ProxySnapshot, Reads)>;
+
+    /// A configuration that is only shown, with or without shadow policies. No cache keeps any part of it.
+    fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot>;
+
+    /// Adds the listener at which a stock `kuma-dp` asks its Envoy for hostnames and for its settings of metrics. `workdir`: that of `kuma-dp`.
+    fn tell_program(&self, snapshot: &mut ProxySnapshot, workdir: &str);
+
+    /// Warnings about inbounds that get no listener, because no application can be behind them.
+    fn inbound_warnings(&self, dataplane: &Dataplane) -> Vec<String>;
+}

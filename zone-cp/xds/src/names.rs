@@ -1,0 +1,9 @@
+//! Names by which the server finds the inbounds in a configuration. All other names are in `zone-cp/envoy/src/names.rs`.
+
+/// What [`inbound`] begins with.
+pub const INBOUND: &str = "self_inbound_dp_";
+
+/// Listener, cluster, routes and statistics of an inbound.
+pub fn inbound(section: &str) -> String {
+    format!("{INBOUND}{section}")
+}
