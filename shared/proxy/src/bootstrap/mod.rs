@@ -3,6 +3,7 @@
 mod account;
 mod answer;
 mod client;
+mod exchange;
 mod names;
 mod questions;
 mod request;

@@ -16,12 +16,12 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tracing::debug;
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::client::{Client, ControlPlane, Failure, Session, reason};
+use super::client::{Client, Failure, Session, reason};
+use super::exchange::{self, Exchange};
 use crate::admin::Admin;
 use crate::readiness::Phase;
 use crate::token::Token;
@@ -38,16 +38,10 @@ const ALLOWED: [(&str, &str); 5] = [
     ("GET", "/certs"),
     ("POST", "/logging"),
 ];
-/// TCP and TLS.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// A control plane holds a request for at most 55 s. One that stays silent for longer is gone.
 const QUESTION_DEADLINE: Duration = Duration::from_secs(65);
 /// The control plane waits for 5 s.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
-/// Pauses after a failure. A proxy that has just started is known within a second.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// Pauses after a refusal, as by a stock control plane, which has no such route.
-const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 /// An answer without a question that comes sooner was not held: the control plane is about to end, for instance.
 const SHORTEST_HOLD: Duration = Duration::from_millis(200);
 /// A question has less than a hundred bytes.
@@ -74,7 +68,7 @@ struct Question {
 
 /// Why the control plane has to be called anew.
 #[derive(Debug, thiserror::Error)]
-enum Interruption {
+pub(super) enum Interruption {
     #[error(transparent)]
     Failure(#[from] Failure),
     #[error("it refuses this proxy, or has no questions ({0}): {1}")]
@@ -108,49 +102,33 @@ impl Questions {
     }
 
     /// Answers from the moment that Envoy runs until `cancel`. No loss of the control plane ends it.
-    pub fn answer(self, mut phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let started = async {
-                let running = phases.wait_for(|phase| matches!(phase, Phase::Running(_))).await;
-                running.ok().and_then(|phase| match &*phase {
-                    Phase::Running(admin) => Some(admin.clone()),
-                    Phase::Starting | Phase::Terminating => None,
-                })
-            };
-            let admin = tokio::select! {
-                biased;
-                () = cancel.cancelled() => return,
-                admin = started => admin,
-            };
-            let Some(admin) = admin else { return };
-            let (mut soon, mut late) = (Backoff::new(PAUSE.0, PAUSE.1), Backoff::new(PAUSE_REFUSED.0, PAUSE_REFUSED.1));
-            loop {
-                let mut refused = true;
-                for control_plane in self.client.control_planes_of_envoy() {
-                    let interruption = tokio::select! {
-                        biased;
-                        () = cancel.cancelled() => return,
-                        why = self.listen(control_plane, &admin, &mut soon) => why,
-                    };
-                    refused &= matches!(interruption, Interruption::Refused(..));
-                    // Names and certificates come by other ways, which tell what is wrong; nobody waits for this one.
-                    debug!(%control_plane, error = %Chain(&interruption), "no questions about this proxy");
-                }
-                let pause = if refused { &mut late } else { &mut soon };
-                if !pause.wait(&cancel).await {
-                    return;
-                }
-            }
-        })
+    pub fn answer(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        let client = self.client.clone();
+        Box::pin(exchange::run(self, client, phases, cancel))
     }
 
-    /// Answers one control plane over one connection, until that does not work any more.
-    async fn listen(&self, control_plane: &ControlPlane, admin: &Admin, pause: &mut Backoff) -> Interruption {
-        let connected = within(CONNECT_DEADLINE, self.client.connect(control_plane)).await;
-        let mut session = match connected.unwrap_or(Err(Failure::Timeout(CONNECT_DEADLINE))) {
-            Ok(session) => session,
-            Err(failure) => return failure.into(),
+    fn request(&self) -> Bytes {
+        let request = Request {
+            mesh: &self.mesh,
+            name: &self.name,
+            dataplane_token: self.token.get(),
+            instance: &self.instance,
         };
+        Bytes::from(serde_json::to_vec(&request).expect("texts are always JSON"))
+    }
+}
+
+impl Exchange for Questions {
+    type Interruption = Interruption;
+    const NAME: &'static str = "questions";
+    /// A proxy that has just started is known within a second.
+    const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+
+    fn is_refusal(interruption: &Interruption) -> bool {
+        matches!(interruption, Interruption::Refused(..))
+    }
+
+    async fn talk(&mut self, mut session: Session, admin: &Admin, pause: &mut Backoff) -> Interruption {
         loop {
             let hold = Deadline::after(SHORTEST_HOLD);
             let asked = within(QUESTION_DEADLINE, session.post(QUESTIONS, self.request(), MAX_QUESTION)).await;
@@ -176,16 +154,6 @@ impl Questions {
                 return failure.into();
             }
         }
-    }
-
-    fn request(&self) -> Bytes {
-        let request = Request {
-            mesh: &self.mesh,
-            name: &self.name,
-            dataplane_token: self.token.get(),
-            instance: &self.instance,
-        };
-        Bytes::from(serde_json::to_vec(&request).expect("texts are always JSON"))
     }
 }
 

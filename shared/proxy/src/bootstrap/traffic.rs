@@ -8,13 +8,12 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::debug;
-use ursa_runtime::error::Chain;
 use ursa_runtime::lease::within;
 use ursa_runtime::{Backoff, CancellationToken};
 use ursa_traffic::report::{Cluster, Received, Report, limit};
 
-use super::client::{Client, ControlPlane, Failure, Session, reason};
+use super::client::{Client, Failure, Session, reason};
+use super::exchange::{self, Exchange};
 use crate::admin::Admin;
 use crate::counters::{self, Totals};
 use crate::readiness::Phase;
@@ -29,17 +28,14 @@ const REMIND: u64 = 10;
 const LONGEST: Duration = Duration::from_secs(30);
 /// Envoy's main thread works for this part of the time for us at most: reading takes it 50 µs a cluster.
 const SHARE: u32 = 200;
-/// From connecting to the answer.
+/// For the answer to a report.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// Pauses after a failure, and after a refusal, as by a stock control plane, which has no such route.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
-const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 /// An answer has some bytes.
 const MAX_ANSWER: usize = 64 * 1024;
 
 /// Why a report did not arrive.
 #[derive(Debug, thiserror::Error)]
-enum Interruption {
+pub(super) enum Interruption {
     #[error(transparent)]
     Failure(#[from] Failure),
     #[error("it refuses this proxy's report, or takes none ({0}): {1}")]
@@ -49,11 +45,11 @@ enum Interruption {
 }
 
 /// Reports the calls of one proxy.
-#[derive(Clone)]
 pub struct Traffic {
     client: Client,
     report: Report,
     token: Token,
+    state: State,
 }
 
 /// What was reported, and what is on its way.
@@ -115,79 +111,18 @@ impl Traffic {
             instance: instance.to_owned(),
             ..Report::default()
         };
-        Self { client, report, token }
+        Self {
+            client,
+            report,
+            token,
+            state: State::default(),
+        }
     }
 
     /// Reports from the moment that Envoy runs until `cancel`. No loss of the control plane ends it.
-    pub fn run(self, mut phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let started = async {
-                let running = phases.wait_for(|phase| matches!(phase, Phase::Running(_))).await;
-                running.ok().and_then(|phase| match &*phase {
-                    Phase::Running(admin) => Some(admin.clone()),
-                    Phase::Starting | Phase::Terminating => None,
-                })
-            };
-            let admin = tokio::select! {
-                biased;
-                () = cancel.cancelled() => return,
-                admin = started => admin,
-            };
-            let Some(admin) = admin else { return };
-            let (mut soon, mut late) = (Backoff::new(PAUSE.0, PAUSE.1), Backoff::new(PAUSE_REFUSED.0, PAUSE_REFUSED.1));
-            let mut state = State::default();
-            loop {
-                let mut refused = true;
-                for control_plane in self.client.control_planes_of_envoy() {
-                    let interruption = tokio::select! {
-                        biased;
-                        () = cancel.cancelled() => return,
-                        why = self.tell(control_plane, &admin, &mut state, &mut soon) => why,
-                    };
-                    refused &= matches!(interruption, Interruption::Refused(..));
-                    // Nobody waits for these numbers, and other ways tell what is wrong with the control plane.
-                    debug!(%control_plane, error = %Chain(&interruption), "the calls of this proxy are not reported");
-                }
-                let pause = if refused { &mut late } else { &mut soon };
-                if !pause.wait(&cancel).await {
-                    return;
-                }
-            }
-        })
-    }
-
-    /// Reports to one control plane over one connection, until that does not work any more.
-    async fn tell(&self, control_plane: &ControlPlane, admin: &Admin, state: &mut State, pause: &mut Backoff) -> Interruption {
-        let connected = within(DEADLINE, self.client.connect(control_plane)).await;
-        let mut session = match connected.unwrap_or(Err(Failure::Timeout(DEADLINE))) {
-            Ok(session) => session,
-            Err(failure) => return failure.into(),
-        };
-        loop {
-            let begun = Instant::now();
-            let report = match &state.unconfirmed {
-                Some((report, ..)) => Some(report.clone()),
-                None => match counters::read(admin).await {
-                    Ok(totals) => state.next(totals, begun),
-                    Err(error) => return error.into(),
-                },
-            };
-            let read = begun.elapsed();
-            let next = match report {
-                None => INTERVAL,
-                Some(report) => match self.send(&mut session, report).await {
-                    Ok(next) => {
-                        state.confirmed();
-                        pause.reset();
-                        next
-                    }
-                    Err(why) => return why,
-                },
-            };
-            let next = next.clamp(INTERVAL, LONGEST).max(read.saturating_mul(SHARE).min(LONGEST));
-            // The time is over when the wait does not end by itself.
-            let _time_is_over = within(next, std::future::pending::<()>()).await.is_err();
-        }
+    pub fn run(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        let client = self.client.clone();
+        Box::pin(exchange::run(self, client, phases, cancel))
     }
 
     async fn send(&self, session: &mut Session, report: Report) -> Result<Duration, Interruption> {
@@ -207,6 +142,44 @@ impl Traffic {
             }
             (status, body) if status.is_client_error() => Err(Interruption::Refused(status, reason(&body))),
             (status, body) => Err(Failure::Status(status, reason(&body)).into()),
+        }
+    }
+}
+
+impl Exchange for Traffic {
+    type Interruption = Interruption;
+    const NAME: &'static str = "traffic";
+    const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+    fn is_refusal(interruption: &Interruption) -> bool {
+        matches!(interruption, Interruption::Refused(..))
+    }
+
+    async fn talk(&mut self, mut session: Session, admin: &Admin, pause: &mut Backoff) -> Interruption {
+        loop {
+            let begun = Instant::now();
+            let report = match &self.state.unconfirmed {
+                Some((report, ..)) => Some(report.clone()),
+                None => match counters::read(admin).await {
+                    Ok(totals) => self.state.next(totals, begun),
+                    Err(error) => return error.into(),
+                },
+            };
+            let read = begun.elapsed();
+            let next = match report {
+                None => INTERVAL,
+                Some(report) => match self.send(&mut session, report).await {
+                    Ok(next) => {
+                        self.state.confirmed();
+                        pause.reset();
+                        next
+                    }
+                    Err(why) => return why,
+                },
+            };
+            let next = next.clamp(INTERVAL, LONGEST).max(read.saturating_mul(SHARE).min(LONGEST));
+            // The time is over when the wait does not end by itself.
+            let _time_is_over = within(next, std::future::pending::<()>()).await.is_err();
         }
     }
 }
