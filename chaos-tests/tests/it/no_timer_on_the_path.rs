@@ -308,6 +308,7 @@ impl Zone {
             store: store.clone(),
             worlds,
             observed: memory.observed.clone(),
+            events: Default::default(),
             issuer_keys: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));

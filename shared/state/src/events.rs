@@ -58,6 +58,8 @@ reasons! {
     ProxyConnected: Normal,
     /// The stream of a proxy ended. A warning if the proxy did not drain before.
     ProxyDisconnected: Normal,
+    /// A proxy ended without a drain and did not come back, so its Dataplane was removed.
+    ProxyLost: Warning,
     /// A proxy got no bootstrap or no stream.
     ProxyRefused: Warning,
     /// An Envoy refused part of its configuration.

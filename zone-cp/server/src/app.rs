@@ -153,6 +153,7 @@ async fn serve(
         store: store.clone(),
         worlds,
         observed: host.plane.observed.clone(),
+        events: host.events.clone(),
         issuer_keys: Some(config.data_dir.join("issuer-keys.json")),
     };
     host.tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));

@@ -1,5 +1,5 @@
 //! When a proxy that is not connected loses its Dataplane, and with it its place among the endpoints.
-//! In: the zone's Dataplanes, and who is connected. Out: deletes. Invariant: a Dataplane goes because its proxy is gone, and never because this
+//! In: the zone's Dataplanes, and who is connected. Out: deletes, and an event for each proxy that is lost. Invariant: a Dataplane goes because its proxy is gone, and never because this
 //! control plane, its machine or the network was away: one that left in order goes at once, any other after a lease. Tests: `tests/it/leases.rs`.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 use tracing::info;
 use ursa_model::{Kind, Resource, ResourceKey, labels};
-use ursa_state::{Op, View};
+use ursa_state::{
+    Op, View,
+    events::{Reason, Recorder, Report, Subject},
+};
 use ursa_zone_world::{
     phase::{self, Phase},
     proxy::{ProxyId, ProxyProcess},
@@ -33,18 +36,7 @@ pub(crate) struct Leases {
     longest_anew: Instant,
     /// Many were away at the last look: those that still are have a whole lease from now on.
     were_many: bool,
-}
-
-impl Default for Leases {
-    fn default() -> Self {
-        Self {
-            away: BTreeMap::new(),
-            before: Connected::default(),
-            anew: Instant::now(),
-            longest_anew: Instant::now(),
-            were_many: false,
-        }
-    }
+    events: Recorder,
 }
 
 #[derive(Debug)]
@@ -68,6 +60,17 @@ impl Away {
 }
 
 impl Leases {
+    pub(crate) fn new(events: Recorder) -> Self {
+        Self {
+            events,
+            away: BTreeMap::new(),
+            before: Connected::default(),
+            anew: Instant::now(),
+            longest_anew: Instant::now(),
+            were_many: false,
+        }
+    }
+
     /// Deletes of Dataplanes whose proxy has been away for a whole lease, or left in order. `touched`: whose Dataplane or connection changed since
     /// the last look. A proxy that is seen away for the first time (also after a start) gets a whole lease. With nobody connected leases do not
     /// run, for then it is this control plane that is cut off, or nobody is there who could be told; they begin anew when the first comes back,
@@ -108,7 +111,18 @@ impl Leases {
                 false => continue,
             };
             info!(%proxy, "{why}, the Dataplane is removed");
-            ops.extend(ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).map(Op::delete));
+            let Ok(key) = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name) else {
+                continue;
+            };
+            // One that drained while this control plane was away is not lost.
+            if let Some(stored) = view
+                .get(&key)
+                .filter(|stored| !away.in_order && Phase::of(stored) != Phase::Draining)
+            {
+                self.events
+                    .record(Report::new(Reason::ProxyLost, Subject::from(&key), lost(stored)));
+            }
+            ops.push(Op::delete(key));
         }
         self.before = connected.clone();
         self.were_many = many;
@@ -127,4 +141,14 @@ impl Leases {
         let ends = self.away.values().map(|away| self.end(away)).filter(|end| *end > now);
         ends.min().map(|end| end - now)
     }
+}
+
+/// Says what is gone: the Dataplane cannot be looked at any more.
+fn lost(dataplane: &Resource) -> String {
+    let workload = dataplane.label(labels::WORKLOAD).map(|workload| format!(" of workload {workload}"));
+    let address = dataplane.spec["networking"]["address"]
+        .as_str()
+        .map(|address| format!(" at {address}"));
+    let (workload, address) = (workload.unwrap_or_default(), address.unwrap_or_default());
+    format!("the proxy{workload}{address} ended without a drain and did not come back, so its Dataplane was removed")
 }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use ursa_model::{Timestamp, ZoneName};
 use ursa_runtime::{backoff::Backoff, lease::Deadline};
-use ursa_state::{Changeset, Observed, Op, OpResult, RequestId, View, pieces};
+use ursa_state::{Changeset, Observed, Op, OpResult, RequestId, View, events::Recorder, pieces};
 use ursa_zone_world::{
     proxy::ProxyId,
     world::{Inputs, World},
@@ -43,6 +43,7 @@ pub struct Reconciler {
     pub worlds: watch::Sender<Arc<World>>,
     /// Shows Workloads.
     pub observed: Observed,
+    pub events: Recorder,
     /// File that keeps the keys of issuers over a restart.
     pub issuer_keys: Option<PathBuf>,
 }
@@ -67,7 +68,7 @@ impl Reconciler {
     pub fn run(mut self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut issuer = Issuer::default();
-            let mut leases = Leases::default();
+            let mut leases = Leases::new(self.events.clone());
             let mut pending = Pending::default();
             let mut connected = self.connections.subscribe();
             let mut silent = self.reachability.subscribe();

@@ -28,6 +28,7 @@ struct Plane {
     tasks: Tasks,
     connections: Connections,
     worlds: watch::Receiver<Arc<World>>,
+    events: tokio::sync::mpsc::Receiver<ursa_state::events::Report>,
 }
 
 /// A control plane as it starts on this store.
@@ -36,6 +37,7 @@ fn start(store: &MemoryStore) -> Plane {
     let (worlds, seen) = watch::channel(Arc::new(World::empty(zone.clone())));
     let (tasks, connections) = (Tasks::new(), Connections::default());
     let propose: Arc<dyn Propose> = Arc::new(store.clone());
+    let (recorder, events) = ursa_state::events::Recorder::new();
     let reconciler = Reconciler {
         zone,
         views: store.subscribe(),
@@ -44,6 +46,7 @@ fn start(store: &MemoryStore) -> Plane {
         store: propose,
         worlds,
         observed: Observed::default(),
+        events: recorder,
         issuer_keys: None,
     };
     tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
@@ -51,6 +54,7 @@ fn start(store: &MemoryStore) -> Plane {
         tasks,
         connections,
         worlds: seen,
+        events,
     }
 }
 
@@ -130,6 +134,26 @@ async fn pass(time: Duration) {
         }
         left -= step;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_proxy_that_did_not_drain_is_lost() {
+    let store = store();
+    let mut plane = start(&store);
+    let (_stays, leaves, dies) = (plane.connect("dp-1"), plane.connect_as("dp-2", Some("a")), plane.connect("dp-3"));
+    pass(STEP).await;
+    drain(&store, "dp-2", Some("a"));
+    drop((leaves, dies));
+    pass(LEASE * 3).await;
+    assert_eq!(names(&store), ["dp-1"]);
+    let lost = plane.events.try_recv().unwrap();
+    assert_eq!((lost.reason.name(), lost.subject.name.as_str()), ("ProxyLost", "dp-3"));
+    assert!(
+        lost.message.starts_with("the proxy of workload backend at 127.0.2.3 ended"),
+        "{}",
+        lost.message
+    );
+    plane.events.try_recv().unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]
@@ -347,6 +371,7 @@ async fn what_is_derived_of_many_services_at_once_is_stored_in_parts() {
         store: Arc::new(Strict(store.clone())),
         worlds,
         observed: Observed::default(),
+        events: Default::default(),
         issuer_keys: None,
     };
     let tasks = Tasks::new();

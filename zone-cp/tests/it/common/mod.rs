@@ -149,6 +149,7 @@ impl TestZone {
             store: propose.clone(),
             worlds,
             observed: observed.clone(),
+            events: Default::default(),
             issuer_keys: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));

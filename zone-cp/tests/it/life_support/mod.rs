@@ -178,6 +178,7 @@ impl Life {
             store: propose.clone(),
             worlds,
             observed: self.observed.clone(),
+            events: Default::default(),
             issuer_keys: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
