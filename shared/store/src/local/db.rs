@@ -41,6 +41,8 @@ pub enum Table {
     Copies = b'c',
     /// The resources in these copies.
     Observed = b'o',
+    /// At a zone: the calls of its proxies, by minute and by hour.
+    Traffic = b't',
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,7 +143,7 @@ impl Db {
         })
     }
 
-    /// Copies what is intact of a database that may be damaged to a new one at `path`: the events, newest first, then the observed state. The copies
+    /// Copies what is intact of a database that may be damaged to a new one at `path`: the events, newest first, then the observed state and the traffic. The copies
     /// of zones count only if every row could be read, until `deadline`. Returns the new one with the number of events.
     pub(super) fn rescue(from: &Path, path: &Path, keys: &Keys, deadline: Deadline) -> Result<(Self, usize), Error> {
         guarded(|| {
@@ -158,6 +160,7 @@ impl Db {
             if old.copy_table(&new, Table::Observed, Some(deadline))?.1 {
                 old.copy_table(&new, Table::Copies, None)?;
             }
+            old.copy_table(&new, Table::Traffic, Some(deadline))?;
             new.complete()?;
             new.flush()?;
             old.let_go();

@@ -1,5 +1,5 @@
-//! The node's own database, in sled, for data that may be lost and that the other nodes do not need: events ([`events`]), and the observed
-//! state of zones. Nothing that was acknowledged is stored here.
+//! The node's own database, in sled, for data that may be lost and that the other nodes do not need: events ([`events`]), the observed
+//! state of zones, and the past of a zone's traffic. Nothing that was acknowledged is stored here.
 //!
 //! No change waits for this database. It is used again as it is only after a clean close, or under the same boot of the machine, and only if
 //! every value is intact: sled's `flush` does not sync, so a power loss can silently take any part of it. Otherwise what is intact goes into a new
@@ -291,6 +291,27 @@ impl Local {
                 Ok(std::ops::ControlFlow::Continue(()))
             })?;
             Ok(all)
+        }))
+    }
+
+    /// Passes the rows of a table with keys from `first` to `last`, both included, to `see`, in order, on a thread that may block. Returns `state` as
+    /// `see` left it.
+    ///
+    /// # Errors
+    /// See [`Error`]. The time limit is 10 s.
+    pub fn fold<T: Send + 'static>(
+        &self,
+        table: Table,
+        (first, last): (Vec<u8>, Vec<u8>),
+        mut state: T,
+        mut see: impl FnMut(&mut T, &[u8], &[u8]) + Send + 'static,
+    ) -> BoxFuture<'_, Result<T, Error>> {
+        Box::pin(self.ask(ANSWER, move |db| {
+            db.scan(table, (&first, &last), false, |key, value| {
+                see(&mut state, key, &value.open()?);
+                Ok(std::ops::ControlFlow::Continue(()))
+            })?;
+            Ok(state)
         }))
     }
 
