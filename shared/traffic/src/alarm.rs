@@ -214,11 +214,30 @@ impl Watch {
 
     /// Takes what was counted in the `seconds` before `now`. Call it without calls, too: trouble ends after five minutes of silence.
     pub fn count(&mut self, now: u64, seconds: u64, counts: &Counts, usual: &Usual) {
+        self.take(&self.step(now, seconds, counts), usual);
+        if self.tests.iter().all(|test| test.learns(now)) {
+            self.latency.take(seconds, &counts.latency);
+        }
+    }
+
+    /// Learns what is usual from calls that were counted before this process was started. They raise no alarm. Oldest first.
+    pub fn recall(&mut self, seconds: u64, counts: &Counts) {
+        let step = self.step(0, seconds, counts);
+        for test in &mut self.tests {
+            let (tally, mean) = test.kind.tally(&step, &Usual::default());
+            if tally.calls > 0 {
+                test.learn(seconds, tally, mean);
+            }
+        }
+        self.latency.take(seconds, &counts.latency);
+    }
+
+    fn step(&self, now: u64, seconds: u64, counts: &Counts) -> Step {
         let limit = self.latency.limit();
         // Calls that timed out are in no histogram.
         let slow = limit.map_or(0, |limit| counts.latency.slower(limit).saturating_add(counts.timeouts));
         let answered = limit.map_or(0, |_| counts.latency.calls().saturating_add(counts.timeouts));
-        let step = Step {
+        Step {
             at: now,
             seconds,
             calls: counts.calls(),
@@ -226,10 +245,6 @@ impl Watch {
             refused: counts.refused(),
             answered,
             slow,
-        };
-        self.take(&step, usual);
-        if self.tests.iter().all(|test| test.learns(now)) {
-            self.latency.take(seconds, &counts.latency);
         }
     }
 
@@ -248,12 +263,8 @@ impl Watch {
             }
         }
         for test in &mut self.tests {
-            let (bad, calls, mean) = match test.kind {
-                Kind::Failed => (step.failed, step.calls, usual.failed),
-                Kind::Refused => (step.refused, step.calls, usual.refused),
-                Kind::Slow => (step.slow, step.answered, usual.slow),
-            };
-            test.take(begin, step.seconds, Tally::new(bad, calls), mean);
+            let (tally, mean) = test.kind.tally(step, usual);
+            test.take(begin, step.seconds, tally, mean);
         }
     }
 
@@ -333,6 +344,15 @@ impl Tally {
 }
 
 impl Kind {
+    /// The calls of a step that are bad in this way, and the mesh's mean share of such calls.
+    fn tally(self, step: &Step, usual: &Usual) -> (Tally, f64) {
+        match self {
+            Self::Failed => (Tally::new(step.failed, step.calls), usual.failed),
+            Self::Refused => (Tally::new(step.refused, step.calls), usual.refused),
+            Self::Slow => (Tally::new(step.slow, step.answered), usual.slow),
+        }
+    }
+
     /// The share of bad calls that is tested for: the odds grow by this factor, and the share by this much at least.
     fn bad(self, usual: f64) -> f64 {
         let (worse, more) = match self {
@@ -488,5 +508,26 @@ impl LatencyBaseline {
         if self.past.len() > PARTS + TOO_NEW {
             self.past.pop_front();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trouble_that_began_before_a_restart_is_not_usual() {
+        let counts = |requests, status_5xx| Counts {
+            requests,
+            status_5xx,
+            ..Counts::default()
+        };
+        let level = |minutes: usize| {
+            let mut watch = Watch::default();
+            (0..minutes).for_each(|_| watch.recall(60, &counts(600, 0)));
+            (1..=18).for_each(|step| watch.count(1_800_000_000 + 10 * step, 10, &counts(100, 40), &Usual::default()));
+            watch.troubles().next().map(|trouble| trouble.level)
+        };
+        assert_eq!((level(0), level(60)), (None, Some(Level::Alarm)));
     }
 }

@@ -167,6 +167,11 @@ impl Lookout {
         }
     }
 
+    /// Takes what is usual for an edge from before this process was started ([`Watch::recall`]).
+    pub fn recall(&mut self, edge: Arc<Edge>, watch: Watch) {
+        self.watches.insert(edge, watch);
+    }
+
     /// Whether some edge is in trouble.
     pub fn is_troubled(&self) -> bool {
         self.watches.values().any(|watch| watch.troubles().next().is_some())
