@@ -249,8 +249,7 @@ fn share(figures: &Value, field: &str) -> String {
 fn table(edges: &[Value]) -> Table {
     let mut table = Table::new(["FROM", "TO", "CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "WHY"]).with_text();
     for edge in edges {
-        let field = |pointer: &str| text(edge, pointer);
-        let from = format!("{} in {}", field("/from/workload"), field("/from/zone"));
+        let from = name(&edge["from"], "/workload");
         let cell = |name: &str| {
             let cell = Cell::from(share(edge, name));
             match edge[name].as_f64().is_some_and(|share| share >= MUCH) {
@@ -261,7 +260,7 @@ fn table(edges: &[Value]) -> Table {
         let time = |name: &str| Cell::from(edge["latency"][name].as_f64().map_or_else(String::new, milliseconds));
         table.row([
             Cell::from(from),
-            Cell::from(callee(&edge["to"])),
+            Cell::from(name(&edge["to"], "/name")),
             Cell::from(rate(edge)),
             cell("failedShare"),
             cell("refusedShare"),
@@ -274,8 +273,9 @@ fn table(edges: &[Value]) -> Table {
     table.without_empty()
 }
 
-fn callee(to: &Value) -> String {
-    let [name, namespace, port, zone] = ["/name", "/namespace", "/port", "/zone"].map(|field| text(to, field));
+/// One end of an edge, as in `payments.shop:http in west`. `field` has its name.
+fn name(end: &Value, field: &str) -> String {
+    let [name, namespace, port, zone] = [field, "/namespace", "/port", "/zone"].map(|field| text(end, field));
     let with = |before: &str, text: &str| {
         if text.is_empty() {
             String::new()

@@ -136,8 +136,18 @@ fn causes(edges: &[&Noticed], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
     let mut causes = vec![Vec::new(); edges.len()];
     let affected = edges.iter().enumerate().map(|(at, noticed)| Affected {
         edge: at,
-        caller: (&noticed.edge.mesh, &noticed.edge.from.zone, &noticed.edge.from.workload),
-        callee: (&noticed.edge.mesh, &noticed.edge.to.zone, &noticed.edge.to.name),
+        caller: (
+            &noticed.edge.mesh,
+            &noticed.edge.from.zone,
+            &noticed.edge.from.namespace,
+            &noticed.edge.from.workload,
+        ),
+        callee: (
+            &noticed.edge.mesh,
+            &noticed.edge.to.zone,
+            &noticed.edge.to.namespace,
+            &noticed.edge.to.name,
+        ),
     });
     let mut left: Vec<_> = affected.collect();
     let health = |edge: &usize| -> Option<Health> { edges.get(*edge).map(|noticed| noticed.health) };
@@ -232,6 +242,7 @@ mod tests {
     fn caller(zone: &str, workload: &str) -> Caller {
         Caller {
             zone: zone.to_owned(),
+            namespace: String::new(),
             workload: workload.to_owned(),
         }
     }

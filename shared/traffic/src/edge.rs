@@ -3,6 +3,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::report::OTHERS;
+
 /// Calls of one workload in one zone to one port of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Edge {
@@ -15,8 +17,48 @@ pub struct Edge {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Caller {
     pub zone: String,
+    /// In a Kubernetes cluster: workloads of two namespaces may have the same name.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
     /// By the label `kuma.io/workload`.
     pub workload: String,
+}
+
+/// As in `shop.prod`, without the zone.
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.workload)?;
+        if !self.namespace.is_empty() {
+            write!(f, ".{}", self.namespace)?;
+        }
+        Ok(())
+    }
+}
+
+impl Edge {
+    /// The edge in which the calls of this one are summed when there are too many edges.
+    #[must_use]
+    pub fn into_others(self) -> Self {
+        Self {
+            mesh: self.mesh,
+            from: Caller {
+                zone: self.from.zone,
+                namespace: String::new(),
+                workload: OTHERS.to_owned(),
+            },
+            to: Callee::others(),
+        }
+    }
+}
+
+impl Callee {
+    /// The sum of the services that are too many to keep apart.
+    pub fn others() -> Self {
+        Self {
+            name: OTHERS.to_owned(),
+            ..Self::default()
+        }
+    }
 }
 
 /// The service that is called.

@@ -165,6 +165,7 @@ impl Ledger {
             false => Edge {
                 mesh: edge.mesh,
                 from: Caller {
+                    namespace: String::new(),
                     workload: OTHERS.to_owned(),
                     ..edge.from
                 },
@@ -296,6 +297,7 @@ mod tests {
     fn web() -> Caller {
         Caller {
             zone: "east".to_owned(),
+            namespace: String::new(),
             workload: "web".to_owned(),
         }
     }
@@ -345,6 +347,7 @@ mod tests {
         for number in 0..MAX_EDGES + 10 {
             let caller = Caller {
                 zone: "east".to_owned(),
+                namespace: String::new(),
                 workload: format!("w{number}"),
             };
             ledger.take(NOW, &caller, &report(&caller.workload, 1, 1), service);

@@ -329,6 +329,7 @@ mod tests {
                 mesh: "default".to_owned(),
                 from: Caller {
                     zone: "east".to_owned(),
+                    namespace: String::new(),
                     workload: workload.to_owned(),
                 },
                 to: Callee {

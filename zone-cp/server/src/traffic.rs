@@ -105,16 +105,17 @@ impl Traffic {
         }
     }
 
-    fn caller(&self, workload: &str) -> Caller {
+    fn caller(&self, dataplane: &Resource) -> Caller {
         Caller {
             zone: self.zone.to_string(),
-            workload: workload.to_owned(),
+            namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
+            workload: workload(dataplane).to_owned(),
         }
     }
 
     /// Takes the report of a proxy, which has been checked. Returns how many proxies report.
     pub fn take(&self, dataplane: &Resource, report: &Report) -> usize {
-        let caller = self.caller(workload(dataplane));
+        let caller = self.caller(dataplane);
         let mut ledger = self.ledger.lock();
         ledger.take(seconds(), &caller, report, |cluster| service(cluster, &report.mesh));
         ledger.reporters()
@@ -135,7 +136,7 @@ impl Traffic {
         }
         let mut touch = Touch {
             mesh: proxy.mesh.to_string(),
-            workload: self.caller(workload(dataplane)),
+            workload: self.caller(dataplane),
             ..Touch::default()
         };
         for name in sent {

@@ -25,6 +25,7 @@ fn labels<'a>(edge: &'a Edge, more: Option<(&'static str, &'a str)>) -> Vec<(&'s
     let own = [
         ("mesh", edge.mesh.as_str()),
         ("service_name", &edge.from.workload),
+        ("service_namespace", &edge.from.namespace),
         ("service_peer_name", &edge.to.name),
         ("service_peer_zone", &edge.to.zone),
         // Without these, series of different services could have the same labels.
@@ -148,6 +149,7 @@ mod tests {
         };
         let web = Caller {
             zone: "east".to_owned(),
+            namespace: String::new(),
             workload: "we\"b".to_owned(),
         };
         let ledger = Arc::new(Mutex::new(Ledger::default()));
@@ -161,7 +163,7 @@ mod tests {
         registry.register_collector(Box::new(Calls(ledger)));
         let mut text = String::new();
         encode(&mut text, &registry).unwrap();
-        let edge = r#"mesh="m",service_name="we\"b",service_peer_name="backend",service_peer_zone="",service_peer_type="",service_peer_namespace="",service_peer_port="""#;
+        let edge = r#"mesh="m",service_name="we\"b",service_namespace="",service_peer_name="backend",service_peer_zone="",service_peer_type="",service_peer_namespace="",service_peer_port="""#;
         for line in [
             format!("http_client_request_duration_seconds_count{{{edge}}} 7"),
             format!("http_client_request_duration_seconds_bucket{{le=\"0.005\",{edge}}} 6"),

@@ -32,7 +32,7 @@ fn worse(alarm: &Alarm, subject: Subject) -> Report {
         alarm::Kind::Refused => (Reason::CallsRefused, "are refused"),
         alarm::Kind::Slow => (Reason::CallsSlow, "are slow"),
     };
-    let callers: Vec<String> = alarm.callers.iter().map(|caller| caller.workload.clone()).collect();
+    let callers: Vec<String> = alarm.callers.iter().map(ToString::to_string).collect();
     let much = match (alarm.p95, alarm.usual_p95) {
         (Some(now), Some(usual)) => format!("95 % of them take up to {now} ms, usually {usual} ms"),
         _ => format!("{:.1} %, usually {:.1} %", alarm.share * 100.0, alarm.usual_share * 100.0),
@@ -92,6 +92,7 @@ mod tests {
             since: 1_800_000_000,
             callers: vec![Caller {
                 zone: "east".to_owned(),
+                namespace: String::new(),
                 workload: "shop".to_owned(),
             }],
             caller_count: 1,
