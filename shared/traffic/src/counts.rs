@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
 
-/// See the module's text. Source of the counters: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>.
+/// The counters of one edge. Source of the counters: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Counts {
@@ -51,7 +51,8 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Counts {
-    fn numbers(&self) -> [u64; 11] {
+    /// All counters, in an order that is part of the stored form.
+    pub(crate) fn numbers(&self) -> [u64; 11] {
         [
             self.requests,
             self.status_4xx,
@@ -67,7 +68,7 @@ impl Counts {
         ]
     }
 
-    fn numbers_mut(&mut self) -> [&mut u64; 11] {
+    pub(crate) fn numbers_mut(&mut self) -> [&mut u64; 11] {
         [
             &mut self.requests,
             &mut self.status_4xx,

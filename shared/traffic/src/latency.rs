@@ -95,6 +95,16 @@ impl Latency {
         self.0.last().map(|(bucket, _)| start(*bucket))
     }
 
+    /// The same calls in fewer buckets, for keeping them long. A quantile moves by 5 % at most; times below 20 ms stay as they are.
+    #[must_use]
+    pub fn coarse(&self) -> Self {
+        let mut coarse = Self::default();
+        for (bucket, calls) in &self.0 {
+            coarse.put(coarse_bucket(*bucket), *calls);
+        }
+        coarse
+    }
+
     /// Whether it may come from another program: buckets that exist, each once and in order.
     pub fn is_valid(&self) -> bool {
         let ordered = self.0.windows(2).all(|pair| matches!(pair, [(a, _), (b, _)] if a < b));
@@ -116,6 +126,21 @@ fn bucket(milliseconds: f64) -> u16 {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 10 and 99")]
     let digits = ((rest * 10.0 + 1e-6) as u16).clamp(10, 99);
     1 + decade * PER_DECADE + digits - 10
+}
+
+/// The bucket in the middle of a group of neighbours. A group spans about a tenth of its value.
+fn coarse_bucket(bucket: u16) -> u16 {
+    // Envoy counts whole milliseconds, so the first decade has only nine buckets in use.
+    if bucket <= PER_DECADE {
+        return bucket;
+    }
+    let digits = (bucket - 1) % PER_DECADE + 10;
+    let middle = match digits {
+        ..20 => digits,
+        20..50 => digits - (digits - 20) % 3 + 1,
+        _ => digits - digits % 5 + 2,
+    };
+    bucket + middle - digits
 }
 
 /// Where a bucket begins, in milliseconds.
@@ -172,6 +197,19 @@ mod tests {
         );
         assert_eq!(latency.slower(91.0), 10);
         assert_eq!(Latency::default().quantile(0.5), None);
+    }
+
+    #[test]
+    fn coarse_buckets_are_near_and_few() {
+        let mut all = Latency::default();
+        for number in 1..=PER_DECADE * DECADES {
+            let (exact, coarse) = (start(number), start(coarse_bucket(number)));
+            assert!((coarse - exact).abs() <= 0.0501 * exact, "{exact} became {coarse}");
+            all.put(number, 1);
+        }
+        let coarse = all.coarse();
+        assert_eq!((coarse.calls(), coarse.0.len()), (all.calls(), 90 + 9 * 30));
+        assert_eq!(coarse.coarse(), coarse);
     }
 
     #[test]

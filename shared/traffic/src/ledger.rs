@@ -1,8 +1,10 @@
 //! The traffic of a zone: sums of what its proxies report, per edge and time.
 //!
-//! In: [`Report`]s and the time in seconds since 1970. Out: a [`Window`] of the newest time.
+//! In: [`Report`]s and the time in seconds since 1970. Out: a [`Window`] of the last two minutes, and whole minutes for the [`crate::history`].
+//! A minute stays here until it is saved, for an hour at most.
 //! Memory: some KiB per edge that had calls in the last hour, and at most [`MAX_EDGES`] edges.
-use std::collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -18,10 +20,12 @@ pub const MAX_EDGES: usize = 10_000;
 const STEP: u64 = 2;
 /// The same for older numbers.
 const LONG_STEP: u64 = 60;
-/// How long steps are kept.
-const RECENT: u64 = 120;
-/// How long anything is kept: the longest window.
-pub const KEPT: u64 = 3600;
+/// How long steps are kept: the longest window that the ledger answers.
+pub const RECENT: u64 = 120;
+/// How long an edge without calls is kept, and a minute that is not saved.
+const KEPT: u64 = 3600;
+/// Most SPIFFE ids of one edge. A workload has one, and two while its MeshIdentity changes.
+pub const MAX_IDENTITIES: usize = 16;
 /// A proxy reports every 10 s at least. After three times that, its connections do not count as open any more.
 const SILENT: u64 = 30;
 
@@ -35,12 +39,16 @@ struct Step {
 /// The numbers of one edge, newest last.
 #[derive(Debug, Default)]
 struct Series {
-    /// Since the edge is known.
+    /// When the edge had its first report, and its last one.
+    first: u64,
+    last: u64,
+    /// Since the first report.
     total: Counts,
+    identities: BTreeSet<String>,
     /// Since [`Ledger::drain`].
     new: Counts,
     recent: VecDeque<Step>,
-    older: VecDeque<Step>,
+    unsaved: VecDeque<Step>,
 }
 
 /// What is known of one proxy.
@@ -66,6 +74,9 @@ pub struct Window {
     pub until: u64,
     pub seconds: u64,
     pub flows: Vec<Flow>,
+    /// Only if [`crate::Query::step`] asks for it, in place of flows: the sums of all wanted edges, by the begin of their step.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub steps: BTreeMap<u64, Counts>,
     /// Only if [`crate::Query::alarms`] asks for it, in place of flows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub findings: Option<Findings>,
@@ -81,6 +92,28 @@ pub struct Flow {
     pub open: u64,
     #[serde(default)]
     pub counts: Counts,
+    /// The SPIFFE ids that the caller's proxies had.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub identities: BTreeSet<String>,
+}
+
+/// The proxy that sends a report, as the control plane knows it.
+#[derive(Clone, Debug, Default)]
+pub struct Source {
+    pub caller: Caller,
+    /// The SPIFFE id in its certificate.
+    pub identity: Option<String>,
+}
+
+/// What one edge counted since its first report.
+#[derive(Clone, Debug)]
+pub struct Total {
+    pub edge: Arc<Edge>,
+    /// Seconds since 1970.
+    pub since: u64,
+    pub counts: Counts,
+    /// Connections that are open now.
+    pub open: u64,
 }
 
 fn record(steps: &mut VecDeque<Step>, length: u64, kept: u64, now: u64, counts: &Counts) {
@@ -99,34 +132,32 @@ fn record(steps: &mut VecDeque<Step>, length: u64, kept: u64, now: u64, counts: 
 }
 
 impl Series {
-    fn record(&mut self, now: u64, counts: &Counts) {
+    fn record(&mut self, now: u64, identity: Option<&String>, counts: &Counts) {
+        self.last = now;
+        if let Some(identity) = identity.filter(|new| !self.identities.contains(*new) && self.identities.len() < MAX_IDENTITIES) {
+            self.identities.insert(identity.clone());
+        }
+        if counts.is_empty() {
+            return;
+        }
         self.total.add(counts);
         self.new.add(counts);
         record(&mut self.recent, STEP, RECENT, now, counts);
-        record(&mut self.older, LONG_STEP, KEPT, now, counts);
+        record(&mut self.unsaved, LONG_STEP, KEPT, now, counts);
     }
 
-    fn sum(&self, from: u64, now: u64) -> Counts {
-        let steps = if now.saturating_sub(from) <= RECENT {
-            &self.recent
-        } else {
-            &self.older
-        };
+    fn sum(&self, from: u64) -> Counts {
         let mut sum = Counts::default();
-        for step in steps.iter().rev().take_while(|step| step.begin >= from) {
+        for step in self.recent.iter().rev().take_while(|step| step.begin >= from) {
             sum.add(&step.counts);
         }
         sum
     }
-
-    fn newest(&self) -> u64 {
-        self.older.back().map_or(0, |step| step.begin + LONG_STEP)
-    }
 }
 
 impl Ledger {
-    /// Takes a report of a proxy with this workload. `service` finds what a cluster of Envoy leads to. `false`: it was counted before.
-    pub fn take(&mut self, now: u64, from: &Caller, report: &Report, service: impl Fn(&str) -> Option<Callee>) -> bool {
+    /// Takes the report of a proxy. `service` finds what a cluster of Envoy leads to; other clusters are left out. `false`: it was counted before.
+    pub fn take(&mut self, now: u64, from: &Source, report: &Report, service: impl Fn(&str) -> Option<Callee>) -> bool {
         let key = (report.mesh.clone(), report.name.clone());
         let last = self.reporters.get(&key);
         if last.is_some_and(|last| last.instance == report.instance && last.number >= report.number) {
@@ -135,16 +166,16 @@ impl Ledger {
         let mut open = Vec::new();
         for cluster in &report.clusters {
             let to = match cluster.name.as_str() {
-                OTHERS => Some(others()),
+                OTHERS => Some(Callee::others()),
                 name => service(name),
             };
             let Some(to) = to else { continue };
             let edge = Edge {
                 mesh: report.mesh.clone(),
-                from: from.clone(),
+                from: from.caller.clone(),
                 to,
             };
-            let edge = self.count(now, edge, &cluster.counts);
+            let edge = self.count(now, edge, from.identity.as_ref(), &cluster.counts);
             if cluster.open > 0 {
                 open.push((edge, cluster.open));
             }
@@ -159,35 +190,62 @@ impl Ledger {
         true
     }
 
-    fn count(&mut self, now: u64, edge: Edge, counts: &Counts) -> Arc<Edge> {
-        let edge = match self.edges.len() < MAX_EDGES || self.edges.contains_key(&edge) {
-            true => edge,
-            false => Edge {
-                mesh: edge.mesh,
-                from: Caller {
-                    namespace: String::new(),
-                    workload: OTHERS.to_owned(),
-                    ..edge.from
-                },
-                to: others(),
-            },
+    fn count(&mut self, now: u64, edge: Edge, identity: Option<&String>, counts: &Counts) -> Arc<Edge> {
+        let (edge, identity) = match self.edges.len() < MAX_EDGES || self.edges.contains_key(&edge) {
+            true => (edge, identity),
+            false => (edge.into_others(), None),
         };
-        match self.edges.entry(Arc::new(edge)) {
-            Entry::Occupied(mut known) => {
-                known.get_mut().record(now, counts);
-                known.key().clone()
+        let (edge, series) = self.series(now, Arc::new(edge));
+        series.record(now, identity, counts);
+        edge
+    }
+
+    /// The numbers of an edge, and the shared copy of its name.
+    fn series(&mut self, now: u64, edge: Arc<Edge>) -> (Arc<Edge>, &mut Series) {
+        let entry = self.edges.entry(edge);
+        let edge = entry.key().clone();
+        let new = || Series {
+            first: now,
+            last: now,
+            ..Series::default()
+        };
+        (edge, entry.or_insert_with(new))
+    }
+
+    /// Makes an edge known that had calls before this process was started, so that [`Ledger::drain`] names it.
+    pub fn recall(&mut self, now: u64, edge: Arc<Edge>) {
+        if self.edges.len() < MAX_EDGES {
+            self.series(now, edge);
+        }
+    }
+
+    /// The minutes that are not saved yet and begin within `begins`, each with its begin. They stay here until [`Ledger::saved`].
+    pub fn unsaved(&self, begins: Range<u64>, wanted: impl Fn(&Edge) -> bool) -> Vec<(u64, Flow)> {
+        let mut minutes = Vec::new();
+        for (edge, series) in self.edges.iter().filter(|(edge, _)| wanted(edge)) {
+            for step in series.unsaved.iter().filter(|step| begins.contains(&step.begin)) {
+                let flow = Flow {
+                    edge: Edge::clone(edge),
+                    open: 0,
+                    counts: step.counts.clone(),
+                    identities: series.identities.clone(),
+                };
+                minutes.push((step.begin, flow));
             }
-            Entry::Vacant(new) => {
-                let edge = new.key().clone();
-                new.insert(Series::default()).record(now, counts);
-                edge
-            }
+        }
+        minutes
+    }
+
+    /// Drops the minutes that begin before this time.
+    pub fn saved(&mut self, before: u64) {
+        for series in self.edges.values_mut() {
+            series.unsaved.retain(|step| step.begin >= before);
         }
     }
 
     /// Forgets what is too old for any window. To be called now and then.
     pub fn forget(&mut self, now: u64) {
-        self.edges.retain(|_, series| series.newest() + KEPT > now);
+        self.edges.retain(|_, series| series.last + KEPT > now);
         self.reporters.retain(|_, reporter| reporter.at + SILENT > now);
     }
 
@@ -197,13 +255,16 @@ impl Ledger {
         self.edges.iter_mut().map(take).collect()
     }
 
-    /// What each edge counted since it is known, and its open connections.
-    pub fn totals(&self, now: u64) -> impl Iterator<Item = (&Edge, &Counts, u64)> {
+    /// A copy of the totals of all edges.
+    pub fn totals(&self, now: u64) -> Vec<Total> {
         let open = self.open(now);
-        self.edges.iter().map(move |(edge, series)| {
-            let open = open.get(edge.as_ref()).copied().unwrap_or(0);
-            (edge.as_ref(), &series.total, open)
-        })
+        let total = |(edge, series): (&Arc<Edge>, &Series)| Total {
+            edge: edge.clone(),
+            since: series.first,
+            counts: series.total.clone(),
+            open: open.get(edge.as_ref()).copied().unwrap_or(0),
+        };
+        self.edges.iter().map(total).collect()
     }
 
     /// Open connections by edge.
@@ -211,17 +272,18 @@ impl Ledger {
         let mut open: HashMap<&Edge, u64> = HashMap::new();
         for reporter in self.reporters.values().filter(|reporter| reporter.at + SILENT > now) {
             for (edge, connections) in &reporter.open {
-                *open.entry(edge).or_default() += connections;
+                let sum = open.entry(edge).or_default();
+                *sum = sum.saturating_add(*connections);
             }
         }
         open
     }
 
-    /// What one edge counted in the last `seconds`.
+    /// What one edge counted in the last `seconds`, at most [`RECENT`].
     pub fn counts(&self, edge: &Edge, now: u64, seconds: u64) -> Counts {
         self.edges
             .get(edge)
-            .map_or_else(Counts::default, |series| series.sum(now.saturating_sub(seconds), now))
+            .map_or_else(Counts::default, |series| series.sum(now.saturating_sub(seconds)))
     }
 
     /// Proxies that report.
@@ -229,15 +291,16 @@ impl Ledger {
         self.reporters.len()
     }
 
-    /// The traffic of the last `seconds`, of the edges that are wanted.
+    /// The traffic of the last `seconds`, at most [`RECENT`], of the edges that are wanted.
     pub fn window(&self, now: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
-        let seconds = seconds.clamp(STEP, KEPT);
+        let seconds = seconds.clamp(STEP, RECENT);
         let from = now.saturating_sub(seconds);
         let open = self.open(now);
         let flows = self.edges.iter().filter(|(edge, _)| wanted(edge)).map(|(edge, series)| Flow {
             edge: Edge::clone(edge),
             open: open.get(edge.as_ref()).copied().unwrap_or(0),
-            counts: series.sum(from, now),
+            counts: series.sum(from),
+            identities: series.identities.clone(),
         });
         let mut flows: Vec<Flow> = flows.filter(|flow| flow.open > 0 || !flow.counts.is_empty()).collect();
         flows.sort_by(|a, b| a.edge.cmp(&b.edge));
@@ -245,15 +308,8 @@ impl Ledger {
             until: now,
             seconds,
             flows,
-            findings: None,
+            ..Window::default()
         }
-    }
-}
-
-fn others() -> Callee {
-    Callee {
-        name: OTHERS.to_owned(),
-        ..Callee::default()
     }
 }
 
@@ -294,12 +350,13 @@ mod tests {
         })
     }
 
-    fn web() -> Caller {
-        Caller {
+    fn web() -> Source {
+        let caller = Caller {
             zone: "east".to_owned(),
             namespace: String::new(),
             workload: "web".to_owned(),
-        }
+        };
+        Source { caller, identity: None }
     }
 
     fn only(window: &Window) -> (u64, u64) {
@@ -331,10 +388,11 @@ mod tests {
         }
         let now = NOW + KEPT * 2 - 1;
         assert_eq!(only(&ledger.window(now, 10, |_| true)).0, 10);
-        let hour = only(&ledger.window(now, KEPT, |_| true)).0;
+        let hour = ledger.unsaved(now - KEPT..u64::MAX, |_| true);
+        let hour: u64 = hour.iter().map(|(_, flow)| flow.counts.requests).sum();
         assert!((KEPT - LONG_STEP..=KEPT).contains(&hour), "{hour}");
         let series = ledger.edges.values().next().unwrap();
-        assert!(series.recent.len() <= 62 && series.older.len() <= 62);
+        assert!(series.recent.len() <= 62 && series.unsaved.len() <= 62);
         let silent = ledger.window(now + SILENT, 60, |_| true);
         assert_eq!(silent.flows[0].open, 0);
         ledger.forget(now + KEPT * 2);
@@ -342,15 +400,33 @@ mod tests {
     }
 
     #[test]
+    fn a_minute_stays_until_it_is_saved() {
+        let mut ledger = Ledger::default();
+        let source = Source {
+            identity: Some("spiffe://east/web".to_owned()),
+            ..web()
+        };
+        ledger.take(NOW + 59, &source, &report("web-1", 1, 5), service);
+        ledger.take(NOW + 60, &source, &report("web-1", 2, 7), service);
+        let unsaved = |ledger: &Ledger, end| -> Vec<(u64, u64, usize)> {
+            let minutes = ledger.unsaved(0..end, |_| true).into_iter();
+            minutes
+                .map(|(begin, flow)| (begin, flow.counts.requests, flow.identities.len()))
+                .collect()
+        };
+        assert_eq!(unsaved(&ledger, NOW + 60), [(NOW, 5, 1)]);
+        ledger.saved(NOW + 60);
+        assert_eq!(unsaved(&ledger, u64::MAX), [(NOW + 60, 7, 1)]);
+        assert_eq!(only(&ledger.window(NOW + 61, 60, |_| true)).0, 12);
+    }
+
+    #[test]
     fn edges_beyond_the_limit_are_summed() {
         let mut ledger = Ledger::default();
         for number in 0..MAX_EDGES + 10 {
-            let caller = Caller {
-                zone: "east".to_owned(),
-                namespace: String::new(),
-                workload: format!("w{number}"),
-            };
-            ledger.take(NOW, &caller, &report(&caller.workload, 1, 1), service);
+            let mut source = web();
+            source.caller.workload = format!("w{number}");
+            ledger.take(NOW, &source, &report(&source.caller.workload, 1, 1), service);
         }
         let window = ledger.window(NOW, 60, |_| true);
         assert_eq!(window.flows.len(), MAX_EDGES + 1);

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! Envoy's counters -> [`Report`] of one proxy -> [`Ledger`] of a zone -> [`Window`] -> [`Picture`] that users see
-//!                                                  |
+//!                                                  |-> [`history`] of minutes and hours -> [`Window`] -> [`Picture`], [`timeline`]
 //!                             [`alarm`] per edge <-+-> [`Findings`] -> [`alarms`] that users see, with their [`cause`]
 //! ```
 //! The caller's side counts: only there connections that fail are seen, and the proxy's token proves who it is.
@@ -13,11 +13,13 @@ pub mod alarms;
 pub mod cause;
 pub mod counts;
 pub mod edge;
+pub mod history;
 pub mod latency;
 pub mod ledger;
 pub mod lookout;
 pub mod picture;
 pub mod report;
+pub mod timeline;
 
 pub use counts::Counts;
 pub use edge::{Callee, Caller, Edge};

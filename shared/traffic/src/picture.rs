@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::counts::Counts;
 use crate::edge::{Callee, Caller, Edge};
-use crate::ledger::{Flow, KEPT, Window};
+use crate::ledger::{Flow, RECENT, Window};
 
 /// Edges of an answer, unless more are wanted.
 const SIZE: usize = 100;
@@ -24,8 +24,17 @@ pub struct Query {
     /// Name of a service, or of a workload that calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
+    /// Name of the workload that calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// The service that is called. Its name must fit; each other part only if it is not empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<Box<Callee>>,
     /// Seconds.
     pub window: u64,
+    /// Sums for each step of so many seconds are wanted, in place of edges.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<u64>,
     /// What got worse is wanted, and why, in place of numbers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub alarms: bool,
@@ -37,20 +46,41 @@ impl Default for Query {
             mesh: None,
             zone: None,
             service: None,
+            from: None,
+            to: None,
             window: WINDOW,
+            step: None,
             alarms: false,
         }
     }
 }
 
 impl Query {
-    /// The longest window.
-    pub const MAX_WINDOW: u64 = KEPT;
+    /// The longest window: a week.
+    pub const MAX_WINDOW: u64 = 7 * 24 * 3600;
+
+    /// Whether the answer comes from the zone's disk.
+    pub fn needs_history(&self) -> bool {
+        !self.alarms && (self.step.is_some() || self.window > RECENT)
+    }
 
     pub fn wants(&self, edge: &Edge) -> bool {
         let Edge { mesh, from, to } = edge;
         let is = |wanted: &Option<String>, found: [&String; 2]| wanted.as_ref().is_none_or(|wanted| found.contains(&wanted));
-        is(&self.mesh, [mesh, mesh]) && is(&self.zone, [&from.zone, &to.zone]) && is(&self.service, [&from.workload, &to.name])
+        let is_callee = |wanted: &Callee| {
+            let parts = [
+                (&wanted.kind, &to.kind),
+                (&wanted.zone, &to.zone),
+                (&wanted.namespace, &to.namespace),
+                (&wanted.port, &to.port),
+            ];
+            wanted.name == to.name && parts.iter().all(|(wanted, found)| wanted.is_empty() || wanted == found)
+        };
+        is(&self.mesh, [mesh, mesh])
+            && is(&self.zone, [&from.zone, &to.zone])
+            && is(&self.service, [&from.workload, &to.name])
+            && is(&self.from, [&from.workload, &from.workload])
+            && self.to.as_deref().is_none_or(is_callee)
     }
 }
 
@@ -198,7 +228,7 @@ fn ratio(part: u64, whole: u64) -> f64 {
 }
 
 impl Figures {
-    fn of(counts: &Counts, open: u64, seconds: u64) -> Self {
+    pub(crate) fn of(counts: &Counts, open: u64, seconds: u64) -> Self {
         let (calls, failed, refused) = (counts.calls(), counts.failed(), counts.refused());
         let quantile = |share| counts.latency.quantile(share).map(f64::trunc);
         let latency = quantile(0.5).zip(quantile(0.95)).zip(quantile(0.99));
@@ -342,6 +372,7 @@ mod tests {
             },
             open: 1,
             counts,
+            ..Flow::default()
         }
     }
 
@@ -354,7 +385,7 @@ mod tests {
                 flow("web", "payments", "http", 100, 5),
                 flow("shop", "payments", "grpc", 20, 0),
             ],
-            findings: None,
+            ..Window::default()
         }
     }
 
@@ -400,6 +431,16 @@ mod tests {
             ..query()
         };
         assert_eq!((wanted(zone("west")), wanted(zone("north"))), (3, 0));
+        let between = |from: &str, port: &str| Query {
+            from: Some(from.to_owned()).filter(|from| !from.is_empty()),
+            to: Some(Box::new(Callee {
+                name: "payments".to_owned(),
+                port: port.to_owned(),
+                ..Callee::default()
+            })),
+            ..query()
+        };
+        assert_eq!([between("", ""), between("web", ""), between("web", "grpc")].map(wanted), [2, 1, 0]);
     }
 
     #[test]

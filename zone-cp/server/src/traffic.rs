@@ -117,7 +117,12 @@ impl Traffic {
     pub fn take(&self, dataplane: &Resource, report: &Report) -> usize {
         let caller = self.caller(dataplane);
         let mut ledger = self.ledger.lock();
-        ledger.take(seconds(), &caller, report, |cluster| service(cluster, &report.mesh));
+        ledger.take(
+            seconds(),
+            &ursa_traffic::ledger::Source { caller, identity: None },
+            report,
+            |cluster| service(cluster, &report.mesh),
+        );
         ledger.reporters()
     }
 

@@ -1,4 +1,4 @@
-//! The calls of this zone's proxies as metrics: what a Prometheus needs to keep them longer than an hour.
+//! The calls of this zone's proxies as metrics: for a Prometheus. [`super::otlp`] sends the same ones.
 //! Names: <https://opentelemetry.io/docs/specs/semconv/http/http-metrics/>; those without a convention begin with `ursa`.
 use std::{fmt, sync::Arc};
 
@@ -14,9 +14,9 @@ use ursa_traffic::{Counts, Edge, Latency, Ledger};
 use super::seconds;
 
 /// Upper ends of the buckets, in seconds: those that the convention recommends.
-const BUCKETS: [f64; 14] = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0];
+pub(super) const BUCKETS: [f64; 14] = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0];
 
-/// See the module's text.
+/// Adds the calls to the metrics of a registry.
 #[derive(Debug)]
 pub(super) struct Calls(pub(super) Arc<Mutex<Ledger>>);
 
@@ -37,7 +37,7 @@ fn labels<'a>(edge: &'a Edge, more: Option<(&'static str, &'a str)>) -> Vec<(&'s
 }
 
 /// Sum, count and buckets of a latency. The sum is as exact as the buckets are: 5 %.
-fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
+pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
     let mut buckets: Vec<(f64, u64)> = BUCKETS.into_iter().chain([f64::INFINITY]).map(|end| (end, 0)).collect();
     let mut sum = 0.0;
     for (milliseconds, calls) in latency.iter() {
@@ -52,68 +52,88 @@ fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
     (sum, latency.calls(), buckets)
 }
 
-type Outcomes = fn(&Counts) -> [(&'static str, u64); 3];
+/// A counter of an edge, split by one attribute.
+pub(super) struct Counter {
+    /// As OpenTelemetry has it, with its unit; and as Prometheus has it.
+    pub name: &'static str,
+    pub unit: &'static str,
+    prometheus: &'static str,
+    pub help: &'static str,
+    pub attribute: &'static str,
+    pub values: fn(&Counts) -> Vec<(&'static str, u64)>,
+}
 
-/// Counters of calls by what came of them: name, help, name of the label, counts by its value.
-const COUNTERS: [(&str, &str, &str, Outcomes); 3] = [
-    (
-        "ursa_client_requests",
-        "HTTP requests that ended, by outcome",
-        "outcome",
-        |counts| {
+pub(super) const DURATION_HELP: &str = "How long the answers to HTTP requests took, as the caller's proxy saw it";
+pub(super) const OPEN_HELP: &str = "Connections to the called service that are open now";
+
+pub(super) const COUNTERS: [Counter; 3] = [
+    Counter {
+        name: "ursa.client.requests",
+        unit: "{request}",
+        prometheus: "ursa_client_requests",
+        help: "HTTP requests that ended, by outcome",
+        attribute: "outcome",
+        values: |counts| {
             let answered = counts.requests.saturating_sub(counts.status_4xx).saturating_sub(counts.status_5xx);
-            [
+            vec![
                 ("answered", answered),
                 ("refused", counts.status_4xx),
                 ("failed", counts.status_5xx),
             ]
         },
-    ),
-    (
-        "ursa_client_connections",
-        "Connections that were begun, by outcome",
-        "outcome",
-        |counts| {
+    },
+    Counter {
+        name: "ursa.client.connections",
+        unit: "{connection}",
+        prometheus: "ursa_client_connections",
+        help: "Connections that were begun, by outcome",
+        attribute: "outcome",
+        values: |counts| {
             let established = counts.connections.saturating_sub(counts.connect_failures);
-            [
+            vec![
                 ("established", established),
                 ("failed", counts.connect_failures),
                 ("no_endpoint", counts.no_endpoint),
             ]
         },
-    ),
-    (
-        "ursa_client_io_bytes",
-        "Bytes to and from the called service",
-        "direction",
-        |counts| [("sent", counts.sent_bytes), ("received", counts.received_bytes), ("", 0)],
-    ),
+    },
+    Counter {
+        name: "ursa.client.io",
+        unit: "By",
+        prometheus: "ursa_client_io_bytes",
+        help: "Bytes to and from the called service",
+        attribute: "direction",
+        values: |counts| vec![("sent", counts.sent_bytes), ("received", counts.received_bytes)],
+    },
 ];
 
 impl Collector for Calls {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let ledger = self.0.lock();
-        let now = seconds();
-        let help = "How long the answers to HTTP requests took, as the caller's proxy saw it";
-        let mut times = encoder.encode_descriptor("http_client_request_duration", help, Some(&Unit::Seconds), MetricType::Histogram)?;
-        for (edge, counts, _) in ledger.totals(now).filter(|(_, counts, _)| counts.requests > 0) {
-            let (sum, count, buckets) = histogram(&counts.latency);
+        // A copy: reports must not wait while the text is written.
+        let totals = self.0.lock().totals(seconds());
+        let mut times = encoder.encode_descriptor(
+            "http_client_request_duration",
+            DURATION_HELP,
+            Some(&Unit::Seconds),
+            MetricType::Histogram,
+        )?;
+        for total in totals.iter().filter(|total| total.counts.requests > 0) {
+            let (sum, count, buckets) = histogram(&total.counts.latency);
             times
-                .encode_family(&labels(edge, None))?
+                .encode_family(&labels(&total.edge, None))?
                 .encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
         }
-        for (name, help, label, outcomes) in COUNTERS {
-            let mut counters = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            for (edge, counts, _) in ledger.totals(now) {
-                for (outcome, count) in outcomes(counts).into_iter().filter(|(outcome, _)| !outcome.is_empty()) {
-                    ConstCounter::new(count).encode(counters.encode_family(&labels(edge, Some((label, outcome))))?)?;
+        for counter in COUNTERS {
+            let mut counters = encoder.encode_descriptor(counter.prometheus, counter.help, None, MetricType::Counter)?;
+            for total in &totals {
+                for (value, count) in (counter.values)(&total.counts) {
+                    ConstCounter::new(count).encode(counters.encode_family(&labels(&total.edge, Some((counter.attribute, value))))?)?;
                 }
             }
         }
-        let help = "Connections to the called service that are open now";
-        let mut open = encoder.encode_descriptor("http_client_open_connections", help, None, MetricType::Gauge)?;
-        for (edge, _, connections) in ledger.totals(now) {
-            ConstGauge::new(i64::try_from(connections).unwrap_or(i64::MAX)).encode(open.encode_family(&labels(edge, None))?)?;
+        let mut open = encoder.encode_descriptor("http_client_open_connections", OPEN_HELP, None, MetricType::Gauge)?;
+        for total in &totals {
+            ConstGauge::new(i64::try_from(total.open).unwrap_or(i64::MAX)).encode(open.encode_family(&labels(&total.edge, None))?)?;
         }
         Ok(())
     }
@@ -122,7 +142,7 @@ impl Collector for Calls {
 #[cfg(test)]
 mod tests {
     use prometheus_client::{encoding::text::encode, registry::Registry};
-    use ursa_traffic::{Callee, Caller, Report, report::Cluster};
+    use ursa_traffic::{Callee, Caller, Report, ledger::Source, report::Cluster};
 
     use super::*;
 
@@ -153,6 +173,10 @@ mod tests {
             workload: "we\"b".to_owned(),
         };
         let ledger = Arc::new(Mutex::new(Ledger::default()));
+        let web = Source {
+            caller: web,
+            identity: None,
+        };
         ledger.lock().take(seconds(), &web, &report, |name| {
             Some(Callee {
                 name: name.to_owned(),

@@ -1,0 +1,382 @@
+//! The past of a zone's traffic: a day of minutes and a week of hours, as rows for a database, and the sums that are made of them.
+//!
+//! ```text
+//! key     tier (1 byte) | shard (1 byte) | begin (8 bytes, big-endian, seconds since 1970)
+//! value   format (1 byte) | LZ4 block of the flows, in postcard
+//! ```
+//! The shard follows from the name of the called service, so a question about one service reads a sixteenth of the rows. Each row has the names of its
+//! edges, so the loss of one row does not touch the others.
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::counts::Counts;
+use crate::edge::{Callee, Caller, Edge};
+use crate::latency::Latency;
+use crate::ledger::{Flow, MAX_EDGES, MAX_IDENTITIES, Window};
+use crate::picture::Query;
+
+/// Rows that the edges of one minute or hour are spread over.
+pub const SHARDS: u8 = 16;
+/// Version of a row's value.
+const FORMAT: u8 = 1;
+/// Most edges of one sum; further ones are summed as `others`. More than a ledger has, because workloads come and go.
+const MAX_SUMMED: usize = 2 * MAX_EDGES;
+/// A longer window is summed from hours, in seconds.
+const FROM_MINUTES: u64 = 6 * 3600;
+
+/// How fine the numbers of a row are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum Tier {
+    Minutes = b'm',
+    Hours = b'h',
+}
+
+impl Tier {
+    pub const ALL: [Self; 2] = [Self::Minutes, Self::Hours];
+
+    /// Seconds of one row.
+    pub const fn length(self) -> u64 {
+        match self {
+            Self::Minutes => 60,
+            Self::Hours => 3600,
+        }
+    }
+
+    /// The longest window that it answers, in seconds.
+    pub const fn kept(self) -> u64 {
+        match self {
+            Self::Minutes => 24 * 3600,
+            Self::Hours => Query::MAX_WINDOW,
+        }
+    }
+
+    /// The begin of the row that this time is in.
+    pub fn begin(self, time: u64) -> u64 {
+        time - time % self.length()
+    }
+}
+
+/// Where a row is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    pub tier: Tier,
+    pub shard: u8,
+    pub begin: u64,
+}
+
+impl Key {
+    pub fn bytes(self) -> Vec<u8> {
+        [&[self.tier as u8, self.shard][..], &self.begin.to_be_bytes()].concat()
+    }
+
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let ([tier, shard], begin) = bytes.split_first_chunk()?;
+        Some(Self {
+            tier: Tier::ALL.into_iter().find(|known| *known as u8 == *tier)?,
+            shard: *shard,
+            begin: u64::from_be_bytes(begin.try_into().ok()?),
+        })
+    }
+}
+
+/// The shard of the calls to a service. Part of the stored form: it must never change.
+fn shard(service: &str) -> u8 {
+    let hash = service
+        .bytes()
+        .fold(0_u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+    hash.to_be_bytes().into_iter().fold(0, |folded, byte| folded ^ byte) % SHARDS
+}
+
+/// The flows of some time, each edge once.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sums(BTreeMap<Edge, (Counts, BTreeSet<String>)>);
+
+/// A flow as it is stored. A field that is added needs a new [`FORMAT`].
+#[derive(Serialize, Deserialize)]
+struct Record<'a> {
+    #[serde(borrow)]
+    names: [&'a str; 9],
+    #[serde(borrow)]
+    identities: Vec<&'a str>,
+    numbers: [u64; 11],
+    latency: Latency,
+}
+
+impl Sums {
+    pub fn add(&mut self, flow: Flow) {
+        let (edge, identities) = match self.0.len() < MAX_SUMMED || self.0.contains_key(&flow.edge) {
+            true => (flow.edge, flow.identities),
+            false => (flow.edge.into_others(), BTreeSet::new()),
+        };
+        let (counts, known) = self.0.entry(edge).or_default();
+        counts.add(&flow.counts);
+        for identity in identities {
+            if known.len() < MAX_IDENTITIES {
+                known.insert(identity);
+            }
+        }
+    }
+
+    pub fn into_flows(self) -> impl Iterator<Item = Flow> {
+        self.0.into_iter().map(|(edge, (counts, identities))| Flow {
+            edge,
+            open: 0,
+            counts,
+            identities,
+        })
+    }
+
+    /// The value of a row.
+    pub fn encode(&self) -> Vec<u8> {
+        let records = self.0.iter().map(|(Edge { mesh, from, to }, (counts, identities))| Record {
+            names: [
+                mesh,
+                &from.zone,
+                &from.namespace,
+                &from.workload,
+                &to.kind,
+                &to.zone,
+                &to.namespace,
+                &to.name,
+                &to.port,
+            ]
+            .map(String::as_str),
+            identities: identities.iter().map(String::as_str).collect(),
+            numbers: counts.numbers(),
+            latency: counts.latency.coarse(),
+        });
+        let plain = postcard::to_stdvec(&records.collect::<Vec<_>>()).expect("texts and numbers can always be written");
+        [&[FORMAT][..], &lz4_flex::compress_prepend_size(&plain)].concat()
+    }
+}
+
+/// The flows in the value of a row. `None`: it has another format, or is damaged.
+pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
+    let packed = value.strip_prefix(&[FORMAT])?;
+    let plain = lz4_flex::decompress_size_prepended(packed).ok()?;
+    let records: Vec<Record<'_>> = postcard::from_bytes(&plain).ok()?;
+    let flow = |record: Record<'_>| {
+        let [mesh, from_zone, from_namespace, workload, kind, zone, namespace, name, port] = record.names.map(str::to_owned);
+        let mut counts = Counts {
+            latency: record.latency,
+            ..Counts::default()
+        };
+        for (number, stored) in counts.numbers_mut().into_iter().zip(record.numbers) {
+            *number = stored;
+        }
+        let from = Caller {
+            zone: from_zone,
+            namespace: from_namespace,
+            workload,
+        };
+        let to = Callee {
+            kind,
+            zone,
+            namespace,
+            name,
+            port,
+        };
+        Flow {
+            edge: Edge { mesh, from, to },
+            open: 0,
+            counts,
+            identities: record.identities.into_iter().map(str::to_owned).collect(),
+        }
+    };
+    Some(records.into_iter().map(flow).collect())
+}
+
+/// What these minutes add to the rows of both tiers.
+pub fn rows(minutes: Vec<(u64, Flow)>) -> BTreeMap<Key, Sums> {
+    let mut rows: BTreeMap<Key, Sums> = BTreeMap::new();
+    for (minute, flow) in minutes {
+        let shard = shard(&flow.edge.to.name);
+        for tier in Tier::ALL {
+            let begin = tier.begin(minute);
+            rows.entry(Key { tier, shard, begin }).or_default().add(flow.clone());
+        }
+    }
+    rows
+}
+
+/// The answer to a question, while it is summed from rows.
+#[derive(Debug)]
+pub struct Reading {
+    query: Query,
+    now: u64,
+    /// The tier to read.
+    pub tier: Tier,
+    /// The begin of the first row to read. The window is rounded up to whole rows, or to whole steps.
+    pub from: u64,
+    sums: Sums,
+    steps: BTreeMap<u64, Counts>,
+}
+
+impl Reading {
+    pub fn new(query: Query, now: u64) -> Self {
+        let tier = match query.step {
+            Some(step) if step.is_multiple_of(Tier::Hours.length()) => Tier::Hours,
+            None if query.window > FROM_MINUTES => Tier::Hours,
+            _ => Tier::Minutes,
+        };
+        let from = now.saturating_sub(query.window.min(tier.kept()));
+        Self {
+            from: from - from % query.step.unwrap_or(0).max(tier.length()),
+            query,
+            now,
+            tier,
+            sums: Sums::default(),
+            steps: BTreeMap::new(),
+        }
+    }
+
+    /// The shards that can have wanted edges.
+    pub fn shards(&self) -> Vec<u8> {
+        self.query
+            .to
+            .as_ref()
+            .map_or_else(|| (0..SHARDS).collect(), |to| vec![shard(&to.name)])
+    }
+
+    /// Takes a flow of the row, or of the unsaved minute, that begins then.
+    pub fn add(&mut self, begin: u64, flow: Flow) {
+        if begin < self.from || !self.query.wants(&flow.edge) {
+            return;
+        }
+        match self.query.step {
+            Some(step) => self.steps.entry(begin - begin % step.max(1)).or_default().add(&flow.counts),
+            None => self.sums.add(flow),
+        }
+    }
+
+    /// The answer. `since`: the zone has no numbers of earlier times. `recent`: the edges of the last seconds, which have the open connections.
+    pub fn finish(mut self, since: u64, recent: Vec<Flow>) -> Window {
+        let mut open = BTreeMap::new();
+        for flow in recent.into_iter().filter(|flow| flow.open > 0 && self.query.step.is_none()) {
+            open.insert(flow.edge.clone(), flow.open);
+            // A connection that is quiet for the whole window is traffic too.
+            self.sums.add(Flow {
+                counts: Counts::default(),
+                ..flow
+            });
+        }
+        let flows = self.sums.into_flows().map(|flow| Flow {
+            open: open.get(&flow.edge).copied().unwrap_or(0),
+            ..flow
+        });
+        Window {
+            until: self.now,
+            seconds: self.now.saturating_sub(self.from.max(since)).max(1),
+            flows: flows.collect(),
+            steps: self.steps,
+            findings: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The begin of an hour.
+    const HOUR: u64 = 1_800_000_000;
+
+    fn flow(service: &str, requests: u64) -> Flow {
+        let mut flow = Flow::default();
+        flow.edge.mesh = "default".to_owned();
+        flow.edge.from.workload = "web".to_owned();
+        flow.edge.to.name = service.to_owned();
+        flow.counts.requests = requests;
+        flow
+    }
+
+    /// A release must read what an earlier one wrote: these bytes never change.
+    #[test]
+    fn the_stored_form_stays() {
+        let mut full = flow("shop", 0);
+        let Edge { from, to, .. } = &mut full.edge;
+        (from.zone, from.namespace) = ("a".into(), "b".into());
+        (to.kind, to.zone, to.namespace, to.port) = ("c".into(), "d".into(), "e".into(), "f".into());
+        for (number, value) in full.counts.numbers_mut().into_iter().zip(1..) {
+            *number = value;
+        }
+        full.counts.latency.count(5.0, 12);
+        full.identities.insert("id".to_owned());
+        let plain = b"\x01\x07default\x01a\x01b\x03web\x01c\x01d\x01e\x04shop\x01f\x01\x02id\x01\x02\x03\x04\x05\x06\x07\x08\x09\x0a\x0b\x01\x29\x0c";
+        let stored = [&[1][..], &lz4_flex::compress_prepend_size(plain)].concat();
+        assert_eq!(decode(&stored), Some(vec![full.clone()]));
+        assert_eq!(
+            (full.counts.requests, full.counts.status_5xx, full.counts.received_bytes),
+            (1, 3, 11)
+        );
+        let rows = rows(vec![(HOUR + 60, full)]);
+        let (key, sums) = rows.iter().find(|(key, _)| key.tier == Tier::Minutes).unwrap();
+        assert_eq!(key.bytes(), [b'm', 9, 0, 0, 0, 0, 0x6b, 0x49, 0xd2, 0x3c]);
+        assert_eq!((Key::parse(&key.bytes()), sums.encode()), (Some(*key), stored.clone()));
+        for damaged in [&stored[..stored.len() - 1], &stored[1..], &[]] {
+            assert_eq!(decode(damaged), None);
+        }
+    }
+
+    fn read(query: Query, now: u64) -> Window {
+        let minutes = (0..150).flat_map(|minute| [flow("shop", 1), flow("bank", 10)].map(|flow| (HOUR + 60 * minute, flow)));
+        let mut reading = Reading::new(query, now);
+        for (key, sums) in rows(minutes.collect()) {
+            if key.tier == reading.tier && reading.shards().contains(&key.shard) {
+                decode(&sums.encode())
+                    .unwrap()
+                    .into_iter()
+                    .for_each(|flow| reading.add(key.begin, flow));
+            }
+        }
+        reading.finish(HOUR, Vec::new())
+    }
+
+    #[test]
+    fn minutes_and_hours_give_the_same_sums() {
+        let now = HOUR + 150 * 60;
+        let sums = |window| {
+            let window = read(
+                Query {
+                    window,
+                    ..Query::default()
+                },
+                now,
+            );
+            (
+                window.seconds,
+                window.flows.iter().map(|flow| flow.counts.requests).collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(sums(590), (600, vec![100, 10]), "whole minutes");
+        assert_eq!(sums(FROM_MINUTES), (9000, vec![1500, 150]), "only since the zone counts");
+        assert_eq!(sums(Query::MAX_WINDOW), sums(FROM_MINUTES));
+        let steps = |step| {
+            let query = Query {
+                to: Some(flow("shop", 0).edge.to.into()),
+                window: 7200,
+                step: Some(step),
+                ..Query::default()
+            };
+            read(query, now).steps.values().map(|counts| counts.requests).collect::<Vec<_>>()
+        };
+        assert_eq!((steps(3600), steps(1800)), (vec![60, 60, 30], vec![30; 4]));
+    }
+
+    #[test]
+    fn edges_beyond_the_limit_are_summed() {
+        let mut sums = Sums::default();
+        (0..MAX_SUMMED + 7).for_each(|number| sums.add(flow(&number.to_string(), 1)));
+        let others = sums.into_flows().find(|flow| flow.edge.to == Callee::others()).unwrap();
+        assert_eq!(others.counts.requests, 7);
+    }
+
+    #[test]
+    fn services_are_spread_over_the_shards() {
+        let mut counts = [0; SHARDS as usize];
+        (0..1600).for_each(|number| counts[usize::from(shard(&format!("svc-{number}")))] += 1);
+        assert!(counts.iter().all(|count| (50..200).contains(count)), "{counts:?}");
+    }
+}

@@ -1,0 +1,42 @@
+//! Calls over time, as users see them: `GET /traffic/history`. Made of the [`Window`]s of one zone or of all.
+use crate::counts::Counts;
+use crate::ledger::Window;
+use crate::picture::Figures;
+
+/// The steps of the `window` before `now`, oldest first, each with its begin. Steps without calls are there too. The last one is not over, so its
+/// rate is that of the time so far. All times are seconds.
+pub fn of(zones: &[Window], now: u64, window: u64, step: u64) -> Vec<(u64, Figures)> {
+    let step = step.max(1);
+    let figures = |number: u64| {
+        let begin = number * step;
+        let mut sum = Counts::default();
+        zones
+            .iter()
+            .filter_map(|zone| zone.steps.get(&begin))
+            .for_each(|counts| sum.add(counts));
+        (begin, Figures::of(&sum, 0, (now - begin).clamp(1, step)))
+    };
+    (now.saturating_sub(window) / step..=now / step).map(figures).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zones_are_added_and_quiet_steps_are_there() {
+        let zone = |steps: &[(u64, u64)]| {
+            let counts = |requests| Counts {
+                requests,
+                ..Counts::default()
+            };
+            Window {
+                steps: steps.iter().map(|(begin, requests)| (*begin, counts(*requests))).collect(),
+                ..Window::default()
+            }
+        };
+        let steps = of(&[zone(&[(0, 1), (60, 60), (180, 30)]), zone(&[(60, 120)])], 190, 120, 60);
+        let rates: Vec<(u64, f64)> = steps.iter().map(|(begin, figures)| (*begin, figures.calls_per_second)).collect();
+        assert_eq!(rates, [(60, 3.0), (120, 0.0), (180, 3.0)]);
+    }
+}
