@@ -13,6 +13,7 @@ pub mod names;
 mod progress;
 pub mod questions;
 mod registrar;
+mod side_stream;
 mod succession;
 pub mod traffic;
 pub mod zone_acks;

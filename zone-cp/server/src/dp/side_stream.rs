@@ -1,0 +1,74 @@
+//! What the streams have in common that an Envoy opens beside its stream of configuration: [`super::hds`] and [`super::load`].
+
+use std::{pin::Pin, time::Duration};
+
+use futures::Stream;
+use time::OffsetDateTime;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use ursa_model::{Kind, ResourceKey};
+use ursa_runtime::{
+    error::Chain,
+    lease,
+    tasks::{OnExit, Tasks},
+};
+use ursa_zone_world::proxy::ProxyId;
+
+use super::{auth, registrar::Registrar};
+
+/// How long a client may take to say who it is, and its Dataplane to be there: its other stream brings it.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The server's messages on such a stream.
+pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+/// Where the server puts them.
+pub(super) type Sender<T> = mpsc::Sender<Result<T, Status>>;
+
+/// Runs `serve` as a task, until it ends or the control plane stops. Its error is the stream's last message.
+pub(super) fn spawn<T, F>(tasks: &Tasks, name: &'static str, serve: impl FnOnce(Sender<T>) -> F) -> Response<Answers<T>>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<(), Status>> + Send + 'static,
+{
+    let (sender, answers) = mpsc::channel(1);
+    let serving = Box::pin(serve(sender.clone()));
+    tasks.spawn(name, OnExit::Ignore, move |cancel| async move {
+        let ended = cancel.run_until_cancelled(serving).await;
+        if let Err(status) = ended.unwrap_or_else(|| Err(stopping())) {
+            // The client may be gone already: then nobody waits for the reason.
+            let _ = sender.send(Err(status)).await;
+        }
+    });
+    Response::new(Box::pin(ReceiverStream::new(answers)))
+}
+
+fn stopping() -> Status {
+    Status::unavailable("the zone control plane is stopping")
+}
+
+/// The dataplane token that a stream was opened with.
+pub(super) fn token<T>(request: &Request<T>) -> Option<String> {
+    request.metadata().get("authorization")?.to_str().ok().map(str::to_owned)
+}
+
+/// The client's first message; `None`: it left without one.
+pub(super) async fn first<T>(messages: &mut Streaming<T>) -> Result<Option<T>, Status> {
+    let first = lease::within(PATIENCE, messages.message()).await;
+    first.map_err(|_| Status::deadline_exceeded(format!("no request within {PATIENCE:?}")))?
+}
+
+/// Waits for the Dataplane of the node, and checks that the token may speak for it.
+pub(super) async fn authenticate(registrar: &Registrar, node_id: &str, token: Option<&str>) -> Result<(ProxyId, ResourceKey), Status> {
+    let proxy = ProxyId::parse(node_id).ok_or_else(|| Status::invalid_argument(format!("node id {node_id:?} is not <mesh>.<name>")))?;
+    let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).map_err(|e| Status::invalid_argument(e.to_string()))?;
+    let mut views = registrar.views.clone();
+    let view = match lease::within(PATIENCE, views.wait_for(|view| view.get(&key).is_some())).await {
+        Ok(view) => view.map_err(|_| stopping())?.clone(),
+        Err(_) => registrar.view(),
+    };
+    let stored = view.get(&key).ok_or_else(|| Status::not_found(format!("{key} does not exist")))?;
+    auth::may_speak_for(&view, &proxy, stored, token, OffsetDateTime::now_utc())
+        .map_err(|e| Status::unauthenticated(Chain(&e).to_string()))?;
+    Ok((proxy, key))
+}
