@@ -326,7 +326,7 @@ impl Zone {
             metrics: XdsMetrics::default(),
             stages: Stages::new(1024),
             events: Recorder::default(),
-            traffic: Traffic::new(zone),
+            traffic: Traffic::new(zone, &Default::default(), None),
             tasks: tasks.clone(),
             require_token: false,
         };

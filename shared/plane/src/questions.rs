@@ -26,6 +26,8 @@ const REST: usize = 1024;
 
 /// How long a zone may take to tell its traffic. It has the answer at hand; a page that is open waits for it again and again.
 const TRAFFIC_PATIENCE: Duration = Duration::from_secs(2);
+/// The same for an answer from its disk.
+const HISTORY_PATIENCE: Duration = Duration::from_secs(10);
 /// Whoever asks for the same traffic within this time gets the same answer: many people may have the page open.
 const SAME: Duration = Duration::from_secs(1);
 
@@ -135,10 +137,12 @@ async fn traffic_of(questions: ZoneQuestions, zone: String, query: Query) -> Res
     if let Some((_, why)) = before.filter(|(at, _)| at.elapsed() < AGAIN) {
         return Err(why);
     }
-    let silent = questions.silent.clone();
+    let (silent, needs_history) = (questions.silent.clone(), query.needs_history());
     let told = ask_for_traffic(questions, zone.clone(), query).await;
     match &told {
         Ok(_) => silent.lock().remove(&zone),
+        // A zone with a slow disk still has its newest numbers.
+        Err(_) if needs_history => None,
         Err(why) => silent.lock().insert(zone, (Instant::now(), why.clone())),
     };
     told
@@ -154,8 +158,13 @@ async fn ask_for_traffic(questions: ZoneQuestions, zone: String, query: Query) -
         reason,
     };
     let name: ZoneName = zone.parse().map_err(|_| missing("its name is invalid".to_owned()))?;
-    let answer = within(TRAFFIC_PATIENCE, questions.ask_zone(&name, nobody, Question::Traffic(query))).await;
-    let answer = answer.map_err(|_| missing(format!("it did not answer within {TRAFFIC_PATIENCE:?}")))?;
+    let patience = if query.needs_history() {
+        HISTORY_PATIENCE
+    } else {
+        TRAFFIC_PATIENCE
+    };
+    let answer = within(patience, questions.ask_zone(&name, nobody, Question::Traffic(query))).await;
+    let answer = answer.map_err(|_| missing(format!("it did not answer within {patience:?}")))?;
     let answer = answer.map_err(|why| missing(why.to_string()))?;
     serde_json::from_slice(&answer).map_err(|_| missing("its control plane is of another version".to_owned()))
 }

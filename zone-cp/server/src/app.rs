@@ -45,7 +45,7 @@ use crate::{
     reconcile::Reconciler,
     standby,
     to_store::{Propose, ToStore},
-    traffic::Traffic,
+    traffic::{Settings, Traffic},
 };
 
 /// Keepalive of the connection to the global. A stock global answers faster PINGs by closing it.
@@ -159,12 +159,7 @@ async fn serve(
     host.tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
     host.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));
     let desk = Desk::default();
-    let traffic = Traffic::new(zone.clone());
-    traffic.register(&mut host.registry.lock());
-    let counting = traffic.clone();
-    let (seen, events) = (world_views.clone(), host.events.clone());
-    host.tasks
-        .spawn("traffic", OnExit::Shutdown, |cancel| counting.run(seen, events, cancel));
+    let traffic = count_traffic(host, &zone, &config.traffic, world_views.clone())?;
     let inspection = Arc::new(Inspection::new(
         world_views.clone(),
         connections.clone(),
@@ -231,6 +226,19 @@ async fn serve(
     }
     info!(%zone, api = %config.api.address, proxies = %config.dp_server.address, "the zone control plane is ready");
     Ok(())
+}
+
+/// Starts the tasks around the zone's traffic: alarms, history and metrics.
+fn count_traffic(host: &Host, zone: &ZoneName, settings: &Settings, worlds: watch::Receiver<Arc<World>>) -> Result<Traffic> {
+    let traffic = Traffic::new(zone.clone(), settings, host.plane.store.local().cloned());
+    if settings.prometheus {
+        traffic.register(&mut host.registry.lock());
+    }
+    let (watching, saving, events) = (traffic.clone(), traffic.clone(), host.events.clone());
+    host.tasks
+        .spawn("traffic", OnExit::Shutdown, |cancel| watching.run(worlds, events, cancel));
+    host.tasks.spawn("traffic-history", OnExit::Shutdown, |cancel| saving.save(cancel));
+    Ok(traffic)
 }
 
 /// What proxies are served from.
@@ -301,6 +309,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
     let counted = Reports {
         registrar: registrar.clone(),
         connections: connections.clone(),
+        worlds: worlds.clone(),
         traffic: traffic.clone(),
     };
     let limiter = RateLimiter::new(registrar.clone(), quotas);

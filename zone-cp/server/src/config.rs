@@ -11,6 +11,8 @@ use ursa_runtime::{
 };
 use ursa_zone_kubernetes as kubernetes;
 
+use crate::traffic;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
@@ -27,6 +29,7 @@ pub struct Config {
     /// Default of the zone: 10,000 revisions, 7 days.
     pub history: History,
     pub events: Events,
+    pub traffic: traffic::Settings,
     pub store: Store,
     pub api: Listen,
     pub login: Login,
@@ -75,6 +78,7 @@ impl Default for Config {
                 max_age: Duration::from_secs(7 * 24 * 3600),
             },
             events: Events::default(),
+            traffic: traffic::Settings::default(),
             store: Store::default(),
             api: Listen::everywhere(5682),
             login: Login::default(),
@@ -111,6 +115,7 @@ impl Config {
         self.tls.validate(&mut problems);
         self.history.validate(&mut problems);
         self.events.validate(&mut problems);
+        self.traffic.validate(&mut problems);
         self.login.validate(&mut problems);
         self.store.validate(&mut problems);
         self.encryption.validate(&mut problems);

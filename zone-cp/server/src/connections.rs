@@ -28,7 +28,7 @@ use ursa_zone_world::{
     reads::Reads,
     world::World,
 };
-use ursa_zone_xds::snapshot::Settings;
+use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
 
 mod contests;
 pub mod door;
@@ -70,6 +70,8 @@ struct StreamState {
     names: watch::Sender<Option<Arc<Records>>>,
     /// What a MeshMetric says to its program. `None`: its Envoy has not taken any configuration yet.
     metrics: watch::Sender<Option<Arc<Settings>>>,
+    /// Its newest configuration. `None`: the first one is not built yet.
+    served: Mutex<Option<Arc<ProxySnapshot>>>,
     /// The way to the admin interface of its Envoy, if somebody asked for it.
     door: Mutex<Option<Arc<Door>>>,
 }
@@ -89,6 +91,11 @@ impl Connection {
     /// Whether its Envoy has taken its listeners, so that it can be sent traffic.
     pub fn is_serving(&self) -> bool {
         self.state.serving.load(Ordering::Acquire)
+    }
+
+    /// Its newest configuration, once there is one.
+    pub fn served(&self) -> Option<Arc<ProxySnapshot>> {
+        self.state.served.lock().clone()
     }
 
     /// Completes when the stream has ended.
@@ -311,6 +318,11 @@ impl Registration {
         if !self.state.serving.swap(true, Ordering::AcqRel) {
             self.connections.0.hint.notify_one();
         }
+    }
+
+    /// Notes its newest configuration.
+    pub(crate) fn serves(&self, snapshot: Arc<ProxySnapshot>) {
+        *self.state.served.lock() = Some(snapshot);
     }
 
     /// Its Envoy is about to change from the names that it has to these. Until it has, only those in both are told.

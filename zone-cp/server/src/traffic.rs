@@ -1,20 +1,35 @@
 //! The traffic of this zone: what its proxies count of their calls, which of it got worse, and which change did it.
-//! In: reports of proxies, and what they are sent. Out: the newest of it, for the REST API and the global control plane; events. Kept in memory only.
+//! In: reports of proxies, and what they are sent. Out: answers for the REST API and the global control plane; events; metrics.
+//! An orderly end loses no call; a crash loses those of the last minute.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
+use archive::Archive;
 use metrics::Calls;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
+use tracing::{info, warn};
 use ursa_model::{Kind, Kri, Resource, Timestamp, ZoneName, labels};
-use ursa_runtime::{CancellationToken, heartbeat};
+use ursa_runtime::{CancellationToken, error::Chain, heartbeat, lease::within};
 use ursa_state::events::{Recorder, Subject};
+use ursa_store::local::Local;
 use ursa_traffic::{
-    Callee, Caller, Ledger, Query, Report, Window,
+    Callee, Caller, Edge, Ledger, Query, Report, Window,
+    alarm::Watch,
     alarms::{self, Alarm, Key},
     cause::Revision,
+    history::Tier,
+    ledger::{Flow, MAX_EDGES, Source},
     lookout::{self, Lookout, Touch},
+    picture::Missing,
 };
 use ursa_zone_world::{
     proxy::ProxyId,
@@ -26,18 +41,32 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsType},
 };
 
+mod archive;
 mod metrics;
+mod settings;
 mod told;
+
+pub use settings::Settings;
 
 /// Seconds of which alarms show the numbers.
 const MINUTE: u64 = 60;
+/// Seconds of the history from which alarms learn what is usual, at the start.
+const RECALLED: u64 = 70 * 60;
+/// How often the saver looks whether a minute is over.
+const SAVE: Duration = Duration::from_secs(5);
+/// Longest time for an answer from the history. The global control plane waits a second longer.
+const READ: Duration = Duration::from_secs(9);
 
-/// See the module's text. Clones share it.
+/// The calls of one zone. Clones share them.
 #[derive(Clone)]
 pub struct Traffic {
     zone: ZoneName,
     ledger: Arc<Mutex<Ledger>>,
     lookout: Arc<Mutex<Lookout>>,
+    archive: Arc<Archive>,
+    is_enabled: bool,
+    /// The last minutes are being saved: a report that came now would be lost.
+    is_closed: Arc<AtomicBool>,
 }
 
 fn seconds() -> u64 {
@@ -97,12 +126,22 @@ fn services_of(world: &World, mesh: &str, workload: &str) -> Vec<Callee> {
 }
 
 impl Traffic {
-    pub fn new(zone: ZoneName) -> Self {
+    /// `local`: where the history is kept; without it, there is the last hour.
+    pub fn new(zone: ZoneName, settings: &Settings, local: Option<Local>) -> Self {
+        let ledger: Arc<Mutex<Ledger>> = Arc::default();
         Self {
             zone,
-            ledger: Arc::default(),
+            archive: Arc::new(Archive::new(ledger.clone(), local, settings.max_bytes, seconds())),
+            ledger,
             lookout: Arc::default(),
+            is_enabled: settings.enabled,
+            is_closed: Arc::default(),
         }
+    }
+
+    /// Whether proxies shall report their calls.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
     }
 
     fn caller(&self, dataplane: &Resource) -> Caller {
@@ -113,17 +152,22 @@ impl Traffic {
         }
     }
 
-    /// Takes the report of a proxy, which has been checked. Returns how many proxies report.
-    pub fn take(&self, dataplane: &Resource, report: &Report) -> usize {
-        let caller = self.caller(dataplane);
+    /// Takes the report of a proxy, which has been checked. Only calls to the clusters in `served` count. Returns how many proxies report; `None`:
+    /// this control plane is stopping, and the proxy has to tell the next one.
+    pub fn take(&self, dataplane: &Resource, identity: Option<String>, served: &ProxySnapshot, report: &Report) -> Option<usize> {
+        let source = Source {
+            caller: self.caller(dataplane),
+            identity,
+        };
+        let clusters = served.of(XdsType::Cluster);
+        let called = |cluster: &str| clusters.contains_key(cluster).then(|| service(cluster, &report.mesh))?;
         let mut ledger = self.ledger.lock();
-        ledger.take(
-            seconds(),
-            &ursa_traffic::ledger::Source { caller, identity: None },
-            report,
-            |cluster| service(cluster, &report.mesh),
-        );
-        ledger.reporters()
+        // Read under the lock: the saver sets it before it takes the last minutes.
+        if self.is_closed.load(Ordering::Acquire) {
+            return None;
+        }
+        ledger.take(seconds(), &source, report, called);
+        Some(ledger.reporters())
     }
 
     /// Notes that a proxy was sent these resources because of a change.
@@ -155,8 +199,27 @@ impl Traffic {
         }
     }
 
-    pub fn window(&self, query: &Query) -> Window {
-        self.ledger.lock().window(seconds(), query.window, |edge| query.wants(edge))
+    /// The answer to a question of the REST API or of the global control plane.
+    ///
+    /// # Errors
+    /// The zone counts no calls, or its history cannot be read.
+    pub async fn answer(&self, world: &World, query: &Query) -> Result<Window, Missing> {
+        let missing = |reason: String| Missing {
+            zone: self.zone.to_string(),
+            reason,
+        };
+        if !self.is_enabled {
+            return Err(missing("its setting traffic.enabled is false".to_owned()));
+        }
+        if query.alarms {
+            return Ok(self.findings(world, query));
+        }
+        if !query.needs_history() {
+            return Ok(self.ledger.lock().window(seconds(), query.window, |edge| query.wants(edge)));
+        }
+        let read = within(READ, self.archive.read(query, seconds())).await;
+        let read = read.map_err(|_| missing("its history was not read in time: ask for one service, or for steps of hours".to_owned()))?;
+        read.map_err(|error| missing(format!("its history cannot be read: {error}")))
     }
 
     /// Shows the counts of all calls beside the other metrics of this control plane.
@@ -165,7 +228,7 @@ impl Traffic {
     }
 
     /// The trouble of this zone, and the changes that may be the reason.
-    pub fn findings(&self, world: &World, query: &Query) -> Window {
+    fn findings(&self, world: &World, query: &Query) -> Window {
         let now = seconds();
         let ledger = self.ledger.lock();
         let findings = self.lookout.lock().findings(
@@ -181,9 +244,54 @@ impl Traffic {
         }
     }
 
+    /// Saves each minute when it is over, and the rest when cancelled.
+    pub async fn save(self, cancel: CancellationToken) {
+        let mut ticker = heartbeat::every(SAVE, &cancel);
+        let (mut saved, mut has_failed) = (0, false);
+        loop {
+            let goes_on = ticker.tick().await;
+            self.is_closed.store(!goes_on, Ordering::Release);
+            let now = seconds();
+            let before = if goes_on { Tier::Minutes.begin(now) } else { u64::MAX };
+            if std::mem::replace(&mut saved, before) == before {
+                continue;
+            }
+            let done = self.archive.save(now, before).await;
+            match &done {
+                Err(error) if !has_failed => {
+                    warn!(error = %Chain(error), "the history of calls cannot be saved; the last hour is kept in memory")
+                }
+                Ok(()) if has_failed => info!("the history of calls is saved again"),
+                _ => {}
+            }
+            has_failed = done.is_err();
+            if !goes_on {
+                return;
+            }
+        }
+    }
+
+    /// Lets alarms learn from the history what is usual, so that trouble that began before this start does not become it.
+    async fn recall(&self) {
+        let learn = |watches: &mut HashMap<Edge, Watch>, flow: Flow| {
+            if watches.len() < MAX_EDGES || watches.contains_key(&flow.edge) {
+                watches.entry(flow.edge).or_default().recall(MINUTE, &flow.counts);
+            }
+        };
+        let now = seconds();
+        // Without it they learn from the next two minutes; the saver tells what is wrong with the disk.
+        let watches = self.archive.minutes(now.saturating_sub(RECALLED), HashMap::new(), learn).await;
+        for (edge, watch) in watches.unwrap_or_default() {
+            let edge = Arc::new(edge);
+            self.ledger.lock().recall(now, edge.clone());
+            self.lookout.lock().recall(edge, watch);
+        }
+    }
+
     /// Looks for trouble, and tells it as events, until cancelled.
     pub async fn run(self, worlds: watch::Receiver<Arc<World>>, events: Recorder, cancel: CancellationToken) {
-        let mut ticker = heartbeat::every(std::time::Duration::from_secs(lookout::STEP), &cancel);
+        cancel.run_until_cancelled(self.recall()).await;
+        let mut ticker = heartbeat::every(Duration::from_secs(lookout::STEP), &cancel);
         let mut told: BTreeMap<Key, Alarm> = BTreeMap::new();
         while ticker.tick().await {
             let now = seconds();

@@ -515,7 +515,10 @@ impl StreamTask<'_> {
 
     async fn handle(&mut self, event: Event) -> Result<(), Status> {
         let global = match &event {
-            Event::Snapshot(snapshot) => snapshot.global,
+            Event::Snapshot(snapshot) => {
+                self.registration.serves(snapshot.clone());
+                snapshot.global
+            }
             Event::Retry => None,
             Event::Request(request) => {
                 if let Some(kind) = XdsType::by_type_url(&request.type_url) {

@@ -1,6 +1,8 @@
 //! `POST /traffic`: what a proxy has counted of its calls. Ours; a stock control plane answers 404. The form is in [`ursa_traffic::report`].
 //! In: reports of the programs beside an Envoy, with their dataplane tokens. Out: when the next one is wanted.
-//! Invariant: a proxy reports only calls that begin at itself.
+//! Invariant: a proxy reports only calls that begin at itself, and lead to clusters that it was given.
+
+use std::sync::Arc;
 
 use axum::{
     Json, Router,
@@ -11,9 +13,10 @@ use axum::{
     routing::post,
 };
 use time::OffsetDateTime;
-use ursa_model::{Kind, ResourceKey, labels};
+use tokio::sync::watch;
+use ursa_model::{Kind, Resource, ResourceKey, labels};
 use ursa_traffic::report::{MAX_BYTES, MAX_CLUSTERS, Received, Report};
-use ursa_zone_world::proxy::ProxyId;
+use ursa_zone_world::{proxy::ProxyId, world::World};
 
 use super::{auth, held, registrar::Registrar};
 use crate::{connections::Connections, traffic::Traffic};
@@ -30,7 +33,28 @@ const NEVER_MIND: u64 = 30;
 pub struct Reports {
     pub registrar: Registrar,
     pub connections: Connections,
+    pub worlds: watch::Receiver<Arc<World>>,
     pub traffic: Traffic,
+}
+
+impl Reports {
+    /// Counts the report of a proxy that has proved who it is. Returns the seconds until its next one; `None`: it cannot be counted now, because the
+    /// proxy has no configuration from this control plane yet, or this control plane is stopping.
+    pub(super) fn count(&self, proxy: &ProxyId, dataplane: &Resource, report: &Report) -> Option<u64> {
+        // What passes through an ingress or egress was counted by the caller's own proxy.
+        let passes_on = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS];
+        if passes_on.iter().any(|label| dataplane.label(label).is_some()) {
+            return Some(NEVER_MIND);
+        }
+        let served = self.connections.now().get(proxy)?.served()?;
+        let identity = self.worlds.borrow().svids.get(proxy).map(|svid| svid.spiffe_id.clone());
+        let proxies = self.traffic.take(dataplane, identity, &served, report)?;
+        Some(
+            u64::try_from(proxies / PROXIES_PER_SECOND)
+                .unwrap_or(PAUSE.1)
+                .clamp(PAUSE.0, PAUSE.1),
+        )
+    }
 }
 
 /// The route, to be served beside ADS.
@@ -42,6 +66,9 @@ pub fn router(reports: Reports) -> Router {
 }
 
 async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
+    if !reports.traffic.is_enabled() {
+        return (StatusCode::NOT_FOUND, "this zone counts no calls: traffic.enabled is false").into_response();
+    }
     let report: Report = match held::read(&body) {
         Ok(report) => report,
         Err(answer) => return answer,
@@ -55,27 +82,18 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
     let view = reports.registrar.view();
     let token = report.dataplane_token.as_deref();
     let now = OffsetDateTime::now_utc();
-    let refuse = |denied| held::refuse(&reports.connections, "the report of calls", &proxy, &denied);
-    if let Err(denied) = auth::is_of_mesh(&view, &proxy, token, now) {
-        return refuse(denied);
-    }
     let key = ResourceKey::new(Kind::Dataplane, &report.mesh, &report.name).ok();
-    let Some(dataplane) = key.and_then(|key| view.get(&key)) else {
-        // It comes with the proxy's connection, so the report is sent again.
-        return (StatusCode::SERVICE_UNAVAILABLE, "this Dataplane is not known yet").into_response();
+    let dataplane = key.and_then(|key| view.get(&key));
+    let allowed = match dataplane {
+        Some(dataplane) => auth::may_speak_for(&view, &proxy, dataplane, token, now),
+        None => auth::is_of_mesh(&view, &proxy, token, now),
     };
-    if let Err(denied) = auth::may_speak_for(&view, &proxy, dataplane, token, now) {
-        return refuse(denied);
+    if let Err(denied) = allowed {
+        return held::refuse(&reports.connections, "the report of calls", &proxy, &denied);
     }
-    // What passes through an ingress or egress was counted by the caller's own proxy.
-    let passes_on = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS];
-    if passes_on.iter().any(|label| dataplane.label(label).is_some()) {
-        return Json(Received { next: NEVER_MIND }).into_response();
+    match dataplane.and_then(|dataplane| reports.count(&proxy, dataplane, &report)) {
+        Some(next) => Json(Received { next }).into_response(),
+        // The proxy sends the same report again.
+        None => (StatusCode::SERVICE_UNAVAILABLE, "this proxy is not connected here now").into_response(),
     }
-    let proxies = reports.traffic.take(dataplane, &report);
-    let next = u64::try_from(proxies / PROXIES_PER_SECOND).unwrap_or(PAUSE.1);
-    Json(Received {
-        next: next.clamp(PAUSE.0, PAUSE.1),
-    })
-    .into_response()
 }

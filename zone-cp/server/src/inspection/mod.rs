@@ -130,10 +130,7 @@ impl Respondent for Inspection {
     fn traffic(&self, query: Query) -> question::Traffic {
         // Not within the expression below, which would hold up the next world.
         let world = self.worlds.borrow().clone();
-        let window = match query.alarms {
-            true => self.traffic.findings(&world, &query),
-            false => self.traffic.window(&query),
-        };
-        Box::pin(std::future::ready(vec![Ok(window)]))
+        let traffic = self.traffic.clone();
+        Box::pin(async move { vec![traffic.answer(&world, &query).await] })
     }
 }

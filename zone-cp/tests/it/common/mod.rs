@@ -179,7 +179,7 @@ impl TestZone {
             metrics: metrics.clone(),
             stages: Stages::new(1024),
             events: events.clone(),
-            traffic: Traffic::new(zone),
+            traffic: Traffic::new(zone, &Default::default(), None),
             tasks: tasks.clone(),
             require_token: true,
         };

@@ -211,7 +211,7 @@ impl Life {
         let limiter = RateLimiter::new(registrar.clone(), self.quotas.clone());
         let taking = limiter.clone();
         tasks.spawn("quotas", OnExit::Shutdown, |cancel| taking.run(cancel));
-        let traffic = Counted::new(zone.clone());
+        let traffic = Counted::new(zone.clone(), &Default::default(), None);
         let inspection = Inspection::new(
             world_views.clone(),
             connections.clone(),

@@ -1,0 +1,249 @@
+//! Keeps the [`history`] of the zone's traffic in the node's own database, and answers questions about it.
+//! In: the minutes of the ledger. Out: sums of what is saved and what is not saved yet.
+//! Invariant: a minute is counted once. One lock covers both its move from the ledger to the disk and each reading.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use ursa_store::local::{Batch, Error, Local, Table};
+use ursa_traffic::{
+    Ledger, Query, Window,
+    history::{self, Key, Reading, SHARDS, Sums, Tier},
+    ledger::{Flow, RECENT},
+};
+
+/// Rows stay this much longer than the longest window, in seconds: a window is rounded up.
+const MARGIN: u64 = 3600;
+
+/// The history of one zone.
+pub(super) struct Archive {
+    ledger: Arc<Mutex<Ledger>>,
+    /// `None`: there are only the minutes in the ledger.
+    local: Option<Local>,
+    max_bytes: u64,
+    /// When this process began to count.
+    started: u64,
+    rows: tokio::sync::Mutex<Rows>,
+}
+
+/// The rows that are on the disk.
+#[derive(Default)]
+struct Rows {
+    /// [`Local::emptied`] when the sizes were read; `None`: they were not read yet.
+    read_at: Option<u64>,
+    /// Bytes in each shard, by tier and begin.
+    sizes: BTreeMap<(Tier, u64), [u64; SHARDS as usize]>,
+}
+
+impl Rows {
+    fn set(&mut self, key: Key, bytes: usize) {
+        if let Some(size) = self.sizes.entry((key.tier, key.begin)).or_default().get_mut(usize::from(key.shard)) {
+            *size = bytes as u64;
+        }
+    }
+
+    fn oldest(&self, tier: Tier) -> Option<u64> {
+        self.sizes.range((tier, 0)..=(tier, u64::MAX)).next().map(|((_, begin), _)| *begin)
+    }
+
+    /// Since when a tier has numbers. The oldest hour may be a part of one: its minutes tell that, while they are there.
+    fn since(&self, tier: Tier) -> Option<u64> {
+        let oldest = self.oldest(tier)?;
+        let minute = self.oldest(Tier::Minutes).filter(|minute| tier.begin(*minute) == oldest);
+        Some(minute.unwrap_or(oldest))
+    }
+
+    /// Forgets the rows that are too old, then the oldest of the larger tier until the rest fits: neither tier pushes the other one out.
+    /// Returns their keys.
+    fn expire(&mut self, now: u64, max_bytes: u64) -> Vec<Key> {
+        let mut gone = Vec::new();
+        let mut take = |rows: &mut Self, tier: Tier, begin: u64| -> u64 {
+            let sizes = rows.sizes.remove(&(tier, begin)).unwrap_or_default();
+            gone.extend(
+                (0..SHARDS)
+                    .zip(sizes)
+                    .filter(|(_, size)| *size > 0)
+                    .map(|(shard, _)| Key { tier, shard, begin }),
+            );
+            sizes.iter().sum()
+        };
+        for tier in Tier::ALL {
+            while let Some(begin) = self.oldest(tier).filter(|begin| begin + tier.kept() + MARGIN < now) {
+                take(self, tier, begin);
+            }
+        }
+        let bytes_of = |tier| {
+            self.sizes
+                .range((tier, 0)..=(tier, u64::MAX))
+                .flat_map(|(_, sizes)| sizes)
+                .sum::<u64>()
+        };
+        let [mut minutes, mut hours] = [Tier::Minutes, Tier::Hours].map(bytes_of);
+        while minutes + hours > max_bytes {
+            let (tier, bytes) = if minutes >= hours {
+                (Tier::Minutes, &mut minutes)
+            } else {
+                (Tier::Hours, &mut hours)
+            };
+            let Some(begin) = self.oldest(tier) else { break };
+            *bytes -= take(self, tier, begin);
+        }
+        gone
+    }
+}
+
+/// The keys of one shard from this time on.
+fn range(tier: Tier, shard: u8, from: u64) -> (Vec<u8>, Vec<u8>) {
+    let key = |begin| Key { tier, shard, begin }.bytes();
+    (key(from), key(u64::MAX))
+}
+
+/// Passes the flows of a row on, with the row's begin. A row of a later version is left out.
+fn flows_of(key: &[u8], value: &[u8], mut see: impl FnMut(u64, Flow)) {
+    if let Some((key, flows)) = Key::parse(key).zip(history::decode(value)) {
+        flows.into_iter().for_each(|flow| see(key.begin, flow));
+    }
+}
+
+impl Archive {
+    pub(super) fn new(ledger: Arc<Mutex<Ledger>>, local: Option<Local>, max_bytes: u64, now: u64) -> Self {
+        Self {
+            ledger,
+            local,
+            max_bytes,
+            started: now,
+            rows: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Takes the lock. Reads the sizes of the rows, if that was not done since the database was last opened anew.
+    async fn lock(&self, local: &Local) -> Result<tokio::sync::MutexGuard<'_, Rows>, Error> {
+        let mut rows = self.rows.lock().await;
+        if rows.read_at != Some(local.emptied()) {
+            let mut found = Rows::default();
+            for (tier, shard) in Tier::ALL.into_iter().flat_map(|tier| (0..SHARDS).map(move |shard| (tier, shard))) {
+                let note =
+                    |found: &mut Rows, key: &[u8], value: &[u8]| Key::parse(key).into_iter().for_each(|key| found.set(key, value.len()));
+                found = local.fold(Table::Traffic, range(tier, shard, 0), found, note).await?;
+            }
+            found.read_at = Some(local.emptied());
+            *rows = found;
+        }
+        Ok(rows)
+    }
+
+    /// Moves the minutes that begin before `before` from the ledger to the disk, and deletes what is too old or too much. After an error the minutes
+    /// are still in the ledger.
+    pub(super) async fn save(&self, now: u64, before: u64) -> Result<(), Error> {
+        let Some(local) = &self.local else { return Ok(()) };
+        let mut rows = self.lock(local).await?;
+        let (ledger, is_kept) = (self.ledger.clone(), self.max_bytes > 0);
+        let new = tokio::task::spawn_blocking(move || {
+            let minutes = ledger.lock().unsaved(0..before, |_| is_kept);
+            history::rows(minutes)
+        });
+        let mut batch = Batch::default();
+        // Until the batch is applied, the sizes may differ from those on the disk.
+        let read_at = rows.read_at.take();
+        for (key, sums) in new.await.map_err(|_| Error::Closed)? {
+            let add = |sums: &mut Sums, key: &[u8], value: &[u8]| flows_of(key, value, |_, flow| sums.add(flow));
+            let value = local.fold(Table::Traffic, (key.bytes(), key.bytes()), sums, add).await?.encode();
+            rows.set(key, value.len());
+            batch.put(Table::Traffic, &key.bytes(), value);
+        }
+        for key in rows.expire(now, self.max_bytes) {
+            batch.remove(Table::Traffic, &key.bytes());
+        }
+        if batch.is_empty() {
+            rows.read_at = read_at;
+            return Ok(());
+        }
+        local.apply(batch).await?;
+        rows.read_at = read_at;
+        if is_kept {
+            self.ledger.lock().saved(before);
+        }
+        local.flush().await
+    }
+
+    /// The answer to a question that [`Query::needs_history`].
+    pub(super) async fn read(&self, query: &Query, now: u64) -> Result<Window, Error> {
+        let mut reading = Reading::new(query.clone(), now);
+        let (tier, from) = (reading.tier, reading.from);
+        let mut rows = None;
+        if let Some(local) = &self.local {
+            rows = Some(self.lock(local).await?);
+            for shard in reading.shards() {
+                let add = |reading: &mut Reading, key: &[u8], value: &[u8]| flows_of(key, value, |begin, flow| reading.add(begin, flow));
+                reading = local.fold(Table::Traffic, range(tier, shard, from), reading, add).await?;
+            }
+        }
+        let (unsaved, recent) = {
+            let (ledger, wanted) = (self.ledger.lock(), |edge: &_| query.wants(edge));
+            (ledger.unsaved(from..u64::MAX, wanted), ledger.window(now, RECENT, wanted))
+        };
+        let oldest_unsaved = unsaved.iter().map(|(begin, _)| *begin).min();
+        unsaved.into_iter().for_each(|(begin, flow)| reading.add(begin, flow));
+        // Rows that were deleted, and minutes that the ledger has dropped, are no time without calls.
+        let since = match rows.and_then(|rows| rows.since(tier)) {
+            Some(saved) => saved,
+            None => oldest_unsaved.unwrap_or(0).max(self.started),
+        };
+        Ok(reading.finish(since, recent.flows))
+    }
+
+    /// Passes the saved minutes from this time on to `see`; those of one edge come in the order of time.
+    pub(super) async fn minutes<T: Send + 'static>(&self, from: u64, mut state: T, see: fn(&mut T, Flow)) -> Result<T, Error> {
+        let Some(local) = &self.local else { return Ok(state) };
+        for shard in 0..SHARDS {
+            let pass = move |state: &mut T, key: &[u8], value: &[u8]| flows_of(key, value, |_, flow| see(state, flow));
+            state = local.fold(Table::Traffic, range(Tier::Minutes, shard, from), state, pass).await?;
+        }
+        Ok(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The begin of an hour.
+    const NOW: u64 = 1_800_000_000;
+
+    /// Each row has 100 bytes, in one of the shards.
+    fn rows(minutes: u64, hours: u64) -> Rows {
+        let mut rows = Rows::default();
+        for (tier, count) in [(Tier::Minutes, minutes), (Tier::Hours, hours)] {
+            for begin in (1..=count).map(|age| NOW - age * tier.length()) {
+                rows.set(Key { tier, shard: 3, begin }, 100);
+            }
+        }
+        rows
+    }
+
+    #[test]
+    fn a_day_of_minutes_and_a_week_of_hours_stay() {
+        let mut rows = rows(2000, 200);
+        let gone = rows.expire(NOW, u64::MAX);
+        assert_eq!(gone.len(), 2000 - 25 * 60 + 200 - 169);
+        assert!(gone.iter().all(|key| key.shard == 3));
+        assert_eq!(
+            Tier::ALL.map(|tier| rows.since(tier)),
+            [Some(NOW - 25 * 3600), Some(NOW - 169 * 3600)]
+        );
+    }
+
+    #[test]
+    fn the_larger_tier_makes_room() {
+        let mut rows = rows(100, 10);
+        assert_eq!(rows.expire(NOW, 3000).len(), 80);
+        assert_eq!(Tier::ALL.map(|tier| rows.since(tier)), [Some(NOW - 20 * 60), Some(NOW - 10 * 3600)]);
+        rows.expire(NOW, 600);
+        assert_eq!(Tier::ALL.map(|tier| rows.since(tier)), [Some(NOW - 3 * 60), Some(NOW - 3 * 3600)]);
+    }
+
+    #[test]
+    fn the_first_hour_begins_with_its_first_minute() {
+        assert_eq!(rows(5, 1).since(Tier::Hours), Some(NOW - 300));
+    }
+}
