@@ -45,7 +45,7 @@ use crate::{
     reconcile::Reconciler,
     standby,
     to_store::{Propose, ToStore},
-    traffic::{Settings, Traffic},
+    traffic::{Exporter, Settings, Traffic},
 };
 
 /// Keepalive of the connection to the global. A stock global answers faster PINGs by closing it.
@@ -233,6 +233,9 @@ fn count_traffic(host: &Host, zone: &ZoneName, settings: &Settings, worlds: watc
     let traffic = Traffic::new(zone.clone(), settings, host.plane.store.local().cloned());
     if settings.prometheus {
         traffic.register(&mut host.registry.lock());
+    }
+    if let Some(exporter) = Exporter::new(&traffic, &settings.otlp)? {
+        host.tasks.spawn("traffic-otlp", OnExit::Shutdown, |cancel| exporter.run(cancel));
     }
     let (watching, saving, events) = (traffic.clone(), traffic.clone(), host.events.clone());
     host.tasks

@@ -43,9 +43,11 @@ use ursa_zone_xds::{
 
 mod archive;
 mod metrics;
+mod otlp;
 mod settings;
 mod told;
 
+pub use otlp::Exporter;
 pub use settings::Settings;
 
 /// Seconds of which alarms show the numbers.

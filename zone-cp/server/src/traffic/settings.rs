@@ -1,10 +1,15 @@
 //! The section `traffic` of the zone's configuration.
 
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::{Deserialize, Serialize};
-use ursa_runtime::config::Problems;
+use ursa_runtime::{Secret, config::Problems};
 
 /// Smallest useful history: a week of a few edges.
 const LEAST: u64 = 1 << 20;
+/// Where a collector takes metrics. Source: <https://opentelemetry.io/docs/specs/otlp/#otlphttp-request>.
+const METRICS_PATH: &str = "/v1/metrics";
 
 /// What the zone does with the calls that its proxies count.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -16,6 +21,22 @@ pub struct Settings {
     pub max_bytes: u64,
     /// Whether `/metrics` has the calls: 26 series for each edge.
     pub prometheus: bool,
+    pub otlp: Otlp,
+}
+
+/// A collector of OpenTelemetry that gets the calls as metrics.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Otlp {
+    /// URL of its receiver for OTLP over HTTP. Without a path, `/v1/metrics` is used. Empty: nothing is sent.
+    pub endpoint: String,
+    #[serde(with = "humantime_serde")]
+    pub interval: Duration,
+    /// The CA of its certificate, PEM. Default: the authorities that this machine trusts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
+    /// Sent with each request, such as `authorization`.
+    pub headers: BTreeMap<String, Secret<String>>,
 }
 
 impl Default for Settings {
@@ -24,6 +45,18 @@ impl Default for Settings {
             enabled: true,
             max_bytes: 128 << 20,
             prometheus: true,
+            otlp: Otlp::default(),
+        }
+    }
+}
+
+impl Default for Otlp {
+    fn default() -> Self {
+        Self {
+            endpoint: String::new(),
+            interval: Duration::from_secs(60),
+            ca_file: None,
+            headers: BTreeMap::new(),
         }
     }
 }
@@ -33,5 +66,79 @@ impl Settings {
         problems.check(self.max_bytes == 0 || self.max_bytes >= LEAST, || {
             format!("traffic.max_bytes must be {LEAST} or more, or 0 to keep no history on disk")
         });
+        problems.check((1..=3600).contains(&self.otlp.interval.as_secs()), || {
+            "traffic.otlp.interval must be from 1s to 1h".to_owned()
+        });
+        for problem in [self.otlp.url().err(), self.otlp.header_map().err()].into_iter().flatten() {
+            problems.check(false, || problem);
+        }
+    }
+}
+
+impl Otlp {
+    /// Where metrics are posted; `None`: nowhere.
+    pub(super) fn url(&self) -> Result<Option<Uri>, String> {
+        if self.endpoint.is_empty() {
+            return Ok(None);
+        }
+        let wrong = || "traffic.otlp.endpoint must be the URL of a receiver for OTLP over HTTP, such as http://collector:4318".to_owned();
+        let url: Uri = self.endpoint.parse().map_err(|_| wrong())?;
+        let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
+            return Err(wrong());
+        };
+        if authority.as_str().contains('@') {
+            return Err("traffic.otlp.endpoint must have no user name: set traffic.otlp.headers.authorization".to_owned());
+        }
+        if url.path() != "/" || url.query().is_some() {
+            return Ok(Some(url));
+        }
+        format!("{scheme}://{authority}{METRICS_PATH}")
+            .parse()
+            .map(Some)
+            .map_err(|_| wrong())
+    }
+
+    pub(super) fn header_map(&self) -> Result<HeaderMap, String> {
+        let header = |(name, value): (&String, &Secret<String>)| {
+            let parsed = name
+                .parse::<HeaderName>()
+                .ok()
+                .zip(HeaderValue::from_str(value.expose().trim()).ok());
+            parsed.ok_or_else(|| {
+                format!("traffic.otlp.headers: the name or the value of {name:?} has characters that no HTTP header may have")
+            })
+        };
+        self.headers.iter().map(header).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_without_a_path_gets_that_of_metrics() {
+        let url = |endpoint: &str| {
+            let otlp = Otlp {
+                endpoint: endpoint.to_owned(),
+                ..Otlp::default()
+            };
+            otlp.url().map(|url| url.map(|url| url.to_string()).unwrap_or_default())
+        };
+        for endpoint in ["http://collector:4318", "http://collector:4318/", "HTTP://collector:4318"] {
+            assert_eq!(url(endpoint).unwrap(), "http://collector:4318/v1/metrics");
+        }
+        assert_eq!(url("https://a/api/v1/otlp/v1/metrics").unwrap(), "https://a/api/v1/otlp/v1/metrics");
+        assert_eq!(url("").unwrap(), "");
+        for wrong in [
+            "collector:4317",
+            "grpc://collector:4317",
+            "http://",
+            "http://a b",
+            "https://user:secret@a",
+        ] {
+            let told = url(wrong).unwrap_err();
+            assert!(told.starts_with("traffic.otlp.endpoint must") && !told.contains("secret"), "{told}");
+        }
     }
 }

@@ -1,0 +1,256 @@
+//! Sends the calls of this zone to a collector of OpenTelemetry, as OTLP over HTTP. Each calling workload is a resource.
+//! The sums are cumulative, so a request that fails is not repeated: the next one says the same and more.
+//! Source: <https://opentelemetry.io/docs/specs/otlp/#otlphttp>, and `opentelemetry/proto/metrics/v1/metrics.proto`.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use axum::http::{HeaderMap, HeaderValue, Request, Uri, header};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::{
+    client::legacy::{Client, connect::HttpConnector},
+    rt::TokioExecutor,
+};
+use opentelemetry_proto::tonic::{
+    collector::metrics::v1::{ExportMetricsServiceRequest, ExportMetricsServiceResponse},
+    common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value},
+    metrics::v1::{
+        AggregationTemporality, Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics, ScopeMetrics, Sum, metric::Data,
+        number_data_point,
+    },
+    resource::v1::Resource,
+};
+use parking_lot::Mutex;
+use prost::Message;
+use tracing::{info, warn};
+use ursa_model::Timestamp;
+use ursa_runtime::{CancellationToken, error::Chain, heartbeat, lease::within, tls, version};
+use ursa_traffic::{Edge, Ledger, ledger::Total};
+
+use super::{
+    Traffic,
+    metrics::{BUCKETS, COUNTERS, DURATION_HELP, OPEN_HELP, histogram},
+    settings::Otlp,
+};
+
+/// Edges of one request. Each takes up to 3 KiB, and collectors take 4 MiB or more.
+const EDGES: usize = 500;
+/// For one request.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Longest answer of a collector.
+const MAX_ANSWER: usize = 64 * 1024;
+const NANOS: u64 = 1_000_000_000;
+
+/// The connection to one collector.
+pub struct Exporter {
+    ledger: Arc<Mutex<Ledger>>,
+    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    url: Uri,
+    headers: HeaderMap,
+    interval: Duration,
+}
+
+impl Exporter {
+    /// `None`: the settings name no collector.
+    ///
+    /// # Errors
+    /// The settings or the file with the CA cannot be used.
+    pub fn new(traffic: &Traffic, settings: &Otlp) -> anyhow::Result<Option<Self>> {
+        let Some(url) = settings.url().map_err(anyhow::Error::msg)? else {
+            return Ok(None);
+        };
+        let ca = settings
+            .ca_file
+            .as_deref()
+            .map(tls::read_pem)
+            .transpose()
+            .context("traffic.otlp.ca_file")?;
+        let trust = tls::public_client_config(ca.as_ref().map(AsRef::as_ref)).context("traffic.otlp.ca_file")?;
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(trust)
+            .https_or_http()
+            .enable_http1()
+            .build();
+        let mut headers = settings.header_map().map_err(anyhow::Error::msg)?;
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
+        Ok(Some(Self {
+            ledger: traffic.ledger.clone(),
+            client: Client::builder(TokioExecutor::new()).build(connector),
+            url,
+            headers,
+            interval: settings.interval,
+        }))
+    }
+
+    /// Sends at each interval, until cancelled.
+    pub async fn run(self, cancel: CancellationToken) {
+        let mut ticker = heartbeat::every(self.interval, &cancel);
+        let collector = self.url.authority().map(ToString::to_string).unwrap_or_default();
+        let mut problem = None;
+        while ticker.tick().await {
+            let Some(sent) = cancel.run_until_cancelled(self.export()).await else {
+                return;
+            };
+            match &sent {
+                Err(reason) if problem.as_ref() != Some(reason) => {
+                    warn!(
+                        collector,
+                        reason, "the calls did not reach the collector in traffic.otlp.endpoint; they are sent again at each interval"
+                    );
+                }
+                Ok(()) if problem.is_some() => info!(collector, "the calls reach the collector again"),
+                _ => {}
+            }
+            problem = sent.err();
+        }
+    }
+
+    async fn export(&self) -> Result<(), String> {
+        let now = Timestamp::now().0;
+        let mut totals = self.ledger.lock().totals(now / 1000);
+        totals.sort_by(|a, b| a.edge.cmp(&b.edge));
+        for part in totals.chunks(EDGES) {
+            let body = request(part, now.saturating_mul(NANOS / 1000)).encode_to_vec();
+            within(PATIENCE, self.post(body))
+                .await
+                .map_err(|_| "it does not answer in time".to_owned())??;
+        }
+        Ok(())
+    }
+
+    async fn post(&self, body: Vec<u8>) -> Result<(), String> {
+        let mut request = Request::post(&self.url).body(Full::from(body)).map_err(|error| error.to_string())?;
+        *request.headers_mut() = self.headers.clone();
+        let answer = self.client.request(request).await;
+        let answer = answer.map_err(|error| format!("{}; it must take OTLP over HTTP, usually at port 4318", Chain(&error)))?;
+        if !answer.status().is_success() {
+            return Err(format!("it answers {}", answer.status()));
+        }
+        let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
+        let answer = ExportMetricsServiceResponse::decode(body.map_err(|error| error.to_string())?.to_bytes()).unwrap_or_default();
+        match answer.partial_success.filter(|refused| refused.rejected_data_points > 0) {
+            Some(refused) => Err(format!("it refused some: {}", refused.error_message)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Attributes without a value are left out.
+fn attributes<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<KeyValue> {
+    let attribute = |(key, value): (&str, &str)| KeyValue {
+        key: key.to_owned(),
+        value: Some(AnyValue {
+            value: Some(any_value::Value::StringValue(value.to_owned())),
+        }),
+        ..KeyValue::default()
+    };
+    all.into_iter().filter(|(_, value)| !value.is_empty()).map(attribute).collect()
+}
+
+fn of_callee(Edge { to, .. }: &Edge, more: Option<(&str, &str)>) -> Vec<KeyValue> {
+    let own = [
+        ("service.peer.name", to.name.as_str()),
+        ("service.peer.namespace", &to.namespace),
+        ("service.peer.zone", &to.zone),
+        ("service.peer.type", &to.kind),
+        ("service.peer.port", &to.port),
+    ];
+    attributes(own.into_iter().chain(more))
+}
+
+/// The request for these totals, which are sorted by edge. `now`: nanoseconds since 1970.
+fn request(totals: &[Total], now: u64) -> ExportMetricsServiceRequest {
+    let callers = totals.chunk_by(|a, b| (&a.edge.mesh, &a.edge.from) == (&b.edge.mesh, &b.edge.from));
+    let resource = |totals: &[Total]| {
+        let Edge { mesh, from, .. } = &*totals.first()?.edge;
+        // Backends tell resources apart by the first three alone, and two zones may have the same workload.
+        let instance = format!("{mesh}/{}", from.zone);
+        let own = [
+            ("service.name", from.workload.as_str()),
+            ("service.namespace", &from.namespace),
+            ("service.instance.id", &instance),
+            ("mesh", mesh),
+            ("zone", &from.zone),
+        ];
+        let scope = InstrumentationScope {
+            name: "ursa".to_owned(),
+            version: version::TEXT.to_owned(),
+            ..InstrumentationScope::default()
+        };
+        Some(ResourceMetrics {
+            resource: Some(Resource {
+                attributes: attributes(own),
+                ..Resource::default()
+            }),
+            scope_metrics: vec![ScopeMetrics {
+                scope: Some(scope),
+                metrics: metrics(totals, now),
+                ..ScopeMetrics::default()
+            }],
+            ..ResourceMetrics::default()
+        })
+    };
+    ExportMetricsServiceRequest {
+        resource_metrics: callers.filter_map(resource).collect(),
+    }
+}
+
+/// The metrics of one caller.
+fn metrics(totals: &[Total], now: u64) -> Vec<Metric> {
+    let aggregation_temporality = AggregationTemporality::Cumulative.into();
+    let metric = |name: &str, unit: &str, help: &str, data| Metric {
+        name: name.to_owned(),
+        unit: unit.to_owned(),
+        description: help.to_owned(),
+        data: Some(data),
+        ..Metric::default()
+    };
+    let point = |total: &Total, more: Option<(&str, &str)>, value: u64| NumberDataPoint {
+        attributes: of_callee(&total.edge, more),
+        start_time_unix_nano: total.since.saturating_mul(NANOS),
+        time_unix_nano: now,
+        value: Some(number_data_point::Value::AsInt(i64::try_from(value).unwrap_or(i64::MAX))),
+        ..NumberDataPoint::default()
+    };
+    let sum = |data_points, is_monotonic| {
+        Data::Sum(Sum {
+            data_points,
+            aggregation_temporality,
+            is_monotonic,
+        })
+    };
+    let open = totals.iter().map(|total| point(total, None, total.open)).collect();
+    let mut metrics = vec![metric("http.client.open_connections", "{connection}", OPEN_HELP, sum(open, false))];
+    for counter in COUNTERS {
+        let mut points = Vec::new();
+        for total in totals {
+            let values = (counter.values)(&total.counts).into_iter();
+            points.extend(values.map(|(value, count)| point(total, Some((counter.attribute, value)), count)));
+        }
+        metrics.push(metric(counter.name, counter.unit, counter.help, sum(points, true)));
+    }
+    let times = totals.iter().filter(|total| total.counts.requests > 0).map(|total| {
+        let (sum, count, buckets) = histogram(&total.counts.latency);
+        HistogramDataPoint {
+            attributes: of_callee(&total.edge, None),
+            start_time_unix_nano: total.since.saturating_mul(NANOS),
+            time_unix_nano: now,
+            count,
+            sum: Some(sum),
+            bucket_counts: buckets.into_iter().map(|(_, calls)| calls).collect(),
+            explicit_bounds: BUCKETS.to_vec(),
+            ..HistogramDataPoint::default()
+        }
+    });
+    let data_points: Vec<_> = times.collect();
+    if !data_points.is_empty() {
+        let times = Data::Histogram(Histogram {
+            data_points,
+            aggregation_temporality,
+        });
+        metrics.push(metric("http.client.request.duration", "s", DURATION_HELP, times));
+    }
+    metrics
+}
