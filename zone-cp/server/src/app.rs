@@ -32,6 +32,7 @@ use crate::{
         drain::{self, Drain},
         hds::HdsServer,
         insight::Insights,
+        load::LoadServer,
         names::{self, Names},
         questions::{self, Desk, Questions},
         traffic::{self as reports, Reports},
@@ -315,6 +316,8 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         worlds: worlds.clone(),
         traffic: traffic.clone(),
     };
+    let loads = LoadServer::service(counted.clone(), host.tasks.clone());
+    let counts_calls = traffic.is_enabled();
     let limiter = RateLimiter::new(registrar.clone(), quotas);
     limiter.register(&mut host.registry.lock());
     let taking = limiter.clone();
@@ -341,6 +344,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
     let hds = HealthDiscoveryServiceServer::new(hds).max_decoding_message_size(MAX_HDS_MESSAGE);
     let router = tonic::service::Routes::new(server::Server::new(ads))
         .add_service(hds)
+        .add_service(loads)
         .add_service(RateLimitServiceServer::new(limiter))
         .into_axum_router()
         .merge(more)
@@ -351,6 +355,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         .merge(bootstrap::router(Bootstrap {
             registrar,
             generator,
+            counts_calls,
             refusals,
             events: host.events.clone(),
             ca_pem: host.tls.ca_pem().into(),

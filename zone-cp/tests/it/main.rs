@@ -23,6 +23,7 @@ mod derive;
 mod encryption;
 #[path = "build_support/envoy.rs"]
 mod envoy;
+mod envoy_calls;
 mod envoy_clients;
 mod envoy_config;
 mod envoy_external;

@@ -4,6 +4,7 @@
 mod fallbacks;
 mod generator;
 pub mod hds;
+pub mod load;
 pub mod machine;
 pub mod names;
 pub mod quotas;

@@ -20,7 +20,10 @@ use tracing::{info, warn};
 use ursa_model::{Kind, Kri, ResourceKey, kind::dataplane::TransparentProxying, labels};
 use ursa_pki::{Bundle, TrustedCa};
 use ursa_runtime::{serve, throttle::Throttle};
-use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_state::{
+    View,
+    events::{Reason, Recorder, Report, Subject},
+};
 use ursa_zone_world::proxy::{PROXY, ProxyId};
 use ursa_zone_xds::{Generator, quotas::cluster};
 
@@ -40,6 +43,8 @@ const MAX_BODY: usize = 1024 * 1024;
 pub struct Bootstrap {
     pub registrar: Registrar,
     pub generator: Arc<dyn Generator>,
+    /// Proxies shall report their calls.
+    pub counts_calls: bool,
     /// Refusals are logged once a minute each.
     pub refusals: Throttle,
     /// And reported there.
@@ -538,7 +543,7 @@ fn envoy(bootstrap: &Bootstrap, request: &Request, registered: &Registered, host
     if !token.is_null() {
         grpc["initial_metadata"] = json!([token]);
     }
-    // Ours tell by themselves when they drain; of others their Envoy tells.
+    // Ours tell by themselves when they drain, and what they call; of others their Envoy tells.
     let hds = (!request.dynamic_metadata.contains_key(metadata::INSTANCE)).then(|| {
         json!({
             "api_type": "GRPC",
@@ -593,8 +598,34 @@ fn envoy(bootstrap: &Bootstrap, request: &Request, registered: &Registered, host
             "clusters": [ads, quotas],
         },
     });
-    if let (Some(hds), Some(fields)) = (hds, config.as_object_mut()) {
-        fields.insert("hds_config".into(), hds);
+    match hds {
+        Some(stream) => {
+            if bootstrap.counts_calls {
+                config["cluster_manager"] = json!({"load_stats_config": stream});
+            }
+            config["hds_config"] = stream;
+        }
+        None if bootstrap.counts_calls && calls_few(&bootstrap.registrar.view(), registered) => {
+            config["stats_flush_interval"] = json!("1s")
+        }
+        None => {}
     }
     config
+}
+
+/// Whether a proxy has so few destinations that its Envoy can merge its histograms each second, in place of every five. Latency is seen that much
+/// sooner. With 1,000 destinations it would cost 4 % of a core. Only the services that exist at the proxy's start are known here.
+fn calls_few(view: &View, registered: &Registered) -> bool {
+    const FEW: usize = 100;
+    let networking = &registered.spec.networking;
+    let by_name = match networking
+        .transparent_proxying
+        .as_ref()
+        .map(|proxying| &proxying.reachable_backends)
+    {
+        None => 0,
+        Some(Some(reachable)) => reachable.refs.len(),
+        Some(None) => view.list(Kind::MeshService).take(FEW + 1).count(),
+    };
+    networking.outbound.len() + by_name <= FEW
 }

@@ -1,4 +1,5 @@
-//! The data-plane server (port 5678): bootstrap, names, questions, reports of calls and drain over HTTP and delta ADS and health discovery over gRPC, on one TLS port, as kuma-dp expects them.
+//! The data-plane server (port 5678): bootstrap, names, questions, reports of calls and drain over HTTP and delta ADS, health discovery and load reports
+//! over gRPC, on one TLS port, as kuma-dp expects them.
 
 mod admission;
 pub mod ads;
@@ -8,6 +9,7 @@ pub mod drain;
 pub mod hds;
 mod held;
 pub mod insight;
+pub mod load;
 pub mod metadata;
 pub mod names;
 mod progress;

@@ -192,6 +192,7 @@ impl TestZone {
             .merge(drain::router(drain))
             .merge(names::router(callable))
             .merge(bootstrap::router(Bootstrap {
+                counts_calls: true,
                 generator: Arc::new(Encoder::default()),
                 registrar,
                 refusals: connections.refusals().clone(),

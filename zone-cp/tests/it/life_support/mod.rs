@@ -49,8 +49,10 @@ use ursa_zone_cp::{
         drain::{self, Drain},
         hds::HdsServer,
         insight::Insights,
+        load::LoadServer,
         names::{self, Names},
         questions::{self, Desk, Questions},
+        traffic::{self as reports, Reports},
     },
     ingresses::Reachability,
     inspection::Inspection,
@@ -100,6 +102,8 @@ pub struct Plane {
     pub connections: Connections,
     pub metrics: XdsMetrics,
     pub inspection: Inspection,
+    /// Takes `POST /traffic`.
+    pub reports: Router,
 }
 
 impl Life {
@@ -219,6 +223,12 @@ impl Life {
             traffic.clone(),
             Arc::new(Encoder::default()),
         );
+        let reports = Reports {
+            registrar: registrar.clone(),
+            connections: connections.clone(),
+            worlds: world_views.clone(),
+            traffic: traffic.clone(),
+        };
         let ads = AdsServer {
             registrar: registrar.clone(),
             worlds: world_views,
@@ -235,11 +245,14 @@ impl Life {
         let app: Router = tonic::service::Routes::new(ursa_zone_xds::server::Server::new(ads))
             .add_service(HealthDiscoveryServiceServer::new(hds))
             .add_service(RateLimitServiceServer::new(limiter))
+            .add_service(LoadServer::service(reports.clone(), tasks.clone()))
             .into_axum_router()
+            .merge(reports::router(reports.clone()))
             .merge(drain::router(drain))
             .merge(names::router(callable))
             .merge(questions::router(questions))
             .merge(bootstrap::router(Bootstrap {
+                counts_calls: true,
                 generator: Arc::new(Encoder::default()),
                 registrar,
                 refusals: connections.refusals().clone(),
@@ -260,6 +273,7 @@ impl Life {
             connections,
             metrics,
             inspection,
+            reports: reports::router(reports),
         });
     }
 
@@ -285,7 +299,7 @@ impl Life {
         format!("{}.{host}", self.net)
     }
 
-    fn token(&self, name: &str, workload: &str) -> String {
+    pub fn token(&self, name: &str, workload: &str) -> String {
         self.token_with(name, workload, &[])
     }
 
@@ -313,12 +327,17 @@ impl Life {
     /// An Envoy as a stock kuma-dp runs it: it says nothing to the control plane that its Envoy does not say.
     pub async fn stock(&self, name: &str, workload: &str, host: u8) -> Stock {
         application(name, SocketAddr::new(self.ip(host).parse().unwrap(), APPLICATION)).await;
+        self.stock_of(name, workload, self.dataplane(name, workload, host, None)).await
+    }
+
+    /// The same with this Dataplane, and without an application.
+    pub async fn stock_of(&self, name: &str, workload: &str, dataplane: Value) -> Stock {
         let dir = tempfile::Builder::new().prefix("ursa-dp-").tempdir().unwrap();
         let request = BootstrapRequest {
             mesh: MESH.into(),
             name: name.into(),
             dataplane_token: Some(self.token(name, workload)),
-            dataplane_resource: Some(self.dataplane(name, workload, host, None).to_string()),
+            dataplane_resource: Some(dataplane.to_string()),
             ca_cert: self.tls.ca_pem().to_owned(),
             workdir: dir.path().display().to_string(),
             ..BootstrapRequest::default()
@@ -370,7 +389,7 @@ impl Life {
         Client::new(vec![url.parse().unwrap()], ca, retry, Metrics::default().bootstrap_retries).unwrap()
     }
 
-    fn dataplane(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Value {
+    pub fn dataplane(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Value {
         let ip = self.ip(host);
         let mut networking = json!({"address": ip, "inbound": [
             {"port": INBOUND, "servicePort": APPLICATION, "serviceAddress": ip, "name": "http", "protocol": "http"}]});

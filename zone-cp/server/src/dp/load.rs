@@ -1,0 +1,100 @@
+//! Load reporting (LRS): how the Envoy of a stock kuma-dp tells of its calls. It has calls and failures, and no latency, bytes or statuses from 400 to
+//! 499. Our own sidecar tells more ([`super::traffic`]).
+//! In: Envoy's reports. Out: the same counts as of any other proxy.
+
+use tonic::{Request, Response, Status, Streaming};
+use ursa_runtime::tasks::Tasks;
+use ursa_traffic::{
+    Counts, Report,
+    report::{Cluster, limit},
+};
+use ursa_zone_world::proxy::ProxyId;
+use ursa_zone_xds::load::{self, Interval, Load, LoadReportingService, LoadReportingServiceServer, Message};
+
+use super::{
+    side_stream::{self, Answers, Sender},
+    traffic::Reports,
+};
+
+/// Largest message, in bytes. Each has the node with its metadata, and the names of all clusters.
+const MAX_MESSAGE: usize = 4 * 1024 * 1024;
+/// A message has 60 KB or more, so the pause is this many times that of our own reports.
+const SLOWER: u64 = 5;
+/// Shortest and longest pause, in seconds. After 30 s without a report, a proxy's connections no longer count as open.
+const PAUSE: (u64, u64) = (10, 25);
+
+/// Serves the streams of load reports.
+#[derive(Clone)]
+pub struct LoadServer {
+    reports: Reports,
+    tasks: Tasks,
+}
+
+#[tonic::async_trait]
+impl LoadReportingService for LoadServer {
+    type StreamLoadStatsStream = Answers<Interval>;
+
+    async fn stream_load_stats(&self, request: Request<Streaming<Message>>) -> Result<Response<Answers<Interval>>, Status> {
+        let (server, token) = (self.clone(), side_stream::token(&request));
+        let serve = |intervals| server.serve(request.into_inner(), intervals, token);
+        Ok(side_stream::spawn(&self.tasks, "load-stream", serve))
+    }
+}
+
+impl LoadServer {
+    /// The service, to be served beside ADS.
+    pub fn service(reports: Reports, tasks: Tasks) -> LoadReportingServiceServer<Self> {
+        LoadReportingServiceServer::new(Self { reports, tasks }).max_decoding_message_size(MAX_MESSAGE)
+    }
+
+    async fn serve(self, mut messages: Streaming<Message>, intervals: Sender<Interval>, token: Option<String>) -> Result<(), Status> {
+        let Some(first) = side_stream::first(&mut messages).await? else {
+            return Ok(());
+        };
+        let node = load::node_id(&first).ok_or_else(|| Status::invalid_argument("the first request names no node"))?;
+        let (proxy, key) = side_stream::authenticate(&self.reports.registrar, node, token.as_deref()).await?;
+        let mut report = Report {
+            mesh: proxy.mesh.to_string(),
+            name: proxy.name.to_string(),
+            instance: format!("{:016x}", rand::random::<u64>()),
+            ..Report::default()
+        };
+        let (mut next, mut asked) = (Some(first), None);
+        while let Some(message) = next {
+            // An Envoy that gets no answer sends nothing more. One whose stream is refused logs that every 5 s.
+            if self.reports.traffic.is_enabled() {
+                report.number += 1;
+                report.clusters = self.clusters(&proxy, &message);
+                let dataplane = self.reports.registrar.view().get(&key).cloned();
+                let pause = dataplane.and_then(|dataplane| self.reports.count(&proxy, &dataplane, &report));
+                let pause = (pause.unwrap_or(0) * SLOWER).clamp(PAUSE.0, PAUSE.1);
+                if asked.replace(pause) != Some(pause) && intervals.send(Ok(load::every(pause))).await.is_err() {
+                    break;
+                }
+            }
+            drop(message);
+            // The end of this stream says nothing: the Envoy's other stream tells whether it left.
+            next = messages.message().await.unwrap_or(None);
+        }
+        Ok(())
+    }
+
+    fn clusters(&self, proxy: &ProxyId, message: &Message) -> Vec<Cluster> {
+        let world = self.reports.worlds.borrow().clone();
+        let cluster = |(name, load): (&str, Load)| {
+            let is_http = world.mesh(&proxy.mesh)?.destinations.port(&name.parse().ok()?)?.port.is_http_like();
+            let mut cluster = Cluster {
+                name: name.to_owned(),
+                open: 0,
+                counts: Counts::default(),
+            };
+            if is_http {
+                (cluster.counts.requests, cluster.counts.status_5xx) = (load.succeeded.saturating_add(load.failed), load.failed);
+            } else {
+                (cluster.counts.connections, cluster.open) = (load.begun, load.active);
+            }
+            Some(cluster)
+        };
+        limit(load::loads(message).filter_map(cluster).collect())
+    }
+}
