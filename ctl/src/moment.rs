@@ -25,6 +25,16 @@ pub(crate) fn short(duration: Duration) -> String {
     }
 }
 
+/// A length of time, rounded down.
+pub(crate) fn in_words(seconds: u64) -> String {
+    match seconds {
+        ..120 => format!("{seconds} seconds"),
+        120..7200 => format!("{} minutes", seconds / 60),
+        7200..172_800 => format!("{} hours", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use crate::access::InMesh;
 use crate::client::Client;
-use crate::error::{Exit, Result};
+use crate::error::{Error, Exit, Result};
 use crate::kinds::part;
-use crate::moment::age;
+use crate::moment::{age, in_words};
 use crate::resource::{items, label, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
@@ -32,9 +32,12 @@ pub struct Traffic {
     /// Only calls from or to this zone
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
-    /// The calls of this time, at most 1h
+    /// The calls of this time, at most 7d
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     window: Duration,
+    /// Show the calls over time, one row for each step of the window, such as 10m or 1h
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "window", conflicts_with_all = ["sort", "limit"])]
+    step: Option<Duration>,
     /// What comes first
     #[arg(long, value_name = "ORDER", default_value = "worst")]
     sort: Sort,
@@ -68,12 +71,20 @@ enum Sort {
 struct Question {
     traffic: String,
     alarms: String,
+    history: Option<String>,
 }
 
 impl Traffic {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let question = self.question(&mesh);
+        if let Some(path) = &question.history {
+            let history = client.get(path).map_err(not_counted)?;
+            return match self.json {
+                true => print_data(&format!("{history}\n")),
+                false => print(&over_time(&history, Paint::stdout())),
+            };
+        }
         let (picture, alarms) = ask(&mut client, &question)?;
         if self.json {
             return print_data(&format!("{}\n", json!({"traffic": picture, "alarms": alarms["alarms"]})));
@@ -97,6 +108,9 @@ impl Traffic {
         Question {
             traffic: format!("/traffic?{filters}&window={window}s&sort={sort}&size={size}"),
             alarms: format!("/traffic/alarms?{filters}"),
+            history: self
+                .step
+                .map(|step| format!("/traffic/history?{filters}&window={window}s&step={}s", step.as_secs())),
         }
     }
 }
@@ -104,7 +118,7 @@ impl Traffic {
 impl Top {
     /// Until the user ends it.
     pub fn run(&self) -> Result<()> {
-        if self.traffic.json || !std::io::stdout().is_terminal() {
+        if self.traffic.json || self.traffic.step.is_some() || !std::io::stdout().is_terminal() {
             return self.traffic.run();
         }
         let (mut client, mesh) = self.traffic.place.open()?;
@@ -117,11 +131,15 @@ impl Top {
     }
 }
 
-fn ask(client: &mut Client, question: &Question) -> Result<(Value, Value)> {
-    let picture = client.get(&question.traffic).map_err(|error| match error.exit() {
+fn not_counted(error: Error) -> Error {
+    match error.exit() {
         Exit::NotFound => error.about("this control plane does not count calls".to_owned()),
         _ => error,
-    })?;
+    }
+}
+
+fn ask(client: &mut Client, question: &Question) -> Result<(Value, Value)> {
+    let picture = client.get(&question.traffic).map_err(not_counted)?;
     let mut alarms = client.get(&question.alarms)?;
     for alarm in alarms["alarms"].as_array_mut().into_iter().flatten() {
         name_changes(client, &mut alarm["cause"]);
@@ -157,13 +175,7 @@ fn shown(picture: &Value, alarms: &Value, paint: Paint) -> String {
     for alarm in items(alarms, "/alarms") {
         out += &sentence(alarm, paint);
     }
-    for missing in items(picture, "/missing") {
-        let [zone, reason] = ["/zone", "/reason"].map(|field| line(text(missing, field)));
-        out += &format!(
-            "{}\n",
-            paint.paint(Colour::Yellow, &format!("zone {zone} is missing here: {reason}"))
-        );
-    }
+    out += &missing(picture, paint);
     let edges = items(picture, "/edges");
     if edges.is_empty() {
         note("No proxy has reported calls in this time. The proxies of Ursa report them every few seconds.");
@@ -171,11 +183,11 @@ fn shown(picture: &Value, alarms: &Value, paint: Paint) -> String {
     }
     let total = &picture["total"];
     out += &format!(
-        "{} calls/s, {} failed, {} refused, in the last {} s\n\n",
+        "{} calls/s, {} failed, {} refused, in the last {}\n\n",
         rate(total),
         share(total, "failedShare"),
         share(total, "refusedShare"),
-        picture["seconds"]
+        in_words(picture["seconds"].as_u64().unwrap_or(0))
     );
     out += &table(edges).render(width(), paint);
     let count = picture["edgeCount"].as_u64().unwrap_or(0);
@@ -183,6 +195,28 @@ fn shown(picture: &Value, alarms: &Value, paint: Paint) -> String {
         out += &format!("and {} more: --limit N shows more of them\n", count - edges.len() as u64);
     }
     out
+}
+
+/// The zones whose numbers an answer lacks.
+fn missing(answer: &Value, paint: Paint) -> String {
+    let told = items(answer, "/missing").iter().map(|missing| {
+        let [zone, reason] = ["/zone", "/reason"].map(|field| line(text(missing, field)));
+        paint.paint(Colour::Yellow, &format!("zone {zone} is missing here: {reason}")) + "\n"
+    });
+    told.collect()
+}
+
+fn over_time(history: &Value, paint: Paint) -> String {
+    let mut table = Table::new(["TIME (UTC)", "CALLS"].into_iter().chain(FIGURES)).with_text();
+    for step in items(history, "/steps") {
+        let minute = text(step, "/at").get(..16).unwrap_or_default().replace('T', " ");
+        table.row(
+            [Cell::from(minute), Cell::from(step["calls"].to_string())]
+                .into_iter()
+                .chain(figures(step)),
+        );
+    }
+    missing(history, paint) + &table.without_empty().render(width(), paint)
 }
 
 /// An alarm, as one would say it: what is wrong, since when, why, and what to do.
@@ -246,29 +280,35 @@ fn share(figures: &Value, field: &str) -> String {
     }
 }
 
+/// The headings of [`figures`].
+const FIGURES: [&str; 7] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "WHY"];
+
+/// The numbers of an edge or of a step.
+fn figures(of: &Value) -> [Cell; 7] {
+    let cell = |name: &str| {
+        let cell = Cell::from(share(of, name));
+        match of[name].as_f64().is_some_and(|share| share >= MUCH) {
+            true => cell.colour(Colour::Red),
+            false => cell,
+        }
+    };
+    let time = |name: &str| Cell::from(of["latency"][name].as_f64().map_or_else(String::new, milliseconds));
+    [
+        Cell::from(rate(of)),
+        cell("failedShare"),
+        cell("refusedShare"),
+        time("p50"),
+        time("p95"),
+        time("p99"),
+        Cell::from(causes(&of["causes"])),
+    ]
+}
+
 fn table(edges: &[Value]) -> Table {
-    let mut table = Table::new(["FROM", "TO", "CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "WHY"]).with_text();
+    let mut table = Table::new(["FROM", "TO"].into_iter().chain(FIGURES)).with_text();
     for edge in edges {
-        let from = name(&edge["from"], "/workload");
-        let cell = |name: &str| {
-            let cell = Cell::from(share(edge, name));
-            match edge[name].as_f64().is_some_and(|share| share >= MUCH) {
-                true => cell.colour(Colour::Red),
-                false => cell,
-            }
-        };
-        let time = |name: &str| Cell::from(edge["latency"][name].as_f64().map_or_else(String::new, milliseconds));
-        table.row([
-            Cell::from(from),
-            Cell::from(name(&edge["to"], "/name")),
-            Cell::from(rate(edge)),
-            cell("failedShare"),
-            cell("refusedShare"),
-            time("p50"),
-            time("p95"),
-            time("p99"),
-            Cell::from(causes(&edge["causes"])),
-        ]);
+        let ends = [name(&edge["from"], "/workload"), name(&edge["to"], "/name")];
+        table.row(ends.into_iter().map(Cell::from).chain(figures(edge)));
     }
     table.without_empty()
 }
@@ -325,7 +365,7 @@ mod tests {
             "take it back: ursactl rollback 839 MeshTimeout slow",
             "maybe: calls to a\\u{1b}[2J are slow: p95 840 ms, usually 95 ms",
             "no change of configuration fits",
-            "12 calls/s, <0.1% failed, 0% refused, in the last 60 s",
+            "12 calls/s, <0.1% failed, 0% refused, in the last 60 seconds",
             "and 2 more",
         ];
         for text in expected {

@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 10] = [
+const OWN_ROUTES: [(&str, &[&str]); 11] = [
     (
         "/events",
         &[
@@ -25,7 +25,14 @@ const OWN_ROUTES: [(&str, &[&str]); 10] = [
     ("/changesets", &["dryRun", "unchangedSince", "history", "wait", "stale"]),
     ("/who-am-i/access", &["access", "type", "mesh", "name", "stale"]),
     ("/zones/_applied", &["revision", "history", "wait", "stale"]),
-    ("/traffic", &["mesh", "zone", "service", "window", "sort", "size", "stale"]),
+    (
+        "/traffic",
+        &["mesh", "zone", "service", "from", "to", "window", "sort", "size", "stale"],
+    ),
+    (
+        "/traffic/history",
+        &["mesh", "zone", "service", "from", "to", "window", "step", "stale"],
+    ),
     ("/traffic/alarms", &["mesh", "zone", "service", "stale"]),
     ("/meshes/{mesh}/_why/{caller}/{service}", &["statistics", "stale"]),
 ];

@@ -89,6 +89,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/events", get(events::get))
         .route("/traffic", get(traffic::get))
         .route("/traffic/alarms", get(traffic::alarms))
+        .route("/traffic/history", get(traffic::history))
         .route("/_changes", get(history::changes))
         .route("/_history", get(history::log))
         .route("/_rollback", post(rollback::post))

@@ -1,18 +1,23 @@
-//! `GET /traffic`: who calls whom, how often, how that ends and how long it takes, in the last minute or another time up to an hour.
+//! `GET /traffic`: who calls whom, how often, how that ends and how long it takes, in the last minute or another time up to a week.
 //!
-//! Filters: `mesh`, `zone`, `service`, each of either side. `sort`: `worst`, `calls`, `slowest`. `size`: most edges and services. A global control plane asks
+//! Filters: `mesh`, `zone`, `service`, each of either side; `from`, a workload; `to`, the name or KRI of a service.
+//! `sort`: `worst`, `calls`, `slowest`. `size`: most edges and services. A global control plane asks
 //! its zones; those that do not answer are named in `missing`.
+//!
+//! `GET /traffic/history`: the sum of the same edges, for each `step` of the time.
 //!
 //! `GET /traffic/alarms`: the services whose calls got worse, with the change that fits best.
 
 use http::StatusCode;
 use serde::de::{IntoDeserializer, value};
 use serde::{Deserialize, Serialize};
-use ursa_model::{Timestamp, duration::GoDuration};
+use ursa_model::{Kri, Timestamp, duration::GoDuration};
 use ursa_traffic::{
-    Picture, Query, Window,
+    Callee, Picture, Query, Window,
     alarms::{self, Alarm},
-    picture::{Missing, Shown, Sort},
+    history::Tier,
+    picture::{Figures, Missing, Shown, Sort},
+    timeline,
 };
 
 use super::Answer;
@@ -24,13 +29,70 @@ use crate::{
 const TITLE: &str = "Could not read the traffic";
 
 pub(super) async fn get(call: Call) -> Answer {
-    let wanted = query(&call)?;
+    let wanted = query(&call, Query::default().window)?;
     let shown = Shown {
         sort: sort(call.query.first("sort"))?,
         size: call.query.size()?,
     };
     let (windows, missing) = asked(&call, wanted).await?;
     Ok(json(StatusCode::OK, &Picture::of(&windows, missing, shown)))
+}
+
+#[derive(Serialize)]
+struct Step {
+    at: String,
+    #[serde(flatten)]
+    figures: Figures,
+}
+
+#[derive(Serialize)]
+struct History {
+    /// Seconds.
+    step: u64,
+    steps: Vec<Step>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    missing: Vec<Missing>,
+}
+
+pub(super) async fn history(call: Call) -> Answer {
+    let mut wanted = query(&call, Tier::Hours.length())?;
+    let (window, step) = (wanted.window, step(call.query.first("step"), wanted.window)?);
+    wanted.step = Some(step);
+    let now = Timestamp::now().0 / 1000;
+    let (windows, missing) = asked(&call, wanted).await?;
+    let steps = timeline::of(&windows, now, window, step).into_iter().map(|(begin, figures)| Step {
+        at: Timestamp(begin.saturating_mul(1000)).rfc3339(),
+        figures,
+    });
+    let steps = steps.collect();
+    Ok(json(StatusCode::OK, &History { step, steps, missing }))
+}
+
+/// The step of a history, in seconds. Without one, a step that gives at most 170 of them.
+fn step(text: &str, window: u64) -> Result<u64, Error> {
+    let (minute, hour) = (Tier::Minutes.length(), Tier::Hours.length());
+    let step = match text {
+        "" if window > Tier::Minutes.kept() => hour,
+        "" if window > 2 * hour => 10 * minute,
+        "" => minute,
+        text => seconds(text).unwrap_or(0),
+    };
+    let wrong = match step {
+        _ if !(minute..=Query::MAX_WINDOW).contains(&step) || !step.is_multiple_of(minute) => {
+            "must be whole minutes, such as 1m, 10m or 1h"
+        }
+        _ if window > Tier::Minutes.kept() && !step.is_multiple_of(hour) => "must be whole hours: minutes are kept for 24h",
+        _ => return Ok(step),
+    };
+    Err(Error::invalid_field(TITLE, "step", wrong))
+}
+
+/// A time such as `90s`, `24h` or `7d`.
+fn seconds(text: &str) -> Option<u64> {
+    match text.strip_suffix('d') {
+        Some(days) => days.parse::<u64>().ok()?.checked_mul(24 * 3600),
+        None => text.parse::<GoDuration>().ok().map(|time| time.0.as_secs()),
+    }
 }
 
 /// An alarm with its time as all others of the API.
@@ -53,7 +115,7 @@ struct Alarms {
 pub(super) async fn alarms(call: Call) -> Answer {
     let wanted = Query {
         alarms: true,
-        ..query(&call)?
+        ..query(&call, Query::default().window)?
     };
     let (windows, missing) = asked(&call, wanted).await?;
     let alarms = alarms::of(&windows).into_iter().map(|alarm| Told {
@@ -77,7 +139,7 @@ pub(super) async fn alarms(call: Call) -> Answer {
 }
 
 /// What the zones say, and which ones say nothing.
-async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Vec<Missing>), Error> {
+pub(super) async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Vec<Missing>), Error> {
     let respondent = call.api().backend.respondent();
     let respondent = respondent.ok_or_else(|| Error::no_kind("this control plane has no proxies to ask".to_owned()))?;
     let (mut windows, mut missing) = (Vec::new(), Vec::new());
@@ -90,21 +152,37 @@ async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Vec<Missing>)
     Ok((windows, missing))
 }
 
-fn query(call: &Call) -> Result<Query, Error> {
+/// The filters and the window of a request. `window`: the seconds that are meant if it names none.
+pub(super) fn query(call: &Call, window: u64) -> Result<Query, Error> {
     let text = |name: &str| Some(call.query.first(name).to_owned()).filter(|text| !text.is_empty());
-    let mut query = Query {
+    let window = text("window").map_or(Some(window), |text| seconds(&text));
+    let window = window.filter(|seconds| (1..=Query::MAX_WINDOW).contains(seconds));
+    Ok(Query {
         mesh: text("mesh"),
         zone: text("zone"),
         service: text("service"),
+        from: text("from"),
+        to: text("to").map(|text| callee(text).into()),
+        window: window.ok_or_else(|| Error::invalid_field(TITLE, "window", "must be a time from 1s to 7d, such as 5m"))?,
         ..Query::default()
-    };
-    if let Some(window) = text("window") {
-        let seconds = window.parse::<GoDuration>().ok().map(|window| window.0.as_secs());
-        query.window = seconds
-            .filter(|seconds| (1..=Query::MAX_WINDOW).contains(seconds))
-            .ok_or_else(|| Error::invalid_field(TITLE, "window", "must be a time from 1s to 1h, such as 5m"))?;
+    })
+}
+
+/// A service by its KRI, or by its name alone.
+fn callee(text: String) -> Callee {
+    match text.parse::<Kri>().ok().and_then(|kri| Some((kri.kind()?, kri))) {
+        Some((kind, kri)) => Callee {
+            kind: kind.name().to_owned(),
+            zone: kri.zone,
+            namespace: kri.namespace,
+            name: kri.name,
+            port: kri.section,
+        },
+        None => Callee {
+            name: text,
+            ..Callee::default()
+        },
     }
-    Ok(query)
 }
 
 fn sort(text: &str) -> Result<Sort, Error> {

@@ -38,6 +38,7 @@ mod roles;
 mod rollback;
 mod system;
 mod table;
+mod traffic;
 mod warnings;
 mod watch;
 mod writes;
