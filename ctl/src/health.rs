@@ -57,8 +57,14 @@ fn offline(insight: &Value, never: &str) -> Option<Health> {
     })
 }
 
-/// Of a Dataplane, from its overview.
+/// Of a Dataplane, from its overview. One that was removed because its proxy died has only the field `lost`.
 pub(crate) fn of_proxy(overview: &Value) -> Health {
+    if let Some(lost) = overview.get("lost") {
+        return Health {
+            state: State::Offline,
+            reason: format!("lost {} ago: {}", age(text(lost, "/time")), text(lost, "/message")),
+        };
+    }
     let insight = &overview["dataplaneInsight"];
     if let Some(offline) = offline(insight, "it was never connected") {
         return offline;

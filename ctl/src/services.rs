@@ -1,11 +1,17 @@
-//! How many proxies of a service are connected. A service's own status counts the Dataplanes that there are, also of proxies that have died. Pure.
+//! The health of a service: by its connected proxies, and by its calls. A service's own status counts the Dataplanes that there are, also of proxies that
+//! have died. Pure.
 use serde_json::{Value, json};
 
-use crate::health::{State, of_proxy};
-use crate::resource::{label, text};
+use crate::health::{Health, State, of_proxy};
+use crate::resource::{items, label, text};
 
 const ZONE: &str = "kuma.io/zone";
 const DISPLAY_NAME: &str = "kuma.io/display-name";
+const NAMESPACE: &str = "k8s.kuma.io/namespace";
+/// Calls that always failed raise no alarm. So a service is degraded also when this share fails, of so many calls or more. The GUI has the same rule.
+const FAILING: (f64, u64) = (0.05, 20);
+/// The field in which [`note_calls`] says what is wrong with the calls. It is only shown, never written.
+const CALLS: &str = "callsWrong";
 
 /// Replaces the counts of services by those of the proxies that are connected. `proxies`: overviews of all Dataplanes of the mesh. `here`: the zone of the
 /// control plane, which knows no other's proxies; empty at a global one.
@@ -53,8 +59,69 @@ fn is_behind(service: &Value, proxy: &Value) -> bool {
     }
 }
 
+/// Notes what is wrong with the calls to these services. `traffic` and `alarms`: the answers of `/traffic` and `/traffic/alarms`.
+pub(crate) fn note_calls(services: &mut [Value], traffic: &Value, alarms: &Value) {
+    let percent = |share: &Value| share.as_f64().unwrap_or(0.0) * 100.0;
+    for service in services {
+        let name = [label(service, DISPLAY_NAME), text(service, "/name")]
+            .into_iter()
+            .find(|name| !name.is_empty());
+        let own = [
+            text(service, "/mesh"),
+            "MeshService",
+            label(service, ZONE),
+            label(service, NAMESPACE),
+            name.unwrap_or_default(),
+        ];
+        let is_it = |of: &Value, called: &Value| {
+            own == [
+                text(of, "/mesh"),
+                text(called, "/type"),
+                text(called, "/zone"),
+                text(called, "/namespace"),
+                text(called, "/name"),
+            ]
+        };
+        let alarm = items(alarms, "/alarms").iter().find(|alarm| is_it(alarm, &alarm["service"]));
+        let is_failing =
+            |figures: &&Value| figures["failedShare"].as_f64() >= Some(FAILING.0) && figures["calls"].as_u64() >= Some(FAILING.1);
+        let figures = items(traffic, "/services")
+            .iter()
+            .filter(is_failing)
+            .find(|figures| is_it(figures, figures));
+        let wrong = match (alarm.map(|alarm| (text(alarm, "/what"), alarm)), figures) {
+            (Some(("slow", _)), _) => "calls are slower than usual".to_owned(),
+            (Some(("refused", alarm)), _) => format!("{:.0}% of the calls are refused", percent(&alarm["share"])),
+            (Some((_, alarm)), _) => format!("{:.0}% of the calls fail", percent(&alarm["share"])),
+            (None, Some(figures)) => format!("{:.0}% of the calls fail", percent(&figures["failedShare"])),
+            (None, None) => continue,
+        };
+        service[CALLS] = json!(wrong + ": see ursactl traffic");
+    }
+}
+
+/// A service is as healthy as its proxies and its calls.
+pub(crate) fn health(service: &Value) -> Health {
+    let (state, counts) = (state(service), &service["status"]["dataplaneProxies"]);
+    let proxies = match state {
+        State::Online => String::new(),
+        _ if counts["total"].is_null() => "its zone says that none of its proxies is ready".to_owned(),
+        _ => format!("{} of its {} proxies are connected and ready", counts["healthy"], counts["total"]),
+    };
+    let calls = service[CALLS].as_str().unwrap_or_default();
+    let reasons: Vec<&str> = [proxies.as_str(), calls].into_iter().filter(|reason| !reason.is_empty()).collect();
+    Health {
+        state: if state == State::Online && !calls.is_empty() {
+            State::Degraded
+        } else {
+            state
+        },
+        reason: reasons.join("; "),
+    }
+}
+
 /// Whether a service has a proxy that takes calls. Where the proxies are not known, its own zone says it.
-pub(crate) fn state(service: &Value) -> State {
+fn state(service: &Value) -> State {
     let number = |field: &str| service["status"]["dataplaneProxies"][field].as_u64();
     match (number("healthy"), number("total")) {
         (Some(0), Some(_)) => State::Offline,
@@ -93,5 +160,21 @@ mod tests {
         assert_eq!(counted(&[], ""), State::Offline);
         assert_eq!(counted(&[], "west"), State::Online, "what its own zone says");
         assert_eq!(state(&json!({"spec": {"state": "Unavailable"}})), State::Offline);
+    }
+
+    #[test]
+    fn a_service_whose_calls_fail_is_degraded() {
+        let service = json!({"mesh": "m", "name": "web-x7", "labels": {"kuma.io/zone": "east", "kuma.io/display-name": "web"}, "spec": {"state": "Available"}});
+        let told = |zone: &str, calls: u64, alarms: Value| {
+            let mut services = [service.clone()];
+            let traffic = json!({"services": [{"mesh": "m", "type": "MeshService", "zone": zone, "name": "web", "calls": calls, "failedShare": 0.5}]});
+            note_calls(&mut services, &traffic, &json!({"alarms": alarms}));
+            let Health { state, reason } = health(&services[0]);
+            (state, reason.split(':').next().unwrap().to_owned())
+        };
+        assert_eq!(told("east", 20, json!([])), (State::Degraded, "50% of the calls fail".to_owned()));
+        assert_eq!([told("east", 19, json!([])).0, told("west", 20, json!([])).0], [State::Online; 2]);
+        let slow = json!([{"mesh": "m", "service": {"type": "MeshService", "zone": "east", "name": "web"}, "what": "slow"}]);
+        assert_eq!(told("east", 0, slow), (State::Degraded, "calls are slower than usual".to_owned()));
     }
 }

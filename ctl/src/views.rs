@@ -35,7 +35,7 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     let own: &[&'static str] = match kind.name.as_str() {
         "Dataplane" => &["STATUS", "ZONE", "WORKLOAD", "ADDRESS", "PORTS", "AGE", "WHY"],
         "Zone" => &["STATUS", "VERSION", "CONNECTED", "AGE", "WHY"],
-        "MeshService" => &["STATUS", "ZONE", "PORTS", "PROXIES", "AGE"],
+        "MeshService" => &["STATUS", "ZONE", "PORTS", "PROXIES", "AGE", "WHY"],
         "MeshMultiZoneService" => &["ZONE", "PORTS", "PROXIES", "AGE"],
         "MeshInsight" => &["PROXIES", "AGE"],
         "MeshIdentity" => &["READY", "ZONE", "AGE", "WHY"],
@@ -79,7 +79,8 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         ("Zone", "WHY") => of_zone(resource).reason.into(),
         ("Zone", "VERSION") => newest(resource, "/version/kumaCp/version").into(),
         ("Zone", "CONNECTED") => age(newest(resource, "/connectTime")).into(),
-        ("MeshService", "STATUS") => services::state(resource).cell(),
+        ("MeshService", "STATUS") => services::health(resource).state.cell(),
+        ("MeshService", "WHY") => services::health(resource).reason.into(),
         (_, "PORTS") => ports(items(resource, "/spec/ports")),
         ("MeshInsight", "PROXIES") => {
             let count = |field: &str| resource["dataplanes"][field].as_u64().unwrap_or(0);

@@ -3,7 +3,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::events;
-use super::get::count_proxies;
+use super::get::judge_services;
 use crate::access::InMesh;
 use crate::client::Client;
 use crate::error::Result;
@@ -114,18 +114,10 @@ fn describe(client: &mut Client, target: &Target, name: &str) -> Result<String> 
         connected(&mut page, insight);
     }
     if kind.name == "MeshService" {
-        count_proxies(client, mesh, std::slice::from_mut(&mut resource))?;
-        let counts = &resource["status"]["dataplaneProxies"];
-        let reason = match services::state(&resource) {
-            State::Online => String::new(),
-            _ if counts["total"].is_null() => "its zone says that none of its proxies is ready".to_owned(),
-            _ => format!("{} of its {} proxies are connected and ready", counts["healthy"], counts["total"]),
-        };
-        let health = Health {
-            state: services::state(&resource),
-            reason,
-        };
-        state(&mut page, &health, &events);
+        let mut judged = [resource.clone()];
+        judge_services(client, mesh, &mut judged)?;
+        state(&mut page, &services::health(&judged[0]), &events);
+        resource["status"] = judged[0]["status"].take();
     }
     for reason in of_conditions(&resource) {
         page.field("Not ready", &reason);

@@ -171,9 +171,13 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &Shown, rev
                 client.list(&(target.kind.list(mesh) + overview + &query), usize::MAX)?
             }
         };
-        if is_table && revision.is_none() && target.kind.name == "MeshService" {
-            let mesh = if shown.all_meshes { "" } else { target.mesh.as_str() };
-            count_proxies(client, mesh, &mut found)?;
+        let mesh = if shown.all_meshes { "" } else { target.mesh.as_str() };
+        match target.kind.name.as_str() {
+            _ if !is_table || revision.is_some() => {}
+            "MeshService" => judge_services(client, mesh, &mut found)?,
+            // The labels of a lost proxy are not known any more.
+            "Dataplane" if target.name.is_none() && query.is_empty() => found.extend(lost_proxies(client, &target.kind.list(mesh))),
+            _ => {}
         }
         // Several of one type are one table.
         match groups
@@ -208,8 +212,15 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &Shown, rev
     }
 }
 
-/// Counts the proxies of services that are connected now.
-pub(super) fn count_proxies(client: &mut Client, mesh: &str, services: &mut [Value]) -> Result<()> {
+/// The proxies that died in the last day, as rows beside the Dataplanes of `list`. A control plane of another program has none.
+fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
+    let lost = client.get(&format!("{list}/_lost")).unwrap_or_default();
+    let row = |lost: &Value| json!({"mesh": lost["mesh"], "name": lost["name"], "labels": {"kuma.io/zone": lost["zone"]}, "lost": lost});
+    resource::items(&lost, "/items").iter().map(row).collect()
+}
+
+/// Adds to services what their health depends on: the proxies that are connected now, and the calls.
+pub(super) fn judge_services(client: &mut Client, mesh: &str, services: &mut [Value]) -> Result<()> {
     let index = client.get("/")?;
     let path = match mesh {
         "" => "/dataplanes/_overview".to_owned(),
@@ -219,6 +230,10 @@ pub(super) fn count_proxies(client: &mut Client, mesh: &str, services: &mut [Val
     if let Ok(proxies) = client.list(&path, usize::MAX) {
         services::count(services, &proxies, resource::text(&index, "/zone"));
     }
+    // The same for calls. The worst services come first.
+    let [traffic, alarms] =
+        ["/traffic?size=1000&", "/traffic/alarms?"].map(|path| client.get(&format!("{path}mesh={}", part(mesh))).unwrap_or_default());
+    services::note_calls(services, &traffic, &alarms);
     Ok(())
 }
 

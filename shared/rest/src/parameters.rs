@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 11] = [
+const OWN_ROUTES: [(&str, &[&str]); 13] = [
     (
         "/events",
         &[
@@ -33,6 +33,8 @@ const OWN_ROUTES: [(&str, &[&str]); 11] = [
         "/traffic/history",
         &["mesh", "zone", "service", "from", "to", "window", "step", "stale"],
     ),
+    ("/dataplanes/_lost", &["stale"]),
+    ("/meshes/{mesh}/dataplanes/_lost", &["stale"]),
     ("/traffic/alarms", &["mesh", "zone", "service", "stale"]),
     ("/meshes/{mesh}/_why/{caller}/{service}", &["statistics", "stale"]),
 ];

@@ -153,6 +153,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "Calls that got worse, since when, and which change did it",
     ),
     get("/traffic/history", INSPECT, "Calls over time, step by step"),
+    get("/dataplanes/_lost", INSPECT, "Proxies of all meshes that died in the last day"),
+    get("/meshes/{mesh}/dataplanes/_lost", INSPECT, "Proxies that died in the last day"),
     get("/events", CHANGES, "What happened, or with `follow` what happens"),
     Operation {
         site: Some(true),

@@ -40,6 +40,7 @@ mod inspect;
 mod kri;
 mod legacy;
 mod list;
+mod lost;
 mod rollback;
 mod tokens;
 mod traffic;
@@ -90,6 +91,8 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/traffic", get(traffic::get))
         .route("/traffic/alarms", get(traffic::alarms))
         .route("/traffic/history", get(traffic::history))
+        .route("/dataplanes/_lost", get(lost::get))
+        .route("/meshes/{mesh}/dataplanes/_lost", get(lost::get))
         .route("/_changes", get(history::changes))
         .route("/_history", get(history::log))
         .route("/_rollback", post(rollback::post))

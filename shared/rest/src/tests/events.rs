@@ -19,6 +19,43 @@ fn ids(page: &Value) -> Vec<u64> {
 }
 
 #[tokio::test]
+async fn a_lost_proxy_is_listed_for_a_day_unless_it_came_back() {
+    let server = Server::global().await;
+    let lost = |name: &str, hours_ago: u64| {
+        let at = Timestamp(Timestamp::now().0 - hours_ago * 3_600_000);
+        server.memory.happened(Report {
+            at,
+            ..proxy(Reason::ProxyLost, name, "it died")
+        });
+    };
+    lost("yesterday", 25);
+    lost("twice", 23);
+    lost("running", 3);
+    lost("left-in-order", 2);
+    for name in ["twice", "left-in-order"] {
+        server.memory.happened(proxy(Reason::ProxyConnected, name, ""));
+    }
+    lost("twice", 0);
+    server.memory.observe([ursa_state::observed::Observation::Put {
+        key: ResourceKey::new(Kind::Dataplane, "default", "running").unwrap(),
+        labels: Default::default(),
+        spec: json!({"networking": {"address": "192.0.2.1"}}),
+        status: None,
+        owner: None,
+    }]);
+    for path in ["/dataplanes/_lost", "/meshes/default/dataplanes/_lost"] {
+        let list = server.get(path).await.is(200).json();
+        let item = &list["items"][0];
+        assert_eq!(
+            (&list["total"], &item["name"], &item["zone"]),
+            (&json!(1), &json!("twice"), &json!("east")),
+            "{list}"
+        );
+    }
+    server.get("/meshes/none/dataplanes/_lost").await.is(404);
+}
+
+#[tokio::test]
 async fn events_come_newest_first_in_pages_and_by_filter() {
     let server = Server::global().await;
     for n in 0..5 {
