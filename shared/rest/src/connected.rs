@@ -59,10 +59,15 @@ impl<'a> Connections<'a> {
             return None;
         }
         let spec = spec(service)?;
-        let dataplanes = selected(service, &spec).and_then(|selected| self.dataplanes.get(&selected));
-        let behind = dataplanes.into_iter().flatten();
-        let connected = behind.filter(|dataplane| is_behind(service, &spec.selector, dataplane) && self.is_connected(dataplane));
+        let connected = self.behind(service, &spec).filter(|dataplane| self.is_connected(dataplane));
         u32::try_from(connected.count()).ok()
+    }
+
+    /// The Dataplanes behind one of the services.
+    pub(crate) fn behind<'b>(&'b self, service: &'b Resource, spec: &'b MeshService) -> impl Iterator<Item = &'b Resource> {
+        let dataplanes = selected(service, spec).and_then(|selected| self.dataplanes.get(&selected));
+        let dataplanes = dataplanes.into_iter().flatten().map(AsRef::as_ref);
+        dataplanes.filter(|dataplane| is_behind(service, &spec.selector, dataplane))
     }
 
     fn is_connected(&self, dataplane: &Resource) -> bool {

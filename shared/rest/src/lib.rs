@@ -53,6 +53,7 @@ mod rollback;
 mod routes;
 mod rules;
 mod shared;
+mod suggest;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

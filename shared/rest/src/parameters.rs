@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 13] = [
+const OWN_ROUTES: [(&str, &[&str]); 15] = [
     (
         "/events",
         &[
@@ -33,6 +33,8 @@ const OWN_ROUTES: [(&str, &[&str]); 13] = [
         "/traffic/history",
         &["mesh", "zone", "service", "from", "to", "window", "step", "stale"],
     ),
+    ("/meshes/{mesh}/_suggestions/permissions", &["window", "stale"]),
+    ("/meshes/{mesh}/_suggestions/timeouts", &["window", "stale"]),
     ("/dataplanes/_lost", &["stale"]),
     ("/meshes/{mesh}/dataplanes/_lost", &["stale"]),
     ("/traffic/alarms", &["mesh", "zone", "service", "stale"]),

@@ -153,6 +153,16 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "Calls that got worse, since when, and which change did it",
     ),
     get("/traffic/history", INSPECT, "Calls over time, step by step"),
+    get(
+        "/meshes/{mesh}/_suggestions/permissions",
+        INSPECT,
+        "Permissions that allow just the calls that were seen, and rules that no call used",
+    ),
+    get(
+        "/meshes/{mesh}/_suggestions/timeouts",
+        INSPECT,
+        "Timeouts that fit the latency that was seen",
+    ),
     get("/dataplanes/_lost", INSPECT, "Proxies of all meshes that died in the last day"),
     get("/meshes/{mesh}/dataplanes/_lost", INSPECT, "Proxies that died in the last day"),
     get("/events", CHANGES, "What happened, or with `follow` what happens"),

@@ -42,6 +42,7 @@ mod legacy;
 mod list;
 mod lost;
 mod rollback;
+mod suggestions;
 mod tokens;
 mod traffic;
 mod types;
@@ -91,6 +92,8 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/traffic", get(traffic::get))
         .route("/traffic/alarms", get(traffic::alarms))
         .route("/traffic/history", get(traffic::history))
+        .route("/meshes/{mesh}/_suggestions/permissions", get(suggestions::permissions))
+        .route("/meshes/{mesh}/_suggestions/timeouts", get(suggestions::timeouts))
         .route("/dataplanes/_lost", get(lost::get))
         .route("/meshes/{mesh}/dataplanes/_lost", get(lost::get))
         .route("/_changes", get(history::changes))

@@ -78,15 +78,8 @@ pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, b
         state.proxies.iter().filter(is_behind).cloned().collect()
     };
     let is_online = |proxy: &Arc<Parsed<Dataplane>>| state.connection(&proxy.resource) == Connection::Online;
-    let members = destination.members().iter().filter_map(|service| {
-        // One service of several has the port under its own name; they are the same by number.
-        let ports = &service.spec.ports;
-        let port = ports
-            .iter()
-            .find(|port| *port == backend.port)
-            .or_else(|| ports.iter().find(|port| port.port == backend.port.port))?;
-        Some((service.as_ref(), port, behind(service)))
-    });
+    let members = destination.members().iter();
+    let members = members.filter_map(|service| Some((service.as_ref(), member_port(service, backend.port)?, behind(service))));
     let is_other = |service: &Parsed<MeshService>| state.zone(&service.resource) != own;
     let chosen = members.min_by_key(|(service, _, proxies)| {
         let answers = !state.knows_proxies_of(state.zone(&service.resource)) || proxies.iter().any(is_online);
@@ -195,7 +188,17 @@ fn elsewhere(target: &Target<'_>, service: &Parsed<MeshService>) -> Finding {
     }
 }
 
-fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
+/// The port of one service that a port of a destination leads to. One service of several has it under its own name; they are the same by number.
+pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -> Option<&'a Port> {
+    let ports = &service.spec.ports;
+    ports
+        .iter()
+        .find(|port| *port == called)
+        .or_else(|| ports.iter().find(|port| port.port == called.port))
+}
+
+/// Whether an inbound takes the calls to a port with this target.
+pub(crate) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
     match target {
         TargetPort::Number(port) => inbound.port == *port,
         TargetPort::Name(name) => !name.is_empty() && inbound.name == *name,

@@ -16,7 +16,6 @@ use ursa_model::{
 use ursa_policy::{Parsed, identity};
 use ursa_state::Catalog;
 
-use super::Asked;
 use crate::inspect::{self, MeshPicture};
 
 /// Whether a proxy is connected to the control plane of its zone.
@@ -40,33 +39,34 @@ pub(super) enum Security {
     Missing(String),
 }
 
-/// See the module's text.
-pub(super) struct MeshState<'a> {
-    pub(super) catalog: &'a Catalog,
-    pub(super) mesh: &'a str,
+/// The resources, policies and proxies of one mesh.
+pub(crate) struct MeshState<'a> {
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) mesh: &'a str,
     here: Option<&'a str>,
     now: Timestamp,
-    pub(super) picture: MeshPicture,
-    pub(super) proxies: Vec<Arc<Parsed<Dataplane>>>,
+    pub(crate) picture: MeshPicture,
+    pub(crate) proxies: Vec<Arc<Parsed<Dataplane>>>,
     identities: Vec<Arc<Parsed<MeshIdentity>>>,
 }
 
 impl<'a> MeshState<'a> {
-    pub(super) fn of(asked: &Asked<'a>) -> Self {
-        let identities = asked.catalog.list_in(Kind::MeshIdentity, asked.mesh).into_iter();
+    /// `here`: the zone, at a zone control plane.
+    pub(crate) fn new(catalog: &'a Catalog, mesh: &'a str, here: Option<&'a str>, now: Timestamp) -> Self {
+        let identities = catalog.list_in(Kind::MeshIdentity, mesh).into_iter();
         Self {
-            catalog: asked.catalog,
-            mesh: asked.mesh,
-            here: asked.here,
-            now: asked.now,
-            picture: MeshPicture::of(asked.catalog, asked.mesh),
-            proxies: inspect::dataplanes(asked.catalog, asked.mesh),
+            catalog,
+            mesh,
+            here,
+            now,
+            picture: MeshPicture::of(catalog, mesh),
+            proxies: inspect::dataplanes(catalog, mesh),
             identities: identities.filter_map(|r| Parsed::parse(r).ok()).map(Arc::new).collect(),
         }
     }
 
     /// The zone of a resource; empty if nobody says it.
-    pub(super) fn zone<'r>(&self, resource: &'r Resource) -> &'r str
+    pub(crate) fn zone<'r>(&self, resource: &'r Resource) -> &'r str
     where
         'a: 'r,
     {
@@ -74,7 +74,7 @@ impl<'a> MeshState<'a> {
     }
 
     /// Whether the proxies of a zone are known here: a global control plane knows all, one of a zone its own.
-    pub(super) fn knows_proxies_of(&self, zone: &str) -> bool {
+    pub(crate) fn knows_proxies_of(&self, zone: &str) -> bool {
         self.here.is_none_or(|here| here == zone)
     }
 
@@ -178,7 +178,7 @@ pub(super) fn listed<'n>(names: impl Iterator<Item = &'n str>) -> String {
 
 impl MeshState<'_> {
     /// Labels a resource as one that may be written to this control plane: a zone takes only its own.
-    pub(super) fn label_origin(&self, resource: &mut serde_json::Value) {
+    pub(crate) fn label_origin(&self, resource: &mut serde_json::Value) {
         if self.here.is_some() {
             resource["labels"] = serde_json::json!({labels::ORIGIN: "zone"});
         }

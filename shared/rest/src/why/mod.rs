@@ -19,10 +19,12 @@ mod mesh;
 mod name;
 mod permission;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod way;
 
-use mesh::MeshState;
+pub(crate) use called::{member_port, stands_for};
+pub(crate) use mesh::MeshState;
+pub(crate) use permission::{allows, is_about};
 
 /// The steps of a call, in the order of its way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -165,7 +167,7 @@ pub(crate) struct Asked<'a> {
 
 /// Follows the call as far as it can be followed. Steps after one that has failed are examined too, so that all problems are seen at once.
 pub(crate) fn explain(asked: &Asked<'_>) -> Explanation {
-    let state = MeshState::of(asked);
+    let state = MeshState::new(asked.catalog, asked.mesh, asked.here, asked.now);
     let mut steps = Vec::new();
     let (caller, finding) = caller::find(&state, asked.caller);
     steps.push(finding);

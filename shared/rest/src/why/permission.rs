@@ -13,7 +13,7 @@ use ursa_model::{
     labels::WORKLOAD,
     sni::sni,
 };
-use ursa_policy::{InboundRules, Matched, Parsed};
+use ursa_policy::{Matched, Parsed};
 
 use super::{
     Finding, Step,
@@ -128,15 +128,23 @@ fn decide(state: &MeshState<'_>, served: &Served, id: Option<&str>, sni: &str) -
             false => Decision::Unproven,
         };
     };
-    let rules = matched
-        .inbound
-        .get(&served.section)
-        .and_then(|kinds| kinds.get(&Kind::MeshTrafficPermission));
-    rules.map_or(Decision::Unlisted, |rules| said(rules, id, sni))
+    said(&matched, &served.section, id, sni)
+}
+
+/// Whether the permissions of a proxy let a caller into one of its inbounds or listeners. `matched`: the proxy's policies.
+pub(crate) fn allows(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, matched: &Matched, section: &str, id: &str, sni: &str) -> bool {
+    said(matched, section, id, sni).lets_in() || state.security(proxy) == Security::None
 }
 
 /// What permissions say of a caller with this SPIFFE id that asks for this SNI.
-fn said(rules: &InboundRules, id: &str, sni: &str) -> Decision {
+fn said(matched: &Matched, section: &str, id: &str, sni: &str) -> Decision {
+    let Some(rules) = matched
+        .inbound
+        .get(section)
+        .and_then(|kinds| kinds.get(&Kind::MeshTrafficPermission))
+    else {
+        return Decision::Unlisted;
+    };
     let confs = || {
         let confs = rules.iter().map(|rule| (&rule.origin.policy.name, rule.conf::<RuleConf>()));
         confs.filter_map(|(policy, conf)| Some((policy, conf?)))
@@ -149,7 +157,8 @@ fn said(rules: &InboundRules, id: &str, sni: &str) -> Decision {
     allowing.map_or(Decision::Unlisted, |(policy, _)| Decision::Allowed(policy.clone()))
 }
 
-fn is_about(matching: &Match, id: &str, sni: &str) -> bool {
+/// Whether an item of a list of callers means this one.
+pub(crate) fn is_about(matching: &Match, id: &str, sni: &str) -> bool {
     let is_caller = matching.spiffe_id.as_ref().is_none_or(|wanted| match wanted.kind {
         SpiffeIdMatchType::Exact => id == wanted.value,
         SpiffeIdMatchType::Prefix => id.starts_with(&wanted.value),

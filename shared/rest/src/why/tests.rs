@@ -11,18 +11,18 @@ use super::{
 };
 use crate::{Site, testing::Memory};
 
-const NOW: Timestamp = Timestamp(1_800_000_000_000);
+pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const EARLIER: &str = "2026-12-01T00:00:00Z";
 const LATER: &str = "2036-12-01T00:00:00Z";
-const FRONTEND: &str = "spiffe://default.east.mesh.local/workload/frontend";
+pub(crate) const FRONTEND: &str = "spiffe://default.east.mesh.local/workload/frontend";
 
 /// A mesh in which `frontend` of zone east may call `backend` of both zones.
-struct Mesh {
-    memory: Memory,
+pub(crate) struct Mesh {
+    pub(crate) memory: Memory,
     requests: u128,
 }
 
-fn labels(zone: &str, more: &[(&str, &str)]) -> Labels {
+pub(crate) fn labels(zone: &str, more: &[(&str, &str)]) -> Labels {
     let own = [("kuma.io/origin", "zone"), ("kuma.io/env", "universal"), ("kuma.io/zone", zone)];
     own.iter()
         .chain(more)
@@ -45,7 +45,7 @@ fn insight() -> Value {
 }
 
 impl Mesh {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut mesh = Self {
             memory: Memory::new(&Site::Global),
             requests: 0,
@@ -84,7 +84,7 @@ impl Mesh {
         mesh
     }
 
-    fn store(&mut self, kind: Kind, name: &str, labels: Labels, spec: Value) {
+    pub(crate) fn store(&mut self, kind: Kind, name: &str, labels: Labels, spec: Value) {
         let put = Put {
             key: key(kind, name),
             labels,
@@ -97,7 +97,7 @@ impl Mesh {
         self.apply(Op::Put(put));
     }
 
-    fn delete(&mut self, kind: Kind, name: &str) {
+    pub(crate) fn delete(&mut self, kind: Kind, name: &str) {
         self.apply(Op::delete(key(kind, name)));
     }
 
@@ -117,7 +117,7 @@ impl Mesh {
         }]);
     }
 
-    fn proxy(&self, name: &str, labels: Labels, networking: Value) {
+    pub(crate) fn proxy(&self, name: &str, labels: Labels, networking: Value) {
         self.observe(Kind::Dataplane, name, labels, json!({"networking": networking}));
         self.observe(Kind::DataplaneInsight, name, Labels::new(), insight());
     }
@@ -150,7 +150,7 @@ impl Mesh {
     }
 }
 
-fn permission(list: &str, id: &str) -> Value {
+pub(crate) fn permission(list: &str, id: &str) -> Value {
     json!({"rules": [{"default": {list: [{"spiffeID": {"type": "Exact", "value": id}}]}}]})
 }
 

@@ -1,0 +1,62 @@
+//! `GET /meshes/{mesh}/_suggestions/permissions` and `…/timeouts`: policies that fit the calls of the last `window` ([`crate::suggest`]). Nothing is
+//! changed.
+
+use http::StatusCode;
+use serde::Serialize;
+use ursa_model::{Timestamp, ZoneName};
+use ursa_traffic::{Query, ledger::Flow, picture::Missing};
+
+use super::{Answer, traffic};
+use crate::{
+    call::{Call, json},
+    error::Error,
+    suggest::{self, Suggestions},
+    why::MeshState,
+};
+
+#[derive(Serialize)]
+struct Shown {
+    /// The shortest time that the numbers of a zone cover.
+    seconds: u64,
+    #[serde(flatten)]
+    suggestions: Suggestions,
+    missing: Vec<Missing>,
+}
+
+pub(super) async fn permissions(call: Call) -> Answer {
+    answer(call, suggest::permissions).await
+}
+
+pub(super) async fn timeouts(call: Call) -> Answer {
+    answer(call, suggest::timeouts).await
+}
+
+async fn answer(call: Call, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions) -> Answer {
+    let mesh = call.mesh()?.to_owned();
+    let wanted = Query {
+        mesh: Some(mesh.clone()),
+        ..traffic::query(&call, Query::MAX_WINDOW)?
+    };
+    // It is as much work as a reading of the history, and has the same limit.
+    let permit = call.history_permit().ok_or_else(Error::too_many_history_readers)?;
+    let (windows, missing) = traffic::asked(&call, wanted).await?;
+    let seconds = windows.iter().map(|window| window.seconds).min().unwrap_or(0);
+    let (catalog, here) = (call.catalog.clone(), call.api().site.zone().cloned());
+    let work = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        let flows: Vec<Flow> = windows.into_iter().flat_map(|window| window.flows).collect();
+        suggest(
+            &MeshState::new(&catalog, &mesh, here.as_ref().map(ZoneName::as_str), Timestamp::now()),
+            &flows,
+        )
+    });
+    let suggestions = work.await.map_err(|_| Error::internal("Could not make the suggestions"))?;
+    Ok(json(
+        StatusCode::OK,
+        &Shown {
+            seconds,
+            suggestions,
+            missing,
+        },
+    ))
+}

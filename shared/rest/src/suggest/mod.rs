@@ -1,0 +1,91 @@
+//! Suggests policies that fit the calls that were seen: [`permissions()`] and [`timeouts()`]. Pure.
+//! In: the flows of a mesh, and its resources. Out: resources that `apply` takes, with notes for the person who reads them first.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use ursa_model::{Kind, Kri, hash::hashed};
+use ursa_policy::Backend;
+use ursa_traffic::{Callee, Edge};
+
+use crate::why::MeshState;
+
+mod permissions;
+#[cfg(test)]
+mod tests;
+mod timeouts;
+
+pub(crate) use permissions::permissions;
+pub(crate) use timeouts::timeouts;
+
+/// Longest name of a suggested policy. Its display name is a label, and Kubernetes takes no longer value.
+const MAX_NAME: usize = 63;
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Suggestions {
+    pub items: Vec<Suggestion>,
+    /// Calls for which nothing is suggested, each with the reason.
+    pub skipped: Vec<String>,
+    /// Of permissions: what the present ones allow, and no call used.
+    pub unused: Vec<Unused>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Suggestion {
+    pub resource: Value,
+    /// The numbers that it is made from.
+    pub notes: Vec<String>,
+}
+
+/// An item of a list `allow` or `allowWithShadowDeny`.
+#[derive(Debug, Serialize)]
+pub(crate) struct Unused {
+    pub policy: String,
+    pub field: String,
+    /// Whom it allows.
+    pub caller: String,
+}
+
+/// The port that an edge leads to; `None` if it does not exist any more.
+fn called<'a>(state: &'a MeshState<'_>, Edge { mesh, to, .. }: &Edge) -> Option<Backend<'a>> {
+    state.picture.destinations.port(&Kri {
+        short: to.kind.parse::<Kind>().ok()?.descriptor().short.into(),
+        mesh: mesh.clone(),
+        zone: to.zone.clone(),
+        namespace: to.namespace.clone(),
+        name: to.name.clone(),
+        section: to.port.clone(),
+    })
+}
+
+/// A port as edges name it.
+fn callee(kri: Kri) -> Callee {
+    Callee {
+        kind: kri.kind().map(Kind::name).unwrap_or_default().to_owned(),
+        zone: kri.zone,
+        namespace: kri.namespace,
+        name: kri.name,
+        port: kri.section,
+    }
+}
+
+/// A policy about a port. Its name is the same at each run and another one for each port, so a later suggestion replaces an earlier one.
+fn policy(state: &MeshState<'_>, kind: Kind, about: &Callee, spec: Value) -> Value {
+    let Callee {
+        kind: of,
+        zone,
+        namespace,
+        name,
+        port,
+    } = about;
+    let parts = ["seen", name, port, namespace, zone].into_iter().filter(|part| !part.is_empty());
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let mut readable: String = parts.collect::<Vec<_>>().join("-").chars().map(plain).collect();
+    // The parts may have hyphens themselves, so only the hash tells all ports apart.
+    let hash = hashed(of, "x", &[&format!("{zone}_{namespace}_{name}_{port}")]);
+    let hash = hash.rsplit('-').next().unwrap_or_default();
+    readable.truncate(MAX_NAME - 1 - hash.len().min(8));
+    let name = format!("{}-{hash:.8}", readable.trim_end_matches('-'));
+    let mut policy = json!({"type": kind.name(), "mesh": state.mesh, "name": name, "spec": spec});
+    state.label_origin(&mut policy);
+    policy
+}

@@ -1,0 +1,272 @@
+//! A MeshTrafficPermission for each port that was called, which allows just its callers; and the present rules that no call used.
+//! Invariant: a suggestion allows no caller that the present permissions refuse. A refused call is counted too, and must not become a permission.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde_json::{Value, json};
+use ursa_model::{
+    Kind, Labels, Resource,
+    kind::{
+        caller::{MAX_MATCHES, Match, SpiffeIdMatchType},
+        dataplane::{Dataplane, ListenerType},
+        mesh_external_service::EGRESS_ZONE,
+        mesh_service::{MeshService, Port},
+        mesh_traffic_permission::MeshTrafficPermission,
+    },
+    labels,
+    sni::sni,
+};
+use ursa_policy::{Backend, Matched, Parsed, select::is_shadow};
+use ursa_traffic::{Callee, ledger::Flow};
+
+use super::{Suggestion, Suggestions, Unused, called, callee, policy};
+use crate::{
+    connected::Connections,
+    inspect::selected,
+    why::{MeshState, allows, is_about, member_port, stands_for},
+};
+
+/// Proxies of a port whose permissions are worked out. Those of one service mostly have the same.
+const MAX_PROXIES: usize = 3;
+
+/// Where calls are let in: one port of a service in one zone, or the egresses of a zone for one external service.
+struct Entrance {
+    /// Select its proxies.
+    labels: Labels,
+    /// Its proxies, each with the inbound or listener that takes the calls.
+    proxies: Vec<(Arc<Parsed<Dataplane>>, String)>,
+    /// An egress leads to many servers, so its permissions name the SNI.
+    is_egress: bool,
+    /// The calls and the callers that were seen, by SPIFFE id and SNI.
+    callers: BTreeMap<(String, String), (u64, BTreeSet<String>)>,
+}
+
+/// The entrances of a mesh that had calls.
+struct Entrances<'a> {
+    state: &'a MeshState<'a>,
+    behind: Connections<'a>,
+    /// By the name under which they are stored.
+    proxies: BTreeMap<&'a str, &'a Arc<Parsed<Dataplane>>>,
+    egresses: Vec<&'a Arc<Parsed<Dataplane>>>,
+    found: BTreeMap<Callee, Entrance>,
+}
+
+pub(crate) fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
+    let services = state.catalog.list_in(Kind::MeshService, state.mesh);
+    let mut entrances = Entrances {
+        state,
+        behind: Connections::of(services.iter().map(AsRef::as_ref), state.catalog, &crate::Site::Global),
+        proxies: state.proxies.iter().map(|proxy| (proxy.resource.name(), proxy)).collect(),
+        egresses: state.proxies.iter().filter(|proxy| proxy.spec.zone_listeners().1).collect(),
+        found: BTreeMap::new(),
+    };
+    let mut skipped = BTreeSet::new();
+    for flow in flows {
+        let (from, to) = (&flow.edge.from, &flow.edge.to);
+        match called(state, &flow.edge) {
+            None if *to == Callee::others() => {
+                skipped.insert(format!("zone {} has too many edges: some calls are not known by name", from.zone))
+            }
+            None => skipped.insert(format!("{to} does not exist any more")),
+            Some(_) if flow.identities.is_empty() => skipped.insert(format!("{from} in {} calls {to} without an identity", from.zone)),
+            Some(backend) => {
+                entrances.add(&backend, flow);
+                continue;
+            }
+        };
+    }
+    let mut found = Suggestions {
+        unused: unused(state, &entrances.found),
+        ..Suggestions::default()
+    };
+    for (port, entrance) in &entrances.found {
+        found.items.extend(entrance.suggest(state, port, &mut skipped));
+    }
+    found.skipped = skipped.into_iter().collect();
+    found
+}
+
+impl Entrances<'_> {
+    /// Notes the calls of a flow at each entrance that they may have taken. A service of several zones has one in each.
+    fn add(&mut self, backend: &Backend<'_>, flow: &Flow) {
+        let mut ports = Vec::new();
+        if let Some(service) = backend.destination.outside() {
+            let zone = service.resource.label(EGRESS_ZONE).unwrap_or(&flow.edge.from.zone);
+            let port = Callee {
+                zone: zone.to_owned(),
+                ..flow.edge.to.clone()
+            };
+            if !self.found.contains_key(&port) {
+                self.found.insert(port.clone(), self.egress(zone));
+            }
+            ports.push(port);
+        }
+        for service in backend.destination.members() {
+            let Some(own) = member_port(service, backend.port) else { continue };
+            let port = callee(service.kri().with_section(own.section()));
+            if !self.found.contains_key(&port) {
+                self.found.insert(port.clone(), self.inbound(service, own));
+            }
+            ports.push(port);
+        }
+        let asks_for = sni(backend.destination.resource(), &backend.port.section()).unwrap_or_default();
+        for port in ports {
+            let Some(entrance) = self.found.get_mut(&port) else { continue };
+            for id in &flow.identities {
+                let (calls, workloads) = entrance.callers.entry((id.clone(), asks_for.clone())).or_default();
+                *calls = calls.saturating_add(flow.counts.calls());
+                workloads.insert(format!("{} in {}", flow.edge.from, flow.edge.from.zone));
+            }
+        }
+    }
+
+    fn inbound(&self, service: &Parsed<MeshService>, port: &Port) -> Entrance {
+        let selector = &service.spec.selector;
+        let mut labels = match (&selector.dataplane_ref, &selector.dataplane_labels) {
+            (Some(by_name), _) => Labels::from([(labels::DISPLAY_NAME.to_owned(), by_name.name.clone())]),
+            (None, by_labels) => by_labels.as_ref().map(|by| by.match_labels.clone()).unwrap_or_default(),
+        };
+        labels.extend(service.resource.zone().map(|zone| (labels::ZONE.to_owned(), zone.to_owned())));
+        let wanted = port.target();
+        let with_inbound = |dataplane: &Resource| {
+            let proxy = *self.proxies.get(dataplane.name())?;
+            let inbound = proxy.spec.networking.inbound.iter().find(|inbound| stands_for(inbound, &wanted))?;
+            Some((proxy.clone(), inbound.section()))
+        };
+        Entrance {
+            labels,
+            proxies: self
+                .behind
+                .behind(&service.resource, &service.spec)
+                .filter_map(with_inbound)
+                .collect(),
+            is_egress: false,
+            callers: BTreeMap::new(),
+        }
+    }
+
+    fn egress(&self, zone: &str) -> Entrance {
+        let with_listener = |proxy: &&Arc<Parsed<Dataplane>>| {
+            let listener = proxy
+                .spec
+                .networking
+                .listeners
+                .iter()
+                .find(|listener| listener.kind == ListenerType::ZoneEgress)?;
+            (self.state.zone(&proxy.resource) == zone).then(|| (Arc::clone(proxy), listener.section()))
+        };
+        let labels = [(labels::LISTENER_ZONE_EGRESS, "enabled"), (labels::ZONE, zone)];
+        Entrance {
+            labels: labels.map(|(label, value)| (label.to_owned(), value.to_owned())).into(),
+            proxies: self.egresses.iter().filter_map(with_listener).collect(),
+            is_egress: true,
+            callers: BTreeMap::new(),
+        }
+    }
+}
+
+impl Entrance {
+    fn suggest(&self, state: &MeshState<'_>, port: &Callee, skipped: &mut BTreeSet<String>) -> Option<Suggestion> {
+        let Some((_, section)) = self.proxies.first() else {
+            skipped.insert(match state.knows_proxies_of(&port.zone) {
+                true => format!("{port} has no proxy now: start one, and ask again"),
+                false => format!("{port} is in another zone: ask the global control plane"),
+            });
+            return None;
+        };
+        let some = || self.proxies.iter().take(MAX_PROXIES);
+        let matched: Vec<Matched> = some().map(|(proxy, _)| state.picture.matched(proxy)).collect();
+        let (mut allowed, mut notes) = (BTreeMap::new(), Vec::new());
+        for ((id, sni), (calls, workloads)) in &self.callers {
+            let workloads = workloads.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+            if !some()
+                .zip(&matched)
+                .all(|((proxy, section), matched)| allows(state, proxy, matched, section, id, sni))
+            {
+                skipped.insert(format!(
+                    "{workloads} called {port} {calls} times, and the present permissions refuse {id}"
+                ));
+                continue;
+            }
+            let mut caller = json!({"spiffeID": {"type": "Exact", "value": id}});
+            if self.is_egress {
+                caller["sni"] = json!({"type": "Exact", "value": sni});
+            }
+            allowed.insert(id, caller);
+            notes.push(format!("{port}: {calls} calls from {workloads}"));
+        }
+        let mut target = json!({"kind": "Dataplane", "labels": self.labels});
+        if self.proxies.iter().all(|(_, other)| other == section) {
+            target["sectionName"] = json!(section);
+        }
+        let allowed: Vec<Value> = allowed.into_values().collect();
+        let rules: Vec<Value> = allowed
+            .chunks(MAX_MATCHES)
+            .map(|allow| json!({"default": {"allow": allow}}))
+            .collect();
+        (!rules.is_empty()).then(|| Suggestion {
+            resource: policy(
+                state,
+                Kind::MeshTrafficPermission,
+                port,
+                json!({"targetRef": target, "rules": rules}),
+            ),
+            notes,
+        })
+    }
+}
+
+/// What the present permissions allow and no call used.
+fn unused(state: &MeshState<'_>, entrances: &BTreeMap<Callee, Entrance>) -> Vec<Unused> {
+    let mut by_id: BTreeMap<&str, Vec<(&str, &Entrance)>> = BTreeMap::new();
+    for entrance in entrances.values() {
+        for (id, sni) in entrance.callers.keys() {
+            by_id.entry(id).or_default().push((sni, entrance));
+        }
+    }
+    let is_used = |policy: &Resource, rule: &Match| {
+        let (first, is_exact) = rule
+            .spiffe_id
+            .as_ref()
+            .map_or(("", false), |id| (&id.value, id.kind == SpiffeIdMatchType::Exact));
+        let ids = by_id
+            .range(first..)
+            .take_while(|(id, _)| if is_exact { **id == first } else { id.starts_with(first) });
+        let mut calls = ids.flat_map(|(id, calls)| calls.iter().filter(move |(sni, _)| is_about(rule, id, sni)));
+        calls.any(|(_, entrance)| {
+            entrance
+                .proxies
+                .iter()
+                .any(|(proxy, section)| selected(policy, proxy).sections.contains(section))
+        })
+    };
+    let mut unused = Vec::new();
+    for policy in state.catalog.list_in(Kind::MeshTrafficPermission, state.mesh) {
+        let Some(spec) = policy.spec::<MeshTrafficPermission>().ok().filter(|_| !is_shadow(&policy)) else {
+            continue;
+        };
+        for (i, rule) in spec.rules.iter().enumerate() {
+            for (list, callers) in [
+                ("allow", &rule.default.allow),
+                ("allowWithShadowDeny", &rule.default.allow_with_shadow_deny),
+            ] {
+                let idle = callers.iter().enumerate().filter(|(_, caller)| !is_used(&policy, caller));
+                unused.extend(idle.map(|(j, caller)| {
+                    let names = [
+                        caller.spiffe_id.as_ref().map(|id| id.value.as_str()),
+                        caller.sni.as_ref().map(|sni| sni.value.as_str()),
+                    ];
+                    Unused {
+                        policy: policy.name().to_owned(),
+                        field: format!("spec.rules[{i}].default.{list}[{j}]"),
+                        caller: names.into_iter().flatten().collect::<Vec<_>>().join(" to "),
+                    }
+                }));
+            }
+        }
+    }
+    unused
+}

@@ -1,0 +1,200 @@
+//! Suggestions at a global control plane, in the mesh of [`crate::why::tests`]: `frontend` of zone east may call `backend` of east and west.
+
+use serde_json::{Value, json};
+use ursa_model::{Kind, Labels};
+use ursa_traffic::{Callee, ledger::Flow};
+
+use super::{Suggestions, permissions, timeouts};
+use crate::why::{
+    MeshState,
+    tests::{FRONTEND, Mesh, NOW, labels, permission},
+};
+
+const JOB: &str = "spiffe://default.east.mesh.local/workload/job";
+
+fn backend(zone: &str) -> Callee {
+    Callee {
+        kind: "MeshService".to_owned(),
+        zone: zone.to_owned(),
+        name: "backend".to_owned(),
+        port: "http".to_owned(),
+        ..Callee::default()
+    }
+}
+
+/// Calls from zone east, by the workload that the SPIFFE id ends with.
+fn flow(id: &str, to: Callee, requests: u64) -> Flow {
+    let mut flow = Flow::default();
+    (flow.edge.mesh, flow.edge.from.zone, flow.edge.to) = ("default".to_owned(), "east".to_owned(), to);
+    id.rsplit('/').next().unwrap().clone_into(&mut flow.edge.from.workload);
+    flow.identities.extend(id.starts_with("spiffe:").then(|| id.to_owned()));
+    flow.counts.requests = requests;
+    flow
+}
+
+/// Each suggestion must be a resource that can be written.
+fn suggested(mesh: &Mesh, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions, flows: &[Flow]) -> Suggestions {
+    let catalog = mesh.memory.now();
+    let found = suggest(&MeshState::new(&catalog, "default", None, NOW), flows);
+    for item in &found.items {
+        let kind: Kind = item.resource["type"].as_str().unwrap().parse().unwrap();
+        let written = kind
+            .written(&item.resource["spec"])
+            .unwrap_or_else(|why| panic!("{why:?}: {}", item.resource));
+        assert_eq!(written.warnings, Vec::<String>::new());
+    }
+    found
+}
+
+fn specs(found: &Suggestions) -> Vec<&Value> {
+    found.items.iter().map(|item| &item.resource["spec"]).collect()
+}
+
+/// Replaces all permissions by the suggested ones.
+fn apply(mesh: &mut Mesh, found: &Suggestions) {
+    for old in mesh.memory.now().list(Kind::MeshTrafficPermission) {
+        mesh.delete(Kind::MeshTrafficPermission, old.name());
+    }
+    for item in &found.items {
+        let name = item.resource["name"].as_str().unwrap();
+        mesh.store(Kind::MeshTrafficPermission, name, Labels::new(), item.resource["spec"].clone());
+    }
+}
+
+#[test]
+fn only_the_callers_that_were_let_in_are_allowed() {
+    let mut mesh = Mesh::new();
+    mesh.store(
+        Kind::MeshTrafficPermission,
+        "old",
+        Labels::new(),
+        permission("allow", "spiffe://default.east.mesh.local/workload/gone"),
+    );
+    let mut elsewhere = permission("allow", FRONTEND);
+    elsewhere["targetRef"] = json!({"kind": "Dataplane", "labels": {"kuma.io/zone": "east"}});
+    mesh.store(Kind::MeshTrafficPermission, "east", Labels::new(), elsewhere);
+    let flows = [
+        flow(FRONTEND, backend("west"), 70),
+        flow(JOB, backend("west"), 3),
+        flow("plain", backend("west"), 1),
+        flow(FRONTEND, backend("north"), 1),
+    ];
+    let found = suggested(&mesh, permissions, &flows);
+    let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "backend", "kuma.io/zone": "west"}, "sectionName": "http"});
+    assert_eq!(
+        specs(&found),
+        [&json!({"targetRef": target, "rules": permission("allow", FRONTEND)["rules"]})]
+    );
+    assert_eq!(found.items[0].notes, ["backend:http in west: 70 calls from frontend in east"]);
+    let skipped = [
+        "backend:http in north does not exist any more",
+        &format!("job in east called backend:http in west 3 times, and the present permissions refuse {JOB}"),
+        "plain in east calls backend:http in west without an identity",
+    ];
+    assert_eq!(found.skipped, skipped);
+    let unused: Vec<_> = found
+        .unused
+        .iter()
+        .map(|rule| (rule.policy.as_str(), rule.field.as_str()))
+        .collect();
+    assert_eq!(unused, ["east", "old"].map(|policy| (policy, "spec.rules[0].default.allow[0]")));
+
+    // With the suggestions alone, the same calls are let in, no rule is unused, and the call to the other zone is refused.
+    apply(&mut mesh, &found);
+    let again = suggested(&mesh, permissions, &flows);
+    assert_eq!((&again.items[0].resource, again.unused.len()), (&found.items[0].resource, 0));
+    assert!(
+        suggested(&mesh, permissions, &[flow(FRONTEND, backend("east"), 1)])
+            .items
+            .is_empty()
+    );
+}
+
+#[test]
+fn a_service_of_several_zones_is_allowed_in_each_and_an_external_one_at_the_egress() {
+    let mut mesh = Mesh::new();
+    let selector = json!({"meshService": {"matchLabels": {"kuma.io/display-name": "backend"}}});
+    let both = json!({"selector": selector, "ports": [{"port": 8080, "name": "web", "appProtocol": "http"}]});
+    mesh.store(Kind::MeshMultiZoneService, "both", Labels::new(), both);
+    let api = json!({"match": {"port": 80, "protocol": "http"}, "endpoints": [{"address": "192.0.2.7", "port": 80}]});
+    mesh.store(Kind::MeshExternalService, "api", Labels::new(), api);
+    let listener = json!({"type": "ZoneEgress", "address": "192.0.2.8", "port": 10002, "name": "egress", "state": "Ready"});
+    let own = labels("east", &[("kuma.io/listener-zoneegress", "enabled")]);
+    mesh.proxy("egress-east", own, json!({"address": "192.0.2.8", "listeners": [listener]}));
+    let callee = |kind: Kind, name: &str, port: &str| Callee {
+        kind: kind.name().to_owned(),
+        name: name.to_owned(),
+        port: port.to_owned(),
+        ..Callee::default()
+    };
+    let mut flows = [
+        callee(Kind::MeshMultiZoneService, "both", "web"),
+        callee(Kind::MeshExternalService, "api", "80"),
+    ]
+    .map(|to| flow(FRONTEND, to, 1000));
+    let found = suggested(&mesh, permissions, &flows);
+    let zones: Vec<&Value> = specs(&found)
+        .into_iter()
+        .map(|spec| &spec["targetRef"]["labels"]["kuma.io/zone"])
+        .collect();
+    assert_eq!(zones, ["east", "east", "west"], "{found:#?}");
+    assert_eq!(
+        specs(&found)[0]["rules"][0]["default"]["allow"][0]["sni"]["value"],
+        "sni.extsvc.default.api.80"
+    );
+    apply(&mut mesh, &found);
+    assert_eq!(specs(&suggested(&mesh, permissions, &flows)), specs(&found));
+
+    flows.iter_mut().for_each(|flow| flow.counts.latency.count(5.0, 1000));
+    assert_eq!(suggested(&mesh, timeouts, &flows).items.len(), 2);
+}
+
+#[test]
+fn a_timeout_needs_enough_answers_and_leaves_room() {
+    let mesh = Mesh::new();
+    let suggest = |times: &[(f64, u64)], timed_out| {
+        let mut flow = flow(FRONTEND, backend("west"), 5000);
+        times
+            .iter()
+            .for_each(|(milliseconds, calls)| flow.counts.latency.count(*milliseconds, *calls));
+        flow.counts.timeouts = timed_out;
+        let found = suggested(&mesh, timeouts, &[flow]);
+        match found.items.first() {
+            Some(item) => format!(
+                "{} {}",
+                item.resource["spec"]["to"][0]["default"]["http"]["requestTimeout"], item.notes[0]
+            ),
+            None => found.skipped[0].clone(),
+        }
+    };
+    assert_eq!(
+        suggest(&[(20.0, 4900), (800.0, 98), (9000.0, 2)], 0),
+        "\"3s\" backend:http in west: 99.9 % of 5000 requests took up to 800 ms; this timeout would have cut 2"
+    );
+    assert!(suggest(&[(0.0, 5000)], 5).starts_with("\"1s\""));
+    assert!(suggest(&[(20.0, 999)], 0).ends_with("999 requests were timed, and 1000 are needed"));
+    assert!(suggest(&[(20.0, 4900)], 100).contains("100 requests timed out"));
+    assert!(suggest(&[(3_600_000.0, 5000)], 0).contains("streams"));
+}
+
+#[test]
+fn names_are_short_and_tell_ports_apart() {
+    let catalog = Mesh::new().memory.now();
+    let state = MeshState::new(&catalog, "default", None, NOW);
+    let name = |name: &str, port: &str| {
+        let about = Callee {
+            name: name.to_owned(),
+            port: port.to_owned(),
+            ..backend("west")
+        };
+        super::policy(&state, Kind::MeshTimeout, &about, json!({}))["name"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    assert!(name("a.B", "http").starts_with("seen-a-b-http-west-"));
+    assert_ne!(name("a-b", "c"), name("a", "b-c"));
+    let long = "a".repeat(200);
+    assert_ne!(name(&long, "1"), name(&long, "2"));
+    assert_eq!(name(&long, "1").len(), super::MAX_NAME);
+}

@@ -1,0 +1,75 @@
+//! A MeshTimeout for each port whose HTTP requests were timed often enough: three times what the slowest thousandth of them took.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use ursa_model::{Kind, labels};
+use ursa_traffic::{Callee, Counts, ledger::Flow};
+
+use super::{Suggestion, Suggestions, called, policy};
+use crate::why::MeshState;
+
+/// Fewest answers: with fewer, the slowest thousandth was never seen.
+const ENOUGH: u64 = 1000;
+const QUANTILE: f64 = 0.999;
+const MARGIN: f64 = 3.0;
+/// The timeouts that are suggested, in seconds. A shorter one than a second would cut requests whenever a machine is busy for a moment.
+const TIMEOUTS: [u32; 12] = [1, 2, 3, 5, 10, 15, 30, 60, 120, 300, 600, 1800];
+
+pub(crate) fn timeouts(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
+    let mut ports: BTreeMap<&Callee, Counts> = BTreeMap::new();
+    for flow in flows
+        .iter()
+        .filter(|flow| flow.counts.requests > 0 && called(state, &flow.edge).is_some())
+    {
+        ports.entry(&flow.edge.to).or_default().add(&flow.counts);
+    }
+    let mut found = Suggestions::default();
+    for (port, counts) in ports {
+        match timeout(&counts) {
+            Ok((seconds, note)) => found.items.push(Suggestion {
+                resource: policy(state, Kind::MeshTimeout, port, spec(port, seconds)),
+                notes: vec![format!("{port}: {note}")],
+            }),
+            Err(why) => found.skipped.push(format!("{port}: {why}")),
+        }
+    }
+    found
+}
+
+/// The timeout in seconds and what it is made from, or why there is none.
+fn timeout(counts: &Counts) -> Result<(u32, String), String> {
+    let answers = counts.latency.calls();
+    let slow = counts.latency.quantile(QUANTILE).filter(|_| answers >= ENOUGH);
+    let slow = slow.ok_or_else(|| format!("{answers} requests were timed, and {ENOUGH} are needed"))?;
+    // A request that timed out has no time.
+    if counts.timeouts > answers / 1000 {
+        return Err(format!(
+            "{} requests timed out, so nobody knows how long they take; raise the present timeout first",
+            counts.timeouts
+        ));
+    }
+    let milliseconds = |seconds: u32| f64::from(seconds) * 1000.0;
+    let seconds = TIMEOUTS.into_iter().find(|seconds| milliseconds(*seconds) >= MARGIN * slow);
+    let seconds = seconds.ok_or("its requests take more than ten minutes: they are streams, which need no timeout")?;
+    let cut = counts.latency.slower(milliseconds(seconds));
+    Ok((
+        seconds,
+        format!("99.9 % of {answers} requests took up to {slow} ms; this timeout would have cut {cut}"),
+    ))
+}
+
+fn spec(port: &Callee, seconds: u32) -> serde_json::Value {
+    let all = [
+        (labels::DISPLAY_NAME, &port.name),
+        (labels::K8S_NAMESPACE, &port.namespace),
+        (labels::ZONE, &port.zone),
+    ];
+    let labels: BTreeMap<_, _> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
+    let mut target = json!({"kind": port.kind, "labels": labels});
+    // An external service has one port, and policies may not name it.
+    if port.kind != Kind::MeshExternalService.name() {
+        target["sectionName"] = json!(port.port);
+    }
+    json!({"targetRef": {"kind": "Mesh"}, "to": [{"targetRef": target, "default": {"http": {"requestTimeout": format!("{seconds}s")}}}]})
+}
