@@ -13,6 +13,7 @@ pub(crate) mod get;
 pub(crate) mod gui;
 pub(crate) mod history;
 pub(crate) mod inspect;
+pub(crate) mod suggest;
 pub(crate) mod token;
 pub(crate) mod traffic;
 pub(crate) mod watch;

@@ -33,7 +33,7 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    apply, auth, check, cluster, context, delete, describe, edit, events, get, gui, history, inspect, token, traffic, why, zones,
+    apply, auth, check, cluster, context, delete, describe, edit, events, get, gui, history, inspect, suggest, token, traffic, why, zones,
 };
 use error::{Error, Exit, Result};
 use terminal::{Colour, Paint, print, safe};
@@ -85,6 +85,8 @@ pub enum Command {
     Traffic(traffic::Traffic),
     /// As `traffic`, again every 2 seconds
     Top(traffic::Top),
+    /// Print permissions or timeouts that fit the calls of the last week
+    Suggest(suggest::Suggest),
     /// Show what happened, or follow what happens
     Events(events::Events),
     /// Open the pages of the control plane in a browser on this machine
@@ -168,6 +170,7 @@ impl Command {
             | Self::Top(traffic::Top {
                 traffic: traffic::Traffic { place, .. },
             })
+            | Self::Suggest(suggest::Suggest { place, .. })
             | Self::Proxies(get::Proxies { place, .. })
             | Self::Inspect(inspect::Inspect { place, .. })
             | Self::Why(why::Why { place, .. })
@@ -245,6 +248,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Events(events) => events.run(),
         Command::Traffic(traffic) => traffic.run(),
         Command::Top(top) => top.run(),
+        Command::Suggest(suggest) => suggest.run(),
         Command::Gui(gui) => gui.run(),
         Command::Zones(zones) => zones.run(),
         Command::Zone(zone) => zone.run(),

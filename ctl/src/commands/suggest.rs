@@ -1,0 +1,131 @@
+//! `ursactl suggest`: prints policies that fit the calls that were seen, as YAML with comments. It changes nothing.
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use serde_json::Value;
+
+use crate::access::InMesh;
+use crate::error::{Exit, Result};
+use crate::kinds::part;
+use crate::moment::in_words;
+use crate::resource::{items, text, yaml};
+use crate::terminal::{line, print_data, warn};
+use crate::wait::duration;
+
+#[derive(Args, Clone, Debug)]
+pub struct Suggest {
+    #[arg(value_enum, value_name = "WHAT")]
+    what: What,
+    /// The calls of this time, at most 7d
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
+    window: Duration,
+    #[command(flatten)]
+    pub place: InMesh,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum What {
+    /// MeshTrafficPermissions that allow just these calls, and the present rules that no call used
+    Permissions,
+    /// MeshTimeouts that fit how long the calls took
+    Timeouts,
+}
+
+impl Suggest {
+    pub fn run(&self) -> Result<()> {
+        let (mut client, mesh) = self.place.open()?;
+        let index = client.get("/")?;
+        let what = match self.what {
+            What::Permissions => "permissions",
+            What::Timeouts => "timeouts",
+        };
+        let window = self.window.as_secs();
+        let answer = client.get(&format!("/meshes/{}/_suggestions/{what}?window={window}s", part(&mesh)));
+        let answer = answer.map_err(|error| match error.exit() {
+            Exit::NotFound => error.about(format!("suggestions for mesh {mesh}")),
+            _ => error,
+        })?;
+        let doubts = doubts(&answer, window, text(&index, "/zone"));
+        // The output usually goes into a file.
+        doubts.iter().for_each(|doubt| warn(doubt));
+        print_data(&document(&answer, &doubts)?)
+    }
+}
+
+/// Why calls may be missing. `zone`: that of the control plane, empty at a global one.
+fn doubts(answer: &Value, window: u64, zone: &str) -> Vec<String> {
+    let missing = items(answer, "/missing").iter();
+    let missing = missing.map(|zone| format!("the calls from zone {} are missing: {}", text(zone, "/zone"), text(zone, "/reason")));
+    let mut doubts: Vec<String> = missing.collect();
+    let seconds = answer["seconds"].as_u64().unwrap_or(0);
+    if seconds < window {
+        doubts.push(format!(
+            "a zone has the calls of only {}: rare callers may be missing",
+            in_words(seconds)
+        ));
+    }
+    if !zone.is_empty() {
+        doubts.push(format!(
+            "this control plane knows only the callers in zone {zone}; a global control plane knows all"
+        ));
+    }
+    doubts
+}
+
+fn document(answer: &Value, doubts: &[String]) -> Result<String> {
+    // A line break in a name must not end the comment.
+    let comment = |text: &str| format!("# {}\n", line(text));
+    let list = |title: &str, all: Vec<String>| match all.is_empty() {
+        true => String::new(),
+        false => format!(
+            "#\n# {title}:\n{}",
+            all.iter().map(|one| comment(&format!("  {one}"))).collect::<String>()
+        ),
+    };
+    let texts = |value: &Value, pointer: &str| items(value, pointer).iter().map(|one| text(one, "").to_owned()).collect::<Vec<_>>();
+    let suggested = items(answer, "/items");
+    let seconds = in_words(answer["seconds"].as_u64().unwrap_or(0));
+    let mut out = comment(&match suggested.len() {
+        0 => format!("The calls of the last {seconds} give no policy."),
+        _ => format!("These policies fit the calls of the last {seconds}. Read them, then try: ursactl diff -f FILE"),
+    });
+    out += &list("Warnings", doubts.to_vec());
+    out += &list("Left out", texts(answer, "/skipped"));
+    let unused = items(answer, "/unused").iter().map(|rule| {
+        let [policy, field, caller] = ["/policy", "/field", "/caller"].map(|pointer| text(rule, pointer));
+        format!("MeshTrafficPermission {policy}, {field}: {caller}")
+    });
+    out += &list("Rules that no call used", unused.collect());
+    for item in suggested {
+        out += "---\n";
+        out.extend(texts(item, "/notes").iter().map(|note| comment(note)));
+        out += &yaml(&item["resource"])?;
+    }
+    Ok(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_policies_are_no_comments() {
+        let resource = json!({"type": "MeshTimeout", "mesh": "m", "name": "a", "spec": {}});
+        let answer = json!({"seconds": 7200, "items": [{"resource": resource, "notes": ["7 calls from a\nname: evil"]}],
+            "skipped": ["b\r\n---\u{85}type: Mesh\u{2028}name: x"], "unused": [{"policy": "old", "field": "spec.rules[0]", "caller": "spiffe://x"}],
+            "missing": [{"zone": "west", "reason": "it is offline"}]});
+        let doubts = doubts(&answer, 7 * 86_400, "");
+        assert_eq!(doubts.len(), 2);
+        let printed = document(&answer, &doubts).unwrap();
+        for wanted in [
+            "zone west are missing: it is offline",
+            "of only 2 hours",
+            "MeshTrafficPermission old, spec.rules[0]: spiffe://x",
+        ] {
+            assert!(printed.contains(wanted), "{wanted:?} is missing in:\n{printed}");
+        }
+        assert_eq!(serde_saphyr::from_str::<Value>(&printed).unwrap(), resource);
+    }
+}
