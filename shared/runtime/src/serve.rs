@@ -55,7 +55,8 @@ pub struct Limits {
     pub header_read_timeout: Duration,
     /// HTTP/2 streams at once per connection. Default 256.
     pub max_concurrent_streams: u32,
-    /// Connections at once; more are closed at accept. Default 32,768: 10,000 proxies, each with up to three.
+    /// Connections at once; more are closed at accept. Default 131,072: 20,000 sidecars. Each has up to six: configuration, names, settings of
+    /// metrics, questions, reports of calls and rate limits.
     pub max_connections: usize,
     /// Bytes of the header list of a request. Default 64 KiB.
     pub max_header_bytes: u32,
@@ -81,7 +82,7 @@ impl Default for Limits {
             handshake_timeout: Duration::from_secs(10),
             header_read_timeout: Duration::from_secs(30),
             max_concurrent_streams: 256,
-            max_connections: 32_768,
+            max_connections: 131_072,
             max_header_bytes: 64 * 1024,
             max_discarded_body: 16 * 1024 * 1024,
             keepalive_interval: Duration::from_secs(15),

@@ -17,7 +17,7 @@ use ursa_runtime::{
 use ursa_store::Store;
 
 /// Largest number of connections on one port: as many as the active node takes. Each takes two descriptors.
-const MAX_CONNECTIONS: usize = 32_768;
+const MAX_CONNECTIONS: usize = 131_072;
 const CONNECT: Duration = Duration::from_secs(5);
 /// For the end of all connections: they are cut.
 const END: Duration = Duration::from_secs(2);
