@@ -19,7 +19,7 @@ use crate::harness::{POLL, Poll, wait_through};
 use crate::report::milliseconds;
 
 /// All proxies are connected to the next active node after this time. Of a node that stands still, an Envoy hears nothing for 3 s before it gives up
-/// (`connection_keepalive` in `zone-cp/server/src/dp/bootstrap.rs`), and it may try the same one once more.
+/// (`connection_keepalive` in `zone-cp/server/src/dp/bootstrap/envoy.rs`), and it may try the same one once more.
 const LIMIT: Duration = Duration::from_secs(10);
 /// Longest time for the orderly end of a node.
 const GRACE: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 //! Whatever will keep the proxy from its configuration is said here already: a refusal of its stream reaches only Envoy. What will not work
 //! as it was asked for is in the answer's `warnings`, which are ours; kuma-dp does not read them.
 
-use std::{collections::BTreeMap, iter, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, iter, sync::Arc};
 
 use axum::{
     Router,
@@ -17,22 +17,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use tracing::{info, warn};
-use ursa_model::{Kind, Kri, ResourceKey, kind::dataplane::TransparentProxying, labels};
+use ursa_model::{Kind, ResourceKey, kind::dataplane::TransparentProxying};
 use ursa_pki::{Bundle, TrustedCa};
 use ursa_runtime::{serve, throttle::Throttle};
-use ursa_state::{
-    View,
-    events::{Reason, Recorder, Report, Subject},
-};
-use ursa_zone_world::proxy::{PROXY, ProxyId};
-use ursa_zone_xds::{Generator, quotas::cluster};
+use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_zone_xds::Generator;
 
-use super::{
-    admission,
-    ads::{Registered, Registrar},
-    auth, metadata,
-};
+use super::{admission, ads::Registrar, auth, metadata};
 
+mod envoy;
 mod stats_tags;
 
 /// Largest request, in bytes: a Dataplane and a CA bundle.
@@ -142,8 +135,6 @@ struct MetricsResources {
 /// A program with this feature tells whoever runs it why its proxy is refused. Any other gets a configuration, as from Kuma, and its Envoy is
 /// refused when it comes.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
-/// The proxy's program keeps the token in a file for Envoy, and a new one as well.
-const TOKEN_SECRET: &str = "feature-token-secret";
 
 /// The route, to be served beside ADS.
 pub fn router(bootstrap: Bootstrap) -> Router {
@@ -334,7 +325,7 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
             "it is no egress of this zone, for its token does not let it be one; a token that does: {command}"
         ));
     }
-    let config = envoy(bootstrap, &request, &registered, &hosts);
+    let config = envoy::config(bootstrap, &request, &registered, &hosts);
     let text = serde_json::to_string_pretty(&config).map_err(|e| Refused::new(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()))?;
     info!(proxy = %registered.proxy, "bootstrap served");
     let accepts_json = headers
@@ -362,270 +353,4 @@ fn host_of(uri: &Uri, headers: &HeaderMap) -> Option<String> {
         None => headers.get(header::HOST)?.to_str().ok()?.parse().ok()?,
     };
     Some(authority.host().trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase())
-}
-
-/// What the proxy's access logs say of it.
-fn about(registered: &Registered) -> Value {
-    let label = |name: &str| registered.labels.get(name).map(String::as_str).unwrap_or_default();
-    let kri = |kind: Kind, name: &str| Kri {
-        short: kind.descriptor().short.into(),
-        mesh: registered.proxy.mesh.to_string(),
-        zone: label(labels::ZONE).into(),
-        namespace: label(labels::K8S_NAMESPACE).into(),
-        name: name.into(),
-        section: String::new(),
-    };
-    let name = Some(label(labels::DISPLAY_NAME)).filter(|name| !name.is_empty());
-    json!({
-        "mesh": registered.proxy.mesh.to_string(),
-        "zone": label(labels::ZONE),
-        "address": registered.spec.networking.address,
-        "dataplane": kri(Kind::Dataplane, name.unwrap_or(&registered.proxy.name)).to_string(),
-        "workload": kri(Kind::Workload, label(labels::WORKLOAD)).to_string(),
-    })
-}
-
-/// The token as Envoy keeps it.
-const TOKEN: &str = "dataplane_token";
-
-/// Puts the token into each request to the control plane, also where a filter makes it. `from`: the work folder of a proxy whose program keeps the
-/// newest token there; otherwise it is the one that Envoy started with.
-fn token_filters(from: Option<&str>) -> Value {
-    let mut secret = json!({"name": TOKEN});
-    if let Some(workdir) = from {
-        secret["sds_config"] = json!({"path_config_source": {"path": format!("{workdir}/token.json")}, "resource_api_version": "V3"});
-    }
-    json!([
-        {
-            "name": "envoy.filters.http.credential_injector",
-            "typed_config": {
-                "@type": "type.googleapis.com/envoy.extensions.filters.http.credential_injector.v3.CredentialInjector",
-                "overwrite": true,
-                "allow_request_without_credential": true,
-                "credential": {
-                    "name": "envoy.http.injected_credentials.generic",
-                    "typed_config": {
-                        "@type": "type.googleapis.com/envoy.extensions.http.injected_credentials.generic.v3.Generic",
-                        "credential": secret,
-                    },
-                },
-            },
-        },
-        {
-            "name": "envoy.filters.http.upstream_codec",
-            "typed_config": {"@type": "type.googleapis.com/envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec"},
-        },
-    ])
-}
-
-/// What Envoy's node says of the proxy.
-fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Value {
-    let mut metadata = json!({
-        "version": request.version,
-        "features": request.features,
-        "workdir": request.workdir,
-        "dataplane.proxyType": "dataplane",
-        "dataplane.admin.socketPath": socket,
-        "dynamicMetadata": request.dynamic_metadata,
-        "ipv6Enabled": request.ipv6_enabled,
-        PROXY: about(registered),
-    });
-    if let Value::Object(fields) = &mut metadata {
-        let mut text = |key: &str, value: String| {
-            if !value.is_empty() && value != "0" {
-                fields.insert(key.into(), value.into());
-            }
-        };
-        text(
-            "dataplane.resource",
-            request.dataplane_resource.as_ref().map(|_| registered.json()).unwrap_or_default(),
-        );
-        text("dataplane.dns.port", request.dns_port.to_string());
-        text("dataplane.readinessReporter.port", request.readiness_port.to_string());
-        text(
-            "dataplane.appProbeProxy.enabled",
-            if request.app_probe_proxy_disabled {
-                "true".into()
-            } else {
-                String::new()
-            },
-        );
-        text("metricsCertPath", request.metrics_resources.cert_path.clone());
-        text("metricsKeyPath", request.metrics_resources.key_path.clone());
-        text("systemCaPath", request.system_ca_path.clone());
-    }
-    metadata
-}
-
-/// The cluster of the control plane. `lookup`: the addresses of a name that are asked for. `filters`: for its requests, if there are any.
-fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Value {
-    let is_ip = |host: &String| host.parse::<IpAddr>().is_ok();
-    let kind = match hosts {
-        hosts if hosts.iter().all(is_ip) => "STATIC",
-        // Of a name's addresses Envoy takes the first that answers, whichever family it is of: `localhost` is `::1` and 127.0.0.1, and
-        // the control plane may listen on one of them. It does so on each connection for LOGICAL_DNS alone, which takes a single name.
-        [_] => "LOGICAL_DNS",
-        _ => "STRICT_DNS",
-    };
-    let endpoint = |host: &String| json!({"endpoint": {"address": {"socket_address": {"address": host, "port_value": port}}}});
-    let http2 = match hosts {
-        [_] => json!({}),
-        // Where another node can take over, the loss of a machine is seen soon.
-        _ => json!({"connection_keepalive": {"interval": "1s", "timeout": "2s"}}),
-    };
-    let mut protocol = json!({
-        "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
-        "explicit_http_config": {"http2_protocol_options": http2},
-    });
-    if !filters.is_null() {
-        protocol["http_filters"] = filters;
-    }
-    // An address is no server name (RFC 6066): servers complain.
-    let server_name = hosts.first().filter(|host| !is_ip(host)).map_or("", String::as_str);
-    json!({
-        "name": "system_ads",
-        "type": kind,
-        // Envoy ends at an IPv6 address where the kernel has no IPv6. Programs that are not ours do not always say whether it has.
-        "dns_lookup_family": lookup,
-        // Handshakes of many proxies at once, after a restart, take a control plane seconds. Kuma has 1s.
-        "connect_timeout": "10s",
-        "upstream_connection_options": {"tcp_keepalive": {"keepalive_probes": 3, "keepalive_time": 10, "keepalive_interval": 10}},
-        "typed_extension_protocol_options": {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": protocol},
-        "transport_socket": {
-            "name": "envoy.transport_sockets.tls",
-            "typed_config": {
-                "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
-                "sni": server_name,
-                "common_tls_context": {
-                    "alpn_protocols": ["h2"],
-                    // Envoy's client would stop at TLS 1.2 unless told.
-                    "tls_params": {"tls_minimum_protocol_version": "TLSv1_2", "tls_maximum_protocol_version": "TLSv1_3"},
-                    "combined_validation_context": {
-                        "default_validation_context": {},
-                        "validation_context_sds_secret_config": {"name": "cp_validation_ctx"},
-                    },
-                },
-            },
-        },
-        "load_assignment": {"cluster_name": "system_ads", "endpoints": [{"lb_endpoints": hosts.iter().map(endpoint).collect::<Vec<_>>()}]},
-    })
-}
-
-/// Envoy's bootstrap. YAML is asked for; JSON is YAML.
-///
-/// `hosts`: where the control plane is called, the one that was called now first.
-fn envoy(bootstrap: &Bootstrap, request: &Request, registered: &Registered, hosts: &[String]) -> Value {
-    let ca = if request.ca_cert.is_empty() {
-        bootstrap.ca_pem.as_ref()
-    } else {
-        &request.ca_cert
-    };
-    let san = |host: &String| {
-        let matcher = json!({"exact": host});
-        [
-            json!({"san_type": "DNS", "matcher": matcher}),
-            json!({"san_type": "IP_ADDRESS", "matcher": matcher}),
-        ]
-    };
-    let socket = format!("{}/kuma-envoy-admin.sock", request.workdir);
-    let token = match &request.dataplane_token {
-        Some(token) if !token.is_empty() => json!({"key": "authorization", "value": token.trim()}),
-        _ => Value::Null,
-    };
-    let proxy: &ProxyId = &registered.proxy;
-    let mut grpc = json!({
-        "envoy_grpc": {
-            "cluster_name": "system_ads",
-            // Envoy's own reconnect back-off grows to 30 s.
-            "retry_policy": {"retry_back_off": {"base_interval": "0.1s", "max_interval": "2s"}},
-        },
-    });
-    if !token.is_null() {
-        grpc["initial_metadata"] = json!([token]);
-    }
-    // Ours tell by themselves when they drain, and what they call; of others their Envoy tells.
-    let hds = (!request.dynamic_metadata.contains_key(metadata::INSTANCE)).then(|| {
-        json!({
-            "api_type": "GRPC",
-            "transport_api_version": "V3",
-            "set_node_on_first_message_only": true,
-            "grpc_services": [grpc.clone()],
-        })
-    });
-    let mut secrets = vec![json!({
-        "name": "cp_validation_ctx",
-        "validation_context": {
-            "trusted_ca": {"inline_string": ca},
-            "match_typed_subject_alt_names": hosts.iter().flat_map(san).collect::<Vec<_>>(),
-        },
-    })];
-    let mut filters = Value::Null;
-    if !token.is_null() {
-        let keeps_newest = request.features.iter().any(|feature| feature == TOKEN_SECRET);
-        filters = token_filters(keeps_newest.then_some(&request.workdir));
-        if !keeps_newest {
-            secrets.push(json!({"name": TOKEN, "generic_secret": {"secret": {"inline_string": token["value"]}}}));
-        }
-    }
-    let lookup = if request.ipv6_enabled || hds.is_some() { "ALL" } else { "V4_ONLY" };
-    let ads = ads_cluster(hosts, bootstrap.port, lookup, filters);
-    let quotas = cluster::beside(&ads);
-    let mut config = json!({
-        "node": {
-            "id": proxy.to_string(),
-            "cluster": registered.labels.get(labels::WORKLOAD).map_or("unknown", String::as_str),
-            "metadata": node_metadata(request, registered, &socket),
-        },
-        "admin": {"address": {"pipe": {"path": socket, "mode": 0o600}}},
-        "layered_runtime": {"layers": [{"name": "kuma", "static_layer": {
-            "re2.max_program_size.error_level": 4_294_967_295u64, "re2.max_program_size.warn_level": 1000,
-            cluster::BY_OWN_CLUSTER: 100, cluster::BY_ADS_CLUSTER: 0}}]},
-        "default_regex_engine": {"name": "envoy.regex_engines.google_re2", "typed_config": {
-            "@type": "type.googleapis.com/envoy.extensions.regex_engines.v3.GoogleRE2"}},
-        "stats_config": {"stats_tags": stats_tags::all()},
-        "dynamic_resources": {
-            "lds_config": {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"},
-            "cds_config": {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"},
-            "ads_config": {
-                "api_type": "DELTA_GRPC",
-                "transport_api_version": "V3",
-                "set_node_on_first_message_only": true,
-                "grpc_services": [grpc],
-            },
-        },
-        "static_resources": {
-            "secrets": secrets,
-            "clusters": [ads, quotas],
-        },
-    });
-    match hds {
-        Some(stream) => {
-            if bootstrap.counts_calls {
-                config["cluster_manager"] = json!({"load_stats_config": stream});
-            }
-            config["hds_config"] = stream;
-        }
-        None if bootstrap.counts_calls && calls_few(&bootstrap.registrar.view(), registered) => {
-            config["stats_flush_interval"] = json!("1s")
-        }
-        None => {}
-    }
-    config
-}
-
-/// Whether a proxy has so few destinations that its Envoy can merge its histograms each second, in place of every five. Latency is seen that much
-/// sooner. With 1,000 destinations it would cost 4 % of a core. Only the services that exist at the proxy's start are known here.
-fn calls_few(view: &View, registered: &Registered) -> bool {
-    const FEW: usize = 100;
-    let networking = &registered.spec.networking;
-    let by_name = match networking
-        .transparent_proxying
-        .as_ref()
-        .map(|proxying| &proxying.reachable_backends)
-    {
-        None => 0,
-        Some(Some(reachable)) => reachable.refs.len(),
-        Some(None) => view.list(Kind::MeshService).take(FEW + 1).count(),
-    };
-    networking.outbound.len() + by_name <= FEW
 }
