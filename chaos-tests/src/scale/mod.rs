@@ -8,7 +8,7 @@
 //! - [`growth`]: the short form for every change: a single change must not cost more because the zone is larger
 //! - [`start`]: how long a real Envoy takes to start with many services
 //! - [`cost`]: a mesh of two zones with few proxies, beside a Kuma
-//! - [`process`]: a control plane as a process, and its REST API
+//! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
 //! - [`sidecar`]: a simulated sidecar; its pure half is [`envoy`], which finds names by [`references`];
 //!   it begins with a [`bootstrap`]; all of a zone are [`sidecars`]
 //! - [`topology`]: who is in the zone, and who calls whom; [`zone`]: a simulated zone
@@ -19,6 +19,7 @@ pub mod bootstrap;
 pub mod cost;
 pub mod descriptors;
 pub mod envoy;
+pub mod federation;
 pub mod growth;
 pub mod grpc;
 pub mod process;

@@ -16,7 +16,7 @@ use crate::client::{Answer, Api, Target, Trust};
 use crate::demo::topology::port;
 use crate::harness::metrics::Metrics;
 use crate::harness::wait::pause_until;
-use crate::harness::{Fleet, Spec, ports};
+use crate::harness::{Fleet, POLL, Poll, Spec, ports, wait_through};
 
 /// For it to come up, also while thousands connect.
 const START: Duration = Duration::from_secs(120);
@@ -98,6 +98,26 @@ impl ControlPlane {
         self.fleet.signal(self.program, Signal::SIGKILL)?;
         self.fleet.wait_gone(self.program, START).await?;
         Ok(())
+    }
+
+    /// Asks it to end, and waits for that.
+    ///
+    /// # Errors
+    /// If it does not end in order.
+    pub async fn stop(&self) -> anyhow::Result<()> {
+        let ending = self.fleet.terminate(self.program, START).await?;
+        anyhow::ensure!(ending.clean, "{} did not end in order: {}", self.program, ending.how);
+        Ok(())
+    }
+
+    /// Waits until a zone has the mesh from the global control plane, with the key that signs the tokens of proxies.
+    ///
+    /// # Errors
+    /// If it does not get it.
+    pub async fn wait_for_mesh(&self) -> anyhow::Result<()> {
+        let claims = json!({"mesh": MESH, "name": "first", "validFor": "1m"});
+        let issued = async || Ok(Poll::Ready(token(&self.api, "dataplane", &claims).await?));
+        wait_through("the zone has the mesh", START, POLL, issued).await.map(drop)
     }
 
     /// Starts it again with what it has stored. Returns how long it took until it was ready.
@@ -213,7 +233,7 @@ pub fn identity() -> Value {
 }
 
 /// Adds the fields of an object to those of another, and those of the objects in it.
-fn merge(into: &mut Value, from: Value) {
+pub(super) fn merge(into: &mut Value, from: Value) {
     match (into, from) {
         (Value::Object(into), Value::Object(from)) => {
             for (key, value) in from {

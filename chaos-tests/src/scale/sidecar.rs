@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -25,6 +25,7 @@ use super::process::{ControlPlane, MESH};
 use crate::client::{Answer, Api, Mode, Target, Trust};
 use crate::demo::topology::port;
 use crate::harness::wait::pause_until;
+use crate::traffic::stats::Times;
 
 /// Requests on their way: one for each type, and what one response leads to.
 const REQUESTS: usize = 16;
@@ -91,6 +92,19 @@ impl Shared {
         let text = format!("{error:#}").chars().take(SHOWN).collect();
         *self.problems.lock().entry(text).or_default() += 1;
     }
+}
+
+/// The reports of calls that the sidecars of a zone send.
+#[derive(Debug, Default)]
+pub struct Reports {
+    /// The first reports are spread over this time.
+    pub spread: Duration,
+    /// Set it to end the reports.
+    pub is_over: AtomicBool,
+    /// Calls in the reports that were acknowledged.
+    pub calls: AtomicU64,
+    /// How long each of these took.
+    pub times: Mutex<Times>,
 }
 
 /// How far a sidecar is.
@@ -168,6 +182,39 @@ impl Sidecar {
             let served = self.progress().accepted.is_some_and(|at| at > began);
             failures = if served { 0 } else { failures + 1 };
             pause_until(Instant::now() + bootstrap.pause(failures, rand::random())).await;
+        }
+    }
+
+    /// Reports calls as `dataplane` does, over a connection of its own, until it is dropped. `clusters` has what it counts in each period.
+    pub async fn report(self: Arc<Self>, clusters: Value, reports: Arc<Reports>) {
+        let api = self.shared.bootstraps.fork().with_mode(Mode::KeptAlive);
+        let calls = clusters
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|cluster| cluster["counts"]["requests"].as_u64())
+            .sum();
+        let mut report =
+            json!({"mesh": MESH, "name": self.name, "dataplaneToken": self.token, "instance": "simulated", "clusters": clusters});
+        let (mut number, mut pause) = (1, reports.spread.mul_f64(rand::random()));
+        loop {
+            pause_until(Instant::now() + pause).await;
+            if reports.is_over.load(Ordering::Relaxed) {
+                return;
+            }
+            report["number"] = number.into();
+            pause = match api.post("/traffic", &report).await.and_then(Answer::success) {
+                Ok(answer) => {
+                    number += 1;
+                    reports.calls.fetch_add(calls, Ordering::Relaxed);
+                    reports.times.lock().record(answer.took());
+                    Duration::from_secs(answer.json::<Value>().ok().and_then(|answer| answer["next"].as_u64()).unwrap_or(2))
+                }
+                Err(error) => {
+                    self.shared.problem(&error.into());
+                    AGAIN
+                }
+            };
         }
     }
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::process::{ControlPlane, MESH, put, token};
-use super::sidecar::{Shared, Sidecar};
+use super::sidecar::{Reports, Shared, Sidecar};
 use super::topology::{INSTANCES, MOST, Size, ZONE, dataplane, service_name};
 use crate::client::{Answer, Api};
 use crate::harness::wait::pause_until;
@@ -31,6 +31,7 @@ const EXTRA: &str = "extra";
 /// See the module's header.
 #[derive(Debug)]
 pub struct Sidecars {
+    zone: String,
     shared: Arc<Shared>,
     all: Vec<Arc<Sidecar>>,
     connected: usize,
@@ -83,7 +84,16 @@ impl Sidecars {
     /// # Errors
     /// None for any address.
     pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
+        Self::in_zone(zone_cp, ZONE)
+    }
+
+    /// The same in a zone of another name.
+    ///
+    /// # Errors
+    /// None for any address.
+    pub fn in_zone(zone_cp: &ControlPlane, zone: &str) -> anyhow::Result<Self> {
         Ok(Self {
+            zone: zone.to_owned(),
             shared: Arc::new(Shared::new(zone_cp)?),
             all: Vec::new(),
             connected: 0,
@@ -101,7 +111,7 @@ impl Sidecars {
         let store = async |api: &Api, n: usize| {
             let service = if n < INSTANCES { 0 } else { 1 + size.proxies + n - INSTANCES };
             let name = format!("still-{n}");
-            put(api, &path(&name), &dataplane(ZONE, &name, MOST - 1 - n, service, Some(&[]))).await
+            put(api, &path(&name), &dataplane(&self.zone, &name, MOST - 1 - n, service, Some(&[]))).await
         };
         // Those of an earlier size are there.
         if have == 0 {
@@ -112,7 +122,7 @@ impl Sidecars {
             let (name, service) = (format!("dp-{n}"), size.service_of(n));
             let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "24h"});
             let token = token(api, "dataplane", &claims).await?;
-            let dataplane = dataplane(ZONE, &name, n, service, size.named_by(n).as_ref().map(<[_; _]>::as_slice));
+            let dataplane = dataplane(&self.zone, &name, n, service, size.named_by(n).as_ref().map(<[_; _]>::as_slice));
             anyhow::Ok(Arc::new(Sidecar::new(self.shared.clone(), name, token, dataplane.to_string())))
         };
         let new = zone_cp.each(size.proxies.saturating_sub(have), make).await?;
@@ -126,6 +136,20 @@ impl Sidecars {
             self.running.spawn(sidecar.clone().run());
         }
         self.connected = self.all.len();
+    }
+
+    /// Lets all sidecars report 20 calls to each service that they name, again and again. Half of the calls to service 1 fail.
+    pub fn report(&mut self, size: Size, reports: &Arc<Reports>) {
+        let cluster = |service: usize| {
+            // Ten buckets, from 10 ms on.
+            let latency: Vec<_> = (0..10).map(|n| (91 + (service % 50 + 7 * n), 2)).collect();
+            let counts = json!({"requests": 20, "status5xx": if service == 1 { 10 } else { 0 }, "sentBytes": 4000, "receivedBytes": 30_000, "latency": latency});
+            json!({"name": format!("kri_msvc_{MESH}_{}__{}_http", self.zone, service_name(service)), "open": 1, "counts": counts})
+        };
+        for (n, sidecar) in self.all.iter().enumerate() {
+            let clusters: Value = size.named_by(n).into_iter().flatten().map(cluster).collect();
+            self.running.spawn(sidecar.clone().report(clusters, reports.clone()));
+        }
     }
 
     /// Waits until all have everything from the control plane that runs now. Returns when each had; in vain waited for are those that are missing.
