@@ -12,7 +12,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 ENVOY_DIR := .env-tools/envoy
 envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 
-.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes demo-kubernetes test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
+.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes demo-kubernetes test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -122,6 +122,12 @@ bench-cost: prerequisites ## what two small zones cost their control planes, bes
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin bench
 	@exec $(TARGET)/release/bench scale cost --out $(TARGET)/bench $(if $(KUMA),--kuma "$(KUMA)") $(if $(ROUNDS),--rounds $(ROUNDS)) \
 	  $(if $(CHANGES),--changes $(CHANGES)) $(if $(PROXIES),--proxies $(PROXIES))
+
+# SERVICES=20,1000 PROXIES=100,10000 COUNTED=600
+bench-traffic: prerequisites envoy ## what it costs to count calls, at a real sidecar and at a zone with 10,000 simulated ones: 25 minutes; report in target/bench
+	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
+	@ulimit -Sn hard; exec $(TARGET)/release/bench scale traffic --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(SERVICES),--services $(SERVICES)) \
+	  $(if $(PROXIES),--proxies $(PROXIES)) $(if $(COUNTED),--counted $(COUNTED))
 
 bench-start: prerequisites envoy ## how long an Envoy takes to start with 20, 200 and 1,000 services; report in target/bench
 	$(CARGO) build --locked --bin zone-cp

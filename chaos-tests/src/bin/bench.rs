@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 use ursa_chaos_tests::bench::{Options, Part, member, run};
-use ursa_chaos_tests::scale::{self, cost, proxies, watchers, zones};
+use ursa_chaos_tests::scale::{self, cost, proxies, traffic, watchers, zones};
 
 /// Measurements with real programs on loopback, beside the bare disk and a peer.
 #[derive(Debug, Parser)]
@@ -87,6 +87,24 @@ enum Scale {
         /// How long
         #[arg(long, value_name = "S", default_value_t = 30)]
         seconds: u32,
+    },
+    /// What it costs to count calls: at a real sidecar, and at a zone control plane with many simulated ones
+    Traffic {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
+        /// Numbers of services that the real sidecar calls, measured one after another; 0 for none
+        #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [20, 1000])]
+        services: Vec<usize>,
+        /// Numbers of simulated sidecars, measured one after another; 0 for none
+        #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [100, 10_000])]
+        proxies: Vec<usize>,
+        /// How long each cost is measured
+        #[arg(long, value_name = "S", default_value_t = 60)]
+        seconds: u64,
+        /// How long calls are counted around a restart of the zone control plane
+        #[arg(long, value_name = "S", default_value_t = 600)]
+        counted: u64,
     },
     /// The same single changes with 40 and with 400 sidecars: fails if more is built or sent because the zone is larger; at most a minute
     Growth,
@@ -232,6 +250,23 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             requests: requests.clamp(1, 10_000),
             writes: writes.clamp(1, 1000),
             seconds: seconds.clamp(1, 3600),
+        }),
+        Scale::Traffic {
+            envoy,
+            services,
+            proxies,
+            seconds,
+            counted,
+        } => scale::Part::Traffic(traffic::Options {
+            envoy,
+            services: services
+                .into_iter()
+                .filter(|count| *count > 0)
+                .map(|count| count.min(1000))
+                .collect(),
+            proxies: proxies.into_iter().filter(|count| *count > 0).collect(),
+            measured: Duration::from_secs(seconds.clamp(1, 600)),
+            counted: Duration::from_secs(counted.clamp(1, 1800)),
         }),
         Scale::Growth => scale::Part::Growth,
         Scale::Cost {

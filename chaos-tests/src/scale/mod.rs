@@ -7,6 +7,7 @@
 //! - [`watchers`]: a global control plane with many clients that watch a list
 //! - [`growth`]: the short form for every change: a single change must not cost more because the zone is larger
 //! - [`start`]: how long a real Envoy takes to start with many services
+//! - [`traffic`]: what it costs to count calls, and how exact and how new the numbers are
 //! - [`cost`]: a mesh of two zones with few proxies, beside a Kuma
 //! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
 //! - [`sidecar`]: a simulated sidecar; its pure half is [`envoy`], which finds names by [`references`];
@@ -29,6 +30,7 @@ pub mod sidecar;
 pub mod sidecars;
 pub mod start;
 pub mod topology;
+pub mod traffic;
 pub mod watchers;
 pub mod zone;
 pub mod zones;
@@ -64,6 +66,8 @@ pub enum Part {
     Cost(cost::Options),
     /// See [`start`].
     Start(start::Options),
+    /// See [`traffic`].
+    Traffic(traffic::Options),
 }
 
 impl Part {
@@ -76,6 +80,7 @@ impl Part {
             Self::Growth => "scale-growth",
             Self::Cost(_) => "scale-cost",
             Self::Start(_) => "scale-start",
+            Self::Traffic(_) => "scale-traffic",
         }
     }
 
@@ -89,6 +94,7 @@ impl Part {
             Self::Growth => growth::LARGE,
             Self::Cost(options) => 2 * options.proxies,
             Self::Start(_) => 1,
+            Self::Traffic(options) => (2 * most(&options.proxies)).max(4 * most(&options.services)),
         }
     }
 }
@@ -112,6 +118,7 @@ pub async fn run(part: &Part, places: &Places) -> anyhow::Result<bool> {
         Part::Growth => growth::run(&places.bin, &data, &mut report).await,
         Part::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
         Part::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
+        Part::Traffic(options) => Box::pin(traffic::run(options, &places.bin, &data, &mut report)).await,
     };
     if let Err(error) = &done {
         report.check("the run came to its end", false, format!("{error:#}"));

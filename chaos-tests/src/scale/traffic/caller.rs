@@ -1,0 +1,166 @@
+//! A real `dataplane` with its Envoy that calls many services. One server in this process answers for all of them, without a sidecar.
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use axum::Router;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::bench::usage::Usage;
+use crate::client::{Answer, Api, Target};
+use crate::demo::START;
+use crate::demo::topology::port;
+use crate::harness::wait::Pace;
+use crate::harness::{POLL, Poll, Spec, procfs, wait_through};
+use crate::scale::process::{ControlPlane, MESH, put, token};
+use crate::scale::topology::{dataplane, service_name};
+
+/// Its process and its Dataplane.
+pub const NAME: &str = "caller";
+
+/// The sidecar and its services. The sidecar ends when the [`ControlPlane`] of its zone is dropped.
+#[derive(Debug)]
+pub struct Caller {
+    /// A client for each service.
+    outbounds: Vec<Api>,
+    /// Calls that were made.
+    calls: AtomicU64,
+    dataplane: i32,
+    envoy: i32,
+    _server: JoinSet<std::io::Result<()>>,
+}
+
+/// What a sidecar has used.
+#[derive(Clone, Copy, Debug)]
+pub struct Used {
+    /// Processor time of `dataplane`, and of Envoy's main thread, which answers the questions for its statistics.
+    pub dataplane_s: f64,
+    /// See `dataplane_s`.
+    pub envoy_s: f64,
+    /// Resident bytes of both processes.
+    pub resident: u64,
+}
+
+impl Caller {
+    /// Makes the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar of the next one that calls them. Returns once it has them all.
+    ///
+    /// # Errors
+    /// If the sidecar does not start.
+    pub async fn start(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Self> {
+        let ip = zone_cp.ip;
+        // Sidecars speak HTTP/2 to each other, which this server does too.
+        let listener = TcpListener::bind((ip, port::INBOUND)).await.context("the server of all services")?;
+        let mut server = JoinSet::new();
+        server.spawn(async { axum::serve(listener, Router::new().fallback(async || "ok")).await });
+        let store = async |api: &Api, n: usize| {
+            let name = format!("still-{n}");
+            let mut still = dataplane(zone, &name, 0, n, Some(&[]));
+            still["networking"]["address"] = json!(ip);
+            put(api, &format!("/meshes/{MESH}/dataplanes/{name}"), &still).await
+        };
+        zone_cp.each(services, store).await?;
+        let addresses: Vec<SocketAddr> = (port::OUTBOUND..).take(services).map(|port| (ip, port).into()).collect();
+        zone_cp.fleet().start(spec(zone_cp, zone, services, bin, envoy).await?)?;
+        zone_cp.fleet().wait_ready(NAME, START).await?;
+        let pids = zone_cp.fleet().pids();
+        let (_, dataplane) = pids.iter().find(|(name, _)| name == NAME).context("the sidecar was not started")?;
+        let envoy = procfs::descendants(*dataplane).into_iter().find(|(_, command)| command == "envoy");
+        // A connection alone is no call.
+        for address in &addresses {
+            let listens = async || Ok(Poll::Ready(TcpStream::connect(address).await?));
+            wait_through("the sidecar has all services", START, POLL, listens).await?;
+        }
+        Ok(Self {
+            outbounds: addresses.into_iter().map(|address| Api::new(Target::Tcp(address))).collect(),
+            calls: AtomicU64::new(0),
+            dataplane: *dataplane,
+            envoy: envoy.context("the sidecar has no Envoy")?.0.pid,
+            _server: server,
+        })
+    }
+
+    /// # Errors
+    /// If the service does not answer with 200.
+    pub async fn call(&self, service: usize) -> anyhow::Result<()> {
+        let answer = self.outbounds.get(service).context("no such service")?.get("/").await;
+        answer
+            .and_then(Answer::success)
+            .with_context(|| format!("a call to {}", service_name(service)))?;
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Calls the first `services` in turn, `rate` times a second.
+    ///
+    /// # Errors
+    /// If a call fails.
+    pub async fn load(&self, services: usize, rate: u32, time: Duration) -> anyhow::Result<()> {
+        let (mut pace, end) = (Pace::every(Duration::from_secs(1) / rate), Instant::now() + time);
+        for service in (0..services).cycle() {
+            if pace.slot().await >= end {
+                break;
+            }
+            self.call(service).await?;
+        }
+        Ok(())
+    }
+
+    /// All calls so far.
+    #[must_use]
+    pub fn calls(&self) -> u64 {
+        self.calls.load(Ordering::Relaxed)
+    }
+
+    /// # Errors
+    /// If a process has ended.
+    pub fn used(&self) -> anyhow::Result<Used> {
+        let mut dataplane_s = 0.0;
+        for thread in std::fs::read_dir(format!("/proc/{}/task", self.dataplane))? {
+            // A thread may end meanwhile.
+            dataplane_s += ran(&thread?.path()).unwrap_or(0.0);
+        }
+        Ok(Used {
+            dataplane_s,
+            envoy_s: ran(Path::new(&format!("/proc/{0}/task/{0}", self.envoy)))?,
+            resident: Usage::of(self.dataplane)?.resident + Usage::of(self.envoy)?.resident,
+        })
+    }
+}
+
+/// Seconds that a thread has run, exact to a nanosecond. Source: Linux, `Documentation/scheduler/sched-stats.rst`.
+fn ran(thread: &Path) -> anyhow::Result<f64> {
+    let numbers = std::fs::read_to_string(thread.join("schedstat"))?;
+    Ok(numbers.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)
+}
+
+async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+    let (ip, dir) = (zone_cp.ip, zone_cp.fleet().dir());
+    let mut own = dataplane(zone, NAME, 0, services, Some(&(0..services).collect::<Vec<_>>()));
+    own["networking"]["address"] = json!(ip);
+    own["networking"]["inbound"] = json!([]);
+    for outbound in own["networking"]["outbound"].as_array_mut().into_iter().flatten() {
+        outbound["address"] = json!(ip);
+    }
+    let claims = json!({"mesh": MESH, "name": NAME, "workload": service_name(services), "validFor": "24h"});
+    std::fs::write(dir.join("caller.token"), token(zone_cp.api(), "dataplane", &claims).await?)?;
+    std::fs::write(dir.join("caller.json"), own.to_string())?;
+    Ok(
+        Spec::new(NAME, bin.join("dataplane").canonicalize().context("dataplane is not built")?)
+            .arg("run")
+            .opt("--cp-address", format!("https://{ip}:{}", port::DP_SERVER))
+            .opt("--ca-cert-file", zone_cp.ca_file().display())
+            .opt("--dataplane-token-file", dir.join("caller.token").display())
+            .opt("--dataplane-file", dir.join("caller.json").display())
+            .opt("--envoy", envoy.display())
+            .opt("--concurrency", 1)
+            .opt("--work-dir", dir.join("dp").display())
+            .opt("--readiness-address", ip)
+            .opt("--readiness-port", port::READINESS)
+            .ready_at((ip, port::READINESS).into(), "/ready"),
+    )
+}
