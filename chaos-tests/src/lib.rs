@@ -6,6 +6,7 @@
 //!
 //! - [`harness`]: processes, waiting, logs, addresses, latency stages
 //! - [`client`]: HTTP/1.1 over TCP, TLS or a unix socket, without retries
+//! - [`browser`]: a real Chromium at the GUI
 //! - [`traffic`]: open-loop load, and probes that time when a change takes effect
 //! - [`echo`]: the application behind the sidecars
 //! - [`faults`]: single faults of networks, processes, disks and clocks
@@ -23,6 +24,7 @@
 )]
 
 pub mod bench;
+pub mod browser;
 pub mod chaos;
 pub mod check;
 pub mod client;

@@ -1,144 +1,45 @@
 //! The GUI in a real browser, through `ursactl gui`: what is there is shown, a resource is added, and a change of somebody else is seen without a reload.
-//! Needs the built programs, Chromium and its driver. Source of the driver's calls: <https://www.w3.org/TR/webdriver2/>.
+//! Needs the built programs, Chromium and its driver.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
+use ursa_chaos_tests::browser::{self, ENTER, TAB, Tab};
 use ursa_chaos_tests::client::{Api, Target, Trust};
-use ursa_chaos_tests::harness::{Fleet, POLL, Poll, Spec, wait_through};
+use ursa_chaos_tests::demo::topology::port;
+use ursa_chaos_tests::harness::{Fleet, Spec};
+use ursa_chaos_tests::scale::{federation::Federation, sidecar::Reports, sidecars::Sidecars, topology::Size};
 
 const START: Duration = Duration::from_secs(60);
-const SOON: Duration = Duration::from_secs(30);
 
 /// Text that would be a picture, and rename the page, if it were taken for markup.
 const MARKUP: &str = "<img src=x onerror=document.title='markup'>";
 
-/// A tab of a browser.
-struct Tab {
-    driver: Api,
-    session: String,
-}
-
-impl Tab {
-    async fn open(driver: Api, profile: &Path) -> anyhow::Result<Self> {
-        // Chromium needs the first for root. Without the others it asks servers of its maker.
-        let is_root = std::fs::metadata("/proc/self")?.uid() == 0;
-        let root = is_root.then_some("--no-sandbox".to_owned());
-        let profile = format!("--user-data-dir={}", profile.display());
-        let quiet = "--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update --disable-sync";
-        let arguments: Vec<String> = quiet.split(' ').map(str::to_owned).chain(root).chain([profile]).collect();
-        let wanted = json!({"capabilities": {"alwaysMatch": {"browserName": "chrome", "goog:chromeOptions": {"args": arguments}}}});
-        let made = driver.post("/session", &wanted).await?.success()?.json::<Value>()?;
-        let session = made["value"]["sessionId"].as_str().context("no session")?.to_owned();
-        Ok(Self { driver, session })
-    }
-
-    async fn call(&self, what: &str, body: Value) -> anyhow::Result<Value> {
-        let answer = self.driver.post(&format!("/session/{}/{what}", self.session), &body).await?;
-        Ok(answer.success()?.json::<Value>()?["value"].take())
-    }
-
-    async fn visit(&self, address: &str) -> anyhow::Result<()> {
-        self.call("url", json!({"url": address})).await.map(|_| ())
-    }
-
-    async fn run(&self, script: &str) -> anyhow::Result<Value> {
-        self.call("execute/sync", json!({"script": script, "args": []})).await
-    }
-
-    /// Waits until a person can read this on the page.
-    async fn shows(&self, text: &str) -> anyhow::Result<()> {
-        wait_through(&format!("the page shows {text:?}"), SOON, POLL, async || {
-            let page = self.run("return document.body.innerText").await?;
-            let page = page.as_str().unwrap_or_default();
-            Ok(Poll::when(page.contains(text), (), || page.to_owned()))
-        })
-        .await?;
-        Ok(())
-    }
-
-    async fn element(&self, path: &str) -> anyhow::Result<String> {
-        let found = self.call("element", json!({"using": "xpath", "value": path})).await?;
-        let id = found.as_object().and_then(|found| found.values().next()).and_then(Value::as_str);
-        Ok(id.context("no element")?.to_owned())
-    }
-
-    async fn click(&self, path: &str) -> anyhow::Result<()> {
-        let element = self.element(path).await?;
-        self.call(&format!("element/{element}/click"), json!({})).await.map(|_| ())
-    }
-
-    async fn write(&self, path: &str, text: &str) -> anyhow::Result<()> {
-        let element = self.element(path).await?;
-        self.call(&format!("element/{element}/clear"), json!({})).await?;
-        self.call(&format!("element/{element}/value"), json!({"text": text}))
-            .await
-            .map(|_| ())
-    }
-}
-
 /// Pages of the menu, with a text that each shows.
 const PAGES: [(&str, &str); 9] = [
-    ("", "Overview"),
-    ("traffic", "Traffic"),
-    ("zones", "Zones"),
+    ("", "5 degraded"),
+    ("traffic", "In the last hour:"),
+    ("zones", "on-premises"),
     ("meshes", "Meshes"),
-    ("meshservices", "Mesh Services"),
-    ("dataplanes", "Dataplanes"),
+    ("meshservices", "calls fail: 50"),
+    ("dataplanes", "dp-1"),
     ("history", "History"),
     ("events", "Events"),
     ("apply", "Apply"),
 ];
-/// Widths of a desk, a laptop and a phone, in pixels.
-const WIDTHS: [u32; 3] = [1440, 1180, 400];
-
-impl Tab {
-    /// Looks at each page as people do: in these sizes, light and dark. The pictures are for whoever wants to see them.
-    async fn pictures(&self, base: &str, folder: &Path) -> anyhow::Result<()> {
-        std::fs::create_dir_all(folder)?;
-        for (page, text) in PAGES {
-            self.visit(&format!("{base}#/{page}")).await?;
-            self.shows(text).await?;
-            for width in WIDTHS {
-                self.call("window/rect", json!({"width": width, "height": 1000})).await?;
-                let wide = self.run("return document.documentElement.scrollWidth - window.innerWidth").await?;
-                anyhow::ensure!(
-                    wide.as_i64().is_some_and(|wide| wide <= 0),
-                    "{page:?} is {wide} pixels too wide at {width}"
-                );
-                for scheme in ["light", "dark"] {
-                    let wanted = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-                    self.call("goog/cdp/execute", json!({"cmd": "Emulation.setEmulatedMedia", "params": wanted}))
-                        .await?;
-                    let answer = self.driver.get(&format!("/session/{}/screenshot", self.session)).await?;
-                    let picture = answer.success()?.json::<Value>()?;
-                    let picture = BASE64_STANDARD.decode(picture["value"].as_str().context("no picture")?)?;
-                    let name = if page.is_empty() { "overview" } else { page };
-                    std::fs::write(folder.join(format!("{name}-{width}-{scheme}.png")), picture)?;
-                }
-            }
-        }
-        self.call("window/rect", json!({"width": 1440, "height": 1000})).await.map(|_| ())
-    }
-}
 
 /// The folder of the built programs, and the browser's driver.
 fn programs() -> Option<(PathBuf, PathBuf)> {
     let bin = std::env::current_exe().ok()?.parent()?.parent()?.to_owned();
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let driver = std::env::split_paths(&path)
-        .map(|folder| folder.join("chromedriver"))
-        .find(|path| path.is_file());
     let is_built = ["global-cp", "zone-cp", "ursactl"]
         .iter()
         .all(|program| bin.join(program).is_file());
-    let found = driver.filter(|_| is_built).map(|driver| (bin, driver));
+    let found = browser::driver().filter(|_| is_built).map(|driver| (bin, driver));
     if found.is_none() {
         let missing = "the test of the GUI needs `make build`, and chromium with chromedriver (Debian: chromium-driver)";
         assert!(std::env::var_os("CI").is_none(), "{missing}");
@@ -189,28 +90,18 @@ async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value
     fleet.wait_ready(program, START).await?;
 
     let (ca, token) = (home.join("tls/ca.crt"), home.join("admin-user-token"));
-    let name = format!("gui-of-{program}");
-    let gui = Spec::new(&name, bin.join("ursactl")).arg("gui").opt("--address", api);
-    fleet.start(gui.opt("--ca-file", ca.display()).opt("--token-file", token.display()))?;
-    let (address, _) = wait_through("ursactl prints the address", START, POLL, async || {
-        let said = std::fs::read_to_string(fleet.log(&name))?;
-        let address = said.lines().find(|line| line.contains("#key=")).map(str::to_owned);
-        Ok(address.map_or(Poll::NotYet(said), Poll::Ready))
-    })
-    .await?;
+    let address = browser::serve(fleet, &format!("gui-of-{program}"), &bin.join("ursactl"), api, &ca, &token).await?;
     Ok(Plane { api, ca, token, address })
 }
 
-impl Tab {
-    /// Adds a resource as a person does: looks at what would change, and applies it.
-    async fn apply(&self, resource: &Value, wanted: &str) -> anyhow::Result<()> {
-        self.click("//nav/a[.='Apply']").await?;
-        self.write("//textarea", &resource.to_string()).await?;
-        self.click("//button[.='Show what would change']").await?;
-        self.shows("create MeshAccessLog marked").await?;
-        self.click("//button[.='Apply']").await?;
-        self.shows(wanted).await
-    }
+/// Adds a resource as a person does: looks at what would change, and applies it.
+async fn apply(tab: &Tab, resource: &Value, wanted: &str) -> anyhow::Result<()> {
+    tab.click("//nav/a[.='Apply']").await?;
+    tab.write("//textarea", &resource.to_string()).await?;
+    tab.click("//button[.='Show what would change']").await?;
+    tab.shows("create MeshAccessLog marked").await?;
+    tab.click("//button[.='Apply']").await?;
+    tab.shows(wanted).await
 }
 
 async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> anyhow::Result<()> {
@@ -218,26 +109,19 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     let global = start(fleet, dir, bin, "global-cp", json!({"kds": port()})).await?;
     let zone = json!({"zone": "east", "dp_server": port(), "monitoring": port()});
     let zone = start(fleet, dir, bin, "zone-cp", zone).await?;
-    let web = free_port();
-    fleet.start(
-        Spec::new("driver", driver)
-            .arg(format!("--port={web}"))
-            .ready_at(local(web), "/status"),
-    )?;
-    fleet.wait_ready("driver", START).await?;
-    let tab = Tab::open(Api::new(Target::Tcp(local(web))).with_deadline(START), &dir.join("browser")).await?;
+    let tab = Tab::open(fleet, &driver).await?;
 
     let format = json!({"type": "Plain", "plain": MARKUP});
     let log = json!({"type": "MeshAccessLog", "mesh": "default", "name": "marked", "spec": {"targetRef": {"kind": "Mesh"}, "to": [{
         "targetRef": {"kind": "Mesh"}, "default": {"backends": [{"type": "File", "file": {"path": "/dev/null", "format": format}}]}}]}});
     tab.visit(&zone.address).await?;
     tab.shows("zone east").await?;
-    tab.apply(&log, "This zone has it").await?;
+    apply(&tab, &log, "This zone has it").await?;
 
     tab.visit(&global.address).await?;
     tab.shows("Control plane").await?;
     tab.shows("mesh-system:admin").await?;
-    tab.apply(&log, "All connected zones have it").await?;
+    apply(&tab, &log, "All connected zones have it").await?;
 
     let (base, _) = global.address.split_once("#key").context("no key")?;
     tab.visit(&format!("{base}#/meshes/default/meshaccesslogs/marked")).await?;
@@ -287,10 +171,6 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
         .json::<Value>()?;
     anyhow::ensure!(now["spec"] == timeout["spec"], "{now}");
 
-    // The programs are in the folder of the build.
-    let target = bin.parent().context("no folder of the build")?;
-    tab.pictures(base, &target.join("gui")).await?;
-
     tab.visit(&format!("{base}#/meshes/default/_why/nobody/backend")).await?;
     tab.shows("The call does not work").await?;
     tab.shows("There is no proxy, workload or service").await?;
@@ -308,4 +188,73 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     let refused = stranger.get("/config").await?;
     anyhow::ensure!(refused.status == 403, "{refused:?}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_hundred_services_in_five_zones_are_readable() {
+    let Some((bin, driver)) = programs() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    if let Err(error) = Box::pin(large_mesh(dir.path(), &bin, &driver)).await {
+        panic!("{error:?}\nlogs are kept in {}", dir.keep().display());
+    }
+}
+
+/// Real control planes and simulated sidecars. In each zone, half of the calls to `svc-1` fail, and `svc-0` has no proxy that is connected.
+async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()> {
+    let size = Size {
+        proxies: 59,
+        services: 60,
+        callers: 0,
+        by_name: false,
+    };
+    let mut federation = Federation::start(bin, dir, crate::address(1)).await?;
+    federation.global.make_mesh().await?;
+    let reports = Arc::new(Reports::default());
+    let mut zones = Vec::new();
+    for name in ["east", "west", "north", "south", "on-premises"] {
+        let zone_cp = federation.zone(name, json!({})).await?;
+        zone_cp.wait_for_mesh().await?;
+        let mut sidecars = Sidecars::in_zone(&zone_cp, name)?;
+        sidecars.prepare(&zone_cp, size).await?;
+        sidecars.connect();
+        sidecars.report(size, &reports);
+        zones.push((zone_cp, sidecars));
+    }
+    let global = &federation.global;
+    let (fleet, api) = (global.fleet(), (global.ip, port::API).into());
+    let token = fleet.dir().join("data/admin-user-token");
+    let address = browser::serve(fleet, "gui", &bin.join("ursactl"), api, &global.ca_file(), &token).await?;
+    let (base, _) = address.split_once("#key").context("no key")?;
+    let tab = Tab::open(fleet, driver).await?;
+    tab.visit(&address).await?;
+    tab.shows("5 degraded").await?;
+
+    // The programs are in the folder of the build.
+    let pictures = bin.with_file_name("gui");
+    for (page, text) in PAGES {
+        tab.visit(&format!("{base}#/{page}")).await?;
+        tab.shows(text).await?;
+        tab.look(&pictures, if page.is_empty() { "overview" } else { page }).await?;
+    }
+    tab.visit(&format!("{base}#/_kri/kri_msvc_default_west__svc-1_")).await?;
+    for text in ["degraded calls fail: 50", "svc-12", "In the last hour:"] {
+        tab.shows(text).await?;
+    }
+    tab.look(&pictures, "service").await?;
+
+    // The keyboard gets past the menu with one key, and through 300 services to the edges.
+    tab.visit(&format!("{base}#/traffic")).await?;
+    tab.run("location.reload()").await?;
+    tab.shows("Calls to 5 services fail.").await?;
+    tab.shows("In the last hour:").await?;
+    let first = tab.press(TAB).await?;
+    anyhow::ensure!(first == "Skip to content", "the first stop is {first:?}");
+    tab.press(ENTER).await?;
+    for _ in 0..60 {
+        tab.press(TAB).await?;
+        if tab.run("return document.activeElement.closest('tbody a') !== null").await? == true {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("60 stops of the keyboard do not reach the table of edges")
 }

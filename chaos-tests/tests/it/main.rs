@@ -11,3 +11,8 @@ mod released;
 mod scale;
 mod scenarios;
 mod zone_nodes;
+
+/// The first of ten addresses for test number `test`. Test runs at the same time do not meet.
+fn address(test: u8) -> std::net::Ipv4Addr {
+    [127, u8::try_from(192 + std::process::id() % 60).unwrap(), 221, 10 * test].into()
+}
