@@ -10,6 +10,7 @@ mod orderly_stop;
 mod released;
 mod scale;
 mod scenarios;
+mod traffic;
 mod zone_nodes;
 
 /// The first of ten addresses for test number `test`. Test runs at the same time do not meet.
