@@ -1,13 +1,18 @@
-//! After step 4: calls are counted, and a wrong timeout is found. An alarm names the revision that did it, and ends when that is taken back.
+//! After step 4: calls are counted, and a wrong timeout is found. An alarm names the revision that did it, and ends when a person takes that
+//! back in a browser.
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::Value;
+use tokio::time::Instant;
 
+use crate::browser::{self, Tab};
 use crate::client::{Api, Mode};
+use crate::demo::topology::port;
 use crate::demo::{Demo, SOON};
-use crate::harness::{POLL, Poll, wait_through};
+use crate::harness::{Fleet, Poll, wait_through};
 use crate::traffic::load::{Load, Plan};
 
 /// Calls per second.
@@ -16,6 +21,10 @@ const RATE: u32 = 25;
 const PATH: &str = "/?takes=30";
 /// An edge has a past after two minutes, an alarm comes after about two, and its end takes about one.
 const PATIENCE: Duration = Duration::from_secs(300);
+/// How often is looked. The global control plane has new numbers once a second.
+const LOOK: Duration = Duration::from_millis(250);
+/// The wrong timeout.
+const POLICY: &str = "/meshes/default/meshtimeouts/impatient-frontend";
 
 /// # Errors
 /// If calls are not counted, or no alarm comes or ends.
@@ -38,7 +47,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
 
 async fn find(demo: &mut Demo) -> anyhow::Result<()> {
     let global = demo.global()?;
-    let (_, took) = wait_through("the global control plane has the calls", SOON * demo.slack, POLL, async || {
+    let (_, took) = wait_through("the global control plane has the calls", SOON * demo.slack, LOOK, async || {
         let traffic: Value = global.get("/traffic?service=backend&window=10s").await?.success()?.json()?;
         let rate = traffic["total"]["callsPerSecond"].as_f64().unwrap_or(0.0);
         Ok(Poll::when(rate > f64::from(RATE) / 2.0, (), || traffic.to_string()))
@@ -49,28 +58,78 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
     alarms(demo, &global, "nothing is wrong", |answer| of_backend(answer).is_none()).await?;
 
     let (revision, _) = demo.apply("mesh-timeout.yaml").await?;
-    let (alarm, took) = alarms(demo, &global, "an alarm", |answer| {
-        of_backend(answer).is_some_and(|alarm| alarm["certain"] == true)
+    let began = Instant::now();
+    for (what, is_certain) in [("notice", false), ("alarm", true)] {
+        let is_there = |answer: &Value| of_backend(answer).is_some_and(|alarm| !is_certain || alarm["certain"] == true);
+        let (answer, _) = alarms(demo, &global, what, is_there).await?;
+        demo.report.did(&format!("the {what} is there"), began.elapsed());
+        let alarm = of_backend(&answer).context("no alarm")?;
+        let cause = &alarm["cause"];
+        let is_between = cause["after"].as_u64().zip(cause["revision"].as_u64());
+        demo.report.check(
+            &format!("the {what} names the revision of the wrong timeout"),
+            is_between.is_some_and(|(after, newest)| after < revision && revision <= newest) && cause["zone"].is_null(),
+            format!("revision {revision}: {alarm}"),
+        );
+    }
+    let (told, _) = wait_through("an event tells of the alarm", SOON * demo.slack, LOOK, async || {
+        let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
+        let told = events["items"][0]["message"].as_str().map(str::to_owned);
+        Ok(told.map_or_else(|| Poll::NotYet(events.to_string()), Poll::Ready))
     })
     .await?;
-    demo.report.did("there is an alarm", took);
-    let alarm = of_backend(&alarm).context("no alarm")?;
-    let cause = &alarm["cause"];
-    let is_between = cause["after"].as_u64().zip(cause["revision"].as_u64());
-    demo.report.check(
-        "the alarm names the revision of the wrong timeout",
-        is_between.is_some_and(|(after, newest)| after < revision && revision <= newest) && cause["zone"].is_null(),
-        format!("revision {revision}: {alarm}"),
-    );
-    let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
-    let told = events["items"][0]["message"].as_str().unwrap_or_default().to_owned();
     demo.report
-        .check("an event says the same", told.contains("because of revision"), told.clone());
+        .check("an event says the same", told.contains("because of revision"), told);
 
-    global.delete("/meshes/default/meshtimeouts/impatient-frontend").await?.success()?;
+    match browser::driver() {
+        Some(driver) => {
+            let began = Instant::now();
+            take_back(demo, &driver).await.context("in the browser")?;
+            demo.report
+                .did("the page Traffic shows it, and its button takes the change back", began.elapsed());
+            let status = global.get(POLICY).await?.status;
+            demo.report.check("the wrong timeout is gone", status == 404, status.to_string());
+        }
+        None => {
+            demo.report
+                .note(&format!("the API takes the change back, because {}", browser::MISSING));
+            global.delete(POLICY).await?.success()?;
+        }
+    }
     let (_, took) = alarms(demo, &global, "the alarm is over", |answer| of_backend(answer).is_none()).await?;
     demo.report.did("the alarm ends after the change was taken back", took);
     Ok(())
+}
+
+/// A person reads the alarm on the page Traffic, and takes the change back. The pictures are in the folder `gui` beside that of the programs.
+async fn take_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
+    // The browser is no part of the mesh: nobody judges its log, and it ends here.
+    let dir = demo.places.data.join("browser");
+    std::fs::create_dir_all(&dir)?;
+    let fleet = Fleet::new(&dir)?;
+    let global = demo.topology.globals.first().context("no global control plane")?;
+    let (ca, token) = (demo.places.ca_file(&global.name()), demo.places.admin_token_file(&global.name()));
+    let address = browser::serve(
+        &fleet,
+        "gui",
+        &demo.places.program("ursactl"),
+        (global.ip, port::API).into(),
+        &ca,
+        &token,
+    )
+    .await?;
+    let tab = Tab::open(&fleet, driver).await?;
+    tab.visit(&address).await?;
+    tab.shows("Traffic").await?;
+    tab.click("//nav/a[.='Traffic']").await?;
+    for text in ["impatient-frontend", "Take it back…", "In the last hour:"] {
+        tab.shows(text).await?;
+    }
+    tab.look(&demo.places.bin.with_file_name("gui"), "alarm").await?;
+    tab.click("//section[contains(@class,'case')]//button[.='Take it back…']").await?;
+    tab.shows("This would change 1 resource").await?;
+    tab.click("//button[.='Take it back now']").await?;
+    tab.shows("All connected zones have it").await
 }
 
 /// The alarm or notice that calls to the backend fail.
@@ -83,7 +142,7 @@ fn of_backend(answer: &Value) -> Option<Value> {
 }
 
 async fn alarms(demo: &Demo, global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
-    wait_through(what, PATIENCE * demo.slack, POLL, async || {
+    wait_through(what, PATIENCE * demo.slack, LOOK, async || {
         let answer: Value = global.get("/traffic/alarms?service=backend").await?.success()?.json()?;
         Ok(match is(&answer) {
             true => Poll::Ready(answer),
