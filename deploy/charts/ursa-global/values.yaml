@@ -1,4 +1,4 @@
-# Every value is described in docs/kubernetes.md, `backup` in docs/backup.md, and checked by values.schema.json.
+# values.schema.json checks these values. docs/kubernetes.md shows how to install, docs/backup.md how to use `backup`.
 
 # 1, 3 or 5. Three survive the loss of one node, five of two.
 replicas: 3

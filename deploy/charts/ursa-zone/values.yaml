@@ -1,4 +1,4 @@
-# Every value is described in docs/kubernetes.md and checked by values.schema.json.
+# values.schema.json checks these values. docs/kubernetes.md shows how to install.
 
 controlPlane:
   zone: ""                      # name of this cluster in the mesh, such as east; no default

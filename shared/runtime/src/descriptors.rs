@@ -3,7 +3,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Takes as many as the system lets this process have. For control planes, each of whose proxies has two connections.
+/// Takes as many as the system lets this process have. For control planes, each of whose proxies has several connections.
 pub fn take_all() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {

@@ -17,7 +17,7 @@ const METRICS_PATH: &str = "/v1/metrics";
 pub struct Settings {
     /// `false`: proxies report no calls.
     pub enabled: bool,
-    /// Bytes of the history on disk. Beyond them the oldest minutes are deleted, then the oldest hours. 0: the last hour is kept, in memory.
+    /// Bytes of the history on disk. Beyond them the oldest minutes or hours are deleted, whichever take more. 0: the last hour is kept, in memory.
     pub max_bytes: u64,
     /// Whether `/metrics` has the calls: 26 series for each edge.
     pub prometheus: bool,
