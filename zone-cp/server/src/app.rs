@@ -28,6 +28,7 @@ use crate::{
     connections::Connections,
     dp::{
         ads::{AdsServer, Registrar},
+        auth::Checked,
         bootstrap::{self, Bootstrap},
         drain::{self, Drain},
         hds::HdsServer,
@@ -315,6 +316,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         connections: connections.clone(),
         worlds: worlds.clone(),
         traffic: traffic.clone(),
+        tokens: Checked::default(),
     };
     let loads = LoadServer::service(counted.clone(), host.tasks.clone());
     let counts_calls = traffic.is_enabled();

@@ -1,15 +1,19 @@
-//! Who may be a proxy: dataplane tokens, checked against the signing keys of the Dataplane's mesh. Pure over a view.
+//! Who may be a proxy: dataplane tokens, checked against the signing keys of the Dataplane's mesh.
 //! Source: Kuma, `pkg/xds/auth/universal/authenticator.go`.
 
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{dataplane::Dataplane, secret::Secret},
     labels,
 };
-use ursa_pki::token::{self, DataplaneClaims, Family, KeySet, Known};
+use ursa_pki::token::{self, DataplaneClaims, Family, KeySet, Known, Validated};
 use ursa_policy::Parsed;
-use ursa_state::View;
+use ursa_state::{HistoryId, Revision, View};
 use ursa_sync::scope::KEPT_PREFIX;
 use ursa_zone_world::{identity, proxy::ProxyId, world::MeshWorld};
 
@@ -99,6 +103,52 @@ pub fn may_speak_for(view: &View, proxy: &ProxyId, stored: &Resource, token: Opt
     check_bounds(&claims, proxy, stored)
 }
 
+/// Most tokens that [`Checked`] keeps. Further ones are checked each time.
+const MAX_CHECKED: usize = 20_000;
+
+/// The tokens that were found valid in one revision, for requests that come every few seconds: reading keys and checking a signature is a third of the
+/// work for a report of calls. Each new revision forgets all of them, so a revocation holds at once. Clones share them.
+#[derive(Clone, Default)]
+pub struct Checked(Arc<Mutex<Valid>>);
+
+#[derive(Default)]
+struct Valid {
+    at: Option<(HistoryId, Revision)>,
+    /// By mesh and SHA-256 of the token.
+    tokens: HashMap<(String, [u8; 32]), Validated<DataplaneClaims>>,
+}
+
+impl Checked {
+    /// The same as [`may_speak_for`].
+    pub fn may_speak_for(
+        &self,
+        view: &View,
+        proxy: &ProxyId,
+        stored: &Resource,
+        token: Option<&str>,
+        now: OffsetDateTime,
+    ) -> Result<(), Denied> {
+        let at = Some((view.history_id(), view.revision()));
+        let key = (proxy.mesh.to_string(), Sha256::digest(token.unwrap_or_default()).into());
+        {
+            let valid = self.0.lock();
+            if let Some(token) = valid.tokens.get(&key).filter(|token| valid.at == at && now < token.expires_at) {
+                return check_bounds(&token.claims, proxy, stored);
+            }
+        }
+        let token = validate(view, proxy, token, now)?;
+        let allowed = check_bounds(&token.claims, proxy, stored);
+        let mut valid = self.0.lock();
+        if valid.at != at {
+            *valid = Valid { at, ..Valid::default() };
+        }
+        if valid.tokens.len() < MAX_CHECKED {
+            valid.tokens.insert(key, token);
+        }
+        allowed
+    }
+}
+
 /// Checks that a token may also be the one of the Dataplane that a proxy is about to replace: otherwise whoever holds a token
 /// without a name could take another proxy's place. What identities ask for is not looked at: the new one has to meet it.
 /// Source: Kuma, `validateUpsert` in `pkg/xds/server/callbacks/dataplane_lifecycle.go`.
@@ -125,6 +175,10 @@ fn has_tag(claims: &DataplaneClaims, listener: &str) -> bool {
 }
 
 fn claims(view: &View, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<DataplaneClaims, Denied> {
+    validate(view, proxy, token, now).map(|valid| valid.claims)
+}
+
+fn validate(view: &View, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<Validated<DataplaneClaims>, Denied> {
     let token = token
         .map(|t| t.strip_prefix("Bearer ").unwrap_or(t).trim())
         .filter(|t| !t.is_empty())
@@ -141,7 +195,7 @@ fn claims(view: &View, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime
         let valid = token::validate(token, &before, &known.revoked, now);
         valid.map_err(|of_before| if is_of_another_key(&of_before) { error } else { of_before })
     })?;
-    Ok(valid.claims)
+    Ok(valid)
 }
 
 /// What a token is bound to: name, mesh, labels, workload.
@@ -208,6 +262,12 @@ mod tests {
 
     /// A mesh with these Secrets.
     fn view(secrets: &[(String, &[u8])]) -> View {
+        let mut state = State::default();
+        state.apply(1, &Command::Init { history: HistoryId(1) });
+        write(&mut state, 2, secrets)
+    }
+
+    fn write(state: &mut State, index: u8, secrets: &[(String, &[u8])]) -> View {
         let put = |(name, data): &(String, &[u8])| {
             Op::Put(Put {
                 key: ResourceKey::new(Kind::Secret, "default", name).unwrap(),
@@ -218,11 +278,40 @@ mod tests {
                 expect: Expect::Any,
             })
         };
+        let set = Changeset::atomic(RequestId(index.into()), Timestamp(1), secrets.iter().map(put).collect());
+        assert!(state.apply(index.into(), &Command::Change(set)).rejected.is_none());
+        state.view().clone()
+    }
+
+    #[test]
+    fn a_token_that_was_checked_before_keeps_all_its_limits() {
+        let now = OffsetDateTime::now_utc();
+        let key = SigningKey::generate().unwrap();
+        let claims = DataplaneClaims {
+            mesh: "default".into(),
+            name: "web-1".into(),
+            ..DataplaneClaims::default()
+        };
+        let issued = token::issue(&key, "1", &claims, Duration::from_secs(60), now).unwrap();
         let mut state = State::default();
         state.apply(1, &Command::Init { history: HistoryId(1) });
-        let set = Changeset::atomic(RequestId(1), Timestamp(1), secrets.iter().map(put).collect());
-        assert!(state.apply(2, &Command::Change(set)).rejected.is_none());
-        state.view().clone()
+        let name = "dataplane-token-signing-key-default-1".to_owned();
+        let before = write(&mut state, 2, &[(name, key.private_pem().as_bytes())]);
+        let name = "dataplane-token-revocations-default".to_owned();
+        let after = write(&mut state, 3, &[(name, issued.jti.as_bytes())]);
+        // Only its labels are read.
+        let stored = before.iter().next().unwrap();
+        let checked = Checked::default();
+        let check = |view, mesh, name, now| checked.may_speak_for(view, &ProxyId::new(mesh, name), stored, Some(&issued.token), now);
+        for _ in 0..2 {
+            check(&before, "default", "web-1", now).unwrap();
+        }
+        assert!(matches!(check(&before, "default", "web-2", now), Err(Denied::Mismatch { .. })));
+        assert!(matches!(check(&before, "other", "web-1", now), Err(Denied::NoKey(_))));
+        let later = now + Duration::from_secs(3600);
+        assert!(matches!(check(&before, "default", "web-1", later), Err(Denied::Token(_))));
+        let revoked = check(&after, "default", "web-1", now);
+        assert!(matches!(revoked, Err(Denied::Token(token::Error::Revoked { .. }))));
     }
 
     #[test]

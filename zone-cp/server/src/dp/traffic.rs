@@ -21,7 +21,7 @@ use ursa_zone_world::{proxy::ProxyId, world::World};
 use super::{auth, held, registrar::Registrar};
 use crate::{connections::Connections, traffic::Traffic};
 
-/// Proxies for each second between two reports of one: 150 reports a second take a hundredth of a processor.
+/// Proxies for each second between two reports of one: 150 reports a second take about 5 % of a core.
 const PROXIES_PER_SECOND: usize = 150;
 /// Shortest and longest pause, in seconds.
 const PAUSE: (u64, u64) = (2, 10);
@@ -35,6 +35,7 @@ pub struct Reports {
     pub connections: Connections,
     pub worlds: watch::Receiver<Arc<World>>,
     pub traffic: Traffic,
+    pub tokens: auth::Checked,
 }
 
 impl Reports {
@@ -85,7 +86,7 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
     let key = ResourceKey::new(Kind::Dataplane, &report.mesh, &report.name).ok();
     let dataplane = key.and_then(|key| view.get(&key));
     let allowed = match dataplane {
-        Some(dataplane) => auth::may_speak_for(&view, &proxy, dataplane, token, now),
+        Some(dataplane) => reports.tokens.may_speak_for(&view, &proxy, dataplane, token, now),
         None => auth::is_of_mesh(&view, &proxy, token, now),
     };
     if let Err(denied) = allowed {

@@ -45,6 +45,7 @@ use ursa_zone_cp::{
     connections::Connections,
     dp::{
         ads::{AdsServer, Registrar},
+        auth::Checked,
         bootstrap::{self, Bootstrap},
         drain::{self, Drain},
         hds::HdsServer,
@@ -228,6 +229,7 @@ impl Life {
             connections: connections.clone(),
             worlds: world_views.clone(),
             traffic: traffic.clone(),
+            tokens: Checked::default(),
         };
         let ads = AdsServer {
             registrar: registrar.clone(),
