@@ -26,8 +26,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const REMIND: u64 = 10;
 /// What a control plane may ask for.
 const LONGEST: Duration = Duration::from_secs(30);
-/// Envoy's main thread works for this part of the time for us at most: reading takes it 50 µs a cluster.
-const SHARE: u32 = 200;
+/// The pause is this many times as long as reading took. Envoy's main thread works for half of a reading, 50 µs a cluster: so reports take 0.5 % of a core.
+const SHARE: u32 = 100;
 /// For the answer to a report.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// An answer has some bytes.
@@ -156,6 +156,7 @@ impl Exchange for Traffic {
     }
 
     async fn talk(&mut self, mut session: Session, admin: &Admin, pause: &mut Backoff) -> Interruption {
+        let mut read_before = Duration::MAX;
         loop {
             let begun = Instant::now();
             let report = match &self.state.unconfirmed {
@@ -165,7 +166,9 @@ impl Exchange for Traffic {
                     Err(error) => return error.into(),
                 },
             };
-            let read = begun.elapsed();
+            // The shorter one of two: a reading may have waited for other work of Envoy.
+            let took = begun.elapsed();
+            let read = took.min(std::mem::replace(&mut read_before, took));
             let next = match report {
                 None => INTERVAL,
                 Some(report) => match self.send(&mut session, report).await {
