@@ -4,11 +4,14 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use http::StatusCode;
 use serde::Deserialize;
 use ursa_traffic::Counts;
 
 use crate::admin::{Admin, Error};
+
+mod hosts;
 
 /// Clusters of services (their names are KRIs), and what is read of each:
 /// `^cluster\.kri_.+\.(upstream_rq_(completed|4xx|5xx|timeout|rx_reset|pending_overflow|time)|upstream_cx_(total|active|overflow|connect_fail|connect_ms|none_healthy|tx_bytes_total|rx_bytes_total))$`
@@ -22,6 +25,17 @@ pub struct Total {
     /// Connections that are open now.
     pub open: u64,
     pub counts: Counts,
+    /// Only of a MeshMultiZoneService.
+    pub hosts: hosts::Hosts,
+}
+
+impl Total {
+    /// What was counted since an earlier state of the same cluster.
+    pub fn since(&self, before: &Self) -> Counts {
+        let mut counts = self.counts.since(&before.counts);
+        hosts::add_since(&mut counts, &self.hosts, &before.hosts, self.counts.requests > 0);
+        counts
+    }
 }
 
 /// By the cluster's name.
@@ -70,10 +84,27 @@ struct Bucket {
 /// # Errors
 /// No answer, or not understood.
 pub async fn read(admin: &Admin) -> Result<Totals, Error> {
-    let path = || "/stats".to_owned();
-    match admin.relay("GET", PATH).await? {
-        (StatusCode::OK, body) => parse(&body).map_err(|source| Error::Answer { path: path(), source }),
-        (status, _) => Err(Error::Status { path: path(), status }),
+    let mut totals = parse(&get(admin, PATH).await?).map_err(|source| Error::Answer {
+        path: "/stats".to_owned(),
+        source,
+    })?;
+    if let Some(path) = hosts::path(totals.keys()) {
+        for (cluster, hosts) in hosts::parse(&String::from_utf8_lossy(&get(admin, &path).await?)) {
+            if let Some(total) = totals.get_mut(cluster) {
+                total.hosts = hosts;
+            }
+        }
+    }
+    Ok(totals)
+}
+
+async fn get(admin: &Admin, path: &str) -> Result<Bytes, Error> {
+    match admin.relay("GET", path).await? {
+        (StatusCode::OK, body) => Ok(body),
+        (status, _) => Err(Error::Status {
+            path: path.split('?').next().unwrap_or_default().to_owned(),
+            status,
+        }),
     }
 }
 
@@ -83,7 +114,7 @@ fn parse(body: &[u8]) -> Result<Totals, serde_json::Error> {
     let mut histograms = Vec::new();
     for entry in answer.stats {
         if let Some((total, metric)) = find(&mut totals, &entry.name) {
-            let Total { open, counts } = total;
+            let Total { open, counts, .. } = total;
             let number = match metric {
                 "upstream_rq_completed" => &mut counts.requests,
                 "upstream_rq_4xx" => &mut counts.status_4xx,

@@ -1,7 +1,20 @@
 //! What was counted of the calls of one edge in some time. Everything can be added.
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
+
+/// Most zones of one edge; the tries in further ones are left out.
+pub const MAX_ZONES: usize = 64;
+
+/// The tries of calls at the endpoints of one zone. A call that is repeated counts each time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Tries {
+    pub calls: u64,
+    pub failed: u64,
+}
 
 /// The counters of one edge. Source of the counters: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +56,9 @@ pub struct Counts {
     /// Of calls over HTTP, the time until the answer was whole; without HTTP, the time to connect.
     #[serde(skip_serializing_if = "Latency::is_empty")]
     pub latency: Latency,
+    /// Only of a MeshMultiZoneService: the zones that its calls went to.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub zones: BTreeMap<String, Tries>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -85,7 +101,7 @@ impl Counts {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.numbers().iter().all(|number| *number == 0) && self.latency.is_empty()
+        self.numbers().iter().all(|number| *number == 0) && self.latency.is_empty() && self.zones.is_empty()
     }
 
     pub fn add(&mut self, other: &Self) {
@@ -93,9 +109,37 @@ impl Counts {
             *number = number.saturating_add(more);
         }
         self.latency.add(&other.latency);
+        other.zones.iter().for_each(|(zone, tries)| self.add_tries(zone, *tries));
+    }
+
+    /// Adds the counts of another edge, which may speak another protocol. Afterwards `requests` and `status_5xx` have the calls of both: otherwise the
+    /// connections of an edge without HTTP would vanish beside the requests of one with it.
+    pub fn add_calls(&mut self, other: &Self) {
+        let calls = (
+            self.calls().saturating_add(other.calls()),
+            self.failed().saturating_add(other.failed()),
+        );
+        self.add(other);
+        (self.requests, self.status_5xx) = calls;
+    }
+
+    /// Adds tries at the endpoints of a zone.
+    pub fn add_tries(&mut self, zone: &str, more: Tries) {
+        let has_room = self.zones.len() < MAX_ZONES;
+        match self.zones.get_mut(zone) {
+            Some(tries) => (tries.calls, tries.failed) = (tries.calls.saturating_add(more.calls), tries.failed.saturating_add(more.failed)),
+            None if has_room && more != Tries::default() => drop(self.zones.insert(zone.to_owned(), more)),
+            None => {}
+        }
+    }
+
+    /// Whether it may come from another program. A zone's name has at most 63 bytes.
+    pub fn is_valid(&self) -> bool {
+        self.latency.is_valid() && self.zones.len() <= MAX_ZONES && self.zones.keys().all(|zone| zone.len() <= 63)
     }
 
     /// What was counted since `before`. If that is no earlier state of the same counters, Envoy or the cluster is new, and all of it was.
+    /// Zones stay as they are: Envoy has no totals of them.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let mut since = self.clone();
@@ -173,8 +217,11 @@ mod tests {
             requests: 10,
             status_5xx: 4,
             status_4xx: 1,
-            ..tcp
+            ..tcp.clone()
         };
         assert_eq!((http.calls(), http.failed(), http.refused()), (10, 4, 1));
+        let mut both = tcp;
+        both.add_calls(&http);
+        assert_eq!((both.calls(), both.failed(), both.refused()), (17, 7, 1));
     }
 }

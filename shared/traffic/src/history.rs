@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::counts::Counts;
+use crate::counts::{Counts, Tries};
 use crate::edge::{Callee, Caller, Edge};
 use crate::latency::Latency;
 use crate::ledger::{Flow, MAX_EDGES, MAX_IDENTITIES, Window};
@@ -102,6 +102,7 @@ struct Record<'a> {
     identities: Vec<&'a str>,
     numbers: [u64; 11],
     latency: Latency,
+    zones: BTreeMap<String, Tries>,
 }
 
 impl Sums {
@@ -146,6 +147,7 @@ impl Sums {
             identities: identities.iter().map(String::as_str).collect(),
             numbers: counts.numbers(),
             latency: counts.latency.coarse(),
+            zones: counts.zones.clone(),
         });
         let plain = postcard::to_stdvec(&records.collect::<Vec<_>>()).expect("texts and numbers can always be written");
         [&[FORMAT][..], &lz4_flex::compress_prepend_size(&plain)].concat()
@@ -161,6 +163,7 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
         let [mesh, from_zone, from_namespace, workload, kind, zone, namespace, name, port] = record.names.map(str::to_owned);
         let mut counts = Counts {
             latency: record.latency,
+            zones: record.zones,
             ..Counts::default()
         };
         for (number, stored) in counts.numbers_mut().into_iter().zip(record.numbers) {
@@ -246,7 +249,7 @@ impl Reading {
             return;
         }
         match self.query.step {
-            Some(step) => self.steps.entry(begin - begin % step.max(1)).or_default().add(&flow.counts),
+            Some(step) => self.steps.entry(begin - begin % step.max(1)).or_default().add_calls(&flow.counts),
             None => self.sums.add(flow),
         }
     }
@@ -303,8 +306,9 @@ mod tests {
             *number = value;
         }
         full.counts.latency.count(5.0, 12);
+        full.counts.add_tries("z", Tries { calls: 14, failed: 13 });
         full.identities.insert("id".to_owned());
-        let plain = b"\x01\x07default\x01a\x01b\x03web\x01c\x01d\x01e\x04shop\x01f\x01\x02id\x01\x02\x03\x04\x05\x06\x07\x08\x09\x0a\x0b\x01\x29\x0c";
+        let plain = b"\x01\x07default\x01a\x01b\x03web\x01c\x01d\x01e\x04shop\x01f\x01\x02id\x01\x02\x03\x04\x05\x06\x07\x08\x09\x0a\x0b\x01\x29\x0c\x01\x01z\x0e\x0d";
         let stored = [&[1][..], &lz4_flex::compress_prepend_size(plain)].concat();
         assert_eq!(decode(&stored), Some(vec![full.clone()]));
         assert_eq!(

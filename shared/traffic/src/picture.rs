@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::counts::Counts;
+use crate::counts::{Counts, Tries};
 use crate::edge::{Callee, Caller, Edge};
 use crate::ledger::{Flow, RECENT, Window};
 
@@ -145,6 +145,9 @@ pub struct EdgeFigures {
     pub edge: Edge,
     #[serde(flatten)]
     pub figures: Figures,
+    /// Of a MeshMultiZoneService: the zones that the calls went to.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub zones: BTreeMap<String, Tries>,
 }
 
 /// All calls to a service, whoever makes them.
@@ -163,7 +166,7 @@ pub struct ServiceFigures {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ZoneFigures {
     pub from: String,
-    /// Empty: services that belong to no zone.
+    /// Empty: servers outside of the mesh. Calls to a MeshMultiZoneService are in the zones that they went to, without their latency and bytes.
     pub to: String,
     #[serde(flatten)]
     pub figures: Figures,
@@ -273,8 +276,16 @@ struct Sum {
 
 impl Sum {
     fn add(&mut self, flow: &Flow) {
-        self.counts.add(&flow.counts);
+        self.counts.add_calls(&flow.counts);
         self.open = self.open.saturating_add(flow.open);
+    }
+
+    fn add_tries(&mut self, tries: Tries) {
+        self.counts.add(&Counts {
+            requests: tries.calls,
+            status_5xx: tries.failed,
+            ..Counts::default()
+        });
     }
 
     fn figures(&self, seconds: u64) -> Figures {
@@ -308,12 +319,18 @@ impl Picture {
             let (callers, sum) = services.entry((mesh, service)).or_default();
             callers.insert(from);
             sum.add(flow);
-            zones.entry((&from.zone, &to.zone)).or_default().add(flow);
+            if flow.counts.zones.is_empty() {
+                zones.entry((&from.zone, &to.zone)).or_default().add(flow);
+            }
+            for (zone, tries) in &flow.counts.zones {
+                zones.entry((&from.zone, zone)).or_default().add_tries(*tries);
+            }
         }
         let edges: Vec<EdgeFigures> = flows()
             .map(|flow| EdgeFigures {
                 edge: flow.edge.clone(),
                 figures: Figures::of(&flow.counts, flow.open, seconds),
+                zones: flow.counts.zones.clone(),
             })
             .collect();
         let services: Vec<ServiceFigures> = services
@@ -411,6 +428,23 @@ mod tests {
             (most.edges[0].edge.to.name.as_str(), most.edges.len(), most.edge_count),
             ("shop", 1, 3)
         );
+    }
+
+    #[test]
+    fn calls_to_a_service_of_several_zones_are_in_the_zones_that_they_went_to() {
+        let mut window = window();
+        let mut both = flow("web", "both", "http", 30, 1);
+        both.edge.to.zone.clear();
+        both.counts.add_tries("east", Tries { calls: 20, failed: 0 });
+        both.counts.add_tries("west", Tries { calls: 10, failed: 1 });
+        window.flows.push(both);
+        let picture = Picture::of(&[window], Vec::new(), Shown::default());
+        let zones: Vec<_> = picture
+            .zones
+            .iter()
+            .map(|pair| (pair.to.as_str(), pair.figures.calls, pair.figures.failed))
+            .collect();
+        assert_eq!(zones, [("east", 20, 0), ("west", 1130, 6)]);
     }
 
     #[test]

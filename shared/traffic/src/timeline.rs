@@ -13,7 +13,7 @@ pub fn of(zones: &[Window], now: u64, window: u64, step: u64) -> Vec<(u64, Figur
         zones
             .iter()
             .filter_map(|zone| zone.steps.get(&begin))
-            .for_each(|counts| sum.add(counts));
+            .for_each(|counts| sum.add_calls(counts));
         (begin, Figures::of(&sum, 0, (now - begin).clamp(1, step)))
     };
     (now.saturating_sub(window) / step..=now / step).map(figures).collect()

@@ -9,9 +9,10 @@ pub use envoy_types::pb::envoy::service::load_stats::v3::{
     load_reporting_service_server::{LoadReportingService, LoadReportingServiceServer},
 };
 
-/// What Envoy counted at the endpoints of one cluster. Each try of a request counts. Without HTTP, a connection is a request that never gets an answer.
+/// What Envoy counted at the endpoints of one cluster in one zone. Each try of a request counts. Without HTTP, a connection is a request that never gets an answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct Load<'a> {
+    pub zone: &'a str,
     pub begun: u64,
     /// Answered with a status below 500.
     pub succeeded: u64,
@@ -27,19 +28,26 @@ pub fn node_id(message: &Message) -> Option<&str> {
 }
 
 /// The clusters that had requests, by name.
-pub fn loads(message: &Message) -> impl Iterator<Item = (&str, Load)> {
-    let all = message.cluster_stats.iter().map(|cluster| {
-        let sum =
-            |number: fn(&UpstreamLocalityStats) -> u64| cluster.upstream_locality_stats.iter().map(number).fold(0, u64::saturating_add);
-        let load = Load {
-            begun: sum(|stats| stats.total_issued_requests),
-            succeeded: sum(|stats| stats.total_successful_requests),
-            failed: sum(|stats| stats.total_error_requests),
-            active: sum(|stats| stats.total_requests_in_progress),
-        };
-        (cluster.cluster_name.as_str(), load)
-    });
-    all.filter(|(_, load)| *load != Load::default())
+pub fn loads(message: &Message) -> impl Iterator<Item = (&str, Vec<Load<'_>>)> {
+    fn load(stats: &UpstreamLocalityStats) -> Load<'_> {
+        Load {
+            zone: stats.locality.as_ref().map_or("", |locality| &locality.zone),
+            begun: stats.total_issued_requests,
+            succeeded: stats.total_successful_requests,
+            failed: stats.total_error_requests,
+            active: stats.total_requests_in_progress,
+        }
+    }
+    let used = message
+        .cluster_stats
+        .iter()
+        .filter(|cluster| !cluster.upstream_locality_stats.is_empty());
+    used.map(|cluster| {
+        (
+            cluster.cluster_name.as_str(),
+            cluster.upstream_locality_stats.iter().map(load).collect(),
+        )
+    })
 }
 
 /// Asks for a report of all clusters every so many seconds.

@@ -37,7 +37,18 @@ pub async fn run(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
         in_turn,
         format!("{zones:?} of {CALLS}"),
     );
-    demo.global()?
+    let global = demo.global()?;
+    let (counted, _) = wait_through("the traffic shows the zones that the calls went to", SOON, POLL, async || {
+        let traffic = global.get_json("/traffic?to=kri_mzsvc_default___backend_&window=120s").await?;
+        let counted = &traffic["edges"][0]["zones"];
+        let has_all = zones
+            .iter()
+            .all(|(zone, calls)| counted[zone]["calls"].as_u64() >= Some((*calls).into()));
+        Ok(Poll::when(has_all, counted.to_string(), || traffic.to_string()))
+    })
+    .await?;
+    demo.report.fact("the traffic shows the zones that the calls went to", counted);
+    global
         .delete("/meshes/default/meshloadbalancingstrategies/all-zones-alike")
         .await?
         .success()?;

@@ -15,7 +15,7 @@ use ursa_traffic::report::{Cluster, Received, Report, limit};
 use super::client::{Client, Failure, Session, reason};
 use super::exchange::{self, Exchange};
 use crate::admin::Admin;
-use crate::counters::{self, Totals};
+use crate::counters::{self, Total, Totals};
 use crate::readiness::Phase;
 use crate::token::Token;
 
@@ -71,7 +71,7 @@ impl State {
         let mut is_due = seconds >= REMIND;
         let clusters = now.iter().filter_map(|(name, total)| {
             let before = self.known.get(name);
-            let counts = before.map_or_else(|| total.counts.clone(), |before| total.counts.since(&before.counts));
+            let counts = total.since(before.unwrap_or(&Total::default()));
             is_due |= !counts.is_empty() || before.is_some_and(|before| before.open != total.open);
             (!counts.is_empty() || total.open > 0).then(|| Cluster {
                 name: name.clone(),
@@ -192,14 +192,20 @@ mod tests {
     use ursa_traffic::Counts;
 
     use super::*;
-    use crate::counters::Total;
 
     fn totals(requests: u64) -> Totals {
         let counts = Counts {
             requests,
             ..Counts::default()
         };
-        [("kri".to_owned(), Total { open: 0, counts })].into()
+        [(
+            "kri".to_owned(),
+            Total {
+                counts,
+                ..Total::default()
+            },
+        )]
+        .into()
     }
 
     #[tokio::test(start_paused = true)]

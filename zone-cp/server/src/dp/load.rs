@@ -6,6 +6,7 @@ use tonic::{Request, Response, Status, Streaming};
 use ursa_runtime::tasks::Tasks;
 use ursa_traffic::{
     Counts, Report,
+    counts::Tries,
     report::{Cluster, limit},
 };
 use ursa_zone_world::proxy::ProxyId;
@@ -81,19 +82,26 @@ impl LoadServer {
 
     fn clusters(&self, proxy: &ProxyId, message: &Message) -> Vec<Cluster> {
         let world = self.reports.worlds.borrow().clone();
-        let cluster = |(name, load): (&str, Load)| {
-            let is_http = world.mesh(&proxy.mesh)?.destinations.port(&name.parse().ok()?)?.port.is_http_like();
+        let cluster = |(name, loads): (&str, Vec<Load<'_>>)| {
+            let called = world.mesh(&proxy.mesh)?.destinations.port(&name.parse().ok()?)?;
             let mut cluster = Cluster {
                 name: name.to_owned(),
-                open: 0,
-                counts: Counts::default(),
+                ..Cluster::default()
             };
-            if is_http {
-                (cluster.counts.requests, cluster.counts.status_5xx) = (load.succeeded.saturating_add(load.failed), load.failed);
-            } else {
-                (cluster.counts.connections, cluster.open) = (load.begun, load.active);
+            for load in loads {
+                let mut counts = Counts::default();
+                if called.port.is_http_like() {
+                    (counts.requests, counts.status_5xx) = (load.succeeded.saturating_add(load.failed), load.failed);
+                } else {
+                    (counts.connections, cluster.open) = (load.begun, cluster.open.saturating_add(load.active));
+                }
+                if called.destination.spans_zones() {
+                    let (calls, failed) = (counts.calls(), counts.failed());
+                    counts.add_tries(load.zone, Tries { calls, failed });
+                }
+                cluster.counts.add(&counts);
             }
-            Some(cluster)
+            Some(cluster).filter(|cluster| cluster.counts.is_valid())
         };
         limit(load::loads(message).filter_map(cluster).collect())
     }

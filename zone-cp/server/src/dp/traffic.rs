@@ -74,9 +74,9 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
         Ok(report) => report,
         Err(answer) => return answer,
     };
-    let is_valid = report.clusters.len() <= MAX_CLUSTERS && report.clusters.iter().all(|cluster| cluster.counts.latency.is_valid());
+    let is_valid = report.clusters.len() <= MAX_CLUSTERS && report.clusters.iter().all(|cluster| cluster.counts.is_valid());
     if !is_valid {
-        let why = format!("the report names more than {MAX_CLUSTERS} clusters, or has a histogram with unknown buckets");
+        let why = format!("the report names more than {MAX_CLUSTERS} clusters, or one of them has unknown buckets or too many zones");
         return (StatusCode::UNPROCESSABLE_ENTITY, why).into_response();
     }
     let proxy = ProxyId::new(&report.mesh, &report.name);

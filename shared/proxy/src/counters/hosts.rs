@@ -1,0 +1,130 @@
+//! Which zones the calls to a MeshMultiZoneService went to. Envoy counts tries for each endpoint, and knows the zone of each.
+//!
+//! Source: Envoy, `source/server/admin/clusters_handler.cc`. Each line of the text is `CLUSTER::ADDRESS::NAME::VALUE`.
+use std::collections::BTreeMap;
+
+use ursa_traffic::{Counts, counts::Tries};
+
+/// What the clusters of MeshMultiZoneServices begin with.
+const PREFIX: &str = "kri_mzsvc_";
+/// Most clusters that are asked for by name. With more, all that have the prefix are asked for.
+const MAX_NAMED: usize = 100;
+
+/// What Envoy has counted at one endpoint, since the endpoint is there.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Host {
+    zone: String,
+    requests: Tries,
+    connections: Tries,
+}
+
+/// The endpoints of one cluster, by address.
+pub type Hosts = BTreeMap<String, Host>;
+
+/// The question for the endpoints of those of these clusters that span zones; `None` if there is no such cluster.
+pub(super) fn path<'a>(clusters: impl Iterator<Item = &'a String>) -> Option<String> {
+    let is_plain = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+    let names: Vec<&str> = clusters.map(String::as_str).filter(|name| name.starts_with(PREFIX)).collect();
+    match names.len() {
+        0 => None,
+        ..=MAX_NAMED if names.iter().all(is_plain) => Some(format!("/clusters?filter=%5E%28{}%29%24", names.join("%7C"))),
+        _ => Some(format!("/clusters?filter=%5E{PREFIX}")),
+    }
+}
+
+/// The endpoints by cluster. An Envoy that does not know the filter answers with all clusters.
+pub(super) fn parse(text: &str) -> BTreeMap<&str, Hosts> {
+    let mut clusters: BTreeMap<&str, Hosts> = BTreeMap::new();
+    for line in text.lines().filter(|line| line.starts_with(PREFIX)) {
+        // An IPv6 address has two colons in a row itself.
+        let parts = line.split_once("::").and_then(|(cluster, rest)| {
+            let (rest, value) = rest.rsplit_once("::")?;
+            Some((cluster, rest.rsplit_once("::")?, value))
+        });
+        let Some((cluster, (address, name @ ("zone" | "rq_success" | "rq_error" | "cx_total" | "cx_connect_fail")), value)) = parts else {
+            continue;
+        };
+        let host = clusters.entry(cluster).or_default().entry(address.to_owned()).or_default();
+        let number: u64 = value.parse().unwrap_or(0);
+        match name {
+            "zone" => value.clone_into(&mut host.zone),
+            "rq_success" => host.requests.calls = host.requests.calls.saturating_add(number),
+            "rq_error" => (host.requests.calls, host.requests.failed) = (host.requests.calls.saturating_add(number), number),
+            "cx_total" => host.connections.calls = number,
+            _ => host.connections.failed = number,
+        }
+    }
+    clusters
+}
+
+/// Adds to `counts` the tries since `before`, by zone: requests, or without HTTP, connections. An endpoint with fewer than before is a new one.
+pub(super) fn add_since(counts: &mut Counts, now: &Hosts, before: &Hosts, is_http: bool) {
+    let tries = |host: &Host| if is_http { host.requests } else { host.connections };
+    for (address, host) in now.iter().filter(|(_, host)| !host.zone.is_empty()) {
+        let now = tries(host);
+        let then = before
+            .get(address)
+            .map(tries)
+            .filter(|then| then.calls <= now.calls && then.failed <= now.failed)
+            .unwrap_or_default();
+        let since = Tries {
+            calls: now.calls - then.calls,
+            failed: now.failed - then.failed,
+        };
+        counts.add_tries(&host.zone, since);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CLUSTER: &str = "kri_mzsvc_default___backend_http";
+
+    fn hosts(all: &[(&str, &str, u64, u64)]) -> Hosts {
+        let lines = |(address, zone, good, bad): &(&str, &str, u64, u64)| {
+            let values = format!("cx_total::1 rq_error::{bad} rq_success::{good} zone::{zone} sub_zone:: hostname::");
+            values
+                .split(' ')
+                .map(|value| format!("{CLUSTER}::{address}::{value}\n"))
+                .collect::<String>()
+        };
+        let text = format!("{CLUSTER}::default_priority::max_retries::3\nsystem_ads::192.0.2.9:1::zone::a\n")
+            + &all.iter().map(lines).collect::<String>();
+        let mut clusters = parse(&text);
+        assert_eq!(clusters.len(), 1);
+        clusters.remove(CLUSTER).unwrap()
+    }
+
+    #[test]
+    fn tries_are_summed_by_zone_while_endpoints_come_and_go() {
+        let before = hosts(&[
+            ("192.0.2.1:80", "east", 100, 0),
+            ("192.0.2.2:80", "east", 900, 0),
+            ("[2001:db8::1]:80", "west", 50, 5),
+        ]);
+        let now = hosts(&[
+            ("192.0.2.1:80", "east", 107, 1),
+            ("192.0.2.3:80", "east", 2, 0),
+            ("[2001:db8::1]:80", "west", 3, 0),
+        ]);
+        let zones = |is_http| {
+            let mut counts = Counts::default();
+            add_since(&mut counts, &now, &before, is_http);
+            counts
+                .zones
+                .into_iter()
+                .map(|(zone, tries)| format!("{zone} {} {}", tries.calls, tries.failed))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(zones(true), ["east 10 1", "west 3 0"]);
+        assert_eq!(zones(false), ["east 1 0"]);
+    }
+
+    #[test]
+    fn only_services_of_several_zones_are_asked_for() {
+        let names = ["kri_msvc_default_west__backend_http", CLUSTER].map(str::to_owned);
+        assert_eq!(path(names[..1].iter()), None);
+        assert_eq!(path(names.iter()).unwrap(), format!("/clusters?filter=%5E%28{CLUSTER}%29%24"));
+    }
+}
