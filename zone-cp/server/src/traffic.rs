@@ -38,7 +38,7 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{
     names,
-    snapshot::{ProxySnapshot, XdsType},
+    snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
 mod archive;
@@ -58,6 +58,8 @@ const RECALLED: u64 = 70 * 60;
 const SAVE: Duration = Duration::from_secs(5);
 /// Longest time for an answer from the history. The global control plane waits a second longer.
 const READ: Duration = Duration::from_secs(9);
+/// Listeners or routes of one response that are searched for the services that they lead to. A change of more touches those services itself, as a rule.
+const MAX_FOLLOWED: usize = 64;
 
 /// The calls of one zone. Clones share them.
 #[derive(Clone)]
@@ -172,13 +174,13 @@ impl Traffic {
         Some(ledger.reporters())
     }
 
-    /// Notes that a proxy was sent these resources because of a change.
+    /// Notes that a proxy was sent these resources of `served` because of a change.
     pub fn touched<'a>(
         &self,
         proxy: &ProxyId,
         dataplane: &Resource,
         change: &Revision,
-        kind: XdsType,
+        (served, kind): (&ProxySnapshot, XdsType),
         sent: impl Iterator<Item = &'a str>,
     ) {
         // Endpoints and certificates come and go without any change of configuration.
@@ -190,11 +192,17 @@ impl Traffic {
             workload: self.caller(dataplane),
             ..Touch::default()
         };
-        for name in sent {
+        for (number, name) in sent.enumerate() {
             // A second listener of the same destination says where it listens.
             let destination = name.split_once('@').map_or(name, |(destination, _)| destination);
             touch.inbound |= name.starts_with(names::INBOUND);
             touch.services.extend(service(destination, &proxy.mesh));
+            // A route may lead to other services: their calls get its timeouts and retries, too.
+            if kind != XdsType::Cluster && number < MAX_FOLLOWED {
+                let kris = served.of(kind).get(name).into_iter().flat_map(XdsResource::kris);
+                let clusters = kris.filter(|kri| *kri != destination && served.of(XdsType::Cluster).contains_key(kri));
+                touch.services.extend(clusters.filter_map(|cluster| service(cluster, &proxy.mesh)));
+            }
         }
         if touch.inbound || !touch.services.is_empty() {
             self.lookout.lock().touch(seconds(), change, touch);

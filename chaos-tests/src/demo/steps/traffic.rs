@@ -71,6 +71,11 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
             is_between.is_some_and(|(after, newest)| after < revision && revision <= newest) && cause["zone"].is_null(),
             format!("revision {revision}: {alarm}"),
         );
+        if is_certain {
+            // The frontend calls the backend in west, whose route sends some calls to the one in east.
+            let fits = cause["touched"] == 2 && cause["worse"] == 2;
+            demo.report.check("it explains the calls to both zones", fits, cause.to_string());
+        }
     }
     let (told, _) = wait_through("an event tells of the alarm", SOON * demo.slack, LOOK, async || {
         let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
@@ -127,7 +132,7 @@ async fn take_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
     }
     tab.look(&demo.places.bin.with_file_name("gui"), "alarm").await?;
     tab.click("//section[contains(@class,'case')]//button[.='Take it back…']").await?;
-    tab.shows("This would change 1 resource").await?;
+    tab.shows("This would delete 1 resource").await?;
     tab.click("//button[.='Take it back now']").await?;
     tab.shows("All connected zones have it").await
 }

@@ -493,7 +493,12 @@ impl StreamTask<'_> {
 
     /// Notes what a change does to this proxy's calls, for whoever looks for the reason of trouble.
     fn touched(&self, kind: XdsType, sent: &Sent) {
-        let Some(change) = self.built.as_ref().and_then(|built| built.change.as_ref()) else {
+        let Some(Built {
+            snapshot,
+            change: Some(change),
+            ..
+        }) = &self.built
+        else {
             return;
         };
         // A copy: who waits here must not hold up the next world.
@@ -501,7 +506,9 @@ impl StreamTask<'_> {
         let dataplane = world.mesh(&self.proxy.mesh).and_then(|mesh| mesh.dataplanes.get(&self.proxy.name));
         if let Some(dataplane) = dataplane {
             let sent = sent.iter().map(|(name, _)| name.as_ref());
-            self.server.traffic.touched(self.proxy, &dataplane.resource, change, kind, sent);
+            self.server
+                .traffic
+                .touched(self.proxy, &dataplane.resource, change, (snapshot, kind), sent);
         }
     }
 

@@ -54,6 +54,21 @@ impl XdsResource {
     pub fn as_sent(&self) -> &[u8] {
         &self.as_sent
     }
+
+    /// The fields of the message, at any depth, whose text begins as a KRI does. Among them are the clusters that a listener or a route leads to.
+    /// A text follows its length, here of one or two bytes: <https://protobuf.dev/programming-guides/encoding/#length-types>
+    pub fn kris(&self) -> impl Iterator<Item = &str> {
+        let bytes = &self.bytes[..];
+        let begins = (2..bytes.len()).filter(|at| bytes[*at..].starts_with(b"kri_"));
+        begins.filter_map(|at| {
+            let length = match (usize::from(bytes[at - 2]), usize::from(bytes[at - 1])) {
+                // No KRI has 512 bytes, and each has more than three.
+                (low @ 128.., high @ ..4) => low - 128 + high * 128,
+                (_, length) => length,
+            };
+            std::str::from_utf8(bytes.get(at..at + length)?).ok()
+        })
+    }
 }
 
 impl fmt::Debug for XdsResource {
@@ -66,6 +81,22 @@ impl fmt::Debug for XdsResource {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kris_are_found_in_nested_fields() {
+        let (short, long) = ("kri_msvc_default_west__backend_http", format!("kri_{}", "x".repeat(200)));
+        let named = |name: &str| Resource {
+            name: name.into(),
+            version: "Bravo".into(),
+            ..Resource::default()
+        };
+        let message = DeltaDiscoveryResponse {
+            resources: vec![named(short), named("self_inbound"), named(&long)],
+            ..DeltaDiscoveryResponse::default()
+        };
+        let resource = XdsResource::new(XdsType::Listener, "kri_name", "1".into(), message.encode_to_vec());
+        assert_eq!(resource.kris().collect::<Vec<_>>(), [short, &long]);
+    }
 
     #[test]
     fn the_message_is_a_part_of_what_is_sent() {
