@@ -153,13 +153,14 @@ async fn three_processes_are_one_control_plane() {
 
     // Without a majority a node is not ready, but healthy, and reports the reason.
     cluster.kill(others[1]);
+    // First, because a slow election before may have left the node unready for the same reason.
+    wait("no majority", async || cluster.status(home).await["quorum"] == json!(false)).await;
     wait(
         "no majority, not ready",
         async || matches!(cluster.get_plain(home, "/ready").await, Some((503, text)) if text.contains("quorum")),
     )
     .await;
     assert_eq!(cluster.get_plain(home, "/healthy").await.unwrap().0, 200);
-    assert_eq!(cluster.status(home).await["quorum"], json!(false));
     let over_rest = cluster.call(home, "GET", "/cluster", None).await.unwrap();
     assert_eq!((over_rest.0, &over_rest.1["quorum"]), (200, &json!(false)));
     let stale = cluster.call(home, "GET", "/meshes/after?stale=true", None).await.unwrap();

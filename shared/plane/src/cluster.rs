@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::sync::watch;
 use tracing::{error, info};
 use ursa_runtime::{
-    CancellationToken, Readiness,
+    CancellationToken, Readiness, ReadinessGuard,
     config::Secret,
     heartbeat,
     lease::within,
@@ -124,10 +124,28 @@ impl Quorum for StoreQuorum {
 }
 
 /// Keeps the process unready while it cannot answer linearizable reads, and while it has no vote if it `needs_vote`, until cancelled.
-pub(crate) async fn watch_readiness(store: Store, patience: Duration, needs_vote: bool, readiness: Readiness, cancel: CancellationToken) {
+/// The process is unready from this call on, not only from the first poll: the caller's own guards may be gone by then.
+pub(crate) fn watch_readiness(
+    store: Store,
+    patience: Duration,
+    needs_vote: bool,
+    readiness: Readiness,
+    cancel: CancellationToken,
+) -> impl Future<Output = ()> {
+    let guard = readiness.guard(NO_QUORUM);
+    follow_readiness(store, patience, needs_vote, (readiness, guard), cancel)
+}
+
+async fn follow_readiness(
+    store: Store,
+    patience: Duration,
+    needs_vote: bool,
+    (readiness, guard): (Readiness, ReadinessGuard),
+    cancel: CancellationToken,
+) {
     let (mut leader, contact) = (store.leader(), store.quorum_contact());
     let mut ticker = heartbeat::every(READINESS, &cancel);
-    let mut unready = Some((NO_QUORUM, readiness.guard(NO_QUORUM)));
+    let mut unready = Some((NO_QUORUM, guard));
     let mut recovered = false;
     loop {
         // Contact is counted from the start of the process, so it proves a majority only after one has answered.
@@ -196,6 +214,17 @@ mod tests {
         tls.changed().await.unwrap();
         let now = tls.borrow().clone();
         assert_eq!([&now.ca_pem, &now.cert_pem, &now.key_pem], ["new ca\n", "new cert\n", "new key\n"]);
+    }
+
+    #[tokio::test]
+    async fn a_node_is_unready_before_its_watch_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = ursa_store::StoreConfig::new(dir.path(), 1);
+        let store = Store::open(config, Arc::new(ursa_store::RealDisk), &Tasks::new()).await.unwrap();
+        let readiness = Readiness::new();
+        assert!(readiness.is_ready());
+        let _not_polled = watch_readiness(store, CONTACT, false, readiness.clone(), CancellationToken::new());
+        assert!(!readiness.is_ready());
     }
 
     #[test]

@@ -114,8 +114,8 @@ impl Supervisor {
     /// # Errors
     /// The proxy could not be started, or Envoy ended by itself.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+        let not_ready = self.readiness.guard("envoy");
         Box::pin(async move {
-            let not_ready = self.readiness.guard("envoy");
             let (launch, bootstrap) = match self.prepare(&cancel).await {
                 Err(Error::Bootstrap(bootstrap::Error::Cancelled)) => return Ok(()),
                 prepared => prepared?,
