@@ -24,10 +24,12 @@ pub mod provider;
 pub mod stored;
 #[cfg(test)]
 mod tests;
+mod verifier;
 
 pub use claims::{Claims, DataplaneClaims, UserClaims, ZoneClaims};
 pub use key::{KeyError, SigningKey, VerifyingKey};
 pub use stored::{Family, Known};
+pub use verifier::{Verifier, Verifiers, Version};
 
 /// Longest token; one with every tag of a large workload is far below.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;

@@ -6,20 +6,13 @@
 //! Source: Kuma, `pkg/plugins/authn/api-server/tokens` and `pkg/core/resources/access`. Stricter than Kuma: there is no localhost administrator, and
 //! every write as well as `/config` needs an administrator.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    fmt,
-    net::SocketAddr,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, fmt, net::SocketAddr, sync::Arc};
 
 use http::{HeaderMap, header};
-use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use tracing::warn;
-use ursa_pki::token::{self, Family, Known, UserClaims, Validated};
-use ursa_state::{Catalog, HistoryId};
+use ursa_pki::token::{self, Family, UserClaims, Verifier, Verifiers, Version};
+use ursa_state::Catalog;
 
 use crate::keys;
 
@@ -30,8 +23,6 @@ pub(crate) const OWN: &str = "mesh-system:";
 pub(crate) const AUTHENTICATED: &str = "mesh-system:authenticated";
 const ANONYMOUS: &str = "mesh-system:anonymous";
 const UNAUTHENTICATED: &str = "mesh-system:unauthenticated";
-/// Accepted tokens that are cached: far more than the clients of one node have.
-const REMEMBERED: usize = 1024;
 /// Case-sensitive, as Kuma's.
 const BEARER: &str = "Bearer ";
 
@@ -93,37 +84,9 @@ impl Access {
     }
 }
 
-/// Checks user tokens with the keys in the store. Parsed keys are cached while their secrets, including the revocations, are unchanged.
-/// Accepted tokens are cached as well: checking an RSA signature is half of the cost of a small read.
+/// Checks user tokens with the keys in the store.
 #[derive(Debug, Default)]
-pub(crate) struct Authenticator(Mutex<Option<Arc<Keys>>>);
-
-#[derive(Debug)]
-struct Keys {
-    history: HistoryId,
-    /// Names and versions of the secrets.
-    from: Vec<(String, u64)>,
-    known: Known,
-    /// By SHA-256 of the token.
-    accepted: Mutex<HashMap<[u8; 32], Validated<UserClaims>>>,
-}
-
-impl Keys {
-    /// The claims of a token that is valid now. While keys and revocations are the same, only its expiry can change the result.
-    fn validate(&self, token: &str, now: OffsetDateTime) -> Result<Validated<UserClaims>, token::Error> {
-        let digest: [u8; 32] = Sha256::digest(token).into();
-        if let Some(valid) = self.accepted.lock().get(&digest).filter(|valid| now < valid.expires_at) {
-            return Ok(valid.clone());
-        }
-        let valid = token::validate::<UserClaims>(token, &self.known.keys, &self.known.revoked, now)?;
-        let mut accepted = self.accepted.lock();
-        if accepted.len() >= REMEMBERED {
-            accepted.clear();
-        }
-        accepted.insert(digest, valid.clone());
-        Ok(valid)
-    }
-}
+pub(crate) struct Authenticator(Verifiers<UserClaims>);
 
 /// The token of a request.
 pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -152,26 +115,19 @@ impl Authenticator {
         Ok((user, Some(valid.jti)))
     }
 
-    fn keys(&self, catalog: &Catalog) -> Arc<Keys> {
+    fn keys(&self, catalog: &Catalog) -> Arc<Verifier<UserClaims>> {
         let family = Family::user();
         let secrets = keys::of_family(catalog, &family, "");
-        let from: Vec<(String, u64)> = secrets.iter().map(|s| (s.name().to_owned(), s.mod_revision)).collect();
-        let history = catalog.durable.history_id();
-        let mut cached = self.0.lock();
-        if let Some(keys) = cached.as_ref().filter(|k| k.history == history && k.from == from) {
-            return keys.clone();
-        }
-        let known = family.read(keys::named(&secrets));
-        for (secret, error) in &known.unreadable {
-            warn!(secret, %error, "user tokens signed with this key are refused: it cannot be read");
-        }
-        let keys = Arc::new(Keys {
-            history,
-            from,
-            known,
-            accepted: Mutex::default(),
-        });
-        *cached = Some(keys.clone());
-        keys
+        let version = Version {
+            history: catalog.durable.history_id().0,
+            revisions: secrets.iter().map(|secret| secret.mod_revision).collect(),
+        };
+        self.0.of("", version, || {
+            let known = family.read(keys::named(&secrets));
+            for (secret, error) in &known.unreadable {
+                warn!(secret, %error, "user tokens signed with this key are refused: it cannot be read");
+            }
+            known
+        })
     }
 }

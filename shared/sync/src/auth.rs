@@ -8,34 +8,24 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use time::OffsetDateTime;
 use tokio::sync::watch;
 use ursa_model::{Kind, Resource, ZoneName, kind::secret::Secret};
 pub use ursa_pki::token::stored::ZONE_KEY_PREFIX as SIGNING_KEY_PREFIX;
-use ursa_pki::token::{self, Family, Known, ZoneClaims};
-use ursa_state::{HistoryId, View};
+use ursa_pki::token::{Family, Verifier, Verifiers, Version, ZoneClaims};
+use ursa_state::View;
 
 use crate::ports::{Denied, ZoneAuth};
 
 /// Scope that a token needs if it names any.
 const SCOPE: &str = "cp";
 
-/// Checks zone tokens with the keys that are in the store at that moment. Parsed keys are cached until one of their secrets changes: every zone calls
-/// every other second, and parsing a key takes much longer than checking a signature.
+/// Checks zone tokens with the keys that are in the store at that moment.
 #[derive(Clone, Debug)]
 pub struct TokenAuth {
     views: watch::Receiver<View>,
     required: bool,
-    keys: Arc<Mutex<Option<Arc<Keys>>>>,
-}
-
-#[derive(Debug)]
-struct Keys {
-    history: HistoryId,
-    /// The secrets that the keys were read from, each with the revision of its last change.
-    from: Vec<(String, u64)>,
-    known: Known,
+    keys: Arc<Verifiers<ZoneClaims>>,
 }
 
 impl TokenAuth {
@@ -59,25 +49,21 @@ impl TokenAuth {
     }
 
     /// Keys and revocations of zone tokens, as they are in this view.
-    fn keys(&self, view: &View) -> Arc<Keys> {
+    fn keys(&self, view: &View) -> Arc<Verifier<ZoneClaims>> {
         let family = Family::zone();
         let secrets = || view.list(Kind::GlobalSecret).filter(|s| family.purpose(s.name()).is_some());
-        let history = view.history_id();
-        let mut kept = self.keys.lock();
-        let is_from = |keys: &&mut Arc<Keys>| {
-            let from = keys.from.iter().map(|(name, at)| (name.as_str(), *at));
-            keys.history == history && from.eq(secrets().map(|s| (s.name(), s.mod_revision)))
+        let version = Version {
+            history: view.history_id().0,
+            revisions: secrets().map(|secret| secret.mod_revision).collect(),
         };
-        if let Some(keys) = kept.as_mut().filter(is_from) {
-            return keys.clone();
-        }
-        let content = |secret: &Resource| secret.spec::<Secret>().ok().and_then(|s| s.bytes()).unwrap_or_default();
-        let known = family.read(secrets().map(|s| (s.name(), content(s))));
-        for (secret, error) in &known.unreadable {
-            tracing::warn!(secret, %error, "zone tokens signed with this key are refused: it cannot be read");
-        }
-        let from = secrets().map(|s| (s.name().to_owned(), s.mod_revision)).collect();
-        kept.insert(Arc::new(Keys { history, from, known })).clone()
+        self.keys.of("", version, || {
+            let content = |secret: &Resource| secret.spec::<Secret>().ok().and_then(|s| s.bytes()).unwrap_or_default();
+            let known = family.read(secrets().map(|s| (s.name(), content(s))));
+            for (secret, error) in &known.unreadable {
+                tracing::warn!(secret, %error, "zone tokens signed with this key are refused: it cannot be read");
+            }
+            known
+        })
     }
 }
 
@@ -87,8 +73,9 @@ impl ZoneAuth for TokenAuth {
             return if self.required { Err(Denied::Missing) } else { Ok(()) };
         };
         let view = self.views.borrow().clone();
-        let known = &self.keys(&view).known;
-        let valid = token::validate::<ZoneClaims>(token, &known.keys, &known.revoked, OffsetDateTime::now_utc())
+        let valid = self
+            .keys(&view)
+            .validate(token, OffsetDateTime::now_utc())
             .map_err(|error| Denied::Invalid(error.to_string()))?;
         if valid.claims.zone != zone.as_str() {
             return Err(Denied::OtherZone {

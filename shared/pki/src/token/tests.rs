@@ -251,6 +251,31 @@ fn a_client_sees_what_is_wrong_without_the_key() {
 }
 
 #[test]
+fn keys_are_read_again_only_for_another_version() {
+    let issued = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap();
+    let verifiers = Verifiers::<DataplaneClaims>::default();
+    let check = |history, revisions: &[u64], revoked: &str, now| {
+        let version = Version {
+            history,
+            revisions: revisions.to_vec(),
+        };
+        let read = || Known {
+            keys: keys(),
+            revoked: Revocations::parse(revoked),
+            unreadable: Vec::new(),
+        };
+        verifiers.of("default", version, read).validate(&issued.token, now)
+    };
+    assert_eq!(check(1, &[5], "", now()).unwrap().claims, frontend());
+    assert!(check(1, &[5], &issued.jti, now()).is_ok(), "the same version is not read again");
+    assert!(matches!(check(1, &[5], "", now() + HOUR), Err(Error::Expired(_))));
+    for (history, revisions) in [(2, &[5][..]), (1, &[6]), (1, &[5, 6])] {
+        check(1, &[5], "", now()).unwrap();
+        assert!(matches!(check(history, revisions, &issued.jti, now()), Err(Error::Revoked { .. })));
+    }
+}
+
+#[test]
 fn a_revoked_token_is_refused() {
     let issued = issue(&KEY, "1", &frontend(), HOUR, now()).unwrap();
     let mut revoked = Revocations::parse(&format!("x,{} ,y\n", issued.jti));

@@ -1,0 +1,97 @@
+//! Checks tokens that are shown again and again: proxies and zones call every few seconds, and a check of an RSA signature costs more than most calls.
+//!
+//! Invariant: the answer is that of [`validate`]. Keys and revocations of one verifier never change, so only the time can end an accepted token.
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
+
+use super::{Claims, Error, Known, Validated, validate};
+
+/// Most accepted tokens that one verifier remembers: twice those of 10,000 proxies. Then it forgets all of them.
+const REMEMBERED: usize = 20_000;
+
+/// Keys and revocations, and the tokens that were accepted with them.
+pub struct Verifier<C> {
+    version: Version,
+    known: Known,
+    /// By SHA-256 of the token.
+    accepted: Mutex<HashMap<[u8; 32], Validated<C>>>,
+}
+
+impl<C: Claims + Clone> Verifier<C> {
+    pub fn known(&self) -> &Known {
+        &self.known
+    }
+
+    /// # Errors
+    /// As [`validate`].
+    pub fn validate(&self, token: &str, now: OffsetDateTime) -> Result<Validated<C>, Error> {
+        let digest: [u8; 32] = Sha256::digest(token).into();
+        if let Some(valid) = self.accepted.lock().get(&digest).filter(|valid| now < valid.expires_at) {
+            return Ok(valid.clone());
+        }
+        let valid = validate::<C>(token, &self.known.keys, &self.known.revoked, now)?;
+        let mut accepted = self.accepted.lock();
+        if accepted.len() >= REMEMBERED {
+            accepted.clear();
+        }
+        accepted.insert(digest, valid.clone());
+        Ok(valid)
+    }
+}
+
+/// Identifies the content of some secrets in a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Version {
+    /// The id of the store's history.
+    pub history: u128,
+    /// For each secret, the revision of its last change. A new or changed secret has a revision that none had before.
+    pub revisions: Vec<u64>,
+}
+
+/// The verifier for each group of secrets, kept until one of those secrets changes.
+pub struct Verifiers<C>(Mutex<HashMap<String, Arc<Verifier<C>>>>);
+
+impl<C> Verifiers<C> {
+    /// The verifier of the group `name`. Calls `read` unless it is kept for this version. A group without secrets takes no memory, so `name` may come
+    /// from anybody.
+    pub fn of(&self, name: &str, version: Version, read: impl FnOnce() -> Known) -> Arc<Verifier<C>> {
+        let mut all = self.0.lock();
+        if let Some(verifier) = all.get(name).filter(|kept| kept.version == version) {
+            return verifier.clone();
+        }
+        let verifier = Arc::new(Verifier {
+            version,
+            known: read(),
+            accepted: Mutex::default(),
+        });
+        if verifier.version.revisions.is_empty() {
+            all.remove(name);
+        } else {
+            all.insert(name.to_owned(), verifier.clone());
+        }
+        verifier
+    }
+}
+
+impl<C> Default for Verifiers<C> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<C> fmt::Debug for Verifiers<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Verifiers").finish_non_exhaustive()
+    }
+}
+
+impl<C> fmt::Debug for Verifier<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Verifier").finish_non_exhaustive()
+    }
+}
