@@ -28,7 +28,6 @@ use crate::{
     connections::Connections,
     dp::{
         ads::{AdsServer, Registrar},
-        auth::Checked,
         bootstrap::{self, Bootstrap},
         drain::{self, Drain},
         hds::HdsServer,
@@ -279,10 +278,8 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         more,
     } = proxies;
     let registrar = Registrar {
-        zone: zone.clone(),
         in_pods,
-        views: host.plane.store.subscribe(),
-        store,
+        ..Registrar::new(zone.clone(), host.plane.store.subscribe(), store)
     };
     let insights = Insights::new(
         zone.clone(),
@@ -316,7 +313,6 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         connections: connections.clone(),
         worlds: worlds.clone(),
         traffic: traffic.clone(),
-        tokens: Checked::default(),
     };
     let loads = LoadServer::service(counted.clone(), host.tasks.clone());
     let counts_calls = traffic.is_enabled();

@@ -32,7 +32,7 @@ use ursa_zone_xds::{
     rate_limits::{self, Answer, Question, RateLimitService},
 };
 
-use crate::dp::{ads::Registrar, auth};
+use crate::dp::ads::Registrar;
 
 pub mod stock;
 
@@ -238,7 +238,9 @@ impl Inner {
             return Ok(());
         }
         let anyone = ProxyId::new(mesh, "");
-        auth::is_of_mesh(&self.registrar.view(), &anyone, token, OffsetDateTime::now_utc())
+        self.registrar
+            .tokens
+            .is_of_mesh(&anyone, token, OffsetDateTime::now_utc())
             .map_err(|denied| Status::unauthenticated(Chain(&denied).to_string()))?;
         let mut trusted = self.trusted.lock();
         if trusted.len() >= MAX_TRUSTED {

@@ -168,12 +168,7 @@ async fn only_proxies_of_the_mesh_are_counted() {
         put(Kind::Mesh, "", MESH, &[], json!({})),
         put(Kind::Secret, MESH, "dataplane-token-signing-key-default-1", &[], secret),
     ]);
-    let registrar = Registrar {
-        zone: "west".parse().unwrap(),
-        in_pods: false,
-        views: store.subscribe(),
-        store: Arc::new(store.clone()),
-    };
+    let registrar = Registrar::new("west".parse().unwrap(), store.subscribe(), Arc::new(store.clone()));
     let limiter = RateLimiter::new(registrar, None);
     let claims = DataplaneClaims {
         mesh: MESH.into(),

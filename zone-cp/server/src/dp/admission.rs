@@ -1,5 +1,5 @@
 //! Whether a proxy may have its configuration. Asked twice, with one answer: at `POST /bootstrap`, where its program hears it and a person reads
-//! it, and when its Envoy opens a stream, which is what counts. Pure over a view.
+//! it, and when its Envoy opens a stream, which is what counts.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use ursa_state::View;
 use ursa_zone_world::{phase, world::MeshWorld};
 
 use super::{
-    auth::{self, Denied},
+    auth::{Denied, Tokens},
     registrar::Registered,
 };
 
@@ -22,6 +22,7 @@ use super::{
 /// Why the token does not let this proxy in.
 pub(super) fn authenticate(
     view: &View,
+    tokens: &Tokens,
     registered: &Registered,
     token: Option<&str>,
     now: OffsetDateTime,
@@ -43,10 +44,10 @@ pub(super) fn authenticate(
         identities: identities.filter_map(|i| Parsed::parse(i.clone()).ok()).map(Arc::new).collect(),
         ..MeshWorld::default()
     };
-    let claims = auth::authenticate(view, Some(&mesh), proxy, &dataplane, token, now)?;
+    let claims = tokens.authenticate(Some(&mesh), proxy, &dataplane, token, now)?;
     let stored = view.get(&registered.key);
     if let Some(stored) = stored.filter(|s| phase::without(&s.labels) != registered.labels) {
-        auth::may_replace(view, proxy, stored, token, now)?;
+        tokens.may_replace(proxy, stored, token, now)?;
     }
     Ok(claims)
 }

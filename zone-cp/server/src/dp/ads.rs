@@ -238,7 +238,8 @@ impl AdsServer {
         };
         if self.require_token {
             let refuse = |denied: Denied| Status::unauthenticated(admission::explain(&denied, &registered));
-            let claims = admission::authenticate(&view, &registered, token, OffsetDateTime::now_utc()).map_err(refuse)?;
+            let claims =
+                admission::authenticate(&view, &self.registrar.tokens, &registered, token, OffsetDateTime::now_utc()).map_err(refuse)?;
             new.workload = Some(claims.workload.as_str()).filter(|w| !w.is_empty()).map(Into::into);
             if meta.advertised.is_some() && !auth::may_advertise(&claims) {
                 // In a cluster the address is that of the Service in front of it.

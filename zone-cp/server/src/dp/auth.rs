@@ -1,19 +1,18 @@
 //! Who may be a proxy: dataplane tokens, checked against the signing keys of the Dataplane's mesh.
 //! Source: Kuma, `pkg/xds/auth/universal/authenticator.go`.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
+use tokio::sync::watch;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{dataplane::Dataplane, secret::Secret},
     labels,
 };
-use ursa_pki::token::{self, DataplaneClaims, Family, KeySet, Known, Validated};
+use ursa_pki::token::{self, DataplaneClaims, Family, Verifier, Verifiers, Version};
 use ursa_policy::Parsed;
-use ursa_state::{HistoryId, Revision, View};
+use ursa_state::View;
 use ursa_sync::scope::KEPT_PREFIX;
 use ursa_zone_world::{identity, proxy::ProxyId, world::MeshWorld};
 
@@ -44,117 +43,112 @@ pub enum Denied {
     NoWorkload { identity: String },
 }
 
-/// Keys and revocations of the dataplane tokens of a mesh, and the keys that this zone signed with before it had a global. Those have the
-/// same numbers as the global's, and their tokens go on working. Revocations are kept in a Secret of the mesh, and in practice also in a
-/// GlobalSecret of the same name.
-fn known(view: &View, mesh: &str) -> (Known, KeySet) {
-    let family = Family::dataplane(mesh);
-    let content = |secret: &Resource| secret.spec::<Secret>().ok().and_then(|s| s.bytes()).unwrap_or_default();
-    let read = |prefix: &str| {
-        let named = |secret: &Resource| {
-            secret
-                .name()
-                .strip_prefix(prefix)
-                .is_some_and(|name| family.purpose(name).is_some())
-        };
-        let of_mesh = view.list_in(Kind::Secret, mesh).filter(|s| named(s));
-        let of_all = ResourceKey::new(Kind::GlobalSecret, "", &format!("{prefix}{}", family.revocations()))
-            .ok()
-            .and_then(|key| view.get(&key));
-        let known = family.read(
-            of_mesh
-                .chain(of_all)
-                .map(|s| (s.name().strip_prefix(prefix).unwrap_or_default(), content(s))),
-        );
-        for (secret, error) in &known.unreadable {
-            tracing::warn!(mesh, secret = format!("{prefix}{secret}"), %error, "dataplane tokens signed with this key are refused: it cannot be read");
+/// Checks the tokens of proxies with the keys that are in the store at that moment. Clones share what was read and checked.
+#[derive(Clone, Debug)]
+pub struct Tokens {
+    views: watch::Receiver<View>,
+    verifiers: Arc<Verifiers<DataplaneClaims>>,
+}
+
+impl Tokens {
+    pub fn new(views: watch::Receiver<View>) -> Self {
+        Self {
+            views,
+            verifiers: Arc::default(),
         }
-        known
-    };
-    let (mut known, before) = (read(""), read(KEPT_PREFIX));
-    known.revoked.extend(&before.revoked);
-    (known, before.keys)
-}
+    }
 
-/// Checks a proxy's token against its identity and its Dataplane. Called once per stream; what changes later is checked with the
-/// workload of the claims, when a certificate is issued.
-pub fn authenticate(
-    view: &View,
-    mesh: Option<&MeshWorld>,
-    proxy: &ProxyId,
-    dataplane: &Parsed<Dataplane>,
-    token: Option<&str>,
-    now: OffsetDateTime,
-) -> Result<DataplaneClaims, Denied> {
-    let claims = claims(view, proxy, token, now)?;
-    check_bounds(&claims, proxy, &dataplane.resource)?;
-    check_workload(&claims, mesh, dataplane)?;
-    Ok(claims)
-}
-
-/// Checks that a token is of the proxy's mesh, for a proxy whose Dataplane is not stored yet.
-pub fn is_of_mesh(view: &View, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
-    claims(view, proxy, token, now).map(drop)
-}
-
-/// Checks that a token may speak for the proxy of a stored Dataplane: to end its life in order, or to learn what it may call.
-pub fn may_speak_for(view: &View, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
-    let claims = claims(view, proxy, token, now)?;
-    check_bounds(&claims, proxy, stored)
-}
-
-/// Most tokens that [`Checked`] keeps. Further ones are checked each time.
-const MAX_CHECKED: usize = 20_000;
-
-/// The tokens that were found valid in one revision, for requests that come every few seconds: reading keys and checking a signature is a third of the
-/// work for a report of calls. Each new revision forgets all of them, so a revocation holds at once. Clones share them.
-#[derive(Clone, Default)]
-pub struct Checked(Arc<Mutex<Valid>>);
-
-#[derive(Default)]
-struct Valid {
-    at: Option<(HistoryId, Revision)>,
-    /// By mesh and SHA-256 of the token.
-    tokens: HashMap<(String, [u8; 32]), Validated<DataplaneClaims>>,
-}
-
-impl Checked {
-    /// The same as [`may_speak_for`].
-    pub fn may_speak_for(
+    /// Checks a proxy's token against its identity and its Dataplane. Called once per stream; what changes later is checked with the
+    /// workload of the claims, when a certificate is issued.
+    pub fn authenticate(
         &self,
-        view: &View,
+        mesh: Option<&MeshWorld>,
         proxy: &ProxyId,
-        stored: &Resource,
+        dataplane: &Parsed<Dataplane>,
         token: Option<&str>,
         now: OffsetDateTime,
-    ) -> Result<(), Denied> {
-        let at = Some((view.history_id(), view.revision()));
-        let key = (proxy.mesh.to_string(), Sha256::digest(token.unwrap_or_default()).into());
-        {
-            let valid = self.0.lock();
-            if let Some(token) = valid.tokens.get(&key).filter(|token| valid.at == at && now < token.expires_at) {
-                return check_bounds(&token.claims, proxy, stored);
-            }
-        }
-        let token = validate(view, proxy, token, now)?;
-        let allowed = check_bounds(&token.claims, proxy, stored);
-        let mut valid = self.0.lock();
-        if valid.at != at {
-            *valid = Valid { at, ..Valid::default() };
-        }
-        if valid.tokens.len() < MAX_CHECKED {
-            valid.tokens.insert(key, token);
-        }
-        allowed
+    ) -> Result<DataplaneClaims, Denied> {
+        let claims = self.claims(proxy, token, now)?;
+        check_bounds(&claims, proxy, &dataplane.resource)?;
+        check_workload(&claims, mesh, dataplane)?;
+        Ok(claims)
     }
-}
 
-/// Checks that a token may also be the one of the Dataplane that a proxy is about to replace: otherwise whoever holds a token
-/// without a name could take another proxy's place. What identities ask for is not looked at: the new one has to meet it.
-/// Source: Kuma, `validateUpsert` in `pkg/xds/server/callbacks/dataplane_lifecycle.go`.
-pub fn may_replace(view: &View, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
-    let claims = claims(view, proxy, token, now)?;
-    check_bounds(&claims, proxy, stored).map_err(|denied| Denied::Taken(Box::new(denied)))
+    /// Checks that a token is of the proxy's mesh, for a proxy whose Dataplane is not stored yet.
+    pub fn is_of_mesh(&self, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
+        self.claims(proxy, token, now).map(drop)
+    }
+
+    /// Checks that a token may speak for the proxy of a stored Dataplane: to end its life in order, or to learn what it may call.
+    pub fn may_speak_for(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
+        check_bounds(&self.claims(proxy, token, now)?, proxy, stored)
+    }
+
+    /// Checks that a token may also be the one of the Dataplane that a proxy is about to replace: otherwise whoever holds a token
+    /// without a name could take another proxy's place. What identities ask for is not looked at: the new one has to meet it.
+    /// Source: Kuma, `validateUpsert` in `pkg/xds/server/callbacks/dataplane_lifecycle.go`.
+    pub fn may_replace(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
+        check_bounds(&self.claims(proxy, token, now)?, proxy, stored).map_err(|denied| Denied::Taken(Box::new(denied)))
+    }
+
+    fn claims(&self, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<DataplaneClaims, Denied> {
+        let token = token
+            .map(|t| t.strip_prefix("Bearer ").unwrap_or(t).trim())
+            .filter(|t| !t.is_empty())
+            .ok_or(Denied::NoToken)?;
+        let [current, before] = self.verifiers(&proxy.mesh);
+        if current.known().keys.is_empty() && before.known().keys.is_empty() {
+            return Err(Denied::NoKey(proxy.mesh.to_string()));
+        }
+        let is_of_another_key = |error: &token::Error| matches!(error, token::Error::BadSignature | token::Error::UnknownKey(_));
+        let valid = current.validate(token, now).or_else(|error| {
+            if !is_of_another_key(&error) {
+                return Err(error);
+            }
+            let valid = before.validate(token, now);
+            valid.map_err(|of_before| if is_of_another_key(&of_before) { error } else { of_before })
+        })?;
+        Ok(valid.claims)
+    }
+
+    /// For the keys of a mesh, and for the keys that this zone signed with before it had a global. Those have the same numbers as the global's, and
+    /// their tokens go on working. Revocations are kept in a Secret of the mesh, and in practice also in a GlobalSecret of the same name. Each list
+    /// holds for all keys.
+    fn verifiers(&self, mesh: &str) -> [Arc<Verifier<DataplaneClaims>>; 2] {
+        let (view, family) = (self.views.borrow().clone(), Family::dataplane(mesh));
+        let prefixes = ["", KEPT_PREFIX];
+        let of_all = |prefix| view.get(&ResourceKey::new(Kind::GlobalSecret, "", &format!("{prefix}{}", family.revocations())).ok()?);
+        let secrets: Vec<&Arc<Resource>> = view
+            .list_in(Kind::Secret, mesh)
+            .filter(|secret| {
+                family
+                    .purpose(secret.name().strip_prefix(KEPT_PREFIX).unwrap_or(secret.name()))
+                    .is_some()
+            })
+            .chain(prefixes.into_iter().filter_map(of_all))
+            .collect();
+        let read = |prefix: &str| {
+            let content = |secret: &Resource| secret.spec::<Secret>().ok().and_then(|s| s.bytes()).unwrap_or_default();
+            family.read(secrets.iter().filter_map(|s| Some((s.name().strip_prefix(prefix)?, content(s)))))
+        };
+        prefixes.map(|prefix| {
+            let version = Version {
+                history: view.history_id().0,
+                revisions: secrets.iter().map(|secret| secret.mod_revision).collect(),
+            };
+            self.verifiers.of(&format!("{prefix}/{mesh}"), version, || {
+                let mut known = read(prefix);
+                for other in prefixes.into_iter().filter(|other| *other != prefix) {
+                    known.revoked.extend(&read(other).revoked);
+                }
+                for (secret, error) in &known.unreadable {
+                    let secret = format!("{prefix}{secret}");
+                    tracing::warn!(mesh, secret, %error, "dataplane tokens signed with this key are refused: it cannot be read");
+                }
+                known
+            })
+        })
+    }
 }
 
 /// Whether a token lets its proxy publish an address of the zone: it must carry the tag of a zone ingress,
@@ -172,30 +166,6 @@ pub fn may_be_egress(claims: &DataplaneClaims) -> bool {
 fn has_tag(claims: &DataplaneClaims, listener: &str) -> bool {
     let allowed = claims.tags.get(listener);
     allowed.is_some_and(|allowed| allowed.iter().any(|a| a == "enabled"))
-}
-
-fn claims(view: &View, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<DataplaneClaims, Denied> {
-    validate(view, proxy, token, now).map(|valid| valid.claims)
-}
-
-fn validate(view: &View, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<Validated<DataplaneClaims>, Denied> {
-    let token = token
-        .map(|t| t.strip_prefix("Bearer ").unwrap_or(t).trim())
-        .filter(|t| !t.is_empty())
-        .ok_or(Denied::NoToken)?;
-    let (known, before) = known(view, &proxy.mesh);
-    if known.keys.is_empty() && before.is_empty() {
-        return Err(Denied::NoKey(proxy.mesh.to_string()));
-    }
-    let is_of_another_key = |error: &token::Error| matches!(error, token::Error::BadSignature | token::Error::UnknownKey(_));
-    let valid = token::validate(token, &known.keys, &known.revoked, now).or_else(|error| {
-        if !is_of_another_key(&error) {
-            return Err(error);
-        }
-        let valid = token::validate(token, &before, &known.revoked, now);
-        valid.map_err(|of_before| if is_of_another_key(&of_before) { error } else { of_before })
-    })?;
-    Ok(valid)
 }
 
 /// What a token is bound to: name, mesh, labels, workload.
@@ -301,8 +271,12 @@ mod tests {
         let after = write(&mut state, 3, &[(name, issued.jti.as_bytes())]);
         // Only its labels are read.
         let stored = before.iter().next().unwrap();
-        let checked = Checked::default();
-        let check = |view, mesh, name, now| checked.may_speak_for(view, &ProxyId::new(mesh, name), stored, Some(&issued.token), now);
+        let views = watch::Sender::new(before.clone());
+        let tokens = Tokens::new(views.subscribe());
+        let check = |view: &View, mesh, name, now| {
+            views.send_replace(view.clone());
+            tokens.may_speak_for(&ProxyId::new(mesh, name), stored, Some(&issued.token), now)
+        };
         for _ in 0..2 {
             check(&before, "default", "web-1", now).unwrap();
         }
@@ -334,7 +308,8 @@ mod tests {
             mesh: "default".into(),
             name: "web-1".into(),
         };
-        let check = |token: &str| super::claims(&view, &proxy, Some(token), now);
+        let tokens = Tokens::new(watch::channel(view).1);
+        let check = |token: &str| tokens.claims(&proxy, Some(token), now);
         assert_eq!(check(&issued(&of_global).token).unwrap().mesh, "default");
         assert_eq!(check(&issued(&of_zone).token).unwrap().mesh, "default");
         assert!(matches!(

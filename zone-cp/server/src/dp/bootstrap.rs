@@ -287,6 +287,7 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
     }
     let claims = admission::authenticate(
         &bootstrap.registrar.view(),
+        &bootstrap.registrar.tokens,
         &registered,
         request.dataplane_token.as_deref(),
         OffsetDateTime::now_utc(),

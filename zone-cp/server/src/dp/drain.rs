@@ -39,7 +39,6 @@ use ursa_zone_world::{
 };
 
 use super::{
-    auth,
     registrar::Registrar,
     succession::has_other,
     zone_acks::{OtherZones, Others},
@@ -150,7 +149,9 @@ impl Drain {
         let stored = view
             .get(&key)
             .ok_or_else(|| Refused(StatusCode::NOT_FOUND, format!("{key} does not exist")))?;
-        auth::may_speak_for(&view, &proxy, stored, request.dataplane_token.as_deref(), OffsetDateTime::now_utc())
+        self.registrar
+            .tokens
+            .may_speak_for(&proxy, stored, request.dataplane_token.as_deref(), OffsetDateTime::now_utc())
             .map_err(|e| Refused(StatusCode::UNAUTHORIZED, Chain(&e).to_string()))?;
         let asking = ProxyProcess {
             address,

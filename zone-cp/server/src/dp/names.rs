@@ -102,7 +102,7 @@ impl Names {
     async fn changed(&self, topic: Topic, request: &Request) -> Result<Value, auth::Denied> {
         let proxy = ProxyId::new(&request.mesh, &request.name);
         let token = request.dataplane_token.as_deref();
-        auth::is_of_mesh(&self.registrar.view(), &proxy, token, OffsetDateTime::now_utc())?;
+        self.registrar.tokens.is_of_mesh(&proxy, token, OffsetDateTime::now_utc())?;
         let mut connected = self.connections.subscribe();
         loop {
             let connection = connected.borrow_and_update().get(&proxy).cloned();
@@ -113,7 +113,9 @@ impl Names {
                 let _changed = connected.changed().await.is_ok();
                 continue;
             };
-            auth::may_speak_for(&view, &proxy, &stored, token, OffsetDateTime::now_utc())?;
+            self.registrar
+                .tokens
+                .may_speak_for(&proxy, &stored, token, OffsetDateTime::now_utc())?;
             let known = request.version.as_deref();
             let content = match topic {
                 Topic::Names => connection.names_other_than(known).await.map(|names| names.json()),

@@ -262,7 +262,7 @@ impl Questions {
     async fn next(&self, request: &Request) -> Result<Option<Asked>, auth::Denied> {
         let proxy = ProxyId::new(&request.mesh, &request.name);
         let token = request.dataplane_token.as_deref();
-        auth::is_of_mesh(&self.registrar.view(), &proxy, token, OffsetDateTime::now_utc())?;
+        self.registrar.tokens.is_of_mesh(&proxy, token, OffsetDateTime::now_utc())?;
         let mut connected = self.connections.subscribe();
         loop {
             let connection = connected.borrow_and_update().get(&proxy).cloned();
@@ -274,7 +274,9 @@ impl Questions {
                 let _changed = connected.changed().await.is_ok();
                 continue;
             };
-            auth::may_speak_for(&view, &proxy, &stored, token, OffsetDateTime::now_utc())?;
+            self.registrar
+                .tokens
+                .may_speak_for(&proxy, &stored, token, OffsetDateTime::now_utc())?;
             tokio::select! {
                 biased;
                 asked = self.desk.next(&proxy) => return Ok(asked),

@@ -24,6 +24,7 @@ use ursa_zone_world::{
     proxy::ProxyId,
 };
 
+use super::auth::Tokens;
 use crate::{
     derive::{addresses, services},
     to_store::Propose,
@@ -103,9 +104,21 @@ pub struct Registrar {
     pub in_pods: bool,
     pub views: watch::Receiver<View>,
     pub store: Arc<dyn Propose>,
+    pub tokens: Tokens,
 }
 
 impl Registrar {
+    /// For a zone of machines.
+    pub fn new(zone: ZoneName, views: watch::Receiver<View>, store: Arc<dyn Propose>) -> Self {
+        Self {
+            zone,
+            in_pods: false,
+            tokens: Tokens::new(views.clone()),
+            views,
+            store,
+        }
+    }
+
     pub fn view(&self) -> View {
         self.views.borrow().clone()
     }

@@ -15,7 +15,7 @@ use ursa_runtime::{
 };
 use ursa_zone_world::proxy::ProxyId;
 
-use super::{auth, registrar::Registrar};
+use super::registrar::Registrar;
 
 /// How long a client may take to say who it is, and its Dataplane to be there: its other stream brings it.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -68,7 +68,9 @@ pub(super) async fn authenticate(registrar: &Registrar, node_id: &str, token: Op
         Err(_) => registrar.view(),
     };
     let stored = view.get(&key).ok_or_else(|| Status::not_found(format!("{key} does not exist")))?;
-    auth::may_speak_for(&view, &proxy, stored, token, OffsetDateTime::now_utc())
+    registrar
+        .tokens
+        .may_speak_for(&proxy, stored, token, OffsetDateTime::now_utc())
         .map_err(|e| Status::unauthenticated(Chain(&e).to_string()))?;
     Ok((proxy, key))
 }

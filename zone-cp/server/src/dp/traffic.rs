@@ -18,7 +18,7 @@ use ursa_model::{Kind, Resource, ResourceKey, labels};
 use ursa_traffic::report::{MAX_BYTES, MAX_CLUSTERS, Received, Report};
 use ursa_zone_world::{proxy::ProxyId, world::World};
 
-use super::{auth, held, registrar::Registrar};
+use super::{held, registrar::Registrar};
 use crate::{connections::Connections, traffic::Traffic};
 
 /// Proxies for each second between two reports of one: 150 reports a second take about 5 % of a core.
@@ -35,7 +35,6 @@ pub struct Reports {
     pub connections: Connections,
     pub worlds: watch::Receiver<Arc<World>>,
     pub traffic: Traffic,
-    pub tokens: auth::Checked,
 }
 
 impl Reports {
@@ -86,8 +85,8 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
     let key = ResourceKey::new(Kind::Dataplane, &report.mesh, &report.name).ok();
     let dataplane = key.and_then(|key| view.get(&key));
     let allowed = match dataplane {
-        Some(dataplane) => reports.tokens.may_speak_for(&view, &proxy, dataplane, token, now),
-        None => auth::is_of_mesh(&view, &proxy, token, now),
+        Some(dataplane) => reports.registrar.tokens.may_speak_for(&proxy, dataplane, token, now),
+        None => reports.registrar.tokens.is_of_mesh(&proxy, token, now),
     };
     if let Err(denied) = allowed {
         return held::refuse(&reports.connections, "the report of calls", &proxy, &denied);

@@ -153,12 +153,7 @@ impl TestZone {
             issuer_keys: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
-        let registrar = Registrar {
-            in_pods: false,
-            zone: zone.clone(),
-            views: store.subscribe(),
-            store: propose,
-        };
+        let registrar = Registrar::new(zone.clone(), store.subscribe(), propose);
         let metrics = XdsMetrics::default();
         let (events, happened) = Recorder::in_zone("west");
         let drain = Drain {

@@ -45,7 +45,6 @@ use ursa_zone_cp::{
     connections::Connections,
     dp::{
         ads::{AdsServer, Registrar},
-        auth::Checked,
         bootstrap::{self, Bootstrap},
         drain::{self, Drain},
         hds::HdsServer,
@@ -187,12 +186,7 @@ impl Life {
             issuer_keys: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
-        let registrar = Registrar {
-            in_pods: false,
-            zone: zone.clone(),
-            views: self.store.subscribe(),
-            store: propose,
-        };
+        let registrar = Registrar::new(zone.clone(), self.store.subscribe(), propose);
         let metrics = XdsMetrics::default();
         let drain = Drain {
             registrar: registrar.clone(),
@@ -229,7 +223,6 @@ impl Life {
             connections: connections.clone(),
             worlds: world_views.clone(),
             traffic: traffic.clone(),
-            tokens: Checked::default(),
         };
         let ads = AdsServer {
             registrar: registrar.clone(),
