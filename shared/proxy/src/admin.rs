@@ -17,7 +17,7 @@ use tokio::net::{TcpStream, UnixStream};
 
 use ursa_runtime::lease::within;
 
-use crate::http1;
+use crate::http1::{self, Connection};
 
 /// Envoy's main thread answers in milliseconds; one that needs longer is stuck or starved.
 pub const DEADLINE: Duration = Duration::from_secs(3);
@@ -198,7 +198,20 @@ impl Admin {
         ok(path, status)
     }
 
+    /// Gives each line of an answer to `each`, without its end. Only one line is in memory at a time.
+    pub(crate) async fn lines(&self, path: &str, mut each: impl FnMut(&str)) -> Result<(), Error> {
+        let mut lines = Lines::default();
+        let status = self.stream(Method::GET, path, |part| lines.add(part, &mut each)).await?;
+        ok(path.split('?').next().unwrap_or_default(), status)
+    }
+
     async fn call(&self, method: Method, path: &str) -> Result<(StatusCode, Bytes), Error> {
+        let mut body = Vec::new();
+        let status = self.stream(method, path, |part| body.extend_from_slice(part)).await?;
+        Ok((status, body.into()))
+    }
+
+    async fn stream(&self, method: Method, path: &str, each: impl FnMut(&[u8])) -> Result<StatusCode, Error> {
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -215,20 +228,37 @@ impl Admin {
             source,
         };
         let call = async {
-            match &self.address {
-                AdminAddress::Unix(socket) => {
-                    let stream = UnixStream::connect(socket).await.map_err(connect)?;
-                    http1::exchange(stream, request, MAX_BODY).await.map_err(exchange)
-                }
-                AdminAddress::Tcp(address) => {
-                    let stream = TcpStream::connect(address).await.map_err(connect)?;
-                    http1::exchange(stream, request, MAX_BODY).await.map_err(exchange)
-                }
-            }
+            let connection = match &self.address {
+                AdminAddress::Unix(socket) => Connection::open(UnixStream::connect(socket).await.map_err(connect)?).await,
+                AdminAddress::Tcp(address) => Connection::open(TcpStream::connect(address).await.map_err(connect)?).await,
+            };
+            connection
+                .map_err(exchange)?
+                .stream(request, MAX_BODY, each)
+                .await
+                .map_err(exchange)
         };
         within(DEADLINE, call)
             .await
             .unwrap_or_else(|_| Err(Error::Timeout { path: path.to_owned() }))
+    }
+}
+
+/// Cuts a text that arrives in parts into lines. Envoy ends every line, also the last one.
+#[derive(Default)]
+struct Lines {
+    begun: Vec<u8>,
+}
+
+impl Lines {
+    fn add(&mut self, part: &[u8], mut each: impl FnMut(&str)) {
+        for piece in part.split_inclusive(|byte| *byte == b'\n') {
+            self.begun.extend_from_slice(piece);
+            if let Some(line) = self.begun.strip_suffix(b"\n") {
+                each(&String::from_utf8_lossy(line));
+                self.begun.clear();
+            }
+        }
     }
 }
 
@@ -292,6 +322,18 @@ fn is_number(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lines_are_the_same_wherever_the_text_is_cut() {
+        let text = "a: 1\n\ngrün: 2\n".as_bytes();
+        for at in 0..=text.len() {
+            let (mut lines, mut found) = (Lines::default(), Vec::new());
+            for part in <[_; 2]>::from(text.split_at(at)) {
+                lines.add(part, |line| found.push(line.to_owned()));
+            }
+            assert_eq!(found, ["a: 1", "", "grün: 2"]);
+        }
+    }
 
     #[test]
     fn only_listeners_with_traffic_count() {

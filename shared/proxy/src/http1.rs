@@ -8,6 +8,9 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+/// Most bytes that are read at a time, and the longest head of an answer. hyper's default is 400 KiB.
+const BUFFER: usize = 64 * 1024;
+
 /// Why there is no whole answer.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -32,7 +35,7 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let (sender, connection) = http1::Builder::new().max_buf_size(BUFFER).handshake(TokioIo::new(stream)).await?;
         let driver = Box::pin(async {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "connection ended");
@@ -45,13 +48,29 @@ impl Connection {
     /// Sends `request` and reads the answer. Has no deadline of its own: callers set one. After an error, or when the future was dropped before its
     /// end, the connection is of no use any more.
     pub(crate) async fn exchange(&mut self, request: Request<Full<Bytes>>, limit: usize) -> Result<(StatusCode, Bytes), Error> {
+        let mut body = Vec::new();
+        let status = self.stream(request, limit, |part| body.extend_from_slice(part)).await?;
+        Ok((status, body.into()))
+    }
+
+    /// The same, but gives the body to `each` in parts, as it arrives.
+    pub(crate) async fn stream(
+        &mut self,
+        request: Request<Full<Bytes>>,
+        limit: usize,
+        mut each: impl FnMut(&[u8]),
+    ) -> Result<StatusCode, Error> {
         let Self { sender, driver } = self;
         let answer = async {
             sender.ready().await?;
-            let response = sender.send_request(request).await?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), limit).collect().await.map_err(Error::Body)?;
-            Ok((status, body.to_bytes()))
+            let (head, body) = sender.send_request(request).await?.into_parts();
+            let mut body = Limited::new(body, limit);
+            while let Some(frame) = body.frame().await {
+                if let Some(part) = frame.map_err(Error::Body)?.data_ref() {
+                    each(part);
+                }
+            }
+            Ok(head.status)
         };
         // Once the connection has ended, `answer` resolves by itself: with what has arrived, or with the error.
         tokio::select! {

@@ -42,8 +42,8 @@ pub struct Used {
     pub dataplane_s: f64,
     /// See `dataplane_s`.
     pub envoy_s: f64,
-    /// Resident bytes of both processes.
-    pub resident: u64,
+    /// Resident bytes of `dataplane`, and of Envoy.
+    pub resident: [u64; 2],
 }
 
 impl Caller {
@@ -127,7 +127,7 @@ impl Caller {
         Ok(Used {
             dataplane_s,
             envoy_s: ran(Path::new(&format!("/proc/{0}/task/{0}", self.envoy)))?,
-            resident: Usage::of(self.dataplane)?.resident + Usage::of(self.envoy)?.resident,
+            resident: [Usage::of(self.dataplane)?.resident, Usage::of(self.envoy)?.resident],
         })
     }
 }

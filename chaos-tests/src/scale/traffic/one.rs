@@ -90,18 +90,22 @@ fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duratio
         [(before.0, now.0), (before.1, now.1)].map(|(before, now)| (of(&now) - of(&before)) / time.as_secs_f64() * 100.0)
     };
     let (dataplane, envoy) = (percent(|used| used.dataplane_s), percent(|used| used.envoy_s));
-    let mib = [now.0, now.1].map(|used| used.resident as f64 / 1_048_576.0);
+    let mib = [0, 1].map(|process| [now.0, now.1].map(|used| used.resident[process] as f64 / 1_048_576.0));
     for (what, unit, [with, without]) in [
         ("dataplane", "% of a core", dataplane),
         ("Envoy's main thread", "% of a core", envoy),
-        ("memory of both", "MiB", mib),
+        ("memory of dataplane", "MiB", mib[0]),
+        ("memory of Envoy", "MiB", mib[1]),
     ] {
         report.fact(
             what,
             format!("{:+.2} {unit}: {with:.2} with reports, {without:.2} without", with - without),
         );
     }
-    report.about(title, json!({"dataplane_percent": dataplane, "envoy_percent": envoy, "mib": mib}));
+    report.about(
+        title,
+        json!({"dataplane_percent": dataplane, "envoy_percent": envoy, "dataplane_mib": mib[0], "envoy_mib": mib[1]}),
+    );
 }
 
 /// How long single calls take to be in the numbers. They go to the services from `first` on, which have no other calls.

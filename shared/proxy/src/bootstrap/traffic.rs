@@ -55,17 +55,17 @@ pub struct Traffic {
 /// What was reported, and what is on its way.
 #[derive(Default)]
 struct State {
-    /// What a control plane has acknowledged.
+    /// What the reports so far add up to.
     known: Totals,
     since: Option<Instant>,
     /// A report that may have arrived: it is sent again as it is, so that nothing counts twice.
-    unconfirmed: Option<(Report, Totals, Instant)>,
+    unconfirmed: Option<Report>,
     number: u64,
 }
 
 impl State {
-    /// The next report; `None` if there is nothing new.
-    fn next(&mut self, now: Totals, at: Instant) -> Option<Report> {
+    /// Makes the next report, if there is something new. The one before must be confirmed.
+    fn next(&mut self, now: Totals, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
         // Connections count as open only while somebody says so.
         let mut is_due = seconds >= REMIND;
@@ -81,24 +81,16 @@ impl State {
         });
         let clusters = limit(clusters.collect());
         if !is_due || clusters.is_empty() && self.known.values().all(|total| total.open == 0) {
-            return None;
+            return;
         }
         self.number += 1;
-        let report = Report {
+        self.unconfirmed = Some(Report {
             number: self.number,
             seconds,
             clusters,
             ..Report::default()
-        };
-        self.unconfirmed = Some((report.clone(), now, at));
-        Some(report)
-    }
-
-    fn confirmed(&mut self) {
-        if let Some((_, totals, at)) = self.unconfirmed.take() {
-            self.known = totals;
-            self.since = Some(at);
-        }
+        });
+        (self.known, self.since) = (now, Some(at));
     }
 }
 
@@ -125,15 +117,17 @@ impl Traffic {
         Box::pin(exchange::run(self, client, phases, cancel))
     }
 
-    async fn send(&self, session: &mut Session, report: Report) -> Result<Duration, Interruption> {
-        let report = Report {
-            mesh: self.report.mesh.clone(),
-            name: self.report.name.clone(),
-            instance: self.report.instance.clone(),
-            dataplane_token: self.token.get(),
-            ..report
-        };
-        let body = Bytes::from(serde_json::to_vec(&report).expect("texts and numbers are always JSON"));
+    /// The unconfirmed report as it is sent, with the current token.
+    fn body(&mut self) -> Option<Bytes> {
+        let report = self.state.unconfirmed.as_mut()?;
+        report.mesh.clone_from(&self.report.mesh);
+        report.name.clone_from(&self.report.name);
+        report.instance.clone_from(&self.report.instance);
+        report.dataplane_token = self.token.get();
+        Some(serde_json::to_vec(report).expect("texts and numbers are always JSON").into())
+    }
+
+    async fn send(session: &mut Session, body: Bytes) -> Result<Duration, Interruption> {
         let answer = within(DEADLINE, session.post(PATH, body, MAX_ANSWER)).await;
         match answer.unwrap_or(Err(Failure::Timeout(DEADLINE)))? {
             (StatusCode::OK, body) => {
@@ -159,21 +153,20 @@ impl Exchange for Traffic {
         let mut read_before = Duration::MAX;
         loop {
             let begun = Instant::now();
-            let report = match &self.state.unconfirmed {
-                Some((report, ..)) => Some(report.clone()),
-                None => match counters::read(admin).await {
+            if self.state.unconfirmed.is_none() {
+                match counters::read(admin).await {
                     Ok(totals) => self.state.next(totals, begun),
                     Err(error) => return error.into(),
-                },
-            };
+                }
+            }
             // The shorter one of two: a reading may have waited for other work of Envoy.
             let took = begun.elapsed();
             let read = took.min(std::mem::replace(&mut read_before, took));
-            let next = match report {
+            let next = match self.body() {
                 None => INTERVAL,
-                Some(report) => match self.send(&mut session, report).await {
+                Some(body) => match Self::send(&mut session, body).await {
                     Ok(next) => {
-                        self.state.confirmed();
+                        self.state.unconfirmed = None;
                         pause.reset();
                         next
                     }
@@ -209,20 +202,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_report_has_what_is_not_acknowledged() {
+    async fn a_report_has_what_no_report_had_before() {
         let mut state = State::default();
         let begin = Instant::now();
         let requests = |report: &Report| report.clusters[0].counts.requests;
-        let first = state.next(totals(5), begin).unwrap();
+        let mut next = |requests, at| {
+            state.next(totals(requests), at);
+            state.unconfirmed.take()
+        };
+        let first = next(5, begin).unwrap();
         assert_eq!((first.number, requests(&first)), (1, 5));
-        state.confirmed();
-        assert!(state.next(totals(5), begin).is_none(), "nothing is new");
-        let second = state.next(totals(8), begin + Duration::from_secs(60)).unwrap();
+        assert!(next(5, begin).is_none(), "nothing is new");
+        let second = next(8, begin + Duration::from_secs(60)).unwrap();
         assert_eq!((second.number, requests(&second), second.seconds), (2, 3, 60));
-        // Without an answer, the same one is sent again.
-        assert_eq!(state.unconfirmed.as_ref().unwrap().0, second);
-        state.confirmed();
         // Envoy began anew.
-        assert_eq!(requests(&state.next(totals(1), begin).unwrap()), 1);
+        assert_eq!(requests(&next(1, begin).unwrap()), 1);
     }
 }
