@@ -21,10 +21,12 @@ use crate::change::Change;
 pub mod copy;
 mod follower;
 mod offline;
+mod subscriptions;
 
 pub use copy::{Copy, CopyAt, Fence, Holder, Merged, Update};
 pub use follower::Follower;
 pub use offline::OBSERVED_AS_OF;
+pub use subscriptions::{Subscription, subscriptions};
 
 /// Batches whose keys are remembered for the nodes that follow. One that is further behind gets full copies.
 const MAX_JOURNAL: usize = 1_024;

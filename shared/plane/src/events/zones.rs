@@ -19,7 +19,7 @@ use ursa_runtime::{CancellationToken, heartbeat, throttle::Throttle};
 use ursa_state::{
     ObservedView,
     events::{Reason, Recorder, Report, Subject},
-    observed::OBSERVED_AS_OF,
+    observed::{OBSERVED_AS_OF, subscriptions},
 };
 use ursa_sync::{ClientStatus, Deletions, Denied, ZoneAuth, deletions::GLOBAL, receiver::Wait};
 
@@ -55,9 +55,11 @@ pub(crate) fn watch(mut shown: watch::Receiver<ObservedView>, recorder: Recorder
 /// The events that follow from the differences of two views. Pure but for the clock.
 fn compare(before: &ObservedView, now: &ObservedView) -> Vec<Report> {
     let mut found = Vec::new();
+    // Most changes are counters of responses, which cause no event.
+    let same = |old: &Arc<Resource>, new: &Arc<Resource>| Arc::ptr_eq(old, new) || subscriptions(old).eq(subscriptions(new));
     for zone in now.list(Kind::ZoneInsight) {
         let old = before.get(&zone.key);
-        if !old.is_some_and(|old| Arc::ptr_eq(old, zone)) {
+        if !old.is_some_and(|old| same(old, zone)) {
             of_zone(old, zone, &mut found);
         }
     }
@@ -65,7 +67,7 @@ fn compare(before: &ObservedView, now: &ObservedView) -> Vec<Report> {
         let old = before.get(&proxy.key);
         // Nothing is known of the proxies of an offline zone; the event of the zone itself covers them.
         let unseen = |resource: &Arc<Resource>| resource.label(OBSERVED_AS_OF).is_some();
-        if !old.is_some_and(|old| Arc::ptr_eq(old, proxy) || unseen(old)) && !unseen(proxy) {
+        if !old.is_some_and(|old| same(old, proxy) || unseen(old)) && !unseen(proxy) {
             of_proxy(old, proxy, &mut found);
         }
     }

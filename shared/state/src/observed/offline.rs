@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use ursa_model::{Kind, Resource, ResourceKey, Timestamp, kind::zone_insight::ZoneInsight};
+use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 
-use super::{Copy, Holder, ObservedView, Zone};
+use super::{Copy, Holder, ObservedView, Zone, subscriptions};
 
 /// Label of a resource that is shown although nobody sees it now: since when, as ISO 8601 in its basic form (`20260131T120000Z`), which a
 /// label may hold.
@@ -32,18 +32,16 @@ impl ObservedView {
     /// When the zone was last seen; `None` while it is.
     fn offline_since(&self, zone: &str, copy: &Copy) -> Option<Timestamp> {
         let insight = ResourceKey::new(Kind::ZoneInsight, "", zone).ok();
-        let insight: Option<ZoneInsight> = insight.and_then(|key| self.objects.get(&key)?.spec().ok());
-        let open = insight.as_ref().is_some_and(ZoneInsight::is_online);
-        let closed = insight.as_ref().and_then(|insight| {
-            let ends = insight.subscriptions.iter().filter_map(|s| s.disconnect_time.as_deref());
-            ends.filter_map(Timestamp::parse_rfc3339).max()
-        });
+        let insight = insight.and_then(|key| self.objects.get(&key));
+        let all = || insight.into_iter().flat_map(|insight| subscriptions(insight));
+        let open = all().any(|subscription| subscription.is_open());
+        let closed = || all().filter_map(|s| Timestamp::parse_rfc3339(s.disconnect_time?)).max();
         match copy.holder {
             Holder::Here | Holder::Node(_) if open => None,
             // A zone that has only begun to connect has no subscription, and nothing that could be outdated.
-            Holder::Here | Holder::Node(_) => closed,
+            Holder::Here | Holder::Node(_) => closed(),
             Holder::Nobody if open => Some(copy.as_of),
-            Holder::Nobody => Some(closed.unwrap_or(copy.as_of)),
+            Holder::Nobody => Some(closed().unwrap_or(copy.as_of)),
         }
     }
 }
