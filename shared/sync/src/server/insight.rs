@@ -1,7 +1,7 @@
 //! ZoneInsights: what the global knows of each zone's connection, in the observed tier. Connects, disconnects and NACKs are visible at once, counters
-//! within [`COALESCE`]. Source: Kuma, `pkg/kds/status` and `api/system/v1alpha1/zone_insight.proto`.
+//! within [`COALESCE`], or a millisecond for each zone if that is longer. Source: Kuma, `pkg/kds/status` and `api/system/v1alpha1/zone_insight.proto`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -23,8 +23,12 @@ use crate::peer::{Features, Peer, ReleaseLine};
 const MAX_SUBSCRIPTIONS: usize = 10;
 /// Counters are written at most this often. No change waits for it.
 const COALESCE: Duration = Duration::from_millis(250);
-/// How often the time of the last health check is updated.
-const HEALTH: Duration = Duration::from_secs(5);
+/// With many zones the pause is this long for each: to write an insight takes about a tenth of it.
+const COALESCE_EACH: Duration = Duration::from_millis(1);
+/// Insights that are written at a time. Streams wait for that when they count.
+const TOGETHER: usize = 32;
+/// How often the time of the last health check is updated. Kuma's zones call every five minutes.
+const HEALTH: Duration = Duration::from_secs(60);
 
 /// What is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,17 +203,19 @@ impl Insights {
     }
 
     fn change(&self, zone: &ZoneName, at_once: bool, change: impl FnOnce(&mut Zone)) {
-        {
-            let mut zones = self.zones.lock();
-            let entry = zones.entry(zone.clone()).or_default();
-            // The zone is not connected here and may have been at another node in the meantime.
-            if !entry.open && !entry.dirty {
-                entry.insight = self.stored(zone);
-            }
-            change(entry);
-            entry.dirty = true;
+        let mut zones = self.zones.lock();
+        let entry = zones.entry(zone.clone()).or_default();
+        // The zone is not connected here and may have been at another node in the meantime.
+        if !entry.open && !entry.dirty {
+            entry.insight = self.stored(zone);
         }
-        if at_once { self.flush() } else { self.dirty.notify_one() }
+        change(entry);
+        if at_once {
+            let now = Timestamp::now();
+            self.observed.apply(now, entry.observation(zone, now));
+        } else if !std::mem::replace(&mut entry.dirty, true) {
+            self.dirty.notify_one();
+        }
     }
 
     /// The zone's process, if a subscription of it is open at any node.
@@ -228,12 +234,26 @@ impl Insights {
         stored.and_then(|stored| stored.spec().ok()).unwrap_or_default()
     }
 
-    fn flush(&self) {
+    /// Writes the next few changed insights after the zone `after`. Returns the last of them; `None` if there was none.
+    fn flush_some(&self, after: Option<ZoneName>) -> Option<ZoneName> {
         let now = Timestamp::now();
         let mut zones = self.zones.lock();
-        let dirty = zones.iter_mut().filter(|(_, z)| z.dirty);
-        let batch: Vec<Observation> = dirty.filter_map(|(name, zone)| zone.observation(name, now)).collect();
+        let later = zones.range_mut((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let (mut last, mut batch) = (None, Vec::new());
+        for (name, zone) in later.filter(|(_, zone)| zone.dirty).take(TOGETHER) {
+            batch.extend(zone.observation(name, now));
+            last = Some(name.clone());
+        }
         self.observed.apply(now, batch);
+        last
+    }
+
+    async fn flush(&self) {
+        let mut after = self.flush_some(None);
+        while after.is_some() {
+            tokio::task::yield_now().await;
+            after = self.flush_some(after);
+        }
     }
 
     /// Writes counters until cancelled.
@@ -244,14 +264,15 @@ impl Insights {
                 () = cancel.cancelled() => break,
                 () = self.dirty.notified() => {}
             }
-            let window = Deadline::after(COALESCE);
+            let zones = u32::try_from(self.zones.lock().len()).unwrap_or(u32::MAX);
+            let window = Deadline::after(COALESCE.max(COALESCE_EACH.saturating_mul(zones)));
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => break,
-                () = window.passed() => self.flush(),
+                () = window.passed() => self.flush().await,
             }
         }
-        self.flush();
+        self.flush().await;
     }
 }
 
@@ -299,7 +320,7 @@ mod tests {
     }
 
     fn shown(insights: &Insights, zone: &ZoneName) -> ZoneInsight {
-        insights.flush();
+        insights.flush_some(None);
         insights.stored(zone)
     }
 
@@ -323,6 +344,23 @@ mod tests {
         let nodes: Vec<_> = insight.subscriptions.iter().map(|s| s.global_instance_id.as_str()).collect();
         assert_eq!(nodes, ["a", "b", "a", "b"]);
         assert!(insight.subscriptions.iter().all(|s| s.status.total.responses_sent == "1"));
+    }
+
+    #[tokio::test]
+    async fn the_counters_of_all_zones_are_written() {
+        let insights = Insights::new(Observed::default(), "a".into());
+        let zones: Vec<ZoneName> = (0..=2 * TOGETHER).map(|n| format!("zone-{n}").parse().unwrap()).collect();
+        for zone in &zones {
+            insights.opened(zone, &peer(Features::PROGRESS), false);
+            insights.count(zone, Kind::Mesh, Count::Sent);
+        }
+        let sent = |zone| insights.stored(zone).subscriptions[0].status.total.responses_sent.clone();
+        assert!(
+            zones.iter().all(|zone| sent(zone).is_empty()),
+            "a zone that connects writes only its own"
+        );
+        insights.flush().await;
+        assert!(zones.iter().all(|zone| sent(zone) == "1"));
     }
 
     #[test]
