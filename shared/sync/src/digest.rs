@@ -117,6 +117,16 @@ impl Sum {
         }
     }
 
+    /// Digest of a set without a part of it.
+    #[must_use]
+    pub(crate) fn minus(self, part: Self) -> Self {
+        Self {
+            total: self.total.wrapping_sub(part.total),
+            refused: self.refused.saturating_sub(part.refused),
+            as_they_stand: self.as_they_stand.wrapping_sub(part.as_they_stand),
+        }
+    }
+
     /// `None` if a receiver refuses part of the set, so that what it has instead is unknown.
     pub(crate) fn known(self) -> Option<Hash> {
         (self.refused == 0).then_some(self.total)

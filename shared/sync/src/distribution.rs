@@ -29,8 +29,39 @@ const MAX_LOG: usize = 4096;
 /// A kind and the name on the wire. The order keeps all names of one kind together.
 pub type WireKey = (Kind, Arc<str>);
 
-/// What decides who sees an entry: its kind, the zone that made it, and the features that it requires.
-type Audience = (Kind, Option<Arc<str>>, Features);
+/// The digests of one kind, by the features that a peer must have to see the entries.
+type Sums = BTreeMap<Features, Sum>;
+
+/// What is known of all entries of one kind.
+#[derive(Clone, Debug, Default)]
+struct OfKind {
+    /// Sequence number of their last change.
+    changed: u64,
+    all: Sums,
+    /// The part that each zone made, and does not get back.
+    by_zone: RedBlackTreeMapSync<Arc<str>, Sums>,
+}
+
+impl OfKind {
+    fn count(&mut self, entry: &Entry, change: fn(&mut Sum, digest::Stored)) {
+        change(self.all.entry(entry.needs).or_default(), entry.hash);
+        if let Some(zone) = &entry.from {
+            let mut sums = self.by_zone.get(zone).cloned().unwrap_or_default();
+            change(sums.entry(entry.needs).or_default(), entry.hash);
+            self.by_zone.insert_mut(zone.clone(), sums);
+        }
+    }
+
+    /// Of what [`Recipient::sees`].
+    fn sum(&self, recipient: &Recipient) -> Sum {
+        let seen = |sums: &Sums| {
+            let seen = sums.iter().filter(|(needs, _)| recipient.features.contains(**needs));
+            seen.fold(Sum::default(), |all, (_, sum)| all.plus(*sum))
+        };
+        let own = recipient.zone.as_ref().and_then(|zone| self.by_zone.get(zone));
+        seen(&self.all).minus(own.map(seen).unwrap_or_default())
+    }
+}
 
 /// The snapshot. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +71,7 @@ pub struct Distribution {
     at: GlobalRevision,
     sequence: u64,
     entries: RedBlackTreeMapSync<WireKey, Arc<Entry>>,
-    sums: RedBlackTreeMapSync<Audience, Sum>,
+    kinds: Arc<BTreeMap<Kind, OfKind>>,
     log: RedBlackTreeMapSync<u64, Arc<[WireKey]>>,
     /// Changes up to and including this sequence are forgotten.
     floor: u64,
@@ -75,13 +106,7 @@ impl Distribution {
     }
 
     fn whole_sum(&self, kind: Kind, recipient: &Recipient) -> Sum {
-        let start: Audience = (kind, None, Features::default());
-        let of_kind = self
-            .sums
-            .range((Bound::Included(start), Bound::Unbounded))
-            .take_while(|((k, ..), _)| *k == kind);
-        let seen = of_kind.filter(|((_, from, needs), _)| recipient.sees_those(*needs, from.as_ref()));
-        seen.fold(Sum::default(), |all, (_, sum)| all.plus(*sum))
+        self.kinds.get(&kind).map(|of_kind| of_kind.sum(recipient)).unwrap_or_default()
     }
 
     /// What a peer has that reports the digest `sum` for these kinds, if it equals what it was shown here: everything except what it refuses, which
@@ -106,18 +131,16 @@ impl Distribution {
         Some(held)
     }
 
+    /// Changes an entry, as a part of the next sequence number.
     fn set(&mut self, wire: &WireKey, entry: Option<Arc<Entry>>) {
-        let audience = |e: &Entry| (wire.0, e.from.clone(), e.needs);
-        if let Some(old) = self.entries.get(wire).cloned() {
-            let mut sum = self.sums.get(&audience(&old)).copied().unwrap_or_default();
-            sum.remove(old.hash);
-            self.sums.insert_mut(audience(&old), sum);
+        let of_kind = Arc::make_mut(&mut self.kinds).entry(wire.0).or_default();
+        of_kind.changed = self.sequence + 1;
+        if let Some(old) = self.entries.get(wire) {
+            of_kind.count(old, Sum::remove);
         }
         match entry {
             Some(new) => {
-                let mut sum = self.sums.get(&audience(&new)).copied().unwrap_or_default();
-                sum.add(new.hash);
-                self.sums.insert_mut(audience(&new), sum);
+                of_kind.count(&new, Sum::add);
                 self.entries.insert_mut(wire.clone(), new);
             }
             None => {
@@ -129,7 +152,8 @@ impl Distribution {
     /// Names of a kind that may differ between `older` and this snapshot. Exact as far as the log of one distributor reaches.
     pub fn changed_since(&self, older: &Self, kind: Kind) -> BTreeSet<Arc<str>> {
         let related = older.lineage == self.lineage;
-        if related && older.sequence == self.sequence {
+        let changed = self.kinds.get(&kind).map_or(0, |of_kind| of_kind.changed);
+        if related && (older.sequence == self.sequence || (changed..self.sequence).contains(&older.sequence)) {
             return BTreeSet::new();
         }
         let of_kind = |(k, name): &WireKey| (*k == kind).then(|| name.clone());
@@ -147,6 +171,11 @@ static LINEAGES: AtomicU64 = AtomicU64::new(1);
 
 fn lineage() -> u64 {
     LINEAGES.fetch_add(1, Ordering::Relaxed)
+}
+
+/// A Zone changes with every stream that begins at another node. What others see of the zone changes only when it is enabled or disabled.
+fn keep_switched_zones(keys: &mut BTreeSet<ResourceKey>, old: &Catalog, new: &Catalog) {
+    keys.retain(|key| key.kind() != Kind::Zone || is_enabled(old, key.name()) != is_enabled(new, key.name()));
 }
 
 /// Keeps the snapshot of one class up to date.
@@ -206,8 +235,9 @@ impl Distributor {
         if at.revision == newest.revision {
             return Some(self.current.clone());
         }
-        let keys = self.changed_keys(catalog, at.revision)?;
-        if keys.len() > max_changes {
+        let mut suspects = self.changed_keys(catalog, at.revision)?;
+        // Each zone that comes back changes its Zone.
+        if suspects.iter().filter(|key| self.class.sends(key.kind())).count() > max_changes {
             return None;
         }
         let durable = catalog.durable.at(at.revision).ok()?;
@@ -215,12 +245,19 @@ impl Distributor {
             durable,
             ..catalog.clone()
         };
+        keep_switched_zones(&mut suspects, &older, catalog);
+        self.add_dependants(&mut suspects, catalog);
+        self.add_dependants(&mut suspects, &older);
+        suspects.retain(|key| self.class.sends(key.kind()));
+        if suspects.is_empty() {
+            let at = older.durable.at_global();
+            return Some(Distribution {
+                at,
+                ..self.current.clone()
+            });
+        }
         let mut back = self.clone();
         back.current.lineage = lineage();
-        let mut suspects = keys;
-        back.add_dependants(&mut suspects, catalog);
-        back.add_dependants(&mut suspects, &older);
-        suspects.retain(|key| back.class.sends(key.kind()));
         Some(back.take(older, suspects))
     }
 
@@ -294,9 +331,7 @@ impl Distributor {
                 out.extend(self.sources(kind).filter(|key| new.observed.get(key).is_none()));
             }
         }
-        // A Zone changes with every stream that begins at another node. What others see of the zone changes only when it is enabled or disabled.
-        let switched = |zone: &str| is_enabled(old, zone) != is_enabled(new, zone);
-        out.retain(|key| key.kind() != Kind::Zone || switched(key.name()));
+        keep_switched_zones(&mut out, old, new);
         self.add_dependants(&mut out, new);
         out.retain(|key| self.class.sends(key.kind()));
         out

@@ -84,12 +84,7 @@ pub struct Recipient {
 
 impl Recipient {
     pub fn sees(&self, entry: &Entry) -> bool {
-        self.sees_those(entry.needs, entry.from.as_ref())
-    }
-
-    /// Whether the peer sees entries that need these features and come from this zone.
-    pub(crate) fn sees_those(&self, needs: Features, from: Option<&Arc<str>>) -> bool {
-        self.features.contains(needs) && (from.is_none() || from != self.zone.as_ref())
+        self.features.contains(entry.needs) && (entry.from.is_none() || entry.from != self.zone)
     }
 }
 
