@@ -109,8 +109,8 @@ pub struct Zone {
     token: String,
     /// What it had complete, and when, since the last [`Zone::forget`].
     complete: Mutex<Vec<(u64, Instant)>>,
-    /// `<history>:<revision>/<digest>` of all that it has.
-    held: Mutex<Option<String>>,
+    /// The last progress marker.
+    held: Mutex<Option<Received>>,
 }
 
 impl Zone {
@@ -199,7 +199,7 @@ impl Zone {
         let mut call = self.request(session, ReceiverStream::new(outbound))?;
         let held = self.held.lock().clone().filter(|_| self.shared.resumes.load(Ordering::Relaxed));
         if let Some(held) = held {
-            call.metadata_mut().insert(RESUME_HEADER, held.parse()?);
+            call.metadata_mut().insert(RESUME_HEADER, resume_from(&held)?.parse()?);
         }
         let mut grpc = Grpc::new(channel).max_decoding_message_size(MAX_DECODED_BYTES);
         grpc.ready().await?;
@@ -226,17 +226,12 @@ impl Zone {
         Ok(())
     }
 
-    /// Takes a progress marker: all up to its revision is here, and the digests of the kinds, added up, say what that is.
+    /// Takes a progress marker: all up to its revision is here.
     fn note(&self, marker: &Received) -> anyhow::Result<()> {
         let now = Instant::now();
         let revision = marker.version.rsplit(':').next().and_then(|text| text.parse().ok());
         let revision = revision.with_context(|| format!("{:?} is no revision", marker.version))?;
-        let mut sum = 0_u128;
-        for encoded in &marker.resources {
-            let digest = Resource::decode(encoded.clone())?.version;
-            sum = sum.wrapping_add(u128::from_str_radix(&digest, 16)?);
-        }
-        *self.held.lock() = Some(format!("{}/{sum:032x}", marker.version));
+        *self.held.lock() = Some(marker.clone());
         self.complete.lock().push((revision, now));
         Ok(())
     }
@@ -263,6 +258,16 @@ impl Zone {
         }
         Ok(request)
     }
+}
+
+/// `<history>:<revision>/<digest>` of what a zone has after this marker: the digests of the kinds, added up.
+fn resume_from(marker: &Received) -> anyhow::Result<String> {
+    let mut sum = 0_u128;
+    for encoded in &marker.resources {
+        let digest = Resource::decode(encoded.clone())?.version;
+        sum = sum.wrapping_add(u128::from_str_radix(&digest, 16)?);
+    }
+    Ok(format!("{}/{sum:032x}", marker.version))
 }
 
 /// A stream on which this zone never says anything, until the global ends it.

@@ -65,6 +65,8 @@ pub enum Event {
     Retry,
     /// Time to repeat the digests. Does nothing while answers are outstanding.
     Heartbeat,
+    /// The transport has taken all responses. Needed only after [`Sender::pace`].
+    Room,
 }
 
 /// What to do.
@@ -116,7 +118,7 @@ pub struct Config {
 #[derive(Clone, Debug)]
 pub struct Sender {
     config: Config,
-    content: Option<Distribution>,
+    content: Option<Arc<Distribution>>,
     types: BTreeMap<Kind, TypeState>,
     last_nonce: u64,
     progress: Option<Progress>,
@@ -128,8 +130,18 @@ pub struct Sender {
     stored_up_to: Option<GlobalRevision>,
     unknown: BTreeSet<String>,
     /// What the peer has already. Set until the peer was told that it resumes; afterwards the state of each type begins with it.
-    resume: Option<Distribution>,
+    resume: Option<Arc<Distribution>>,
     resumed: bool,
+    pace: Pace,
+}
+
+/// How the parts of a large set are handed out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pace {
+    AllAtOnce,
+    OneByOne,
+    /// One by one, and the next part waits for [`Event::Room`].
+    Waiting,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -155,6 +167,7 @@ impl Sender {
             unknown: BTreeSet::new(),
             resume: None,
             resumed: false,
+            pace: Pace::AllAtOnce,
         }
     }
 
@@ -165,7 +178,18 @@ impl Sender {
 
     /// The peer asked to resume and has exactly this content. To be called before the first event.
     pub fn resume(&mut self, held: Distribution) {
-        self.resume = Some(held);
+        self.resume = Some(Arc::new(held));
+    }
+
+    /// From now on each part of a large set waits until the transport has taken the one before. Otherwise 1,000 zones that connect at once would
+    /// each have their whole set in memory as responses.
+    pub fn pace(&mut self) {
+        self.pace = Pace::OneByOne;
+    }
+
+    /// Whether nothing is sent before [`Event::Room`].
+    pub fn wants_room(&self) -> bool {
+        self.pace == Pace::Waiting
     }
 
     pub fn handle(&mut self, event: Event) -> Vec<Action> {
@@ -173,13 +197,18 @@ impl Sender {
         match event {
             Event::Request(request) => self.on_request(request, &mut out),
             Event::Content(content) => {
-                self.content = Some(content);
+                self.content = Some(Arc::new(content));
                 self.flush(&mut out);
             }
             Event::Retry => {
                 self.queue_retries();
                 self.flush(&mut out);
             }
+            Event::Room if self.wants_room() => {
+                self.pace = Pace::OneByOne;
+                self.flush(&mut out);
+            }
+            Event::Room => {}
             Event::Heartbeat => {
                 if self.progress.as_ref().is_some_and(|p| p.last.is_some() && p.in_flight.is_empty()) {
                     self.dirty = true;
@@ -237,7 +266,12 @@ impl Sender {
                 }
             }
         } else if let Ok(nonce) = request.response_nonce.parse::<u64>() {
+            // With rounds nothing waits for an ACK of a type.
+            let is_all = self.progress.is_some() && request.error_detail.is_none();
             self.on_answer(kind, nonce, request.error_detail.map(|e| e.message), out);
+            if is_all {
+                return;
+            }
         }
         self.flush(out);
     }
@@ -267,22 +301,23 @@ impl Sender {
         };
         let Some(answered) = state.in_flight.remove(position) else { return };
         let Some(text) = error else {
-            for (name, version) in &answered.names {
-                if state.refused.get(name).is_some_and(|r| r.version == *version) {
-                    state.refused.remove(name);
+            for entry in &answered.entries {
+                if state.refused.get(&entry.name).is_some_and(|r| r.version == entry.version) {
+                    state.refused.remove(&entry.name);
                 }
             }
             out.push(Action::Report(Report::Acked { kind }));
             return;
         };
         let text: String = text.chars().take(MAX_TEXT).collect();
-        let named: Vec<_> = answered.names.iter().filter(|(name, _)| mentions(&text, name)).cloned().collect();
-        let (blamed, suspect) = match (named.is_empty(), answered.names.len()) {
+        let sent: Vec<_> = answered.entries.iter().map(|e| (e.name.clone(), e.version.clone())).collect();
+        let named: Vec<_> = sent.iter().filter(|(name, _)| mentions(&text, name)).cloned().collect();
+        let (blamed, suspect) = match (named.is_empty(), sent.len()) {
             (false, _) => (named, None),
-            (true, 0 | 1) => (answered.names.clone(), None),
-            (true, _) => (answered.names.clone(), Some(nonce)),
+            (true, 0 | 1) => (sent.clone(), None),
+            (true, _) => (sent.clone(), Some(nonce)),
         };
-        for (name, _) in &answered.names {
+        for (name, _) in &sent {
             if !blamed.iter().any(|(b, _)| b == name) {
                 state.refused.remove(name);
             }
@@ -340,7 +375,7 @@ impl Sender {
     fn flush(&mut self, out: &mut Vec<Action>) {
         let Some(content) = self.content.clone() else { return };
         let rounds = self.progress.as_ref().map(|p| p.in_flight.len());
-        if rounds.is_some_and(|r| r >= MAX_ROUNDS) {
+        if rounds.is_some_and(|r| r >= MAX_ROUNDS) || self.wants_room() {
             return;
         }
         let pipelined = rounds.is_some();
@@ -374,12 +409,17 @@ impl Sender {
                         break;
                     }
                     Next::Response((upserts, removals)) => {
+                        let waits = pipelined && state.has_parts() && self.pace == Pace::OneByOne;
                         if state.announces_full_set() {
                             let message = self.control(FULL_SET_TYPE_URL, kind.name().to_owned());
                             out.push(Action::Send(message));
                         }
-                        let response = self.respond(kind, &content, &upserts, removals, out);
+                        let response = self.respond(kind, &content, upserts, removals, out);
                         out.push(Action::Send(response));
+                        if waits {
+                            self.pace = Pace::Waiting;
+                            return;
+                        }
                     }
                 }
             }
@@ -423,26 +463,24 @@ impl Sender {
         &mut self,
         kind: Kind,
         content: &Distribution,
-        upserts: &[Arc<Entry>],
+        upserts: Vec<Arc<Entry>>,
         removals: Vec<Arc<str>>,
         out: &mut Vec<Action>,
     ) -> DeltaDiscoveryResponse {
         self.last_nonce += 1;
         let nonce = self.last_nonce;
         self.dirty = true;
-        if let Some(state) = self.types.get_mut(&kind) {
-            state.in_flight.push_back(InFlight {
-                nonce,
-                names: upserts.iter().map(|e| (e.name.clone(), e.version.clone())).collect(),
-            });
-        }
         out.push(Action::Report(Report::Sent {
             kind,
             resources: upserts.len() + removals.len(),
         }));
+        let resources = upserts.iter().map(|e| resource(e)).collect();
+        if let Some(state) = self.types.get_mut(&kind) {
+            state.in_flight.push_back(InFlight { nonce, entries: upserts });
+        }
         DeltaDiscoveryResponse {
             system_version_info: revision::format(content.at()),
-            resources: upserts.iter().map(|e| resource(e)).collect(),
+            resources,
             type_url: kind.name().to_owned(),
             nonce: nonce.to_string(),
             removed_resources: removals.iter().map(ToString::to_string).collect(),

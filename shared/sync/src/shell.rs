@@ -21,6 +21,8 @@ use crate::{
 
 /// Messages that were handed to the transport and are not written yet.
 pub(crate) const OUTBOUND_QUEUE: usize = 64;
+/// The same towards a zone: a round of two messages, and the status at the end. A message may have 64 KiB, and there may be 1,000 zones.
+pub(crate) const QUEUE_TO_ZONE: usize = 3;
 /// First and longest wait before a refused resource is sent again.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 /// How often the digests are repeated when there is nothing else to send.
@@ -87,6 +89,7 @@ pub(crate) async fn run_sender<T: Send>(
     let mut retry: Option<Deadline> = None;
     let mut heartbeat = Deadline::after(HEARTBEAT);
     let mut events: VecDeque<sender::Event> = first.into_iter().map(sender::Event::Request).collect();
+    sender.pace();
     loop {
         for event in events.drain(..) {
             for action in sender.handle(event) {
@@ -111,6 +114,10 @@ pub(crate) async fn run_sender<T: Send>(
             if let Some(Item::Report(report)) = queue.pop_front() {
                 observe(report);
             }
+        }
+        if queue.is_empty() && sender.wants_room() {
+            events.push_back(sender::Event::Room);
+            continue;
         }
         tokio::select! {
             biased;

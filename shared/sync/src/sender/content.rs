@@ -43,7 +43,7 @@ pub(super) enum Next {
 #[derive(Clone, Debug, Default)]
 pub(super) struct TypeState {
     /// What the peer was sent; `None` before the first response.
-    pub(super) sent: Option<Distribution>,
+    pub(super) sent: Option<Arc<Distribution>>,
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) refused: BTreeMap<Arc<str>, Refused>,
     /// Names to send again, one response per group.
@@ -56,11 +56,11 @@ pub(super) struct TypeState {
     announce: bool,
 }
 
-/// An unanswered response: the names and versions in it.
+/// An unanswered response, and the resources in it.
 #[derive(Clone, Debug)]
 pub(super) struct InFlight {
     pub(super) nonce: u64,
-    pub(super) names: Vec<(Arc<str>, Arc<str>)>,
+    pub(super) entries: Vec<Arc<Entry>>,
 }
 
 /// A resource that the peer refused, or that was in a response of which it refused a part.
@@ -74,7 +74,7 @@ pub struct Refused {
 
 impl TypeState {
     /// `held`: what the peer has already.
-    pub(super) fn beginning_with(held: Option<Distribution>) -> Self {
+    pub(super) fn beginning_with(held: Option<Arc<Distribution>>) -> Self {
         Self {
             sent: held,
             ..Self::default()
@@ -94,18 +94,24 @@ impl TypeState {
     pub(super) fn announces_full_set(&mut self) -> bool {
         std::mem::take(&mut self.announce)
     }
+
+    /// Parts of a set are still to be handed out.
+    pub(super) fn has_parts(&self) -> bool {
+        !self.rest.is_empty()
+    }
+
     /// The peer was sent all of this content, counting responses in flight.
     pub(super) fn is_told(&self, content: &Distribution) -> bool {
         self.rest.is_empty() && self.sent.as_ref().is_some_and(|s| s.sequence() == content.sequence())
     }
 
     /// The next response. Marks it as sent.
-    pub(super) fn next(&mut self, recipient: &Recipient, kind: Kind, content: &Distribution, limit: Limit) -> Next {
+    pub(super) fn next(&mut self, recipient: &Recipient, kind: Kind, content: &Arc<Distribution>, limit: Limit) -> Next {
         if let Some(piece) = self.rest.pop_front() {
             return Next::Response(piece);
         }
         let visible = |d: &Distribution, name: &Arc<str>| d.get(&(kind, name.clone())).filter(|e| recipient.sees(e)).cloned();
-        let Some(sent) = self.sent.clone() else {
+        let Some(sent) = self.sent.take() else {
             return self.first(recipient, kind, content, limit);
         };
         let mut upserts = Vec::new();
@@ -140,7 +146,7 @@ impl TypeState {
     }
 
     /// The complete set.
-    fn first(&mut self, recipient: &Recipient, kind: Kind, content: &Distribution, limit: Limit) -> Next {
+    fn first(&mut self, recipient: &Recipient, kind: Kind, content: &Arc<Distribution>, limit: Limit) -> Next {
         if self.too_large == Some(content.sequence()) && matches!(limit, Limit::Whole(_)) {
             return Next::Nothing;
         }

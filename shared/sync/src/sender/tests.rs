@@ -443,3 +443,21 @@ fn what_a_peer_refuses_does_not_keep_it_from_going_on_where_it_was() {
         assert!(messages.iter().any(|m| m.type_url == "MeshTimeout" && !m.resources.is_empty()));
     }
 }
+
+#[test]
+fn a_paced_sender_hands_out_one_part_at_a_time_and_the_marker_last() {
+    let mut bench = Bench::new();
+    bench.sender.config.chunk_bytes = 1;
+    bench.sender.pace();
+    ["a", "b"].into_iter().for_each(|name| bench.mesh(name));
+    assert!(bench.ask("Mesh").is_empty() && bench.ask(PROGRESS_TYPE_URL).is_empty());
+    let first = bench.content();
+    assert_eq!(first.iter().map(names).collect::<Vec<_>>(), [["a."]]);
+    assert!(sent(bench.answer(&first[0], None)).is_empty() && bench.ask("MeshTimeout").is_empty());
+    let second = sent(bench.sender.handle(Event::Room));
+    assert_eq!(second.iter().map(names).collect::<Vec<_>>(), [["b."]]);
+    let rest = sent(bench.sender.handle(Event::Room));
+    let types: Vec<&str> = rest.iter().map(|response| response.type_url.as_str()).collect();
+    assert_eq!(types, ["Mesh", "MeshTimeout", PROGRESS_TYPE_URL]);
+    assert!(!bench.sender.wants_room());
+}

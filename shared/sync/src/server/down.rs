@@ -40,6 +40,8 @@ pub(super) async fn run(
 ) {
     let span = info_span!("kds-global-to-zone", zone = %caller.zone);
     async {
+        // Keeps room for the status.
+        let room = tx.try_reserve();
         let status = tokio::select! {
             biased;
             () = cancel.cancelled() => Closing::Draining.status(),
@@ -47,6 +49,7 @@ pub(super) async fn run(
             () = claim.lost.cancelled() => Status::cancelled(storing::TAKEN_OVER),
             status = serve(&inner, &caller, inbound, tx.clone()) => status,
         };
+        drop(room);
         finish(&tx, status).await;
     }
     .instrument(span)

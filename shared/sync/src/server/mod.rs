@@ -50,7 +50,7 @@ use crate::{
     peer::{FEATURES_HEADER, Features},
     ports::{Alone, Quorum, Sink, Source, ZoneAuth},
     quotas::Quotas,
-    shell::OUTBOUND_QUEUE,
+    shell::{OUTBOUND_QUEUE, QUEUE_TO_ZONE},
 };
 
 mod caller;
@@ -357,7 +357,7 @@ impl KdsSyncService for KdsServer {
     ) -> Result<Response<Self::GlobalToZoneSyncStream>, Status> {
         let caller = self.inner.caller(&request)?;
         let (claim, admission) = self.admit(&caller, StreamKind::GlobalToZone)?;
-        let (tx, rx) = tokio::sync::mpsc::channel(OUTBOUND_QUEUE);
+        let (tx, rx) = tokio::sync::mpsc::channel(QUEUE_TO_ZONE);
         let response = respond(&caller, never_ok(ReceiverStream::new(rx)));
         let (inner, inbound) = (self.inner.clone(), request.into_inner());
         self.inner.parts.tasks.spawn("kds-global-to-zone", OnExit::Contain, |cancel| {
