@@ -87,7 +87,9 @@ pub fn machines(way: Way, progress: bool, known: Option<GlobalRevision>) -> (Sen
         progress,
         known,
     };
-    (Sender::new(sender), Receiver::new(receiver))
+    let mut sender = Sender::new(sender);
+    sender.pace();
+    (sender, Receiver::new(receiver))
 }
 
 impl Link {
@@ -312,6 +314,9 @@ impl Link {
             && let Some(message) = self.to_receiver.pop_front()
         {
             self.receive(receiver::Event::Response(message));
+        }
+        if self.to_receiver.is_empty() {
+            self.send(sender::Event::Room);
         }
     }
 
