@@ -1,6 +1,9 @@
 //! Endpoints of one port of a destination: this zone's proxies, and the ingresses of other zones; of an external service, this zone's egresses.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use ursa_model::{
@@ -17,7 +20,7 @@ use ursa_policy::{Backend, Parsed};
 use ursa_zone_world::{
     addresses::{Names, Silent},
     phase::{self, Phase},
-    services::{is_local, selects, takes_tls},
+    services::{is_local, takes_tls},
     world::{Egresses, List, MeshWorld, egress_zone},
 };
 
@@ -41,7 +44,7 @@ pub(super) const SILENT_PRIORITY: u32 = 2;
 const LEFT_OVER: usize = 64;
 
 /// Which services behind a destination are meant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Reach {
     /// None of them.
     Nobody,
@@ -53,13 +56,12 @@ pub(super) enum Reach {
 
 /// Endpoints that were worked out for one proxy: every other that calls the same port has the same, encoded once.
 #[derive(Debug, Default)]
-pub struct SharedEndpoints(Mutex<BTreeMap<(Kri, Reach), Arc<Made>>>);
+pub struct SharedEndpoints(Mutex<HashMap<(Kri, Reach), Arc<Made>>>);
 
 /// Endpoints, and what they were made from.
 #[derive(Debug)]
 struct Made {
-    /// `None`: they are made anew each time.
-    basis: Option<Basis>,
+    basis: Basis,
     endpoints: Shared<Endpoints>,
     warnings: Vec<String>,
 }
@@ -82,25 +84,21 @@ struct Basis {
 }
 
 impl Basis {
-    /// `None` for a service that selects its proxies by anything but their workload.
-    fn of(mesh: &MeshWorld, to: &Backend<'_>) -> Option<Self> {
+    fn of(mesh: &MeshWorld, to: &Backend<'_>) -> Self {
         let members = to.destination.members();
-        let proxies = |service: &Arc<Parsed<MeshService>>| match workload(&service.spec) {
-            Some(workload) => Some(mesh.by_workload.get(workload).cloned()),
-            None => (!is_local(&service.resource)).then_some(None),
-        };
-        Some(Self {
+        let proxies = |service: &Arc<Parsed<MeshService>>| mesh.selection.behind(service.resource.name()).cloned();
+        Self {
             destination: to.destination.resource().clone(),
             port: to.port.clone(),
             members: members.to_vec(),
-            proxies: members.iter().map(proxies).collect::<Option<_>>()?,
+            proxies: members.iter().map(proxies).collect(),
             addresses: mesh.addresses.clone(),
             silent: (to.destination.outside().is_some() || members.iter().any(|service| !is_local(&service.resource)))
                 .then(|| mesh.silent.clone()),
             offline: mesh.offline,
             egresses: to.destination.outside().map(|_| mesh.egresses.clone()),
             names: mesh.names.clone(),
-        })
+        }
     }
 
     fn same(&self, other: &Self) -> bool {
@@ -139,7 +137,7 @@ impl SharedEndpoints {
         for service in to.destination.members() {
             reads.destination(&service.resource);
             if is_local(&service.resource) {
-                reads.proxies(workload(&service.spec));
+                reads.behind(&service.resource);
             } else if let (Reach::Tls, Some(zone)) = (reach, service.resource.zone()) {
                 reads.ingresses(zone);
             }
@@ -152,20 +150,13 @@ impl SharedEndpoints {
     }
 
     fn get(&self, mesh: &MeshWorld, to: &Backend<'_>, reach: Reach) -> Arc<Made> {
-        let Some(basis) = Basis::of(mesh, to) else {
-            return Arc::new(Made::of(mesh, to, reach, None));
-        };
+        let basis = Basis::of(mesh, to);
         let key = (to.kri(), reach);
-        if let Some(known) = self
-            .0
-            .lock()
-            .get(&key)
-            .filter(|known| known.basis.as_ref().is_some_and(|b| b.same(&basis)))
-        {
+        if let Some(known) = self.0.lock().get(&key).filter(|known| known.basis.same(&basis)) {
             return known.clone();
         }
         // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
-        let made = Arc::new(Made::of(mesh, to, reach, Some(basis)));
+        let made = Arc::new(Made::of(mesh, to, reach, basis));
         let mut all = self.0.lock();
         all.insert(key, made.clone());
         // Of destinations that are gone.
@@ -180,7 +171,7 @@ impl SharedEndpoints {
 type Groups = BTreeMap<(u32, String), BTreeMap<Socket, Endpoint>>;
 
 impl Made {
-    fn of(mesh: &MeshWorld, to: &Backend<'_>, reach: Reach, basis: Option<Basis>) -> Self {
+    fn of(mesh: &MeshWorld, to: &Backend<'_>, reach: Reach, basis: Basis) -> Self {
         let (mut groups, mut warnings) = (Groups::new(), Vec::new());
         if let Some(service) = to.destination.outside() {
             match egress_zone(mesh, service) {
@@ -226,7 +217,8 @@ impl Made {
 /// Ready inbounds of this zone's proxies that stand for the port.
 fn local(mesh: &MeshWorld, service: &Parsed<MeshService>, port: &Port, groups: &mut Groups, warnings: &mut Vec<String>) {
     let target = port.target();
-    for dataplane in candidates(mesh, &service.spec).filter(|d| selects(&service.spec, d)) {
+    let behind = mesh.selection.behind(service.resource.name());
+    for dataplane in behind.into_iter().flat_map(|list| list.iter()) {
         let inbounds = dataplane.spec.networking.inbound.iter();
         for inbound in inbounds.filter(|i| i.is_ready() && stands_for(i, &target)) {
             let Some(socket) = inbound_socket(mesh, dataplane, inbound) else {
@@ -248,22 +240,6 @@ fn local(mesh: &MeshWorld, service: &Parsed<MeshService>, port: &Port, groups: &
                 });
         }
     }
-}
-
-/// The workload whose proxies a service selects, as almost every service does.
-fn workload(service: &MeshService) -> Option<&str> {
-    let selector = &service.selector;
-    let wanted = selector.dataplane_labels.as_ref().filter(|_| selector.dataplane_ref.is_none())?;
-    wanted.match_labels.get(labels::WORKLOAD).map(String::as_str)
-}
-
-/// The proxies that a service may select: those of its workload where it names one, else all.
-fn candidates<'a>(mesh: &'a MeshWorld, service: &MeshService) -> impl Iterator<Item = &'a Arc<Parsed<Dataplane>>> + use<'a> {
-    let (some, all) = match workload(service) {
-        Some(workload) => (mesh.by_workload.get(workload), None),
-        None => (None, Some(mesh.dataplanes.values())),
-    };
-    some.into_iter().flat_map(|list| list.iter()).chain(all.into_iter().flatten())
 }
 
 /// The ingresses that do not answer take the place of those that do, where there are none of these: to call them last would gain nothing.

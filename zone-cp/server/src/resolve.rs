@@ -180,7 +180,7 @@ async fn resolve(lookup: Lookup, name: &str) -> Result<Addresses, String> {
 /// Every address of a world that is no IP address.
 fn names_in(world: &World) -> BTreeSet<String> {
     let of_mesh = |mesh: &Arc<ursa_zone_world::world::MeshWorld>| {
-        let proxies = mesh.dataplanes.values().map(|d| d.spec.networking.address.as_str());
+        let proxies = mesh.hostnames.values().map(String::as_str);
         let ingresses = mesh.addresses.iter().map(|a| a.spec.address.as_str());
         let names = proxies.chain(ingresses).filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err());
         names.map(str::to_owned).collect::<Vec<_>>()

@@ -31,11 +31,7 @@ use ursa_traffic::{
     lookout::{self, Lookout, Touch},
     picture::Missing,
 };
-use ursa_zone_world::{
-    proxy::ProxyId,
-    services::{is_local, selects},
-    world::World,
-};
+use ursa_zone_world::{proxy::ProxyId, world::World};
 use ursa_zone_xds::{
     names,
     snapshot::{ProxySnapshot, XdsResource, XdsType},
@@ -115,10 +111,7 @@ fn services_of(world: &World, mesh: &str, workload: &str) -> Vec<Callee> {
     let Some(proxy) = mesh.by_workload.get(workload).and_then(|proxies| proxies.iter().next()) else {
         return Vec::new();
     };
-    let ours = mesh
-        .services
-        .values()
-        .filter(|service| is_local(&service.resource) && selects(&service.spec, proxy));
+    let ours = mesh.selection.services_of(proxy).filter_map(|name| mesh.services.get(name));
     let callee = |kri: Kri| Callee {
         kind: Kind::MeshService.name().to_owned(),
         zone: kri.zone,

@@ -3,7 +3,10 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::BTreeMap, sync::OnceLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use crate::{
     arb::{PROXIES, arb_zone},
@@ -23,7 +26,12 @@ use ursa_zone_envoy::{
     plan_tracked,
     snapshot::{ProxySnapshot, XdsType},
 };
-use ursa_zone_world::{addresses::Socket, proxy::ProxyId, world::World};
+use ursa_zone_world::{
+    addresses::Socket,
+    proxy::ProxyId,
+    services::{is_local, selects},
+    world::World,
+};
 
 fn any_zone() -> impl Strategy<Value = Zone> {
     static ADDRESSES: OnceLock<Vec<String>> = OnceLock::new();
@@ -163,6 +171,13 @@ proptest! {
                 prop_assert_eq!(Some(before.whole()), plan(&second, &proxy), "{} would be different", name);
             }
         }
+        for mesh in second.meshes.values() {
+            for (name, service) in mesh.services.iter().filter(|(_, service)| is_local(&service.resource)) {
+                let selected = mesh.dataplanes.values().filter(|proxy| selects(&service.spec, proxy));
+                let behind = mesh.selection.behind(name).unwrap().iter();
+                prop_assert!(behind.map(Arc::as_ptr).eq(selected.map(Arc::as_ptr)), "the proxies of {}", name);
+            }
+        }
         // What was taken over is what would be made anew.
         let anew = zone.world();
         for name in PROXIES {
@@ -225,6 +240,39 @@ fn a_change_concerns_those_that_read_it() {
     assert_eq!(concerned(&four.next_world(&first)), Vec::<&str>::new());
     four.put_service("backend", "east", ports, &[backend, crate::support::spiffe_id("east", "x")], true);
     assert_eq!(concerned(&four.next_world(&first)), ["caller-1", "frontend-1"]);
+    // In Kubernetes a service selects by other labels than the workload.
+    let mut pods = zone.clone();
+    let stored = first.mesh(MESH).unwrap().services.values();
+    for service in stored
+        .filter(|service| is_local(&service.resource))
+        .map(|service| &service.resource)
+    {
+        let mut spec = service.spec.clone();
+        spec["selector"] = json!({"dataplaneLabels": {"matchLabels": {labels::DISPLAY_NAME: format!("{}-1", service.display_name())}}});
+        pods.put_raw(
+            Kind::MeshService,
+            MESH,
+            service.name(),
+            service.labels.clone(),
+            spec,
+            service.status.clone(),
+        );
+    }
+    let before = pods.world();
+    let (_, of_caller) = plan_tracked(&before, &ProxyId::new(MESH, "caller-1"), &Encoder::default()).unwrap();
+    for (workload, is_called) in [("other", false), ("backend", true)] {
+        let mut moved = pods.clone();
+        moved.put_dataplane(
+            &format!("{workload}-1"),
+            workload,
+            json!({"address": "10.0.0.9", "inbound": inbound}),
+        );
+        assert_eq!(
+            of_caller.is_concerned(&moved.next_world(&before).changes[MESH]),
+            is_called,
+            "{workload}"
+        );
+    }
     let mut five = zone.clone();
     five.delete_mesh();
     assert_eq!(concerned(&five.next_world(&first)).len(), 4, "the mesh is gone");

@@ -16,9 +16,9 @@ pub enum Topic {
     /// The destinations with this display name.
     Destination(Arc<str>),
     AnyDestination,
-    /// Endpoints of the proxies of one workload.
-    Workload(Arc<str>),
-    AnyWorkload,
+    /// The endpoints behind this zone's service of this name.
+    Behind(Arc<str>),
+    AnyEndpoint,
     /// This zone's egresses.
     Egresses,
     /// Which ingresses of this other zone answer.

@@ -22,7 +22,7 @@ impl Reads {
 
     /// All destinations and endpoints of the mesh. What is read of one of them then says nothing more.
     pub fn everything(&mut self) {
-        self.0.extend([Topic::AnyDestination, Topic::AnyWorkload]);
+        self.0.extend([Topic::AnyDestination, Topic::AnyEndpoint]);
     }
 
     /// All that was read for something else.
@@ -54,11 +54,10 @@ impl Reads {
         self.0.insert(Topic::Ingresses(zone.into()));
     }
 
-    /// The proxies of this workload were looked through; `None`: all.
-    pub fn proxies(&mut self, workload: Option<&str>) {
-        if !self.0.contains(&Topic::AnyWorkload) {
-            self.0
-                .insert(workload.map_or(Topic::AnyWorkload, |workload| Topic::Workload(workload.into())));
+    /// The proxies that a service of this zone selects.
+    pub fn behind(&mut self, service: &Resource) {
+        if !self.0.contains(&Topic::AnyEndpoint) {
+            self.0.insert(Topic::Behind(service.name().into()));
         }
     }
 

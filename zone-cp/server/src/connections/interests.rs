@@ -113,7 +113,7 @@ mod tests {
     }
 
     fn workload(name: &str) -> Topic {
-        Topic::Workload(name.into())
+        Topic::Behind(name.into())
     }
 
     fn numbers(streams: Streams) -> Vec<u64> {

@@ -31,6 +31,8 @@ pub(crate) struct Pending {
     services: BTreeSet<Service>,
     /// Of the same names, since the last look.
     workloads: BTreeSet<Service>,
+    /// Meshes of which all services are noted already, until the end of [`Pending::note`].
+    whole: BTreeSet<Arc<str>>,
     /// Workloads of which a proxy has connected since the start. Nothing is shown of the others.
     met: BTreeSet<Service>,
     problems: BTreeMap<Service, Vec<String>>,
@@ -57,8 +59,8 @@ impl Pending {
             // Whether a proxy may have a certificate depends on the token of its stream too.
             let workload = dataplane.and_then(|d| d.resource.label(ursa_model::labels::WORKLOAD));
             self.look_at(workload.map(|workload| (proxy.mesh.clone(), workload.into())));
-            if let (Some(mesh), Some(dataplane)) = (mesh, dataplane) {
-                self.look_at(services::of_cluster_before(mesh, dataplane).map(|name| (proxy.mesh.clone(), name)));
+            if let (Some(mesh), Some(dataplane), false) = (mesh, dataplane, self.whole.contains(&proxy.mesh)) {
+                self.look_at(mesh.selection.services_of(dataplane).map(|name| (proxy.mesh.clone(), name.clone())));
             }
             set(
                 &mut self.unsettled,
@@ -71,10 +73,12 @@ impl Pending {
                 world.stream(proxy).is_some_and(|stream| stream.new.advertised.is_some()),
             );
         }
+        self.whole.clear();
     }
 
     /// Has everything of a mesh looked at.
     pub(crate) fn note_all(&mut self, mesh: &MeshWorld) {
+        self.whole.insert(mesh.mesh.clone());
         self.look_at(services::names(mesh).into_iter().map(|name| (mesh.mesh.clone(), name)));
     }
 

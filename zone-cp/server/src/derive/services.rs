@@ -21,7 +21,7 @@ use ursa_policy::Parsed;
 use ursa_state::{Expect, Op, Put};
 use ursa_zone_world::{
     identity,
-    services::{is_local, selects},
+    services::is_local,
     world::{MeshWorld, World},
 };
 
@@ -264,18 +264,9 @@ fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<D
     status
 }
 
-/// The services made from those of a cluster that a proxy is behind.
-pub fn of_cluster_before<'a>(mesh: &'a MeshWorld, dataplane: &'a Parsed<Dataplane>) -> impl Iterator<Item = Arc<str>> + 'a {
-    let is_of_cluster = |resource: &ursa_model::Resource| resource.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER);
-    let services = mesh.services.iter().filter(move |_| is_of_cluster(&dataplane.resource));
-    let behind = services
-        .filter(move |(_, service)| is_of_cluster(&service.resource) && is_local(&service.resource) && selects(&service.spec, dataplane));
-    behind.map(|(name, _)| name.clone())
-}
-
 /// Adds to a service that was made from one of the cluster what follows from the proxies behind it.
 fn of_cluster(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>) -> Option<Op> {
-    let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = mesh.dataplanes.values().filter(|d| selects(&stored.spec, d)).collect();
+    let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = mesh.selection.behind(stored.resource.name())?.iter().collect();
     let old: MeshServiceStatus = stored.resource.status().unwrap_or_default();
     let mut spec = stored.spec.clone();
     let mut next = old.clone();

@@ -101,12 +101,18 @@ fn arb_service(ports: Ports) -> impl Strategy<Value = (&'static str, &'static st
         prop::collection::vec(port, 0..5),
         0..3_usize,
         any::<bool>(),
+        0..5_usize,
     )
-        .prop_map(|(name, zone, ports, identities, ready)| {
+        .prop_map(|(name, zone, ports, identities, ready, form)| {
             let identities: Vec<Value> = (0..identities)
                 .map(|i| json!({"type": "SpiffeID", "value": spiffe_id(zone, &format!("{name}{i}"))}))
                 .collect();
-            let selector = json!({"dataplaneLabels": {"matchLabels": {labels::WORKLOAD: name}}});
+            let selector = match form {
+                0 => json!({"dataplaneLabels": {"matchLabels": {labels::ZONE: "east"}}}),
+                1 => json!({"dataplaneRef": {"name": PROXIES[identities.len()]}}),
+                2 => json!({"dataplaneLabels": {"matchLabels": {labels::K8S_NAMESPACE: "shop", labels::ZONE: "east"}}}),
+                _ => json!({"dataplaneLabels": {"matchLabels": {labels::WORKLOAD: name}}}),
+            };
             (
                 name,
                 zone,
@@ -230,8 +236,11 @@ prop_compose! {
             zone.put_at(Kind::HostnameGenerator, "", name, Labels::new(), spec, None);
         }
         for ((spec, workload, certified), name) in dataplanes.into_iter().zip(PROXIES) {
-            let labels = label_map([(labels::DISPLAY_NAME, name), (labels::ORIGIN, "zone"), (labels::ZONE, "east"), (labels::WORKLOAD, workload),
+            let mut labels = label_map([(labels::DISPLAY_NAME, name), (labels::ORIGIN, "zone"), (labels::ZONE, "east"), (labels::WORKLOAD, workload),
                 (labels::LISTENER_ZONE_EGRESS, "enabled")]);
+            if workload == "c" {
+                labels.insert(labels::K8S_NAMESPACE.into(), "shop".into());
+            }
             zone.put_raw(Kind::Dataplane, MESH, name, labels, spec, None);
             if certified {
                 zone.svids.insert_mut(ProxyId::new(MESH, name), svid());

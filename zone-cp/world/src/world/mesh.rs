@@ -20,7 +20,7 @@ use ursa_model::{
 use ursa_policy::{Destinations, Parsed, Policies, Policy, SharedRules};
 use ursa_state::View;
 
-use super::{Egresses, Inputs, Materials, egress_zone, ids_of_other_zone, material};
+use super::{Egresses, Inputs, Materials, Selection, egress_zone, ids_of_other_zone, material};
 use crate::{
     addresses::{Names, Silent, Socket},
     authority::{Authority, Known, Surroundings},
@@ -64,8 +64,12 @@ pub struct MeshWorld {
     pub policies: Policies,
     /// The services of all kinds again, indexed. A service that changed in nothing that proxies depend on is here as it was.
     pub destinations: Destinations,
-    /// The proxies again, by workload (label `kuma.io/workload`), by which almost every service selects.
+    /// The proxies again, by workload (label `kuma.io/workload`).
     pub by_workload: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
+    /// Which of them each service selects.
+    pub selection: Selection,
+    /// By the name of the proxy, the addresses that are no IP addresses.
+    pub hostnames: RedBlackTreeMapSync<String, String>,
     /// What the trusts come to.
     pub trusted: Arc<Trusted>,
     /// What applications call the destinations by.
@@ -227,7 +231,7 @@ impl MeshWorld {
         let of_proxies = |topic: &Topic| {
             matches!(
                 topic,
-                Topic::Dataplane(_) | Topic::Workload(_) | Topic::AnyWorkload | Topic::Policies(_)
+                Topic::Dataplane(_) | Topic::Behind(_) | Topic::AnyEndpoint | Topic::Policies(_)
             )
         };
         if !changes.topics.is_empty() {
@@ -306,7 +310,7 @@ impl MeshWorld {
         changes
     }
 
-    /// Sorts a Dataplane under its workload, and notes whom its change concerns.
+    /// Sorts a Dataplane under its workload and its services, and notes whom its change concerns.
     fn index(&mut self, before: &Option<Arc<Parsed<Dataplane>>>, after: &Option<Arc<Parsed<Dataplane>>>, changes: &mut Changes) {
         let both = || before.iter().chain(after);
         let Some(name) = both().next().map(|dataplane| dataplane.resource.name().to_owned()) else {
@@ -315,8 +319,16 @@ impl MeshWorld {
         changes.topics.insert(Topic::Dataplane(name.as_str().into()));
         // One that takes no traffic is nobody's endpoint.
         let takes_traffic = both().any(|d| d.spec.networking.inbound.iter().any(|inbound| inbound.is_ready()));
+        let services = self.selection.change_proxy(before.as_ref(), after.as_ref());
         if takes_traffic {
-            changes.topics.insert(Topic::AnyWorkload);
+            changes.topics.insert(Topic::AnyEndpoint);
+            changes.topics.extend(services.iter().cloned().map(Topic::Behind));
+        }
+        changes.services.extend(services);
+        let address = after.as_ref().map(|dataplane| &dataplane.spec.networking.address);
+        match address.filter(|address| !address.is_empty() && address.parse::<IpAddr>().is_err()) {
+            Some(hostname) => self.hostnames.insert_mut(name.clone(), hostname.clone()),
+            None => drop(self.hostnames.remove_mut(&name)),
         }
         let workloads: BTreeSet<Arc<str>> = both().filter_map(|d| d.resource.label(labels::WORKLOAD)).map(Into::into).collect();
         for workload in workloads {
@@ -333,9 +345,6 @@ impl MeshWorld {
                 self.by_workload.remove_mut(&workload);
             } else {
                 self.by_workload.insert_mut(workload.clone(), proxies.into());
-            }
-            if takes_traffic {
-                changes.topics.insert(Topic::Workload(workload.clone()));
             }
             changes.services.insert(workload);
         }
@@ -363,6 +372,7 @@ impl MeshWorld {
 
     fn follow_destinations(&mut self, view: &View, touched: Option<&Touched>, changes: &mut Changes) {
         for (before, after) in self.update(view, Kind::MeshService, touched, |mesh| &mut mesh.services) {
+            self.selection.change_service(before.as_ref(), after.as_ref(), &self.dataplanes);
             let named = before.as_ref().or(after.as_ref());
             changes.services.extend(named.map(|service| service.resource.name().into()));
             if !matches!((&before, &after), (Some(before), Some(after)) if means_the_same(before, after)) {

@@ -1,0 +1,134 @@
+//! Which proxies each service of this zone selects.
+//!
+//! A change of a proxy is compared only with the services that could select it: those of its workload, those of its namespace, and those that name
+//! neither. Invariant: the result is that of [`selects`] for all pairs (property test in `tests/it/build_worlds.rs`).
+
+use std::{ops::Bound, sync::Arc};
+
+use rpds::RedBlackTreeMapSync;
+use ursa_model::{
+    kind::{dataplane::Dataplane, mesh_service::MeshService},
+    labels,
+};
+use ursa_policy::Parsed;
+
+use super::{ByName, List};
+use crate::services::{is_local, selects};
+
+type Proxy = Arc<Parsed<Dataplane>>;
+type Service = Arc<Parsed<MeshService>>;
+
+/// A group of proxies.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    Workload(Arc<str>),
+    Namespace(Arc<str>),
+    All,
+}
+
+impl Scope {
+    /// The smallest group that has all proxies of a service.
+    fn of_service(service: &MeshService) -> Self {
+        let selector = &service.selector;
+        let wanted = selector.dataplane_labels.as_ref().filter(|_| selector.dataplane_ref.is_none());
+        let label = |key| Some(wanted?.match_labels.get(key)?.as_str().into());
+        let workload = label(labels::WORKLOAD).map(Self::Workload);
+        workload
+            .or_else(|| label(labels::K8S_NAMESPACE).map(Self::Namespace))
+            .unwrap_or(Self::All)
+    }
+
+    /// The groups of a proxy, besides [`Scope::All`].
+    fn of_proxy(proxy: &Parsed<Dataplane>) -> impl Iterator<Item = Self> + use<> {
+        let label = |key| proxy.resource.label(key).map(Arc::from);
+        let both = [
+            label(labels::WORKLOAD).map(Self::Workload),
+            label(labels::K8S_NAMESPACE).map(Self::Namespace),
+        ];
+        both.into_iter().flatten()
+    }
+}
+
+/// By group and name.
+type Scoped<T> = RedBlackTreeMapSync<(Scope, Arc<str>), T>;
+
+fn within<T>(all: &Scoped<T>, scope: Scope) -> impl Iterator<Item = (&Arc<str>, &T)> {
+    let from = all.range((Bound::Included((scope.clone(), Arc::default())), Bound::Unbounded));
+    from.take_while(move |((of, _), _)| *of == scope)
+        .map(|((_, name), one)| (name, one))
+}
+
+/// See the module's text. A copy is cheap.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    services: Scoped<Service>,
+    proxies: Scoped<Proxy>,
+    /// By the name of the service.
+    behind: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
+}
+
+impl Selection {
+    /// The proxies that a service selects, ordered by name; `None` for a service of another zone. It is another list whenever one of them changed.
+    pub fn behind(&self, service: &str) -> Option<&List<Dataplane>> {
+        self.behind.get(service)
+    }
+
+    /// The names of the services that select a proxy.
+    pub fn services_of<'a>(&'a self, proxy: &'a Parsed<Dataplane>) -> impl Iterator<Item = &'a Arc<str>> {
+        let near = Scope::of_proxy(proxy)
+            .chain([Scope::All])
+            .flat_map(|scope| within(&self.services, scope));
+        near.filter(|(_, service)| selects(&service.spec, proxy)).map(|(name, _)| name)
+    }
+
+    /// Takes in that a proxy came, changed or went. Gives the names of the services that select it, or did.
+    pub(super) fn change_proxy(&mut self, before: Option<&Proxy>, after: Option<&Proxy>) -> Vec<Arc<str>> {
+        let Some(name) = before.or(after).map(|proxy| Arc::<str>::from(proxy.resource.name())) else {
+            return Vec::new();
+        };
+        for scope in before.into_iter().flat_map(|proxy| Scope::of_proxy(proxy)) {
+            self.proxies.remove_mut(&(scope, name.clone()));
+        }
+        if let Some(proxy) = after {
+            Scope::of_proxy(proxy).for_each(|scope| self.proxies.insert_mut((scope, name.clone()), proxy.clone()));
+        }
+        let services = |proxy: Option<&Proxy>| Vec::from_iter(proxy.into_iter().flat_map(|proxy| self.services_of(proxy)).cloned());
+        let (mut all, now) = (services(before), services(after));
+        all.retain(|service| !now.contains(service));
+        all.extend(now.iter().cloned());
+        for service in &all {
+            let mut proxies = self.behind.get(service).map(|list| list.to_vec()).unwrap_or_default();
+            let (Ok(at) | Err(at)) = proxies.binary_search_by(|proxy| proxy.resource.name().cmp(&name));
+            let was_there = proxies.get(at).is_some_and(|proxy| proxy.resource.name() == &*name);
+            proxies.splice(at..at + usize::from(was_there), after.filter(|_| now.contains(service)).cloned());
+            self.behind.insert_mut(service.clone(), proxies.into());
+        }
+        all
+    }
+
+    /// Takes in that a service came, changed or went. `all`: the proxies of the mesh.
+    pub(super) fn change_service(&mut self, before: Option<&Service>, after: Option<&Service>, all: &ByName<Dataplane>) {
+        let [before, after] = [before, after].map(|service| service.filter(|service| is_local(&service.resource)));
+        if before.map(|service| &service.spec.selector) == after.map(|service| &service.spec.selector) {
+            return;
+        }
+        if let Some(service) = before {
+            let name = service.resource.name();
+            self.services.remove_mut(&(Scope::of_service(&service.spec), name.into()));
+            self.behind.remove_mut(name);
+        }
+        let Some(service) = after else { return };
+        let (scope, name) = (Scope::of_service(&service.spec), Arc::<str>::from(service.resource.name()));
+        let is_selected = |proxy: &&Proxy| selects(&service.spec, proxy);
+        let behind = match &scope {
+            Scope::All => all.values().filter(is_selected).cloned().collect(),
+            scope => within(&self.proxies, scope.clone())
+                .map(|(_, proxy)| proxy)
+                .filter(is_selected)
+                .cloned()
+                .collect(),
+        };
+        self.behind.insert_mut(name.clone(), behind);
+        self.services.insert_mut((scope, name), service.clone());
+    }
+}
