@@ -2,7 +2,10 @@
 //! In: the zone's Dataplanes, and who is connected. Out: deletes, and an event for each proxy that is lost. Invariant: a Dataplane goes because its proxy is gone, and never because this
 //! control plane, its machine or the network was away: one that left in order goes at once, any other after a lease. Tests: `tests/it/leases.rs`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use tokio::time::Instant;
 use tracing::info;
@@ -28,6 +31,8 @@ const MANY: usize = 10;
 /// See the module's text.
 pub(crate) struct Leases {
     away: BTreeMap<ProxyId, Away>,
+    /// Those of them that left in order.
+    in_order: BTreeSet<ProxyId>,
     /// Who was connected at the last look.
     before: Connected,
     /// Leases run from here on at the earliest: until then many were away, or nobody was there.
@@ -44,7 +49,6 @@ struct Away {
     since: Instant,
     /// Whose stream this process saw end.
     left: Option<ProxyProcess>,
-    in_order: bool,
 }
 
 impl Away {
@@ -64,6 +68,7 @@ impl Leases {
         Self {
             events,
             away: BTreeMap::new(),
+            in_order: BTreeSet::new(),
             before: Connected::default(),
             anew: Instant::now(),
             longest_anew: Instant::now(),
@@ -79,6 +84,7 @@ impl Leases {
         let now = Instant::now();
         let mut ops = Vec::new();
         for proxy in touched {
+            self.in_order.remove(proxy);
             let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).ok();
             let stored = key.and_then(|key| view.get(&key));
             let is_by_proxy = |d: &&std::sync::Arc<Resource>| phase::is_by_proxy(d) && d.label(labels::ZONE).is_some();
@@ -86,15 +92,13 @@ impl Leases {
                 self.away.remove(proxy);
                 continue;
             };
-            let away = self.away.entry(proxy.clone()).or_insert(Away {
-                since: now,
-                left: None,
-                in_order: false,
-            });
+            let away = self.away.entry(proxy.clone()).or_insert(Away { since: now, left: None });
             if let Some(before) = self.before.get(proxy) {
                 away.left = Some(before.new.peer.clone());
             }
-            away.in_order = away.left_in_order(stored);
+            if away.left_in_order(stored) {
+                self.in_order.insert(proxy.clone());
+            }
         }
         let nobody = connected.is_empty() || self.before.is_empty();
         let many = self.away.len() > MANY && self.away.len() * 5 > self.away.len() + connected.size();
@@ -104,21 +108,26 @@ impl Leases {
         if nobody {
             self.longest_anew = now;
         }
-        for (proxy, away) in &self.away {
-            let why = match away.in_order {
-                true => "it left in order",
-                false if self.end(away) <= now => "its proxy has been away for too long",
-                false => continue,
+        // After a restart all are away, and this runs for each that comes back.
+        let may_have_ended = self.away.iter().take_while(|_| self.earliest() <= now);
+        let ended = may_have_ended.filter(|(proxy, away)| self.end(away) <= now && !self.in_order.contains(proxy));
+        for (proxy, in_order) in self
+            .in_order
+            .iter()
+            .map(|proxy| (proxy, true))
+            .chain(ended.map(|(proxy, _)| (proxy, false)))
+        {
+            let why = if in_order {
+                "it left in order"
+            } else {
+                "its proxy has been away for too long"
             };
             info!(%proxy, "{why}, the Dataplane is removed");
             let Ok(key) = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name) else {
                 continue;
             };
             // One that drained while this control plane was away is not lost.
-            if let Some(stored) = view
-                .get(&key)
-                .filter(|stored| !away.in_order && Phase::of(stored) != Phase::Draining)
-            {
+            if let Some(stored) = view.get(&key).filter(|stored| !in_order && Phase::of(stored) != Phase::Draining) {
                 self.events
                     .record(Report::new(Reason::ProxyLost, Subject::from(&key), lost(stored)));
             }
@@ -135,9 +144,17 @@ impl Leases {
         lease.min(away.since.max(self.longest_anew) + LEASE_OF_MANY)
     }
 
-    /// Time until the next lease ends.
+    /// No lease ends before this.
+    fn earliest(&self) -> Instant {
+        (self.anew + LEASE).min(self.longest_anew + LEASE_OF_MANY)
+    }
+
+    /// Time until the next lease ends; while many are away, until it may.
     pub(crate) fn next(&self) -> Option<Duration> {
         let now = Instant::now();
+        if self.were_many && self.earliest() > now {
+            return Some(self.earliest() - now);
+        }
         let ends = self.away.values().map(|away| self.end(away)).filter(|end| *end > now);
         ends.min().map(|end| end - now)
     }
