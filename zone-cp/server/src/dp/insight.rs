@@ -1,8 +1,8 @@
-//! DataplaneInsights: what this zone knows of its proxies' connections, in the observed tier. Connects, disconnects and
-//! certificates show at once; counters are written once a second, because they change with every answer of every proxy.
+//! DataplaneInsights: what this zone knows of its proxies' connections, in the observed tier. Connects, disconnects, refusals and
+//! certificates show at once. Counters change with every answer of every proxy: each second those of [`FLUSHED`] proxies are written.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, HashMap, HashSet, VecDeque},
     sync::Arc,
     time::Duration,
 };
@@ -22,6 +22,11 @@ use ursa_zone_xds::snapshot::XdsType;
 
 /// How often changed counters are written. Nothing waits for them.
 const FLUSH: Duration = Duration::from_secs(1);
+/// Most proxies whose counters are written each time, those that waited longest first. To write one takes 60 µs, and as much again to send it to the
+/// global: after a policy for all 10,000 proxies that must not compete with the policy itself.
+const FLUSHED: usize = 500;
+/// Of these, so many are written at a time. Streams wait for that when they count.
+const TOGETHER: usize = 25;
 /// Subscriptions kept per proxy, as Kuma does.
 const MAX_SUBSCRIPTIONS: usize = 2;
 
@@ -39,12 +44,17 @@ struct Entry {
     /// Display name and labels of the Dataplane that the insight is of, as they were last seen.
     named: Option<(String, Labels)>,
     counts: BTreeMap<XdsType, Counts>,
+    /// It changed since it was written.
+    dirty: bool,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    entries: BTreeMap<ProxyId, Entry>,
-    dirty: BTreeSet<ProxyId>,
+    entries: HashMap<ProxyId, Entry>,
+    /// Those whose counters changed, in that order. Some may have been written since.
+    waiting: VecDeque<ProxyId>,
+    /// Those whose stream ended.
+    left: HashSet<ProxyId>,
 }
 
 /// Shared recorder.
@@ -84,7 +94,7 @@ impl Insights {
 
     /// A stream opened.
     pub fn connected(&self, proxy: &ProxyId, subscription: &str, version: Option<DpVersion>, metadata: serde_json::Value) {
-        self.change(proxy, |entry, now| {
+        self.write(proxy, |entry, now| {
             for open in entry.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
                 open.disconnect_time = Some(now.rfc3339());
             }
@@ -100,23 +110,22 @@ impl Insights {
             let excess = entry.insight.subscriptions.len().saturating_sub(MAX_SUBSCRIPTIONS);
             entry.insight.subscriptions.drain(..excess);
         });
-        self.flush_one(proxy);
     }
 
     /// The stream ended.
     pub fn disconnected(&self, proxy: &ProxyId, subscription: &str) {
-        self.change(proxy, |entry, now| {
+        self.write(proxy, |entry, now| {
             for s in entry.insight.subscriptions.iter_mut().filter(|s| s.id == subscription) {
                 s.disconnect_time = Some(now.rfc3339());
             }
         });
-        self.flush_one(proxy);
+        self.inner.lock().left.insert(proxy.clone());
     }
 
     /// The proxy was given this certificate.
     pub fn certificate(&self, proxy: &ProxyId, svid: &IssuedSvid, trusts: Vec<String>) {
         let seconds = |s: i64| Timestamp(u64::try_from(s).unwrap_or(0).saturating_mul(1_000)).rfc3339();
-        self.change(proxy, |entry, now| {
+        self.write(proxy, |entry, now| {
             let regenerations = entry
                 .insight
                 .mtls
@@ -131,54 +140,59 @@ impl Insights {
                 supported_backends: trusts,
             });
         });
-        self.flush_one(proxy);
     }
 
     /// The CAs that the proxy trusts changed.
     pub fn trusts(&self, proxy: &ProxyId, trusts: Vec<String>) {
-        self.change(proxy, |entry, _| {
+        self.write(proxy, |entry, _| {
             if let Some(mtls) = &mut entry.insight.mtls {
                 mtls.supported_backends = trusts;
             }
         });
-        self.flush_one(proxy);
     }
 
     pub fn count(&self, proxy: &ProxyId, kind: XdsType, event: Count) {
-        self.change(proxy, |entry, _| {
-            let counts = entry.counts.entry(kind).or_default();
-            match event {
-                Count::Sent => counts.sent += 1,
-                Count::Acked => counts.acked += 1,
-                Count::Nacked => counts.nacked += 1,
-            }
-        });
-    }
-
-    fn change(&self, proxy: &ProxyId, f: impl FnOnce(&mut Entry, Timestamp)) {
+        if matches!(event, Count::Nacked) {
+            return self.write(proxy, |entry, _| entry.counts.entry(kind).or_default().nacked += 1);
+        }
         let mut inner = self.inner.lock();
-        f(inner.entries.entry(proxy.clone()).or_default(), Timestamp::now());
-        inner.dirty.insert(proxy.clone());
+        let Some(entry) = inner.entries.get_mut(proxy) else { return };
+        let counts = entry.counts.entry(kind).or_default();
+        match event {
+            Count::Sent => counts.sent += 1,
+            _ => counts.acked += 1,
+        }
+        if !std::mem::replace(&mut entry.dirty, true) {
+            inner.waiting.push_back(proxy.clone());
+        }
     }
 
-    fn flush_one(&self, proxy: &ProxyId) {
+    /// Changes the insight of a proxy, and writes it at once.
+    fn write(&self, proxy: &ProxyId, change: impl FnOnce(&mut Entry, Timestamp)) {
         // Written under the lock, here and below: otherwise an older state could be written over a newer one, and a proxy that left
         // would show as online.
         let mut inner = self.inner.lock();
-        inner.dirty.remove(proxy);
-        let observation = self.observation(&mut inner, proxy);
-        self.observed.apply(Timestamp::now(), observation);
+        let (entry, now) = (inner.entries.entry(proxy.clone()).or_default(), Timestamp::now());
+        change(entry, now);
+        self.observed.apply(now, self.observation(entry, proxy));
     }
 
-    fn flush_all(&self) {
+    /// Writes the counters that waited longest. Returns whether more wait.
+    fn flush_some(&self) -> bool {
         let mut inner = self.inner.lock();
-        let dirty = std::mem::take(&mut inner.dirty);
-        let batch: Vec<Observation> = dirty.iter().filter_map(|proxy| self.observation(&mut inner, proxy)).collect();
+        let mut batch = Vec::new();
+        while batch.len() < TOGETHER
+            && let Some(proxy) = inner.waiting.pop_front()
+        {
+            let entry = inner.entries.get_mut(&proxy).filter(|entry| entry.dirty);
+            batch.extend(entry.and_then(|entry| self.observation(entry, &proxy)));
+        }
         self.observed.apply(Timestamp::now(), batch);
+        !inner.waiting.is_empty()
     }
 
-    fn observation(&self, inner: &mut Inner, proxy: &ProxyId) -> Option<Observation> {
-        let entry = inner.entries.get_mut(proxy)?;
+    fn observation(&self, entry: &mut Entry, proxy: &ProxyId) -> Option<Observation> {
+        entry.dirty = false;
         if let Some(open) = entry.insight.subscriptions.last_mut() {
             let stats = |c: Counts| XdsStats {
                 responses_sent: c.sent.to_string(),
@@ -229,12 +243,14 @@ impl Insights {
     fn forget_gone(&self, view: &View) {
         let mut gone = Vec::new();
         let mut inner = self.inner.lock();
-        inner.entries.retain(|proxy, entry| {
-            let Ok(key) = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name) else {
+        let Inner { entries, left, .. } = &mut *inner;
+        left.retain(|proxy| {
+            if entries.get(proxy).is_none_or(|entry| entry.insight.is_online()) {
                 return false;
-            };
-            let stays = entry.insight.is_online() || view.get(&key).is_some();
+            }
+            let stays = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).is_ok_and(|key| view.get(&key).is_some());
             if !stays {
+                entries.remove(proxy);
                 gone.extend(ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).map(Observation::Delete));
             }
             stays
@@ -246,10 +262,12 @@ impl Insights {
     pub async fn run(self, views: watch::Receiver<View>, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(FLUSH, &cancel);
         while ticker.tick().await {
-            self.flush_all();
+            for _ in (0..FLUSHED / TOGETHER).take_while(|_| self.flush_some()) {
+                tokio::task::yield_now().await;
+            }
             let view = views.borrow().clone();
             self.forget_gone(&view);
         }
-        self.flush_all();
+        while self.flush_some() {}
     }
 }
