@@ -323,7 +323,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
     let refusals = connections.refusals().clone();
     let ads = AdsServer {
         registrar: registrar.clone(),
-        worlds,
+        worlds: worlds.clone(),
         connections,
         insights: insights.clone(),
         generator: generator.clone(),
@@ -352,6 +352,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         .merge(reports::router(counted))
         .merge(bootstrap::router(Bootstrap {
             registrar,
+            worlds,
             generator,
             counts_calls,
             refusals,

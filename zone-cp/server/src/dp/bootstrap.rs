@@ -16,11 +16,13 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
+use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_model::{Kind, ResourceKey, kind::dataplane::TransparentProxying};
 use ursa_pki::{Bundle, TrustedCa};
 use ursa_runtime::{serve, throttle::Throttle};
 use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_zone_world::world::World;
 use ursa_zone_xds::Generator;
 
 use super::{admission, ads::Registrar, auth, metadata};
@@ -35,6 +37,7 @@ const MAX_BODY: usize = 1024 * 1024;
 #[derive(Clone)]
 pub struct Bootstrap {
     pub registrar: Registrar,
+    pub worlds: watch::Receiver<Arc<World>>,
     pub generator: Arc<dyn Generator>,
     /// Proxies shall report their calls.
     pub counts_calls: bool,
@@ -309,7 +312,8 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
     };
     warnings.extend(bootstrap.generator.inbound_warnings(&registered.spec));
     warnings.extend(registered.spec.without_listener());
-    warnings.extend(bootstrap.registrar.without_service(&registered));
+    let world = bootstrap.worlds.borrow().clone();
+    warnings.extend(registered.without_service(&world));
     warnings.extend(bootstrap.registrar.not_called(&registered));
     if request.dynamic_metadata.contains_key(metadata::ADVERTISED_ADDRESS)
         && !bootstrap.registrar.in_pods

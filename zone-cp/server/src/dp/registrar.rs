@@ -2,26 +2,25 @@
 //! In: JSON or YAML from a node's metadata. Out: a stored Dataplane, or a typed refusal. Invariant: what was checked against the
 //! stored resource is what is replaced; a change that came between is a conflict.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 use tonic::Status;
 use ursa_model::{
-    Kind, Labels, Resource, ResourceKey, Spec, Timestamp, ZoneName,
+    Kind, Labels, Resource, ResourceKey, Timestamp, ZoneName,
     kind::{
         dataplane::{Dataplane, TransparentProxying},
-        mesh_external_service::MeshExternalService,
-        mesh_multi_zone_service::MeshMultiZoneService,
         mesh_service::MeshService,
     },
     labels::{self, Site, computed},
 };
-use ursa_policy::{Destinations, Parsed, name_of_outbound, resolve_outbound};
+use ursa_policy::resolve_outbound;
 use ursa_runtime::document;
 use ursa_state::{Changeset, Expect, Op, OpError, Put, RequestId, View};
 use ursa_zone_world::{
     phase::{self, BY_PROXY, LIFECYCLE, Phase},
     proxy::ProxyId,
+    world::World,
 };
 
 use super::auth::Tokens;
@@ -63,6 +62,21 @@ impl Registered {
         }
     }
 
+    /// Texts about outbounds to services that do not exist in this zone, or not yet, for whoever wrote the Dataplane.
+    pub fn without_service(&self, world: &World) -> Vec<String> {
+        let (is_ingress, _) = self.spec.zone_listeners();
+        let outbounds = self.spec.networking.outbound.iter().enumerate().filter(|_| !is_ingress);
+        let references = outbounds.filter_map(|(i, o)| Some((i, o.backend_ref.as_ref()?)));
+        let mesh = world.mesh(self.key.mesh());
+        let namespace = self.labels.get(labels::K8S_NAMESPACE).map_or("", String::as_str);
+        let lost = references
+            .filter(|(_, reference)| mesh.is_none_or(|mesh| resolve_outbound(reference, namespace, &mesh.destinations).is_none()));
+        lost.map(|(i, reference)| {
+            format!("networking.outbound[{i}] gets no listener yet: there is no {reference} in this zone; it works as soon as that service exists")
+        })
+        .collect()
+    }
+
     /// The resource as a proxy hands it back in its node's metadata.
     pub fn json(&self) -> String {
         let mut out = self.canonical.as_ref().clone();
@@ -87,13 +101,6 @@ pub enum Unregistered {
     Key(#[from] ursa_model::resource::InvalidKey),
     #[error("the Dataplane is not valid: {0}")]
     Invalid(ursa_model::Violations),
-}
-
-/// The resources of a kind that have one of these display names; all of them if no names are given.
-fn called<T: Spec>(view: &View, kind: Kind, mesh: &str, names: Option<&BTreeSet<String>>) -> Vec<Arc<Parsed<T>>> {
-    let all = view.list_in(kind, mesh);
-    let called = all.filter(|resource| names.is_none_or(|names| names.contains(resource.display_name())));
-    called.filter_map(|r| Parsed::parse(r.clone()).ok()).map(Arc::new).collect()
 }
 
 /// Checks and stores the Dataplanes that proxies bring.
@@ -139,37 +146,6 @@ impl Registrar {
             spec,
             canonical: Arc::new(resource.spec.clone()),
         })
-    }
-
-    /// Texts about outbounds to services that do not exist in this zone, or not yet, for whoever wrote the Dataplane.
-    pub fn without_service(&self, registered: &Registered) -> Vec<String> {
-        let outbounds = registered.spec.networking.outbound.iter().enumerate();
-        let references: Vec<_> = outbounds.filter_map(|(i, o)| Some((i, o.backend_ref.as_ref()?))).collect();
-        let (is_ingress, _) = registered.spec.zone_listeners();
-        if references.is_empty() || is_ingress {
-            return Vec::new();
-        }
-        let (view, mesh) = (self.view(), registered.key.mesh());
-        // An outbound that goes by other labels than the display name may mean any service.
-        let names: Option<BTreeSet<String>> = references.iter().map(|(_, reference)| name_of_outbound(reference)).collect();
-        let destinations = Destinations::new(
-            called::<MeshService>(&view, Kind::MeshService, mesh, names.as_ref()),
-            called::<MeshMultiZoneService>(&view, Kind::MeshMultiZoneService, mesh, names.as_ref()),
-        )
-        .with_external(called::<MeshExternalService>(
-            &view,
-            Kind::MeshExternalService,
-            mesh,
-            names.as_ref(),
-        ));
-        let namespace = registered.labels.get(labels::K8S_NAMESPACE).map_or("", String::as_str);
-        let lost = references
-            .iter()
-            .filter(|(_, reference)| resolve_outbound(reference, namespace, &destinations).is_none());
-        lost.map(|(i, reference)| {
-            format!("networking.outbound[{i}] gets no listener yet: there is no {reference} in this zone; it works as soon as that service exists")
-        })
-        .collect()
     }
 
     /// Texts about what keeps callers from a proxy, for whoever runs it. In a cluster a proxy is called by the cluster's Services.

@@ -187,6 +187,7 @@ impl TestZone {
             .merge(drain::router(drain))
             .merge(names::router(callable))
             .merge(bootstrap::router(Bootstrap {
+                worlds: world_views.clone(),
                 counts_calls: true,
                 generator: Arc::new(Encoder::default()),
                 registrar,

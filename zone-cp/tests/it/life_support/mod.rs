@@ -226,7 +226,7 @@ impl Life {
         };
         let ads = AdsServer {
             registrar: registrar.clone(),
-            worlds: world_views,
+            worlds: world_views.clone(),
             connections: connections.clone(),
             insights: Insights::new(zone.clone(), "test", self.observed.clone(), self.store.subscribe()),
             generator: Arc::new(Encoder::default()),
@@ -247,6 +247,7 @@ impl Life {
             .merge(names::router(callable))
             .merge(questions::router(questions))
             .merge(bootstrap::router(Bootstrap {
+                worlds: world_views,
                 counts_calls: true,
                 generator: Arc::new(Encoder::default()),
                 registrar,
