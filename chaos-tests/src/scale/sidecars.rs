@@ -155,10 +155,11 @@ impl Sidecars {
     /// Waits until all have everything from the control plane that runs now. Returns when each had; in vain waited for are those that are missing.
     pub async fn wait_complete(&self, began: Instant, limit: Duration) -> Times {
         loop {
-            let complete: Vec<Instant> = self.all.iter().filter_map(|sidecar| sidecar.complete_at()).collect();
-            if complete.len() == self.all.len() || began.elapsed() >= limit {
+            // Ends at the first that is missing: a look at all of them would take processor time from the control plane.
+            if self.all.iter().rev().all(|sidecar| sidecar.complete_at().is_some()) || began.elapsed() >= limit {
                 let mut times = Times::default();
-                complete.iter().for_each(|at| times.record(at.saturating_duration_since(began)));
+                let complete = self.all.iter().filter_map(|sidecar| sidecar.complete_at());
+                complete.for_each(|at| times.record(at.saturating_duration_since(began)));
                 return times;
             }
             pause_until(Instant::now() + LOOK).await;

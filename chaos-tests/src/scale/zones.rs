@@ -27,9 +27,9 @@ const CONNECT: Duration = Duration::from_secs(300);
 const CHANGE: Duration = Duration::from_secs(60);
 /// How often is looked whether all have it. When each had it is noted by itself.
 const LOOK: Duration = Duration::from_millis(1);
-/// Before the idle control plane is measured, and how long.
+/// Before the idle control plane is measured, and how long: the longest period of its own work.
 const SETTLE: Duration = Duration::from_secs(3);
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE: Duration = Duration::from_secs(60);
 
 /// What to measure.
 #[derive(Clone, Debug)]
@@ -173,10 +173,10 @@ impl<'a> Run<'a> {
     /// When each zone had everything up to this revision, from `began` on.
     async fn wait(&self, began: Instant, revision: u64, limit: Duration) -> Times {
         loop {
-            let have: Vec<Instant> = self.zones.iter().filter_map(|zone| zone.complete_at(revision)).collect();
-            if have.len() == self.zones.len() || began.elapsed() >= limit {
+            if self.zones.iter().all(|zone| zone.complete_at(revision).is_some()) || began.elapsed() >= limit {
                 let mut times = Times::default();
-                have.iter().for_each(|at| times.record(at.saturating_duration_since(began)));
+                let have = self.zones.iter().filter_map(|zone| zone.complete_at(revision));
+                have.for_each(|at| times.record(at.saturating_duration_since(began)));
                 return times;
             }
             pause_until(Instant::now() + LOOK).await;
