@@ -117,11 +117,11 @@ bench-scale: prerequisites ## measure control planes with thousands of simulated
 	  $(TARGET)/release/bench scale watchers --out $(TARGET)/bench $(if $(WATCHERS),--watchers $(WATCHERS)) || failed=1; \
 	  exit $$failed
 
-# ROUNDS=3 CHANGES=100 PROXIES=3
-bench-cost: prerequisites ## what two small zones cost their control planes, beside a Kuma: KUMA=/path/to/kuma-cp; report in target/bench
+# ROUNDS=3 CHANGES=100 PROXIES=3 THREE_NODES=1
+bench-cost: prerequisites envoy ## what two zones cost their control planes, beside a Kuma: KUMA=/path/to/kuma-cp; report in target/bench
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin bench
-	@exec $(TARGET)/release/bench scale cost --out $(TARGET)/bench $(if $(KUMA),--kuma "$(KUMA)") $(if $(ROUNDS),--rounds $(ROUNDS)) \
-	  $(if $(CHANGES),--changes $(CHANGES)) $(if $(PROXIES),--proxies $(PROXIES))
+	@ulimit -Sn hard; exec $(TARGET)/release/bench scale cost --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(KUMA),--kuma "$(KUMA)") $(if $(ROUNDS),--rounds $(ROUNDS)) \
+	  $(if $(CHANGES),--changes $(CHANGES)) $(if $(PROXIES),--proxies $(PROXIES)) $(if $(filter-out 0,$(THREE_NODES)),--three-nodes)
 
 # SERVICES=20,1000 PROXIES=100,10000 COUNTED=600
 bench-traffic: prerequisites envoy ## what it costs to count calls, at a real sidecar and at a zone with 10,000 simulated ones: 25 minutes; report in target/bench

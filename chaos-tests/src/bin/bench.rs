@@ -108,7 +108,7 @@ enum Scale {
     },
     /// The same single changes with 40 and with 400 sidecars: fails if more is built or sent because the zone is larger; at most a minute
     Growth,
-    /// A global control plane and two zones with few sidecars: processor time, memory, and how fast a policy reaches proxies, beside a Kuma
+    /// A global control plane and two zones: joins, processor time, memory, and how fast a policy reaches proxies, beside a Kuma
     Cost {
         /// Kuma's control plane program; its servers listen on all addresses of the machine [default: only Ursa is measured]
         #[arg(long, value_name = "KUMA-CP")]
@@ -122,6 +122,12 @@ enum Scale {
         /// Sidecars in each zone
         #[arg(long, value_name = "N", default_value_t = 3)]
         proxies: usize,
+        /// Give Ursa's global control plane three nodes
+        #[arg(long)]
+        three_nodes: bool,
+        /// An Envoy binary; its start with up to 200 services is measured too
+        #[arg(long, value_name = "FILE")]
+        envoy: Option<PathBuf>,
     },
 }
 
@@ -274,11 +280,15 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             rounds,
             changes,
             proxies,
+            three_nodes,
+            envoy,
         } => scale::Part::Cost(cost::Options {
             kuma,
             rounds: rounds.max(1),
             changes: changes.max(1),
             proxies: proxies.max(1),
+            replicated: three_nodes,
+            envoy,
         }),
     };
     let bin = programs(bin)?;

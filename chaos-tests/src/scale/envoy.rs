@@ -14,7 +14,8 @@ use super::references::References;
 
 /// Whom a proxy can call, and how.
 pub const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
-const ENDPOINT: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
+/// Endpoints of clusters.
+pub const ENDPOINT: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 /// Certificates and whom to trust.
 pub const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";

@@ -6,16 +6,33 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use super::process::{ControlPlane, merge, token};
+use crate::client::Api;
 use crate::demo::topology::port;
+use crate::harness::Fleet;
 
 /// A global control plane. Its zones get the addresses after its own.
 #[derive(Debug)]
 pub struct Federation {
     /// The global control plane.
     pub global: ControlPlane,
-    bin: PathBuf,
-    data: PathBuf,
-    zones: u32,
+    zones: Zones,
+}
+
+/// Starts zones for a global control plane of any number of nodes.
+#[derive(Debug)]
+pub struct Zones {
+    /// The REST API of the global control plane.
+    pub global: Api,
+    /// The addresses of its nodes.
+    pub nodes: Vec<Ipv4Addr>,
+    /// The CA of their certificates.
+    pub ca_file: PathBuf,
+    /// Folder of the built programs.
+    pub bin: PathBuf,
+    /// Folder for the zones' data.
+    pub data: PathBuf,
+    /// The next zone gets the address after this one.
+    pub last: Ipv4Addr,
 }
 
 impl Federation {
@@ -23,30 +40,49 @@ impl Federation {
     /// If the control plane does not start.
     pub async fn start(bin: &Path, data: &Path, ip: Ipv4Addr) -> anyhow::Result<Self> {
         let settings = json!({"node": {"id": 1}, "kds": {"address": SocketAddr::from((ip, port::KDS))}});
-        Ok(Self {
-            global: ControlPlane::start(bin, "global-cp", &data.join("global"), ip, port::KDS, settings).await?,
+        let global = ControlPlane::start(bin, "global-cp", &data.join("global"), ip, port::KDS, settings).await?;
+        let zones = Zones {
+            global: global.api().clone(),
+            nodes: vec![ip],
+            ca_file: global.ca_file(),
             bin: bin.to_owned(),
             data: data.to_owned(),
-            zones: 0,
-        })
+            last: ip,
+        };
+        Ok(Self { global, zones })
     }
 
+    /// See [`Zones::start`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn zone(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
+        self.zones.start(name, more).await
+    }
+
+    /// The process of the global control plane, and what starts its zones.
+    #[must_use]
+    pub fn into_parts(self) -> (Fleet, Zones) {
+        (self.global.fleet().clone(), self.zones)
+    }
+}
+
+impl Zones {
     /// Starts the control plane of a further zone, with `more` settings.
     ///
     /// # Errors
     /// If it does not start.
-    pub async fn zone(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
-        self.zones += 1;
-        let ip = Ipv4Addr::from(u32::from(self.global.ip) + self.zones);
+    pub async fn start(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
+        self.last = Ipv4Addr::from(u32::from(self.last) + 1);
         let token_file = self.data.join(format!("{name}.token"));
-        let token = token(self.global.api(), "zone", &json!({"zone": name, "validFor": "24h"})).await?;
+        let token = token(&self.global, "zone", &json!({"zone": name, "validFor": "24h"})).await?;
         std::fs::write(&token_file, token).with_context(|| format!("cannot write {}", token_file.display()))?;
-        let kds = format!("grpcs://{}:{}", self.global.ip, port::KDS);
+        let kds: Vec<String> = self.nodes.iter().map(|node| format!("grpcs://{node}:{}", port::KDS)).collect();
         let mut settings = json!({
-            "zone": name, "dp_server": {"address": SocketAddr::from((ip, port::DP_SERVER))},
-            "global": {"addresses": [kds], "ca_file": self.global.ca_file(), "token_file": token_file.canonicalize()?},
+            "zone": name, "dp_server": {"address": SocketAddr::from((self.last, port::DP_SERVER))},
+            "global": {"addresses": kds, "ca_file": self.ca_file, "token_file": token_file.canonicalize()?},
         });
         merge(&mut settings, more);
-        ControlPlane::start(&self.bin, "zone-cp", &self.data.join(name), ip, port::DP_SERVER, settings).await
+        ControlPlane::start(&self.bin, "zone-cp", &self.data.join(name), self.last, port::DP_SERVER, settings).await
     }
 }

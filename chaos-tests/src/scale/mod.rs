@@ -8,7 +8,7 @@
 //! - [`growth`]: the short form for every change: a single change must not cost more because the zone is larger
 //! - [`start`]: how long a real Envoy takes to start with many services
 //! - [`traffic`]: what it costs to count calls, and how exact and how new the numbers are
-//! - [`cost`]: a mesh of two zones with few proxies, beside a Kuma
+//! - [`cost`]: a mesh of two zones, beside a Kuma
 //! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
 //! - [`sidecar`]: a simulated sidecar; its pure half is [`envoy`], which finds names by [`references`];
 //!   it begins with a [`bootstrap`]; all of a zone are [`sidecars`]

@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 use ursa_proto::discovery::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 
 use super::bootstrap::Bootstrap;
-use super::envoy::{CLUSTER, Envoy, Known, SECRET};
+use super::envoy::{CLUSTER, ENDPOINT, Envoy, Known, SECRET};
 use super::grpc;
 use super::process::{ControlPlane, MESH};
 use crate::client::{Answer, Api, Mode, Target, Trust};
@@ -118,6 +118,16 @@ pub struct Progress {
     pub accepted: Option<Instant>,
     /// When it last accepted clusters.
     pub clusters: Option<Instant>,
+    /// It has accepted the endpoints of a service.
+    pub has_endpoints: bool,
+}
+
+impl Progress {
+    /// It has got a certificate.
+    #[must_use]
+    pub fn is_certified(&self) -> bool {
+        self.certified > 0
+    }
 }
 
 /// See the module's header.
@@ -264,6 +274,7 @@ impl Sidecar {
             if response.type_url == CLUSTER {
                 progress.clusters = Some(now);
             }
+            progress.has_endpoints |= response.type_url == ENDPOINT;
             if response.type_url == SECRET {
                 progress.certified = start;
             }

@@ -1,12 +1,14 @@
 //! What a mesh of two zones costs its control planes, a global one and one for each zone: processor time and memory when nothing happens and for single
-//! changes of a policy, and how long a change takes to reach the proxies. Beside a Kuma, if there is one.
+//! changes of a policy, how long proxies take to join, and how long a change takes to reach them. Beside a Kuma, if there is one.
 //!
 //! In: the built programs, and Kuma's `kuma-cp`. Out: the figures of each round, and the ratios of the medians.
 //!
 //! Both get the same resources and changes, and the same simulated sidecars. They are measured in turn, each started anew for each round.
 //! Where they are started: [`ours`], [`kuma`].
+mod figures;
 mod kuma;
 mod ours;
+mod start;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use self::figures::Figures;
 use super::process::{IDENTITY, MESH, identity, token};
 use super::sidecar::{Shared, Sidecar};
 use super::topology::{dataplane, service_name};
@@ -25,13 +28,13 @@ use crate::bench::usage::{Usage, proportional};
 use crate::client::{Answer, Api, Trust};
 use crate::harness::Fleet;
 use crate::harness::wait::{POLL, Poll, pause_until, wait_through, wait_until};
-use crate::report::{Report, Row, milliseconds};
+use crate::report::{Report, Row};
 use crate::traffic::stats::Times;
 
 /// The zones.
 const ZONES: [&str; 2] = ["east", "west"];
 /// For everything to come up. A Kuma looks every five seconds whether a MeshIdentity can be used.
-const START: Duration = Duration::from_secs(120);
+const START: Duration = Duration::from_secs(300);
 /// For all proxies to have a change.
 const CHANGE: Duration = Duration::from_secs(60);
 /// Before the idle control planes are measured: what the start led to is over then.
@@ -52,6 +55,10 @@ pub struct Options {
     pub changes: usize,
     /// Sidecars in each zone.
     pub proxies: usize,
+    /// Ursa's global control plane has three nodes. Kuma's always has one: its memory store cannot be shared.
+    pub replicated: bool,
+    /// An Envoy, whose start is measured at the end of each round.
+    pub envoy: Option<PathBuf>,
 }
 
 /// The control plane of a zone, as its proxies and its operator reach it.
@@ -73,106 +80,73 @@ struct Planes {
     fleets: Vec<Fleet>,
 }
 
-/// What was measured in a round.
-#[derive(Clone, Debug, Default)]
-struct Figures {
-    /// Share of a processor that all use when nothing happens.
-    idle: f64,
-    /// Processor time for a change, without what they use anyway.
-    change_s: f64,
-    /// Memory before and after the changes, in bytes.
-    memory: (u64, u64),
-    times: Times,
-}
-
 /// # Errors
 /// A program that is missing or ends, or a change that does not arrive.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
     let (mut own, mut peers) = (Vec::new(), Vec::new());
     for round in 1..=options.rounds {
         report.step(&format!("Round {round}: Ursa"));
-        let planes = ours::start(bin, &data.join(format!("ursa-{round}"))).await?;
-        own.push(measure(planes, options, "Ursa", report).await?);
+        let (dir, mut figures) = (data.join(format!("ursa-{round}")), Figures::default());
+        let planes = ours::start(bin, &dir, options.replicated).await?;
+        measure(planes, options, ("Ursa", &dir), &mut figures, report).await?;
+        own.push(figures);
         if let Some(program) = &options.kuma {
             report.step(&format!("Round {round}: Kuma"));
-            let planes = kuma::start(program, bin, &data.join(format!("kuma-{round}"))).await?;
-            peers.push(measure(planes, options, "Kuma", report).await?);
+            let (dir, mut figures) = (data.join(format!("kuma-{round}")), Figures::default());
+            let planes = kuma::start(program, bin, &dir).await?;
+            // What was measured until then still counts.
+            if let Err(error) = measure(planes, options, ("Kuma", &dir), &mut figures, report).await {
+                report.check("Kuma came to the end of the round", false, format!("{error:#}"));
+            }
+            peers.push(figures);
         }
     }
     report.step("Medians of the rounds");
-    let (own, peers) = (Medians::of(&own), (!peers.is_empty()).then(|| Medians::of(&peers)));
-    for (n, (name, unit)) in Medians::ROWS.into_iter().enumerate() {
-        let ours = own.0[n];
-        let text = match &peers {
-            Some(peers) => format!("{ours:.2} {unit}, Kuma {:.2}: ratio {:.2}", peers.0[n], ours / peers.0[n]),
-            None => format!("{ours:.2} {unit}"),
-        };
-        report.about(
-            name,
-            json!({"ursa": ours, "kuma": peers.as_ref().map(|peers| peers.0[n]), "unit": unit}),
-        );
-        report.fact(name, text);
-    }
+    figures::tell(&own, &peers, report);
     Ok(())
 }
 
-/// The median of each figure, in the order of [`Medians::ROWS`].
-struct Medians([f64; 6]);
-
-impl Medians {
-    const ROWS: [(&'static str, &'static str); 6] = [
-        ("idle", "% of a processor"),
-        ("processor time for a change", "ms"),
-        ("memory when idle", "MiB"),
-        ("memory after the changes", "MiB"),
-        ("from the write to the last proxy, p50", "ms"),
-        ("from the write to the last proxy, p99", "ms"),
-    ];
-
-    fn of(rounds: &[Figures]) -> Self {
-        let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-        let all = |round: &Figures| {
-            [
-                round.idle * 100.0,
-                round.change_s * 1e3,
-                mib(round.memory.0),
-                mib(round.memory.1),
-                round.times.quantile(0.5).as_secs_f64() * 1e3,
-                round.times.quantile(0.99).as_secs_f64() * 1e3,
-            ]
-        };
-        let rounds: Vec<_> = rounds.iter().map(all).collect();
-        Self(std::array::from_fn(|n| {
-            let mut values: Vec<f64> = rounds.iter().map(|round| round[n]).collect();
-            values.sort_by(f64::total_cmp);
-            values.get(values.len() / 2).copied().unwrap_or_default()
-        }))
-    }
-}
-
-async fn measure(planes: Planes, options: &Options, system: &str, report: &mut Report) -> anyhow::Result<Figures> {
-    let began = Instant::now();
+async fn measure(
+    planes: Planes,
+    options: &Options,
+    (system, dir): (&str, &Path),
+    figures: &mut Figures,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     planes.make_mesh().await?;
     let mut running = JoinSet::new();
     let sidecars = planes.sidecars(options.proxies).await?;
-    for sidecar in &sidecars {
+    // The first of each zone shows that its control plane can issue certificates.
+    let first: Vec<_> = sidecars.iter().step_by(options.proxies).collect();
+    for sidecar in &first {
+        running.spawn(Arc::clone(sidecar).run());
+    }
+    wait_for("the first proxies have certificates", &sidecars, || {
+        first.iter().all(|s| s.progress().is_certified())
+    })
+    .await?;
+    let (began, before) = (Instant::now(), planes.cpu()?);
+    for sidecar in sidecars.chunks(options.proxies).flat_map(|zone| zone.iter().skip(1)) {
         running.spawn(sidecar.clone().run());
     }
-    wait_until("every proxy has its configuration", START, POLL, async || {
-        let missing: Vec<_> = sidecars.iter().filter(|sidecar| sidecar.complete_at().is_none()).collect();
-        Ok(Poll::when(missing.is_empty(), (), || {
-            let problems: Vec<_> = missing.iter().flat_map(|sidecar| sidecar.take_problems()).collect();
-            format!("{} are missing: {problems:?}", missing.len())
-        }))
+    // A proxy has endpoints only once the service that it calls exists.
+    let has_all = |sidecar: &Arc<Sidecar>| sidecar.complete_at().is_some() && sidecar.progress().has_endpoints;
+    wait_for("every proxy has its configuration", &sidecars, || {
+        sidecars.iter().rev().all(has_all)
     })
     .await?;
     report.did("every proxy has its configuration", began.elapsed());
+    figures.add("all join: until the last has its configuration", "s", began.elapsed().as_secs_f64());
+    figures.add("all join: processor time", "s", planes.cpu()? - before);
 
     pause_until(Instant::now() + SETTLE).await;
+    let problems = || Vec::from_iter(sidecars.iter().flat_map(|sidecar| sidecar.take_problems()));
+    report.note(&format!("streams that ended while all joined: {:?}", problems()));
     let before = planes.cpu()?;
     pause_until(Instant::now() + IDLE).await;
     let idle = (planes.cpu()? - before) / IDLE.as_secs_f64();
-    let idle_memory = planes.memory(report)?;
+    figures.add("idle", "% of a processor", idle * 100.0);
+    figures.add_memory("memory when idle", planes.memory(report)?);
 
     let (began, before) = (Instant::now(), planes.cpu()?);
     let mut times = Times::default();
@@ -180,28 +154,40 @@ async fn measure(planes: Planes, options: &Options, system: &str, report: &mut R
         times.record(planes.change(&sidecars, change).await?);
     }
     let (took, used) = (began.elapsed().as_secs_f64(), planes.cpu()? - before);
-    let figures = Figures {
-        idle,
-        change_s: (used - idle * took).max(0.0) / options.changes as f64,
-        memory: (idle_memory, planes.memory(report)?),
-        times: times.clone(),
-    };
-    report.fact(
-        "processor time",
-        format!(
-            "{:.1} % of a processor when idle; {used:.2} s for {} changes in {took:.1} s, of which {:.2} s are for the changes",
-            idle * 100.0,
-            options.changes,
-            figures.change_s * options.changes as f64,
-        ),
+    let each = |seconds: f64| seconds * 1e3 / options.changes as f64;
+    figures.add("processor time for a change", "ms", each((used - idle * took).max(0.0)));
+    figures.add("the same, with what is used when idle", "ms", each(used));
+    figures.add_memory("memory after the changes", planes.memory(report)?);
+    figures.add(
+        "from the write to the last proxy, p50",
+        "ms",
+        times.quantile(0.5).as_secs_f64() * 1e3,
     );
-    report.check("every change reached every proxy", true, milliseconds(times.quantile(0.5)));
+    figures.add(
+        "from the write to the last proxy, p99",
+        "ms",
+        times.quantile(0.99).as_secs_f64() * 1e3,
+    );
+    // A proxy that connects again gets new clusters too, which would count as the change.
+    let ended = problems();
+    report.check("no stream ended afterwards", ended.is_empty(), format!("{ended:?}"));
     report.times(vec![Row {
         group: system.into(),
         name: "from the write to the last proxy".into(),
         times,
     }]);
-    Ok(figures)
+    if let (Some(envoy), Some(zone)) = (&options.envoy, planes.zones.first()) {
+        start::measure(envoy, zone, options.proxies, &dir.join("envoy"), figures).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for(what: &str, sidecars: &[Arc<Sidecar>], is_so: impl Fn() -> bool) -> anyhow::Result<()> {
+    let waited = wait_until(what, START, POLL, async || Ok(Poll::when(is_so(), (), String::new))).await;
+    let problems = || Vec::from_iter(sidecars.iter().flat_map(|sidecar| sidecar.take_problems()));
+    waited
+        .map(drop)
+        .with_context(|| format!("streams ended for these reasons: {:?}", problems()))
 }
 
 impl Planes {

@@ -5,22 +5,27 @@ use std::path::Path;
 use serde_json::json;
 
 use super::{Planes, ZONES, Zone};
+use crate::bench::cluster::{Cluster, Places, System};
 use crate::demo::topology::port;
-use crate::scale::federation::Federation;
+use crate::harness::Fleet;
+use crate::scale::federation::{Federation, Zones};
 
 /// The global control plane; the zones follow.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 10);
 
-pub(super) async fn start(bin: &Path, data: &Path) -> anyhow::Result<Planes> {
-    let mut federation = Federation::start(bin, data, ADDRESS).await?;
-    let global = &federation.global;
+pub(super) async fn start(bin: &Path, data: &Path, replicated: bool) -> anyhow::Result<Planes> {
+    let (fleet, mut zones) = if replicated {
+        three_nodes(bin, data).await?
+    } else {
+        Federation::start(bin, data, ADDRESS).await?.into_parts()
+    };
     let mut planes = Planes {
-        global: global.api().clone(),
+        global: zones.global.clone(),
         zones: Vec::new(),
-        fleets: vec![global.fleet().clone()],
+        fleets: vec![fleet],
     };
     for name in ZONES {
-        let zone = federation.zone(name, json!({})).await?;
+        let zone = zones.start(name, json!({})).await?;
         planes.zones.push(Zone {
             name,
             api: zone.api().clone(),
@@ -31,4 +36,24 @@ pub(super) async fn start(bin: &Path, data: &Path) -> anyhow::Result<Planes> {
         planes.fleets.push(zone.fleet().clone());
     }
     Ok(planes)
+}
+
+async fn three_nodes(bin: &Path, data: &Path) -> anyhow::Result<(Fleet, Zones)> {
+    let places = Places {
+        global_cp: bin.join("global-cp").canonicalize()?,
+        etcd: None,
+        strace: None,
+        data: data.to_owned(),
+        network: 221,
+    };
+    let cluster = Cluster::start(System::Ursa, &places, "global", false).await?;
+    let zones = Zones {
+        global: cluster.api(&cluster.leader().await?)?,
+        nodes: cluster.members.iter().map(|member| member.ip).collect(),
+        ca_file: cluster.ca_file(),
+        bin: bin.to_owned(),
+        data: data.to_owned(),
+        last: ADDRESS,
+    };
+    Ok((cluster.fleet.clone(), zones))
 }
