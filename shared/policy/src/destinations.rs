@@ -6,11 +6,12 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
+    hash::Hash,
     slice,
     sync::Arc,
 };
 
-use rpds::RedBlackTreeMapSync;
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use ursa_model::{
     Kind, Kri, Labels, Resource, Timestamp,
     kind::{
@@ -41,7 +42,7 @@ pub enum Destination {
 pub struct MultiZone {
     resource: Arc<Resource>,
     ports: Vec<Port>,
-    members: Vec<Arc<Parsed<MeshService>>>,
+    members: Arc<[Arc<Parsed<MeshService>>]>,
 }
 
 /// A MeshExternalService with its one port.
@@ -130,13 +131,42 @@ impl Place {
     }
 }
 
+/// Destinations by a key, oldest first. It is hashed, because each build of a proxy looks up each of its destinations several times.
+#[derive(Clone, Debug)]
+struct Index<K: Hash + Eq>(HashTrieMapSync<K, Vec<Destination>>);
+
+impl<K: Hash + Eq> Default for Index<K> {
+    fn default() -> Self {
+        Self(HashTrieMapSync::default())
+    }
+}
+
+impl<K: Hash + Eq> Index<K> {
+    fn get(&self, key: &K) -> &[Destination] {
+        self.0.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// Replaces or removes the destination at a place.
+    fn set(&mut self, key: K, place: &Place, destination: Option<&Destination>) {
+        let mut all = self.get(&key).to_vec();
+        let found = all.binary_search_by(|other| Place::of(other.resource()).cmp(place));
+        let (Ok(at) | Err(at)) = found;
+        all.splice(at..at + usize::from(found.is_ok()), destination.cloned());
+        if all.is_empty() {
+            self.0.remove_mut(&key);
+        } else {
+            self.0.insert_mut(key, all);
+        }
+    }
+}
+
 /// All destinations of one mesh, indexed, and shared by its proxies. A copy is cheap, and so is a change of one of them.
 #[derive(Clone, Debug, Default)]
 pub struct Destinations {
     all: RedBlackTreeMapSync<Place, Destination>,
     /// Without section. Of several with one KRI the oldest is found.
-    by_kri: RedBlackTreeMapSync<Kri, BTreeSet<Place>>,
-    by_display_name: RedBlackTreeMapSync<String, BTreeSet<Place>>,
+    by_kri: Index<Kri>,
+    by_display_name: Index<String>,
     /// Those that stand for several services.
     multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>,
 }
@@ -235,17 +265,11 @@ impl Destinations {
     }
 
     fn add(&mut self, destination: Destination) {
-        let resource = destination.resource().clone();
-        let place = Place::of(&resource);
-        let with = |places: Option<&BTreeSet<Place>>| {
-            let mut places = places.cloned().unwrap_or_default();
-            places.insert(place.clone());
-            places
-        };
-        let kri = destination.kri();
-        let (of_kri, of_name) = (with(self.by_kri.get(&kri)), with(self.by_display_name.get(resource.display_name())));
-        self.by_kri.insert_mut(kri, of_kri);
-        self.by_display_name.insert_mut(resource.display_name().to_owned(), of_name);
+        let resource = destination.resource();
+        let place = Place::of(resource);
+        self.by_kri.set(destination.kri(), &place, Some(&destination));
+        self.by_display_name
+            .set(resource.display_name().to_owned(), &place, Some(&destination));
         self.all.insert_mut(place, destination);
     }
 
@@ -254,24 +278,8 @@ impl Destinations {
         if !self.all.remove_mut(&place) {
             return;
         }
-        let without = |places: Option<&BTreeSet<Place>>| {
-            let mut places = places.cloned().unwrap_or_default();
-            places.remove(&place);
-            places
-        };
-        let (kri, name) = (Kri::of(resource).unwrap_or_default(), resource.display_name());
-        match without(self.by_kri.get(&kri)) {
-            none if none.is_empty() => {
-                self.by_kri.remove_mut(&kri);
-            }
-            others => self.by_kri.insert_mut(kri, others),
-        }
-        match without(self.by_display_name.get(name)) {
-            none if none.is_empty() => {
-                self.by_display_name.remove_mut(name);
-            }
-            others => self.by_display_name.insert_mut(name.to_owned(), others),
-        }
+        self.by_kri.set(Kri::of(resource).unwrap_or_default(), &place, None);
+        self.by_display_name.set(resource.display_name().to_owned(), &place, None);
     }
 
     /// All destinations, oldest first.
@@ -281,12 +289,12 @@ impl Destinations {
 
     /// The destination with this KRI; its section is not looked at.
     pub fn get(&self, kri: &Kri) -> Option<&Destination> {
-        let places = if kri.section.is_empty() {
+        let all = if kri.section.is_empty() {
             self.by_kri.get(kri)
         } else {
             self.by_kri.get(&kri.clone().with_section(""))
         };
-        self.all.get(places?.first()?)
+        all.first()
     }
 
     /// The port with this KRI: by name, by number as text, or the only one if the KRI has no section.
@@ -302,9 +310,9 @@ impl Destinations {
     pub fn with_labels<'s, 'w>(&'s self, kind: Kind, wanted: &'w Labels) -> impl Iterator<Item = &'s Destination> + use<'s, 'w> {
         let name = wanted.get(labels::DISPLAY_NAME);
         let all = name.is_none().then(|| self.all.values());
-        let named = name.and_then(|name| self.by_display_name.get(name)).into_iter().flatten();
+        let named = name.map_or(&[][..], |name| self.by_display_name.get(name));
         named
-            .filter_map(|place| self.all.get(place))
+            .iter()
             .chain(all.into_iter().flatten())
             .filter(move |d| d.resource().kind() == kind && d.resource().matches_labels(wanted))
     }

@@ -41,8 +41,12 @@ impl Interests {
         let of_mesh = self.meshes.entry(mesh.clone()).or_default();
         let mut newer = of_mesh.recent.iter().rev().take_while(|(world, _)| *world > built);
         let changed = built < of_mesh.complete_since.min(published) || newer.any(|(_, topics)| !topics.is_disjoint(&read));
+        if of_mesh.read.get(&stream).is_some_and(|(_, before)| *before == read) {
+            return changed;
+        }
         of_mesh.forget(stream, &read);
-        for topic in &read {
+        let before = of_mesh.read.get(&stream).map(|(_, before)| before);
+        for topic in read.iter().filter(|topic| before.is_none_or(|before| !before.contains(*topic))) {
             of_mesh.by_topic.entry(topic.clone()).or_default().insert(stream);
         }
         of_mesh.read.insert(stream, (state.clone(), read));

@@ -5,7 +5,7 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use rpds::RedBlackTreeMapSync;
+use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use ursa_model::{
     kind::{dataplane::Dataplane, mesh_service::MeshService},
     labels,
@@ -64,7 +64,7 @@ pub struct Selection {
     services: Scoped<Service>,
     proxies: Scoped<Proxy>,
     /// By the name of the service.
-    behind: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
+    behind: HashTrieMapSync<Arc<str>, List<Dataplane>>,
 }
 
 impl Selection {
