@@ -73,16 +73,16 @@ impl Drop for Open {
 
 impl Server {
     /// The TLS handshake, in turn with those of other peers.
-    async fn handshake(&self, acceptor: &TlsAcceptor, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    async fn handshake(&self, acceptor: &TlsAcceptor, stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
         // One that says nothing gets no turn.
         stream.readable().await?;
         let turn = self.turns.acquire().await;
         let mut accepting = std::pin::pin!(acceptor.accept(stream));
         if let Ok(done) = within(TURN, accepting.as_mut()).await {
-            return done;
+            return done.map(Box::new);
         }
         drop(turn);
-        accepting.await
+        accepting.await.map(Box::new)
     }
 }
 
@@ -120,7 +120,8 @@ impl Connection {
         let stream = tokio::select! {
             biased;
             () = server.draining.cancelled() => return,
-            stream = within(server.limits.handshake_timeout, server.handshake(acceptor, stream)) => stream,
+            // In a box: otherwise its 3 KiB would be kept for as long as the connection lasts.
+            stream = Box::pin(within(server.limits.handshake_timeout, server.handshake(acceptor, stream))) => stream,
         };
         let stream = match stream {
             Ok(Ok(stream)) => stream,
