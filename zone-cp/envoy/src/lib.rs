@@ -62,8 +62,8 @@ pub fn build_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Optio
 }
 
 impl Generator for Encoder {
-    fn generate(&self, world: &World, proxy: &ProxyId) -> Option<(ProxySnapshot, Reads)> {
-        build_tracked(world, proxy, self)
+    fn generate(&self, world: &World, proxy: &ProxyId, before: Option<&ProxySnapshot>) -> Option<(ProxySnapshot, Reads)> {
+        plan_with(world, proxy, Shadow::Ignored, self).map(|(plan, reads)| (self.snapshot_after(world, plan, before), reads))
     }
 
     fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot> {

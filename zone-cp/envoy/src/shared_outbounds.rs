@@ -13,7 +13,6 @@ use ursa_policy::{ResourceRules, callable};
 
 use super::{
     Builder, Encoder, Plan, Reads,
-    encode::named,
     outbound::{self, EdsCluster},
     plan::listener::Source,
     policy::{load_balancing::locality, trace::Tracer},
@@ -93,9 +92,7 @@ impl Outbounds {
         [&self.fixed, &self.endpoints].into_iter().flat_map(|part| {
             let encoded = part.encoded.get_or_init(|| {
                 let resources = encoder.resources(&part.plan).into_iter();
-                resources
-                    .map(|(kind, resources)| (kind, Arc::new(named(resources).into())))
-                    .collect()
+                resources.map(|(kind, resources)| (kind, Arc::new(resources.into()))).collect()
             });
             encoded.iter().map(|(kind, resources)| (*kind, resources))
         })

@@ -116,7 +116,7 @@ pub struct NewStream {
     /// Its Envoy runs with a configuration already: the stream is not its first.
     pub warm: bool,
     /// The spec of its Dataplane as the proxy brought it; `None` when it exists without its proxy.
-    pub given: Option<Arc<Value>>,
+    pub given: Option<GivenSpec>,
     /// File with the authorities that the proxy's machine trusts.
     pub system_ca: Option<Arc<str>>,
     pub files: Option<Arc<Files>>,
@@ -134,3 +134,18 @@ pub struct Stream {
 
 /// The streams of all connected proxies. A copy is cheap.
 pub type Streams = Arc<RedBlackTreeMapSync<ProxyId, Stream>>;
+
+/// The spec of a Dataplane as its proxy brought it. It is kept as text, which takes a tenth of the memory, and is read once or twice in a proxy's life.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GivenSpec(Arc<str>);
+
+impl GivenSpec {
+    pub fn new(spec: &Value) -> Self {
+        Self(spec.to_string().into())
+    }
+
+    /// The spec again. `None` only if it is nested more deeply than JSON is read, which no Dataplane is.
+    pub fn value(&self) -> Option<Value> {
+        serde_json::from_str(&self.0).ok()
+    }
+}

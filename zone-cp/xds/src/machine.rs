@@ -55,7 +55,7 @@ pub enum Event {
 pub enum Action {
     Send {
         kind: XdsType,
-        response: Response,
+        response: Box<Response>,
         /// Resources of the response that the client already held in the same version (see the module's last invariant).
         unchanged: usize,
     },
@@ -84,7 +84,7 @@ pub enum Report {
 /// See the module's text.
 #[derive(Debug, Default)]
 pub struct Machine {
-    types: BTreeMap<XdsType, TypeState>,
+    types: BTreeMap<XdsType, Box<TypeState>>,
     /// What the client is to run: the newest snapshot, with something else in place of what it refused, where there is something.
     snapshot: Option<Arc<ProxySnapshot>>,
     newest: Option<Arc<ProxySnapshot>>,
@@ -105,7 +105,7 @@ enum Standing {
 impl Machine {
     pub fn new() -> Self {
         Self {
-            types: XdsType::ALL.into_iter().map(|t| (t, TypeState::default())).collect(),
+            types: XdsType::ALL.into_iter().map(|t| (t, Box::default())).collect(),
             ..Self::default()
         }
     }
@@ -139,9 +139,18 @@ impl Machine {
                 let snapshot = self.refusals.served(&newest);
                 self.newest = Some(newest);
                 let before = self.snapshot.replace(snapshot.clone());
-                // One of them may have had the socket that another lacks.
-                if before.is_some_and(|before| !snapshot.of(XdsType::Listener).same_versions(before.of(XdsType::Listener))) {
-                    self.retry();
+                for (kind, state) in &mut self.types {
+                    if before
+                        .as_ref()
+                        .is_some_and(|before| snapshot.of(*kind).same_versions(before.of(*kind)))
+                    {
+                        continue;
+                    }
+                    state.has_all = false;
+                    // One of them may have had the socket that another lacks.
+                    if *kind == XdsType::Listener {
+                        state.retry();
+                    }
                 }
             }
             Event::Retry => self.retry(),
@@ -177,6 +186,8 @@ impl Machine {
                 "more than {MAX_NAMES} resources of one type"
             )));
         }
+        let names_nothing = request.resource_names_subscribe.is_empty() && request.resource_names_unsubscribe.is_empty();
+        state.has_all &= state.subscribed && names_nothing && request.error_detail.is_none() && state.refused.is_empty();
         if !state.subscribed {
             state.subscribed = true;
             state.wildcard = kind.is_wildcard() && request.resource_names_subscribe.is_empty();
@@ -195,7 +206,12 @@ impl Machine {
                 // Asked again by name: the client wants it again, whatever it was told.
                 state.known.remove(&name);
             } else {
-                state.names.insert(name.into(), ());
+                // Shares the text with the resource.
+                let resource = self.snapshot.as_ref().and_then(|snapshot| snapshot.of(kind).get(&name));
+                state.names.insert(
+                    resource.filter(|r| *r.name == name).map_or_else(|| name.into(), |r| r.name.clone()),
+                    (),
+                );
             }
         }
         for name in request.resource_names_unsubscribe {
@@ -245,6 +261,9 @@ impl Machine {
             state.compare(snapshot.of(*kind));
         }
         for kind in XdsType::ALL {
+            if self.types[&kind].is_idle() {
+                continue;
+            }
             let hold = match kind {
                 XdsType::Secret | XdsType::Cluster | XdsType::Endpoint => false,
                 XdsType::Listener | XdsType::Route => !self.foundations_in_place(&snapshot),
@@ -345,6 +364,7 @@ impl Machine {
             }
         }
         sent.append(&mut removed);
+        state.has_all = false;
         if kind == XdsType::Cluster
             && let Some(endpoints) = self.types.get_mut(&XdsType::Endpoint)
         {
@@ -361,10 +381,7 @@ impl Machine {
     /// of the snapshot are in place, listeners for those that come with the same snapshot.
     fn send_cluster_removals(&mut self, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<Action>) {
         for kind in [XdsType::Listener, XdsType::Cluster] {
-            if kind == XdsType::Cluster && !self.nothing_names_old_clusters(snapshot) {
-                continue;
-            }
-            let Some(state) = self.types.get_mut(&kind) else { continue };
+            let state = &self.types[&kind];
             if !state.subscribed
                 || state.in_flight.is_some()
                 || (kind == XdsType::Listener && state.lacking(snapshot.of(kind)).next().is_some())
@@ -372,9 +389,11 @@ impl Machine {
                 continue;
             }
             let gone = state.gone(snapshot.of(kind));
-            if gone.is_empty() {
+            if gone.is_empty() || (kind == XdsType::Cluster && !self.nothing_names_old_clusters(snapshot)) {
                 continue;
             }
+            let Some(state) = self.types.get_mut(&kind) else { continue };
+            state.has_all = false;
             for name in &gone {
                 // What was refused stays refused, should the same content come back.
                 state.known.remove(name);
@@ -402,12 +421,12 @@ impl Machine {
         if let Some(state) = self.types.get_mut(&kind) {
             state.in_flight = Some(InFlight { nonce, sent: sent.clone() });
         }
-        let response = Response {
+        let response = Box::new(Response {
             head,
             kind,
             snapshot: snapshot.clone(),
             sent,
-        };
+        });
         actions.push(Action::Send { kind, response, unchanged });
     }
 }

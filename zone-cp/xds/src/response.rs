@@ -34,7 +34,8 @@ pub struct Response {
     pub sent: Arc<Sent>,
 }
 
-impl server::Response for Response {
+/// In a box, because a channel takes room for 32 of its messages at once.
+impl server::Response for Box<Response> {
     fn head(&self) -> &DeltaDiscoveryResponse {
         &self.head
     }

@@ -15,7 +15,7 @@ mod resources;
 mod settings;
 
 pub use common::{Batch, Changes, Common};
-pub use resource::XdsResource;
+pub use resource::{Encoded, XdsResource};
 pub use resources::Resources;
 pub use settings::Settings;
 

@@ -41,9 +41,9 @@ pub(super) use route::{header_options, matcher as route_matcher};
 /// upgrade of the control plane would name the version it holds and keep the old encoding.
 const ENCODING: u32 = 1;
 
-/// Bytes of encoded resources kept in each of the two generations, names and versions included. A zone with 10,000 distinct
+/// Bytes of encoded resources kept in each of the two generations, names and versions included. A zone with 5,000 distinct
 /// resources of 3 KiB fits.
-const GENERATION_BYTES: usize = 32 * 1024 * 1024;
+const GENERATION_BYTES: usize = 16 * 1024 * 1024;
 
 /// What an entry costs beside its bytes: key, version and map slot, about.
 const ENTRY_OVERHEAD: usize = 160;
@@ -53,6 +53,9 @@ const USUAL_LENGTH: usize = 4096;
 
 /// Identifies an encoding: the type and the whole hash, so that no two contents can meet.
 type Key = (XdsType, [u8; 32]);
+
+/// Encoded resources by type and name.
+pub(super) type ByType = BTreeMap<XdsType, BTreeMap<Name, XdsResource>>;
 
 /// A cache of encoded resources, shared by all proxies of a zone. It only saves work: with or without it the snapshot has the
 /// same versions and the same meaning. Bounded; what was not used for a while is encoded again.
@@ -98,7 +101,12 @@ impl Encoder {
 
     /// The snapshot of a plan made from `world`.
     pub fn snapshot(&self, world: &World, plan: Plan) -> ProxySnapshot {
-        let mut own = self.resources(&plan);
+        self.snapshot_after(world, plan, None)
+    }
+
+    /// The same. What did not change since the proxy's last snapshot is taken from there: the cache is too small for all proxies of a large zone.
+    pub(super) fn snapshot_after(&self, world: &World, plan: Plan, before: Option<&ProxySnapshot>) -> ProxySnapshot {
+        let mut own = self.resources_after(&plan, before);
         let (mut fallbacks, problems) = proxy_patch::apply(&plan, &mut own);
         for (key, plain) in self.without_logs(&plan) {
             fallbacks.entry(key).or_default().extend(plain);
@@ -108,15 +116,12 @@ impl Encoder {
         warnings.extend(problems);
         if let Some(outbounds) = &plan.outbounds {
             for (kind, common) in outbounds.encoded(self) {
-                resources.insert(
-                    kind,
-                    Resources::new(own.remove(&kind).map(named).unwrap_or_default(), common.clone()),
-                );
+                resources.insert(kind, Resources::new(own.remove(&kind).unwrap_or_default(), common.clone()));
             }
             warnings.extend(outbounds.warnings().cloned());
             fallbacks.extend(outbounds.fallbacks(self).clone());
         }
-        resources.extend(own.into_iter().map(|(kind, own)| (kind, own.into_iter().collect())));
+        resources.extend(own.into_iter().map(|(kind, own)| (kind, Resources::new(own, Arc::default()))));
         ProxySnapshot {
             zone_revision: world.zone_revision,
             global: world.global,
@@ -135,60 +140,68 @@ impl Encoder {
             .iter()
             .filter_map(|(name, listener)| Some((name, listener.without_logs()?)));
         let plain = logging.map(|(name, plain)| {
-            let resource = self.shared(XdsType::Listener, name, &plain, || listener::encode(name, &plain));
+            let resource = self.shared(None, XdsType::Listener, name, &plain, || listener::encode(name, &plain));
             ((XdsType::Listener, name.clone()), vec![resource])
         });
         plain.collect()
     }
 
     /// What is in a plan, without what it has in common with others.
-    pub(super) fn resources(&self, plan: &Plan) -> BTreeMap<XdsType, BTreeMap<String, XdsResource>> {
-        let mut resources: BTreeMap<XdsType, BTreeMap<String, XdsResource>> = BTreeMap::new();
-        let mut put = |kind: XdsType, name: &String, resource: XdsResource| {
-            resources.entry(kind).or_default().insert(name.clone(), resource);
+    pub(super) fn resources(&self, plan: &Plan) -> ByType {
+        self.resources_after(plan, None)
+    }
+
+    fn resources_after(&self, plan: &Plan, before: Option<&ProxySnapshot>) -> ByType {
+        let mut resources = ByType::new();
+        let mut put = |kind: XdsType, resource: XdsResource| {
+            resources.entry(kind).or_default().insert(resource.name.clone(), resource);
         };
         for (name, secret) in &plan.secrets {
             let resource = if secret.is_private() {
-                fresh(
-                    XdsType::Secret,
-                    name,
-                    &digest(XdsType::Secret, name, secret),
-                    secret::encode(name, secret),
-                )
+                let hash = digest(XdsType::Secret, name, secret);
+                unchanged(before, XdsType::Secret, name, &hash)
+                    .unwrap_or_else(|| fresh(XdsType::Secret, name, &hash, secret::encode(name, secret)))
             } else {
-                self.shared(XdsType::Secret, name, secret, || secret::encode(name, secret))
+                self.shared(before, XdsType::Secret, name, secret, || secret::encode(name, secret))
             };
-            put(XdsType::Secret, name, resource);
+            put(XdsType::Secret, resource);
         }
         for (name, cluster) in &plan.clusters {
-            let resource = self.shared(XdsType::Cluster, name, cluster, || cluster::encode(name, cluster));
-            put(XdsType::Cluster, name, resource);
+            let resource = self.shared(before, XdsType::Cluster, name, cluster, || cluster::encode(name, cluster));
+            put(XdsType::Cluster, resource);
         }
         for (name, endpoints) in &plan.endpoints {
             let resource = endpoints.encoded(|endpoints| {
                 let hash = digest(XdsType::Endpoint, name, endpoints);
                 fresh(XdsType::Endpoint, name, &hash, endpoint::encode(name, endpoints))
             });
-            put(XdsType::Endpoint, name, resource);
+            put(XdsType::Endpoint, resource);
         }
         for (name, listener) in &plan.listeners {
-            let resource = self.shared(XdsType::Listener, name, listener, || listener::encode(name, listener));
-            put(XdsType::Listener, name, resource);
+            let resource = self.shared(before, XdsType::Listener, name, listener, || listener::encode(name, listener));
+            put(XdsType::Listener, resource);
         }
         for (name, listener) in plan.metrics.iter().flat_map(|metrics| &metrics.listeners) {
-            let resource = self.shared(XdsType::Listener, name, listener, || metrics::encode(name, listener));
-            put(XdsType::Listener, name, resource);
+            let resource = self.shared(before, XdsType::Listener, name, listener, || metrics::encode(name, listener));
+            put(XdsType::Listener, resource);
         }
         for (name, routes) in &plan.routes {
-            let resource = self.shared(XdsType::Route, name, routes, || route::encode(name, routes));
-            put(XdsType::Route, name, resource);
+            let resource = self.shared(before, XdsType::Route, name, routes, || route::encode(name, routes));
+            put(XdsType::Route, resource);
         }
         resources
     }
 
-    fn shared<M: Message>(&self, kind: XdsType, name: &str, plan: &impl Serialize, encode: impl FnOnce() -> M) -> XdsResource {
+    fn shared<M: Message>(
+        &self,
+        before: Option<&ProxySnapshot>,
+        kind: XdsType,
+        name: &str,
+        plan: &impl Serialize,
+        encode: impl FnOnce() -> M,
+    ) -> XdsResource {
         let hash = digest(kind, name, plan);
-        if let Some(known) = self.cache.lock().get(&(kind, hash)) {
+        if let Some(known) = unchanged(before, kind, name, &hash).or_else(|| self.cache.lock().get(&(kind, hash))) {
             return known;
         }
         // Outside the lock: two proxies may encode the same at once, which costs a little work and nothing else.
@@ -223,9 +236,10 @@ impl Cache {
     }
 }
 
-/// The same, with names of which copies are cheap.
-pub(super) fn named(resources: BTreeMap<String, XdsResource>) -> BTreeMap<Name, XdsResource> {
-    resources.into_iter().map(|(name, resource)| (name.into(), resource)).collect()
+/// The resource of an earlier snapshot, if it has this content.
+fn unchanged(before: Option<&ProxySnapshot>, kind: XdsType, name: &str, hash: &[u8; 32]) -> Option<XdsResource> {
+    let known = before?.of(kind).get(name)?;
+    (u64::from_str_radix(&known.version, 16) == Ok(short(hash))).then(|| known.clone())
 }
 
 fn fresh(kind: XdsType, name: &str, hash: &[u8; 32], message: impl Message) -> XdsResource {
@@ -239,8 +253,12 @@ pub(super) fn changed(kind: XdsType, name: &str, because: &impl Serialize, bytes
 
 /// First half of SHA-256 in hexadecimal is plenty for telling successive contents of one resource apart: 16 digits.
 fn version(hash: &[u8; 32]) -> Arc<str> {
+    format!("{:016x}", short(hash)).into()
+}
+
+fn short(hash: &[u8; 32]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = *hash;
-    format!("{:016x}", u64::from_be_bytes([a, b, c, d, e, f, g, h])).into()
+    u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
 /// Hash of a resource's canonical serialisation: JSON of structs and ordered maps, so field and key order are fixed.
@@ -269,7 +287,7 @@ mod tests {
         let mut cache = Cache::default();
         cache.insert(key(0), resource(1));
         for n in 1..=40 {
-            cache.insert(key(n), resource(10));
+            cache.insert(key(n), resource(5));
             assert!(cache.get(&key(0)).is_some(), "used all the time");
             let held: usize = cache.young.values().chain(cache.old.values()).map(|r| r.bytes.len()).sum();
             assert!(held <= 2 * GENERATION_BYTES);

@@ -56,8 +56,8 @@ pub fn tell_program(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &s
     }
     let path = socket(workdir, SOCKET);
     let versions: Vec<(&str, &str)> = told.iter().map(|told| (told.name, told.version.as_str())).collect();
-    let routes = encoder.shared(XdsType::Route, NAME, &versions, || routes(&told));
-    let listener = encoder.shared(XdsType::Listener, NAME, &(&path, "http_listener"), || {
+    let routes = encoder.shared(None, XdsType::Route, NAME, &versions, || routes(&told));
+    let listener = encoder.shared(None, XdsType::Listener, NAME, &(&path, "http_listener"), || {
         let routes = Rds {
             config_source: Some(ads()),
             route_config_name: NAME.into(),

@@ -4,7 +4,7 @@
 //! changes nothing, and is told; a resource that Envoy refuses for one has others in its place ([`ProxySnapshot::fallbacks`]).
 //! Source: Kuma, `pkg/plugins/policies/meshproxypatch/plugin`. Routes come by RDS here, so a virtual host is changed there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use prost::Message;
 use ursa_model::{
@@ -29,7 +29,7 @@ const OWN: &str = "mesh-proxy-patch";
 /// Up to so many modifications of one resource, each is left out alone before all of them are.
 const MAX_ALONE: usize = 8;
 
-type Encoded = BTreeMap<XdsType, BTreeMap<String, XdsResource>>;
+type Encoded = crate::encode::ByType;
 
 /// What policies say of a proxy.
 pub(crate) fn of(matched: &Matched) -> Vec<Modification> {
@@ -54,6 +54,9 @@ struct Original<'a> {
 /// Changes the resources of a plan as it says. Gives what takes their place if Envoy refuses them, and what could not be done.
 pub(crate) fn apply(plan: &Plan, resources: &mut Encoded) -> (Fallbacks, Vec<String>) {
     let (mut fallbacks, mut problems) = (Fallbacks::new(), BTreeSet::new());
+    if plan.patches.is_empty() {
+        return (fallbacks, Vec::new());
+    }
     let all: Vec<(usize, &Modification)> = plan.patches.iter().enumerate().collect();
     let mut originals = added(&all, &mut problems);
     for (kind, message) in [
@@ -69,7 +72,7 @@ pub(crate) fn apply(plan: &Plan, resources: &mut Encoded) -> (Fallbacks, Vec<Str
             match envoy::decode(message, &resource.bytes) {
                 Ok(message) => originals.push(Original {
                     kind,
-                    name: name.clone(),
+                    name: name.to_string(),
                     origin,
                     message,
                     encoded: Some(resource.clone()),
@@ -98,9 +101,9 @@ pub(crate) fn apply(plan: &Plan, resources: &mut Encoded) -> (Fallbacks, Vec<Str
                 if !others.is_empty() {
                     fallbacks.insert((original.kind, original.name.clone()), others);
                 }
-                of_kind.insert(original.name, resource);
+                of_kind.insert(original.name.into(), resource);
             }
-            None => drop(of_kind.remove(&original.name)),
+            None => drop(of_kind.remove(original.name.as_str())),
         }
     }
     (fallbacks, problems.into_iter().collect())

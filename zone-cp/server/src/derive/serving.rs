@@ -6,7 +6,7 @@ use tracing::info;
 use ursa_state::Op;
 use ursa_zone_world::{
     phase::{self, Phase},
-    proxy::{Advertised, ProxyId},
+    proxy::{Advertised, GivenSpec, ProxyId},
     world::World,
 };
 
@@ -43,7 +43,8 @@ pub(crate) fn served<'a>(world: &World, connected: impl Iterator<Item = (&'a Pro
             (Phase::Draining | Phase::Serving, _) => continue,
         };
         info!(%proxy, "{why}: traffic may be sent to it");
-        ops.push(phase::serve(stored, connection.new.given.as_deref()));
+        let given = connection.new.given.as_ref().and_then(GivenSpec::value);
+        ops.push(phase::serve(stored, given.as_ref()));
     }
     ops
 }

@@ -20,7 +20,7 @@ use ursa_state::events::{self, Reason, Recorder, Subject};
 use ursa_traffic::cause::Revision;
 use ursa_zone_world::{
     phase::Phase,
-    proxy::{Files, NewStream, ProxyId, ProxyProcess},
+    proxy::{Files, GivenSpec, NewStream, ProxyId, ProxyProcess},
     world::{MeshWorld, World},
 };
 use ursa_zone_xds::{
@@ -75,8 +75,8 @@ pub struct AdsServer {
 }
 
 impl DeltaAds for AdsServer {
-    type Response = Response;
-    type Responses = ReceiverStream<Result<Response, Status>>;
+    type Response = Box<Response>;
+    type Responses = ReceiverStream<Result<Box<Response>, Status>>;
 
     fn serve(&self, request: Request<Requests>) -> Result<Self::Responses, Status> {
         let token = match request.metadata().get("authorization").map(|v| v.to_str()) {
@@ -102,7 +102,7 @@ impl AdsServer {
     async fn answer(
         &self,
         mut requests: Requests,
-        responses: &mpsc::Sender<Result<Response, Status>>,
+        responses: &mpsc::Sender<Result<Box<Response>, Status>>,
         token: Option<String>,
         address: Option<SocketAddr>,
         cancel: CancellationToken,
@@ -116,13 +116,14 @@ impl AdsServer {
         let Some(first) = first else { return Ok(()) };
         let admitted = tokio::select! {
             () = cancel.cancelled() => return Err(Status::unavailable("the zone control plane is stopping")),
-            admitted = self.admit(&first, token.as_deref(), address) => admitted,
+            // In a box: otherwise its large future would take memory for as long as the stream lasts.
+            admitted = Box::pin(self.admit(&first, token.as_deref(), address)) => admitted,
         };
         let admitted = admitted.and_then(|Admitted { proxy, meta, new }| {
             let registration = self.connections.register(proxy.clone(), new);
             Ok((proxy, meta, registration.map_err(|e| Status::already_exists(e.to_string()))?))
         });
-        let (proxy, meta, registration) = admitted.inspect_err(|status| {
+        let (proxy, mut meta, registration) = admitted.inspect_err(|status| {
             self.metrics.denied(status.code());
             let node = first.node.as_ref().map_or("", |n| n.id.as_str());
             let node: String = node.chars().take(MAX_NODE_SHOWN).collect();
@@ -131,7 +132,7 @@ impl AdsServer {
         let is_ours = meta.instance.is_some();
         let span = info_span!("ads", %proxy);
         let subscription = format!("{:032x}", rand::random::<u128>());
-        self.insights.connected(&proxy, &subscription, meta.version, meta.all);
+        self.insights.connected(&proxy, &subscription, meta.version, &meta.all.take());
         let stream = StreamTask {
             server: self,
             proxy: &proxy,
@@ -231,7 +232,7 @@ impl AdsServer {
             advertised: None,
             workload: registered.labels.get(labels::WORKLOAD).map(|w| w.as_str().into()),
             warm: !first.initial_resource_versions.is_empty(),
-            given: meta.dataplane.as_ref().map(|_| registered.canonical.clone()),
+            given: meta.dataplane.take().map(|_| GivenSpec::new(&registered.canonical)),
             system_ca: meta.system_ca.clone(),
             files: meta.files.clone(),
             binds_outbounds: meta.binds_outbounds,
@@ -300,7 +301,7 @@ struct Admitted {
 struct StreamTask<'a> {
     server: &'a AdsServer,
     proxy: &'a ProxyId,
-    responses: &'a mpsc::Sender<Result<Response, Status>>,
+    responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
     registration: &'a Registration,
     /// Where a stock `kuma-dp` asks its Envoy for hostnames, and for what is said of metrics, and where that has its admin interface.
     told_at: Option<Arc<Files>>,
@@ -393,7 +394,8 @@ impl StreamTask<'_> {
         // Without its mesh a proxy keeps what it has.
         let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
         let svid = world.svids.get(self.proxy);
-        let Some((mut snapshot, reads)) = self.server.generator.generate(&world, self.proxy) else {
+        let before = self.built.as_ref().map(|built| &*built.snapshot);
+        let Some((mut snapshot, reads)) = self.server.generator.generate(&world, self.proxy, before) else {
             // Deleted under a connected proxy, whose next stream brings it again if it may.
             return Err(Status::unavailable("the Dataplane of this proxy is gone, connect again"));
         };

@@ -72,8 +72,8 @@ impl HdsServer {
                     live = Some(false);
                 }
                 (None | Some(false), Some(true)) => {
-                    let given = self.connections.now().get(&proxy).and_then(|c| c.new.given.clone());
-                    if self.registrar.recover(&key, given.as_deref()).await? {
+                    let given = self.connections.now().get(&proxy).and_then(|c| c.new.given.as_ref()?.value());
+                    if self.registrar.recover(&key, given.as_ref()).await? {
                         info!(%proxy, "its Envoy is live again");
                     }
                     live = Some(true);

@@ -40,7 +40,10 @@ struct Counts {
 
 #[derive(Debug, Default)]
 struct Entry {
+    /// Without the metadata.
     insight: DataplaneInsight,
+    /// The metadata of the proxy's node as JSON text, which takes a third of the memory.
+    metadata: Box<str>,
     /// Display name and labels of the Dataplane that the insight is of, as they were last seen.
     named: Option<(String, Labels)>,
     counts: BTreeMap<XdsType, Counts>,
@@ -93,13 +96,13 @@ impl Insights {
     }
 
     /// A stream opened.
-    pub fn connected(&self, proxy: &ProxyId, subscription: &str, version: Option<DpVersion>, metadata: serde_json::Value) {
+    pub fn connected(&self, proxy: &ProxyId, subscription: &str, version: Option<DpVersion>, metadata: &serde_json::Value) {
         self.write(proxy, |entry, now| {
             for open in entry.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
                 open.disconnect_time = Some(now.rfc3339());
             }
             entry.counts.clear();
-            entry.insight.metadata = Some(metadata);
+            entry.metadata = metadata.to_string().into();
             entry.insight.subscriptions.push(Subscription {
                 id: subscription.to_owned(),
                 control_plane_instance_id: self.instance.as_ref().to_owned(),
@@ -109,6 +112,7 @@ impl Insights {
             });
             let excess = entry.insight.subscriptions.len().saturating_sub(MAX_SUBSCRIPTIONS);
             entry.insight.subscriptions.drain(..excess);
+            entry.insight.subscriptions.shrink_to_fit();
         });
     }
 
@@ -230,10 +234,14 @@ impl Insights {
             given,
             None,
         );
+        let mut spec = serde_json::to_value(&entry.insight).ok()?;
+        if let (Some(fields), Ok(metadata)) = (spec.as_object_mut(), serde_json::from_str(&entry.metadata)) {
+            fields.insert("metadata".to_owned(), metadata);
+        }
         Some(Observation::Put {
             key,
             labels,
-            spec: serde_json::to_value(&entry.insight).ok()?,
+            spec,
             status: None,
             owner,
         })

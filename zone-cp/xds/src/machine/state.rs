@@ -45,6 +45,8 @@ pub(super) struct TypeState {
     pub(super) again: BTreeSet<Name>,
     /// The same for all of these clusters.
     pub(super) again_with: Arc<Batch>,
+    /// The client is known to lack nothing. Whatever may change that must reset it. Most events concern one type, and leave the others as they are.
+    pub(super) has_all: bool,
 }
 
 impl TypeState {
@@ -108,6 +110,14 @@ impl TypeState {
         if self.subscribed && !self.wildcard {
             self.names.rebase(common);
         }
+        debug_assert!(!self.has_all || self.find_lacking(available).next().is_none());
+        let has_all = self.lacking(available).next().is_none();
+        self.has_all = has_all;
+    }
+
+    /// Nothing is to be sent, and nothing is to be noted.
+    pub(super) fn is_idle(&self) -> bool {
+        self.has_all && !self.owes_answer && self.ahead.is_empty() && self.again_with.is_empty() && self.suspects.is_empty()
     }
 
     /// What is to be sent to this client as to many others: all that changed in common, or the endpoints of all clusters that did. Nothing if
@@ -146,10 +156,12 @@ impl TypeState {
     pub(super) fn send_again<'a>(&mut self, clusters: impl Iterator<Item = &'a Name>) {
         let held = clusters.filter(|cluster| self.known.get(cluster).flatten().is_some());
         self.again.extend(held.cloned());
+        self.has_all &= self.again.is_empty();
     }
 
     /// Sends again what lacked a socket, each in a response of its own.
     pub(super) fn retry(&mut self) {
+        self.has_all &= self.unbound.is_empty();
         for name in mem::take(&mut self.unbound) {
             if let Some(version) = self.refused.remove(&name) {
                 self.suspects.insert(name.clone(), version);
@@ -209,6 +221,10 @@ impl TypeState {
 
     /// The same in any order, some of them twice.
     pub(super) fn lacking<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
+        (!self.has_all).then(|| self.find_lacking(available)).into_iter().flatten()
+    }
+
+    fn find_lacking<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
         // Of everything else in common it is known that the client has it, and asked for it.
         let known = self.known.differing().map(|(name, _)| name).chain(self.ahead.newer.names());
         let asked = self.names.differing().map(|(name, _)| name);

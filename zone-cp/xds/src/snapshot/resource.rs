@@ -1,6 +1,6 @@
 //! One encoded resource, in the form in which every proxy that has it is sent it.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
@@ -9,11 +9,24 @@ use ursa_proto::{
     discovery::{DeltaDiscoveryResponse, Resource},
 };
 
-use super::XdsType;
+use super::{Name, XdsType};
 
-/// See the module's text. Clones share the bytes.
+/// See the module's text. Clones share everything.
 #[derive(Clone, PartialEq, Eq)]
-pub struct XdsResource {
+pub struct XdsResource(Arc<Encoded>);
+
+impl Deref for XdsResource {
+    type Target = Encoded;
+
+    fn deref(&self) -> &Encoded {
+        &self.0
+    }
+}
+
+/// The content of an [`XdsResource`].
+#[derive(PartialEq, Eq)]
+pub struct Encoded {
+    pub name: Name,
     /// Hash of our model of it, 16 hexadecimal digits.
     pub version: Arc<str>,
     /// The protobuf message (the value of its `Any`): a part of `as_sent`.
@@ -42,11 +55,12 @@ impl XdsResource {
         let as_sent = Bytes::from(response.encode_to_vec());
         // Fields are encoded in the order of their numbers: only the name comes after the message.
         let end = as_sent.len() - name_length;
-        Self {
+        Self(Arc::new(Encoded {
+            name: name.into(),
             version,
             bytes: as_sent.slice(end - length..end),
             as_sent,
-        }
+        }))
     }
 
     /// A response with nothing but this resource. Messages that are encoded one after the other are read as one, which has the resources of all.
@@ -72,6 +86,12 @@ impl XdsResource {
 }
 
 impl fmt::Debug for XdsResource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Debug for Encoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Never the bytes: they may hold a private key.
         write!(f, "XdsResource({}, {} bytes)", self.version, self.bytes.len())

@@ -1,5 +1,7 @@
 //! What becomes of a proxy's resources.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 use ursa_zone_world::addresses::Socket;
 
