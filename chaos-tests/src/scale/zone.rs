@@ -40,7 +40,6 @@ use crate::harness::wait::pause_until;
 const REQUESTS: usize = 128;
 /// As the zone control plane has them.
 const CONNECT: Duration = Duration::from_secs(3);
-const HEALTH_CHECK: Duration = Duration::from_secs(2);
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
@@ -172,8 +171,8 @@ impl Zone {
 
     async fn health(&self, mut global: GlobalKdsServiceClient<Channel>, session: u64) -> anyhow::Result<()> {
         loop {
-            global.health_check(self.request(session, ZoneHealthCheckRequest {})?).await?;
-            pause_until(Instant::now() + HEALTH_CHECK).await;
+            let answer = global.health_check(self.request(session, ZoneHealthCheckRequest {})?).await?;
+            pause_until(Instant::now() + ursa_sync::client::heartbeat(answer.metadata())).await;
         }
     }
 

@@ -154,7 +154,8 @@ pub enum Stored {
 
 /// As 32 hexadecimal digits.
 pub(crate) fn format(hash: Hash) -> String {
-    format!("{hash:032x}")
+    // Most kinds are empty, and padding is written one character at a time.
+    if hash == 0 { "0".repeat(32) } else { format!("{hash:032x}") }
 }
 
 /// The reverse of `format`. `None` for any other text.

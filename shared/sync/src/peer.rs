@@ -23,6 +23,8 @@ pub const INSTANCE_HEADER: &str = "ursa-instance-id";
 /// gRPC request metadata of GlobalToZoneSync: `<history>:<revision>/<digest>`, what the zone has stored of the global. A global resumes only if it
 /// can prove that it showed exactly this content at that revision; other globals ignore the header.
 pub const RESUME_HEADER: &str = "ursa-resume";
+/// In the answer to a health check: the seconds until the next one. A global with many zones wants them less often.
+pub const HEARTBEAT_HEADER: &str = "ursa-heartbeat";
 /// gRPC request metadata (zone to global): decimal number of the process's session. It grows with each session and is the same on all its calls.
 pub const SESSION_HEADER: &str = "ursa-session";
 /// gRPC request metadata of HealthCheck (zone to global): decimal number of milliseconds. The answer comes once the other zones have stored what the

@@ -72,7 +72,7 @@ enum Item {
     Report(sender::Report),
 }
 
-/// Runs a [`Sender`] until its stream ends. `first` are requests that were read already.
+/// Runs a [`Sender`] until its stream ends. `first` are requests that were read already. `slowdown` multiplies [`HEARTBEAT`].
 pub(crate) async fn run_sender<T: Send>(
     mut sender: Sender,
     first: Vec<DeltaDiscoveryRequest>,
@@ -80,10 +80,9 @@ pub(crate) async fn run_sender<T: Send>(
     mut contents: impl Contents,
     wire: Wire<DeltaDiscoveryResponse, T>,
     mut observe: impl FnMut(sender::Report) + Send,
-    stop: impl Future<Output = ()> + Send,
+    slowdown: impl Fn() -> u32 + Send,
 ) -> End {
     let mut inbound = pin!(inbound);
-    let mut stop = pin!(stop);
     let mut queue: VecDeque<Item> = VecDeque::new();
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
     let mut retry: Option<Deadline> = None;
@@ -121,7 +120,6 @@ pub(crate) async fn run_sender<T: Send>(
         }
         tokio::select! {
             biased;
-            () = &mut stop => return End::Cancelled,
             permit = wire.outbound.reserve(), if !queue.is_empty() => {
                 let Ok(permit) = permit else { return End::PeerClosed };
                 if let Some(Item::Message(message)) = queue.pop_front() {
@@ -138,7 +136,7 @@ pub(crate) async fn run_sender<T: Send>(
                 None => return End::SourceGone,
             },
             () = heartbeat.passed() => {
-                heartbeat = Deadline::after(HEARTBEAT);
+                heartbeat = Deadline::after(HEARTBEAT.saturating_mul(slowdown()));
                 events.push_back(sender::Event::Heartbeat);
             }
             () = passed(retry), if retry.is_some() => {

@@ -34,6 +34,7 @@ use crate::{
     distribution::{Distribution, Distributor},
     mapping::Recipient,
     metrics::Metrics,
+    peer::HEARTBEAT_HEADER,
     peer::{FEATURES_HEADER, Features, RESUME_HEADER},
     ports::{Sink, Source},
     receiver::{self, Batch, PendingDeletions, Receiver},
@@ -56,7 +57,7 @@ const MAX_ENTRY: usize = 2 * 1024 * 1024;
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of health checks towards an Ursa global, by which a dead connection is noticed. HTTP/2 PINGs cannot do that: a stock global allows one
 /// every 15 s, and whether the global is a stock one is only known after its first answer.
-const HEARTBEAT: Duration = Duration::from_secs(2);
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type SyncClient = KdsSyncServiceClient<Channel>;
@@ -406,16 +407,7 @@ async fn up(session: &Session<'_>) -> String {
         metadata: session.request(()).metadata().clone(),
         stored: stored_seen,
     });
-    let end = shell::run_sender(
-        sender,
-        Vec::new(),
-        response.into_inner(),
-        contents,
-        wire,
-        observe,
-        std::future::pending(),
-    )
-    .await;
+    let end = shell::run_sender(sender, Vec::new(), response.into_inner(), contents, wire, observe, || 1).await;
     failure(session.address, &end.status())
 }
 
@@ -435,6 +427,12 @@ impl Drop for Active<'_> {
     }
 }
 
+/// The pause between health checks that an Ursa global asks for. Never less than [`HEARTBEAT`].
+pub fn heartbeat(answer: &tonic::metadata::MetadataMap) -> Duration {
+    let seconds = answer.get(HEARTBEAT_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+    HEARTBEAT.max(Duration::from_secs(seconds.unwrap_or(0)))
+}
+
 /// Calls HealthCheck at once and then at the global's interval. An Ursa global is called often enough to notice within seconds that it is dead or
 /// unreachable.
 async fn health(session: &Session<'_>) -> String {
@@ -444,8 +442,8 @@ async fn health(session: &Session<'_>) -> String {
         let heard = session.heard.load(Ordering::Relaxed);
         let patience = if is_ours { HEARTBEAT_TIMEOUT } else { HEALTH_CHECK_TIMEOUT };
         let answered = within(patience, session.global().health_check(session.request(ZoneHealthCheckRequest {}))).await;
-        let interval = match answered {
-            Ok(Ok(response)) => response.into_inner().interval,
+        let (heartbeat, interval) = match answered {
+            Ok(Ok(response)) => (heartbeat(response.metadata()), response.into_inner().interval),
             Ok(Err(status)) if status.code() == Code::Unimplemented => return std::future::pending().await,
             Ok(Err(status)) => return failure(session.address, &status),
             // The answer is queued behind the content that the global is sending.
@@ -454,7 +452,7 @@ async fn health(session: &Session<'_>) -> String {
         };
         let asked = interval.and_then(|i| Duration::try_from(i).ok()).filter(|i| !i.is_zero());
         let interval = asked.map_or(HEALTH_CHECK, |i| i.clamp(HEALTH_CHECK_BOUNDS.0, HEALTH_CHECK_BOUNDS.1));
-        let pause = Deadline::after(if is_ours { interval.min(HEARTBEAT) } else { interval });
+        let pause = Deadline::after(if is_ours { interval.min(heartbeat) } else { interval });
         tokio::select! {
             () = pause.passed() => {}
             Ok(()) = ours.changed() => {}

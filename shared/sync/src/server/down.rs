@@ -110,7 +110,7 @@ async fn serve(
     info!(version = peer.version[0], instance = peer.instance, line = ?peer.line(), progress = peer.features.contains(Features::PROGRESS), from, "the zone is connected");
     let observe = |report: Report| connected.observe(report);
     let wire = Wire { outbound: tx, wrap: Ok };
-    shell::run_sender(sender, vec![first], inbound, contents, wire, observe, std::future::pending())
+    shell::run_sender(sender, vec![first], inbound, contents, wire, observe, || inner.slowdown())
         .await
         .status()
 }

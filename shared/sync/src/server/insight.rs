@@ -27,8 +27,8 @@ const COALESCE: Duration = Duration::from_millis(250);
 const COALESCE_EACH: Duration = Duration::from_millis(1);
 /// Insights that are written at a time. Streams wait for that when they count.
 const TOGETHER: usize = 32;
-/// How often the time of the last health check is updated. Kuma's zones call every five minutes.
-const HEALTH: Duration = Duration::from_secs(60);
+/// How often the time of the last health check is updated: as often as Kuma's zones call.
+const HEALTH: Duration = Duration::from_secs(300);
 
 /// What is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -43,11 +43,12 @@ use ursa_state::{
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES,
     claims::{ClaimGuard, Claims, Refused, StreamKind},
+    client::HEARTBEAT,
     deletions::Deletions,
     events::Listener,
     mapping::Problem,
     metrics::Metrics,
-    peer::{FEATURES_HEADER, Features},
+    peer::{FEATURES_HEADER, Features, HEARTBEAT_HEADER},
     ports::{Alone, Quorum, Sink, Source, ZoneAuth},
     quotas::Quotas,
     shell::{OUTBOUND_QUEUE, QUEUE_TO_ZONE},
@@ -73,6 +74,11 @@ pub use questions::{NameInZone, ZoneLines};
 
 /// How often the lag of zones is measured. No change waits for it.
 const LAG_PERIOD: Duration = Duration::from_secs(1);
+
+/// A node with more zones than this has them check their connections and digests less often: each check takes it 0.25 ms.
+const ZONES_AT_FULL_RATE: usize = 200;
+/// At most so many times less often.
+const MAX_SLOWDOWN: usize = 5;
 
 /// Configuration of the server.
 #[derive(Clone, Debug)]
@@ -272,6 +278,12 @@ impl Inner {
         })
     }
 
+    /// By how much the pauses between the checks of an idle zone are longer than usual.
+    fn slowdown(&self) -> u32 {
+        let factor = self.progress.lock().len().div_ceil(ZONES_AT_FULL_RATE);
+        u32::try_from(factor.clamp(1, MAX_SLOWDOWN)).unwrap_or(1)
+    }
+
     fn update_progress(&self, zone: &ZoneName, change: impl FnOnce(&mut ZoneProgress)) {
         let progress = {
             let mut all = self.progress.lock();
@@ -435,6 +447,8 @@ impl GlobalKdsService for KdsServer {
             nanos: i32::try_from(interval.subsec_nanos()).unwrap_or_default(),
         };
         let mut response = Response::new(ZoneHealthCheckResponse { interval: Some(interval) });
+        let heartbeat = HEARTBEAT.saturating_mul(self.inner.slowdown());
+        response.metadata_mut().insert(HEARTBEAT_HEADER, heartbeat.as_secs().into());
         if let Some(limit) = zone_acks::asked(request.metadata()) {
             zone_acks::answer(&self.inner, &caller, limit).await?.write(response.metadata_mut());
         }
