@@ -313,12 +313,7 @@ impl Zone {
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
         let ads = AdsServer {
-            registrar: Registrar {
-                in_pods: false,
-                zone: zone.clone(),
-                views: memory.views.subscribe(),
-                store,
-            },
+            registrar: Registrar::new(zone.clone(), memory.views.subscribe(), store),
             worlds: world_views,
             connections,
             insights: Insights::new(zone.clone(), "z", memory.observed.clone(), memory.views.subscribe()),

@@ -220,7 +220,9 @@ mod tests {
     async fn a_node_is_unready_before_its_watch_runs() {
         let dir = tempfile::tempdir().unwrap();
         let config = ursa_store::StoreConfig::new(dir.path(), 1);
-        let store = Store::open(config, Arc::new(ursa_store::RealDisk), &Tasks::new()).await.unwrap();
+        let store = Store::open(config, Arc::new(ursa_store::disk::RealDisk), &Tasks::new())
+            .await
+            .unwrap();
         let readiness = Readiness::new();
         assert!(readiness.is_ready());
         let _not_polled = watch_readiness(store, CONTACT, false, readiness.clone(), CancellationToken::new());

@@ -169,7 +169,7 @@ mod tests {
         put(name, &new.private_pem());
         assert!(!check(&old) && check(&new), "the key was replaced");
         put("zone-token-signing-key-2", &old.private_pem());
-        assert_eq!(keys().from.len(), 2);
+        assert!(keys().known().keys.get("2").is_some());
         memory.delete(Kind::GlobalSecret, "", name);
         assert!(!check(&old) && !check(&new), "the key was deleted");
     }

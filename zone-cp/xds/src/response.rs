@@ -34,8 +34,7 @@ pub struct Response {
     pub sent: Arc<Sent>,
 }
 
-/// In a box, because a channel takes room for 32 of its messages at once.
-impl server::Response for Box<Response> {
+impl server::Response for Response {
     fn head(&self) -> &DeltaDiscoveryResponse {
         &self.head
     }

@@ -52,6 +52,17 @@ pub trait Response: Send + 'static {
     fn resource(&self, at: usize) -> Option<&[u8]>;
 }
 
+/// Streams pass responses in boxes, because a channel takes room for 32 of its messages at once.
+impl<R: Response> Response for Box<R> {
+    fn head(&self) -> &DeltaDiscoveryResponse {
+        R::head(self)
+    }
+
+    fn resource(&self, at: usize) -> Option<&[u8]> {
+        R::resource(self, at)
+    }
+}
+
 /// The requests of one stream.
 #[derive(Debug)]
 pub struct Requests {

@@ -280,8 +280,7 @@ impl Inner {
 
     /// By how much the pauses between the checks of an idle zone are longer than usual.
     fn slowdown(&self) -> u32 {
-        let factor = self.progress.lock().len().div_ceil(ZONES_AT_FULL_RATE);
-        u32::try_from(factor.clamp(1, MAX_SLOWDOWN)).unwrap_or(1)
+        slowdown(self.progress.lock().len())
     }
 
     fn update_progress(&self, zone: &ZoneName, change: impl FnOnce(&mut ZoneProgress)) {
@@ -336,6 +335,10 @@ impl Inner {
             }
         }
     }
+}
+
+fn slowdown(zones: usize) -> u32 {
+    u32::try_from(zones.div_ceil(ZONES_AT_FULL_RATE).clamp(1, MAX_SLOWDOWN)).unwrap_or(1)
 }
 
 /// A response stream that never ends with OK: if its task ends without a status, it reports Unavailable.
@@ -468,5 +471,23 @@ impl GlobalKdsService for KdsServer {
 
     async fn stream_clusters(&self, request: Request<Streaming<ClustersResponse>>) -> Result<Response<Self::StreamClustersStream>, Status> {
         self.listen::<questions::Clusters>(request, Line::Clusters, insight::Stream::Clusters)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_get_rarer_above_200_zones() {
+        assert_eq!([0, 200, 201, 1000, 10_000].map(slowdown), [1, 1, 2, 5, 5]);
+        let pause = |header: Option<&str>| {
+            let mut answer = tonic::metadata::MetadataMap::new();
+            if let Some(value) = header {
+                answer.insert(HEARTBEAT_HEADER, value.parse().unwrap());
+            }
+            crate::client::heartbeat(&answer).as_secs()
+        };
+        assert_eq!([None, Some("10"), Some("0"), Some("soon")].map(pause), [2, 10, 2, 2]);
     }
 }

@@ -279,3 +279,40 @@ impl Insights {
         while self.flush_some() {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ursa_state::{State, observed::subscriptions};
+
+    use super::*;
+
+    #[test]
+    fn counters_are_written_in_turn_and_refusals_at_once() {
+        let (observed, view) = (Observed::default(), State::default().view().clone());
+        let insights = Insights::new("east".parse().unwrap(), "test", observed.clone(), watch::channel(view.clone()).1);
+        let proxies: Vec<ProxyId> = (0..=TOGETHER).map(|n| ProxyId::new("default", &format!("web-{n}"))).collect();
+        for proxy in &proxies {
+            insights.connected(proxy, "1", None, &serde_json::json!({"workdir": "/tmp"}));
+            insights.count(proxy, XdsType::Cluster, Count::Sent);
+        }
+        let stored = |proxy: &ProxyId| {
+            let key = ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).unwrap();
+            observed.view().get(&key).cloned()
+        };
+        let has_counted = |proxy: &&ProxyId| stored(proxy).unwrap().spec["subscriptions"][0]["status"]["cds"]["responsesSent"] == "1";
+        assert!(insights.flush_some());
+        assert_eq!(proxies.iter().take_while(has_counted).count(), TOGETHER);
+        assert!(!insights.flush_some());
+        assert_eq!(proxies.iter().take_while(has_counted).count(), proxies.len());
+
+        insights.count(&proxies[0], XdsType::Cluster, Count::Nacked);
+        let refusing = stored(&proxies[0]).unwrap();
+        assert_eq!(subscriptions(&refusing).next().unwrap().rejected, Some("1"));
+        assert_eq!(refusing.spec["metadata"]["workdir"], "/tmp");
+
+        // Neither has a Dataplane. Only the one without a stream is forgotten.
+        insights.disconnected(&proxies[0], "1");
+        insights.forget_gone(&view);
+        assert!(stored(&proxies[0]).is_none() && stored(&proxies[1]).is_some());
+    }
+}

@@ -58,7 +58,9 @@ async fn who_is_not_the_zone_is_told_so() {
     assert_eq!(global.everything(), before, "no Zone was made, nothing changed");
     // The right token is accepted, with or without `Bearer`.
     let good = request(ZoneHealthCheckRequest {}, &[("client-id", "east"), ("authorization", &own)]);
-    let interval = admin.health_check(good).await.unwrap().into_inner().interval.unwrap();
+    let answer = admin.health_check(good).await.unwrap();
+    assert_eq!(answer.metadata().get(ursa_sync::peer::HEARTBEAT_HEADER).unwrap(), "2");
+    let interval = answer.into_inner().interval.unwrap();
     assert_eq!(interval.seconds, 10);
     // Our client with a wrong token reports the reason, and keeps trying.
     let zone = Zone::with(Memory::new(Role::Zone, 1), &global, "east", Token::Text(other.clone().into()));
