@@ -1,0 +1,368 @@
+//! Serves the stream of a proxy that was admitted: builds its configuration when a new world concerns it, and runs its [`Machine`].
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tracing::{info, warn};
+use ursa_model::{Timestamp, kri::Kri};
+use ursa_proto::discovery::{ControlPlane, DeltaDiscoveryRequest};
+use ursa_state::events::Reason;
+use ursa_traffic::cause::Revision;
+use ursa_zone_world::{
+    phase::Phase,
+    proxy::{Files, ProxyId},
+    world::MeshWorld,
+};
+use ursa_zone_xds::{
+    machine::{Action, Event, Machine, Report},
+    names,
+    response::{Response, Sent},
+    server::Requests,
+    snapshot::{ProxySnapshot, XdsType},
+};
+
+use super::{AdsServer, Left};
+use crate::{
+    connections::Registration,
+    dp::{
+        insight::Count,
+        progress::{Progress, in_words},
+    },
+    traffic,
+};
+
+/// Missing parts of a configuration that are told.
+const MAX_LEFT_OUT_SHOWN: usize = 10;
+
+/// One stream while it runs.
+pub(super) struct StreamTask<'a> {
+    server: &'a AdsServer,
+    proxy: &'a ProxyId,
+    responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
+    registration: &'a Registration,
+    /// Where a stock `kuma-dp` asks its Envoy for hostnames, and for what is said of metrics, and where that has its admin interface.
+    told_at: Option<Arc<Files>>,
+    machine: Machine,
+    built: Option<Built>,
+    /// Serial of the certificate shown last.
+    certificate: String,
+    /// KRIs of the MeshTrusts shown last.
+    trusts: Vec<String>,
+    /// What was missing in the configuration when that was told last.
+    left_out: Vec<String>,
+    progress: Progress,
+}
+
+/// What was built last.
+struct Built {
+    snapshot: Arc<ProxySnapshot>,
+    /// Names of the listeners of the proxy's inbounds.
+    inbounds: Vec<String>,
+    /// The revision that it was built because of. `None`: it is the first one.
+    change: Option<Revision>,
+}
+
+/// Names of the listeners of a proxy's inbounds.
+fn inbounds(mesh: &MeshWorld, proxy: &ProxyId) -> Vec<String> {
+    let dataplane = mesh.dataplanes.get(&proxy.name);
+    let inbounds = dataplane.into_iter().flat_map(|d| &d.spec.networking.inbound);
+    inbounds.map(|i| names::inbound(&i.section())).collect()
+}
+
+impl<'a> StreamTask<'a> {
+    pub(super) fn new(
+        server: &'a AdsServer,
+        proxy: &'a ProxyId,
+        responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
+        registration: &'a Registration,
+        told_at: Option<Arc<Files>>,
+    ) -> Self {
+        Self {
+            server,
+            proxy,
+            responses,
+            registration,
+            told_at,
+            machine: Machine::new(),
+            built: None,
+            certificate: String::new(),
+            trusts: Vec::new(),
+            left_out: Vec::new(),
+            progress: Progress::default(),
+        }
+    }
+
+    pub(super) async fn run(
+        mut self,
+        first: DeltaDiscoveryRequest,
+        requests: &mut Requests,
+        cancel: &CancellationToken,
+    ) -> Result<Left, Status> {
+        info!("proxy connected");
+        self.handle(Event::Request(first)).await?;
+        loop {
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => return Err(Status::unavailable("the zone control plane is stopping")),
+                () = self.registration.replaced() => return Err(Status::already_exists("a newer stream of this proxy took over")),
+                () = self.registration.news() => self.news().await?,
+                () = self.progress.retry_is_due() => {
+                    self.progress.retried();
+                    self.handle(Event::Retry).await?;
+                }
+                request = requests.message() => match request {
+                    Ok(Some(request)) => self.handle(Event::Request(request)).await?,
+                    Ok(None) => {
+                        info!("proxy left");
+                        return Ok(Left::Orderly("the proxy left"));
+                    }
+                    // An Envoy that ends closes the connection, not the stream. Whether it meant to, its drain tells.
+                    Err(_) if self.drained() => {
+                        info!("proxy left");
+                        return Ok(Left::Orderly("the proxy left, as it had said"));
+                    }
+                    Err(status) => {
+                        info!(code = ?status.code(), reason = status.message(), "proxy's stream broke");
+                        return Ok(Left::Lost);
+                    }
+                },
+            }
+        }
+    }
+
+    /// Brings the proxy up to the newest world, if something of it concerns the proxy.
+    async fn news(&mut self) -> Result<(), Status> {
+        // In this order: whatever changed up to that revision has left its mark by now.
+        let (revision, global) = self.server.connections.published();
+        if !self.registration.take_stale()
+            && let Some(built) = &mut self.built
+        {
+            self.progress.revision = revision;
+            if built.snapshot.global == global {
+                self.look();
+                return Ok(());
+            }
+            // Another revision of the global only has to be told.
+            built.snapshot = Arc::new(ProxySnapshot {
+                zone_revision: revision,
+                global,
+                ..built.snapshot.as_ref().clone()
+            });
+            let snapshot = built.snapshot.clone();
+            return self.handle(Event::Snapshot(snapshot)).await;
+        }
+        let world = self.server.worlds.borrow().clone();
+        if !world.has_seen(self.proxy, self.registration.stream()) {
+            return Ok(());
+        }
+        // Without its mesh a proxy keeps what it has.
+        let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
+        let svid = world.svids.get(self.proxy);
+        let before = self.built.as_ref().map(|built| &*built.snapshot);
+        let Some((mut snapshot, reads)) = self.server.generator.generate(&world, self.proxy, before) else {
+            // Deleted under a connected proxy, whose next stream brings it again if it may.
+            return Err(Status::unavailable("the Dataplane of this proxy is gone, connect again"));
+        };
+        if let Some(files) = &self.told_at {
+            self.server.generator.tell_program(&mut snapshot, &files.workdir);
+            if let Some(Err(why)) = self.registration.door().map(|door| door.add_to(&mut snapshot, &files.workdir)) {
+                warn!(why, "the proxy's Envoy cannot be asked");
+            }
+        }
+        self.registration.built(reads, world.number);
+        self.progress.revision = world.zone_revision;
+        self.server.metrics.built();
+        let trusts = || mesh.trusts.iter().filter_map(|t| Kri::of(&t.resource)).map(|k| k.to_string());
+        match svid {
+            Some(svid) if svid.serial != self.certificate => {
+                self.certificate.clone_from(&svid.serial);
+                self.trusts = trusts().collect();
+                self.server.insights.certificate(self.proxy, svid, self.trusts.clone());
+                let end = u64::try_from(svid.not_after).unwrap_or(0).saturating_mul(1_000);
+                let message = format!("it has a certificate for {} until {}", svid.spiffe_id, Timestamp(end).rfc3339());
+                self.server.tell(self.proxy, Reason::CertificateIssued, message);
+            }
+            Some(_) if !trusts().eq(self.trusts.iter().cloned()) => {
+                self.trusts = trusts().collect();
+                self.server.insights.trusts(self.proxy, self.trusts.clone());
+            }
+            _ => {}
+        }
+        self.stage("built", snapshot.global);
+        self.tell_left_out(&snapshot.warnings);
+        let snapshot = Arc::new(snapshot);
+        self.registration.renames(snapshot.names.as_deref());
+        let change = self
+            .built
+            .as_ref()
+            .map(|old| traffic::revision(&mesh.zone, &old.snapshot, &snapshot));
+        self.built = Some(Built {
+            snapshot: snapshot.clone(),
+            inbounds: inbounds(mesh, self.proxy),
+            change,
+        });
+        self.handle(Event::Snapshot(snapshot)).await
+    }
+
+    /// Logs and reports what is missing in the configuration, whenever that is something else than before.
+    fn tell_left_out(&mut self, warnings: &[String]) {
+        if self.left_out == warnings {
+            return;
+        }
+        self.left_out = warnings.to_vec();
+        if warnings.is_empty() {
+            info!("the configuration of the proxy is complete now");
+            return;
+        }
+        let shown: Vec<&str> = warnings.iter().take(MAX_LEFT_OUT_SHOWN).map(String::as_str).collect();
+        let mut text = shown.join("; ");
+        if warnings.len() > shown.len() {
+            text += &format!("; and {} more", warnings.len() - shown.len());
+        }
+        // No WARN: proxies often start before the services that they call.
+        info!(warnings = text, "the configuration of the proxy is incomplete");
+        self.server.tell(
+            self.proxy,
+            Reason::ConfigIncomplete,
+            format!("its configuration is incomplete: {text}"),
+        );
+    }
+
+    /// Tells how far its Envoy is.
+    fn look(&mut self) {
+        let Some(built) = &self.built else { return };
+        if !self.progress.unanswered.is_empty() {
+            return;
+        }
+        // Nothing unanswered is not enough: it may have refused something, or not have asked for all of it yet.
+        if self.machine.runs_all() {
+            self.registration.answered(self.progress.revision, None);
+        } else if self.machine.refuses() {
+            self.registration.answered(self.progress.revision, Some(self.progress.refusal()));
+        }
+        // What it refuses concerns single listeners: a call to one that is missing ends at once.
+        if self.machine.runs_all() || self.machine.refuses() {
+            self.registration.has_names(built.snapshot.names.as_ref());
+            self.registration.has_metrics(&built.snapshot.metrics);
+        }
+        if !self.progress.serving && self.progress.listens(&built.snapshot, &built.inbounds) {
+            self.progress.serving = true;
+            self.registration.serving();
+        }
+    }
+
+    /// It was told to end.
+    fn drained(&self) -> bool {
+        let world = self.server.worlds.borrow();
+        let dataplane = world.mesh(&self.proxy.mesh).and_then(|m| m.dataplanes.get(&self.proxy.name));
+        dataplane.is_some_and(|d| Phase::of(&d.resource) == Phase::Draining)
+    }
+
+    /// Notes what a change does to this proxy's calls, for whoever looks for the reason of trouble.
+    fn touched(&self, kind: XdsType, sent: &Sent) {
+        let Some(Built {
+            snapshot,
+            change: Some(change),
+            ..
+        }) = &self.built
+        else {
+            return;
+        };
+        // A copy: who waits here must not hold up the next world.
+        let world = self.server.worlds.borrow().clone();
+        let dataplane = world.mesh(&self.proxy.mesh).and_then(|mesh| mesh.dataplanes.get(&self.proxy.name));
+        if let Some(dataplane) = dataplane {
+            let sent = sent.iter().map(|(name, _)| name.as_ref());
+            self.server
+                .traffic
+                .touched(self.proxy, &dataplane.resource, change, (snapshot, kind), sent);
+        }
+    }
+
+    fn stage(&self, stage: &'static str, global: Option<ursa_state::GlobalRevision>) {
+        if let Some(global) = global {
+            self.server
+                .stages
+                .record(stage, &global.history.to_string(), global.revision, &self.proxy.to_string());
+        }
+    }
+
+    async fn handle(&mut self, event: Event) -> Result<(), Status> {
+        let global = match &event {
+            Event::Snapshot(snapshot) => {
+                self.registration.serves(snapshot.clone());
+                snapshot.global
+            }
+            Event::Retry => None,
+            Event::Request(request) => {
+                if let Some(kind) = XdsType::by_type_url(&request.type_url) {
+                    self.progress.asked_for_secrets |= kind == XdsType::Secret;
+                    if !request.initial_resource_versions.is_empty() {
+                        self.progress.accepted.insert(kind);
+                    }
+                }
+                None
+            }
+        };
+        let (metrics, insights) = (&self.server.metrics, &self.server.insights);
+        for action in self.machine.handle(event) {
+            match action {
+                Action::Send {
+                    kind,
+                    mut response,
+                    unchanged,
+                } => {
+                    if self.progress.accepted.is_empty() {
+                        // Envoy keeps it as a statistic: which control plane serves it.
+                        response.head.control_plane = Some(ControlPlane {
+                            identifier: insights.instance().to_owned(),
+                        });
+                    }
+                    self.progress.unanswered.insert(kind);
+                    metrics.sent(kind, unchanged);
+                    insights.count(self.proxy, kind, Count::Sent);
+                    self.stage("pushed", global);
+                    let sent = response.sent.clone();
+                    if self.responses.send(Ok(response)).await.is_err() {
+                        // Envoy is gone; the request side notices as well.
+                        return Ok(());
+                    }
+                    self.touched(kind, &sent);
+                }
+                Action::Report(Report::Acked(kind)) => {
+                    self.progress.unanswered.remove(&kind);
+                    self.progress.accepted.insert(kind);
+                    metrics.acked(kind);
+                    insights.count(self.proxy, kind, Count::Acked);
+                }
+                Action::Report(Report::Nacked { kind, names, message }) => {
+                    self.progress.unanswered.remove(&kind);
+                    self.progress.refusals.insert(kind, message.clone());
+                    metrics.nacked(kind);
+                    insights.count(self.proxy, kind, Count::Nacked);
+                    let has_other = |name: &String| {
+                        let snapshot = self.built.as_ref().map(|built| &built.snapshot);
+                        snapshot.is_some_and(|snapshot| snapshot.fallbacks.contains_key(&(kind, name.clone())))
+                    };
+                    let mut refusal = in_words(kind, &names, &message);
+                    if names.len() == 1 && names.iter().all(has_other) {
+                        refusal += "; it is sent this without what a MeshProxyPatch or MeshAccessLog added";
+                    }
+                    self.server.tell(self.proxy, Reason::ConfigRefused, refusal);
+                    warn!(type_url = kind.type_url(), ?names, %message, "proxy refused configuration; it keeps what it had; of several resources the good ones are sent again, and what is refused alone only once it changes, or, for want of a socket, after a while");
+                }
+                Action::Report(Report::Settled { global, refused, .. }) => {
+                    if !refused {
+                        self.stage("acked", global);
+                    }
+                }
+                Action::Close(status) => return Err(status),
+            }
+        }
+        self.progress.plan_retry(&self.machine);
+        self.look();
+        Ok(())
+    }
+}
