@@ -283,7 +283,10 @@ mod tests {
             json!({"subscriptions": [{"id": id, "connectTime": Timestamp::now().rfc3339(), "disconnectTime": end, "status": status}]})
         };
         let none = observed.view();
-        let zone = |ended, refused: &str| subscription("1", ended, json!({"stat": {"MeshTimeout": {"responsesRejected": refused}}}));
+        let zone = |ended, refused: &str| {
+            let counts = json!({"responsesRejected": refused});
+            subscription("1", ended, json!({"total": counts, "stat": {"MeshTimeout": counts}}))
+        };
         let proxy = |ended, refused: &str| subscription("2", ended, json!({"total": {"responsesRejected": refused}}));
         observe(&observed, Kind::ZoneInsight, "east", zone(false, ""));
         observe(&observed, Kind::DataplaneInsight, "dp", proxy(false, ""));
