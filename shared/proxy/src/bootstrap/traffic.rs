@@ -26,8 +26,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const REMIND: u64 = 10;
 /// What a control plane may ask for.
 const LONGEST: Duration = Duration::from_secs(30);
-/// The pause is this many times as long as reading took. Envoy's main thread works for half of a reading, 50 µs a cluster: so reports take 0.5 % of a core.
-const SHARE: u32 = 100;
+/// The pause is this many times as long as reading took, nearly all of which is work of Envoy's main thread: 0.1 ms for each cluster. With a larger
+/// factor, calls to 1,000 services would be reported later than the 18 s that are wanted.
+const SHARE: u32 = 150;
 /// For the answer to a report.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// An answer has some bytes.
