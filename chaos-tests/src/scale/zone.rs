@@ -172,7 +172,7 @@ impl Zone {
     async fn health(&self, mut global: GlobalKdsServiceClient<Channel>, session: u64) -> anyhow::Result<()> {
         loop {
             let answer = global.health_check(self.request(session, ZoneHealthCheckRequest {})?).await?;
-            pause_until(Instant::now() + ursa_sync::client::heartbeat(answer.metadata())).await;
+            pause_until(Instant::now() + ursa_sync::peer::heartbeat(answer.metadata())).await;
         }
     }
 

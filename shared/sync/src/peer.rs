@@ -9,7 +9,7 @@
 //!
 //! Source: Kuma, `pkg/kds/features.go`, `pkg/kds/client/stream.go` and `pkg/kds/mux/client.go`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use prost_types::{ListValue, Struct, Value, value};
 use tonic::metadata::MetadataMap;
@@ -38,6 +38,15 @@ pub const SILENT_HEADER: &str = "ursa-silent";
 const MAX_ZONES: usize = 32;
 /// Most features that are read from a peer.
 const MAX_FEATURES: usize = 64;
+/// Shortest interval of health checks towards an Ursa global, by which a dead connection is noticed. HTTP/2 PINGs cannot do that: a stock global
+/// allows one every 15 s, and whether the global is a stock one is only known after its first answer.
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
+
+/// The pause between health checks that an Ursa global asks for in its answer. At least two seconds.
+pub fn heartbeat(answer: &MetadataMap) -> Duration {
+    let seconds = answer.get(HEARTBEAT_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+    HEARTBEAT.max(Duration::from_secs(seconds.unwrap_or(0)))
+}
 
 /// Zones that are not known to have stored something.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

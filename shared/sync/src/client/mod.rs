@@ -49,9 +49,6 @@ mod rotation;
 mod session;
 mod zone_acks;
 
-pub(crate) use session::HEARTBEAT;
-pub use session::heartbeat;
-
 pub use events::EventsToGlobal;
 pub use quotas::SharedQuotas;
 use rotation::Rotation;

@@ -34,8 +34,7 @@ use crate::{
     distribution::{Distribution, Distributor},
     mapping::Recipient,
     metrics::Metrics,
-    peer::HEARTBEAT_HEADER,
-    peer::{FEATURES_HEADER, Features, RESUME_HEADER},
+    peer::{FEATURES_HEADER, Features, RESUME_HEADER, heartbeat},
     ports::{Sink, Source},
     receiver::{self, Batch, PendingDeletions, Receiver},
     revision,
@@ -55,9 +54,6 @@ const HEALTH_CHECK_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Durat
 /// Largest changeset, in bytes of its log entry. The store's own limit is higher.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval of health checks towards an Ursa global, by which a dead connection is noticed. HTTP/2 PINGs cannot do that: a stock global allows one
-/// every 15 s, and whether the global is a stock one is only known after its first answer.
-pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type SyncClient = KdsSyncServiceClient<Channel>;
@@ -425,12 +421,6 @@ impl Drop for Active<'_> {
     fn drop(&mut self) {
         self.0.active.get_or_create(&Metrics::zone(self.1)).dec();
     }
-}
-
-/// The pause between health checks that an Ursa global asks for. Never less than [`HEARTBEAT`].
-pub fn heartbeat(answer: &tonic::metadata::MetadataMap) -> Duration {
-    let seconds = answer.get(HEARTBEAT_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
-    HEARTBEAT.max(Duration::from_secs(seconds.unwrap_or(0)))
 }
 
 /// Calls HealthCheck at once and then at the global's interval. An Ursa global is called often enough to notice within seconds that it is dead or

@@ -43,12 +43,11 @@ use ursa_state::{
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES,
     claims::{ClaimGuard, Claims, Refused, StreamKind},
-    client::HEARTBEAT,
     deletions::Deletions,
     events::Listener,
     mapping::Problem,
     metrics::Metrics,
-    peer::{FEATURES_HEADER, Features, HEARTBEAT_HEADER},
+    peer::{FEATURES_HEADER, Features, HEARTBEAT, HEARTBEAT_HEADER},
     ports::{Alone, Quorum, Sink, Source, ZoneAuth},
     quotas::Quotas,
     shell::{OUTBOUND_QUEUE, QUEUE_TO_ZONE},
@@ -486,7 +485,7 @@ mod tests {
             if let Some(value) = header {
                 answer.insert(HEARTBEAT_HEADER, value.parse().unwrap());
             }
-            crate::client::heartbeat(&answer).as_secs()
+            crate::peer::heartbeat(&answer).as_secs()
         };
         assert_eq!([None, Some("10"), Some("0"), Some("soon")].map(pause), [2, 10, 2, 2]);
     }
