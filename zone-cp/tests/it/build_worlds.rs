@@ -32,6 +32,7 @@ use ursa_zone_world::{
     services::{is_local, selects},
     world::World,
 };
+use ursa_zone_xds::Generator;
 
 fn any_zone() -> impl Strategy<Value = Zone> {
     static ADDRESSES: OnceLock<Vec<String>> = OnceLock::new();
@@ -185,6 +186,11 @@ proptest! {
             let followed = plan_tracked(&second, &proxy, &encoder).map(|(plan, _)| plan.whole());
             prop_assert_eq!(followed, plan(&anew, &proxy), "{} was followed wrongly", name);
         }
+        // The same for what a snapshot takes over from the one before.
+        let before = all_snapshots(&first, &encoder);
+        let after = |name| Some((name, encoder.generate(&second, &ProxyId::new(MESH, name), before.get(name))?.0));
+        let followed = PROXIES.into_iter().filter_map(after).collect();
+        prop_assert_eq!(content(&followed), content(&all_snapshots(&anew, &Encoder::default())));
     }
 }
 
