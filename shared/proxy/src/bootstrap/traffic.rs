@@ -26,8 +26,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const REMIND: u64 = 10;
 /// What a control plane may ask for.
 const LONGEST: Duration = Duration::from_secs(30);
-/// The pause is this many times as long as reading took, nearly all of which is work of Envoy's main thread: 0.1 ms for each cluster. With a larger
-/// factor, calls to 1,000 services would be reported later than the 18 s that are wanted.
+/// The pause is this many times as long as reading took, nearly all of which is work of Envoy's main thread: 0.1 ms for each cluster. A larger
+/// factor saves processor time and delays reports: see "Counting calls" in `docs/benchmarks.md`.
 const SHARE: u32 = 150;
 /// For the answer to a report.
 const DEADLINE: Duration = Duration::from_secs(10);
