@@ -27,8 +27,9 @@ const CONNECT: Duration = Duration::from_secs(300);
 const CHANGE: Duration = Duration::from_secs(60);
 /// How often is looked whether all have it. When each had it is noted by itself.
 const LOOK: Duration = Duration::from_millis(1);
-/// Before the idle control plane is measured, and how long: the longest period of its own work.
+/// The wait before the idle control plane is measured.
 const SETTLE: Duration = Duration::from_secs(3);
+/// How long it is measured. This may miss the time of the last health check, which it writes every five minutes.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// What to measure.

@@ -42,7 +42,7 @@ pub type Totals = BTreeMap<String, Total>;
 /// What Envoy has counted of its calls to services.
 ///
 /// # Errors
-/// No answer, or not understood.
+/// Envoy does not answer, or answers with an error. Lines that are not understood are left out.
 pub async fn read(admin: &Admin) -> Result<Totals, Error> {
     let mut reading = Reading::default();
     admin.lines(PATH, |line| reading.line(line)).await?;

@@ -1,6 +1,7 @@
 //! The sending end of a sync stream, for both directions.
 //!
-//! Input: the peer's requests, newer content, "time to retry". Output: responses, reports. Pure: no I/O, no clock.
+//! Input: the peer's requests, newer content, "time to retry", "the transport has room" ([`Sender::pace`]).
+//! Output: responses, reports. Pure: no I/O, no clock.
 //!
 //! Invariants:
 //! - The first response of a type is the complete set, and is never sent before there is content.
@@ -267,9 +268,9 @@ impl Sender {
             }
         } else if let Ok(nonce) = request.response_nonce.parse::<u64>() {
             // With rounds nothing waits for an ACK of a type.
-            let is_all = self.progress.is_some() && request.error_detail.is_none();
+            let frees_nothing = self.progress.is_some() && request.error_detail.is_none();
             self.on_answer(kind, nonce, request.error_detail.map(|e| e.message), out);
-            if is_all {
+            if frees_nothing {
                 return;
             }
         }

@@ -16,7 +16,7 @@ use ursa_policy::Matched;
 
 use super::metric;
 use crate::{
-    encode::changed,
+    encode::{ByType, changed},
     plan::{Plan, cluster::Members, listener::Direction},
     snapshot::{Fallbacks, XdsResource, XdsType},
 };
@@ -28,8 +28,6 @@ mod merge;
 const OWN: &str = "mesh-proxy-patch";
 /// Up to so many modifications of one resource, each is left out alone before all of them are.
 const MAX_ALONE: usize = 8;
-
-type Encoded = crate::encode::ByType;
 
 /// What policies say of a proxy.
 pub(crate) fn of(matched: &Matched) -> Vec<Modification> {
@@ -52,7 +50,7 @@ struct Original<'a> {
 }
 
 /// Changes the resources of a plan as it says. Gives what takes their place if Envoy refuses them, and what could not be done.
-pub(crate) fn apply(plan: &Plan, resources: &mut Encoded) -> (Fallbacks, Vec<String>) {
+pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<String>) {
     let (mut fallbacks, mut problems) = (Fallbacks::new(), BTreeSet::new());
     if plan.patches.is_empty() {
         return (fallbacks, Vec::new());

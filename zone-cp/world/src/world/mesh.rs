@@ -68,7 +68,7 @@ pub struct MeshWorld {
     pub by_workload: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
     /// Which of them each service selects.
     pub selection: Selection,
-    /// By the name of the proxy, the addresses that are no IP addresses.
+    /// The address of each proxy that gives a hostname instead of an IP address, by the name of the proxy.
     pub hostnames: RedBlackTreeMapSync<String, String>,
     /// What the trusts come to.
     pub trusted: Arc<Trusted>,

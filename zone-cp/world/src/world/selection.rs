@@ -58,7 +58,7 @@ fn within<T>(all: &Scoped<T>, scope: Scope) -> impl Iterator<Item = (&Arc<str>, 
         .map(|((_, name), one)| (name, one))
 }
 
-/// See the module's text. A copy is cheap.
+/// The proxies behind each service of this zone. A copy is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
     services: Scoped<Service>,
@@ -93,17 +93,20 @@ impl Selection {
             Scope::of_proxy(proxy).for_each(|scope| self.proxies.insert_mut((scope, name.clone()), proxy.clone()));
         }
         let services = |proxy: Option<&Proxy>| Vec::from_iter(proxy.into_iter().flat_map(|proxy| self.services_of(proxy)).cloned());
-        let (mut all, now) = (services(before), services(after));
-        all.retain(|service| !now.contains(service));
-        all.extend(now.iter().cloned());
-        for service in &all {
+        let (mut affected, selecting) = (services(before), services(after));
+        affected.retain(|service| !selecting.contains(service));
+        affected.extend(selecting.iter().cloned());
+        for service in &affected {
             let mut proxies = self.behind.get(service).map(|list| list.to_vec()).unwrap_or_default();
             let (Ok(at) | Err(at)) = proxies.binary_search_by(|proxy| proxy.resource.name().cmp(&name));
             let was_there = proxies.get(at).is_some_and(|proxy| proxy.resource.name() == &*name);
-            proxies.splice(at..at + usize::from(was_there), after.filter(|_| now.contains(service)).cloned());
+            proxies.splice(
+                at..at + usize::from(was_there),
+                after.filter(|_| selecting.contains(service)).cloned(),
+            );
             self.behind.insert_mut(service.clone(), proxies.into());
         }
-        all
+        affected
     }
 
     /// Takes in that a service came, changed or went. `all`: the proxies of the mesh.

@@ -48,14 +48,14 @@ fn plan(modifications: Value) -> Plan {
     }
 }
 
-fn apply_to(plan: &Plan) -> (Encoded, Fallbacks, Vec<String>) {
+fn apply_to(plan: &Plan) -> (ByType, Fallbacks, Vec<String>) {
     let mut resources = Encoder::default().resources(plan);
     let (fallbacks, problems) = apply(plan, &mut resources);
     (resources, fallbacks, problems)
 }
 
 /// Messages hold maps, so the bytes of equal ones may differ.
-fn versions(resources: &Encoded) -> Vec<&str> {
+fn versions(resources: &ByType) -> Vec<&str> {
     resources
         .values()
         .flat_map(BTreeMap::values)
@@ -63,12 +63,12 @@ fn versions(resources: &Encoded) -> Vec<&str> {
         .collect()
 }
 
-fn json_of(kind: XdsType, message: &str, resources: &Encoded) -> Value {
+fn json_of(kind: XdsType, message: &str, resources: &ByType) -> Value {
     envoy::to_json(&envoy::decode(message, &resources[&kind][NAME].bytes).unwrap()).unwrap()
 }
 
 /// Names of the HTTP filters.
-fn http_filters(resources: &Encoded) -> Vec<String> {
+fn http_filters(resources: &ByType) -> Vec<String> {
     let listener = json_of(XdsType::Listener, envoy::LISTENER, resources);
     let filters = listener["filterChains"][0]["filters"].as_array().unwrap();
     let manager = filters
