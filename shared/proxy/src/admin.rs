@@ -64,6 +64,9 @@ pub enum Error {
     /// The answer is not what this Envoy version should say.
     #[error("Envoy's answer to {path} is not understood")]
     Answer { path: String, source: serde_json::Error },
+    /// A line of the statistics is not what this Envoy version should say.
+    #[error("Envoy's statistics have a line in an unknown form: {line:?}")]
+    Line { line: String },
 }
 
 /// Envoy's answer to `/ready`.
@@ -188,7 +191,7 @@ impl Admin {
         })
     }
 
-    async fn get(&self, path: &str) -> Result<Bytes, Error> {
+    pub(crate) async fn get(&self, path: &str) -> Result<Bytes, Error> {
         let (status, body) = self.call(Method::GET, path).await?;
         ok(path, status).map(|()| body)
     }

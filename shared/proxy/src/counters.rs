@@ -4,30 +4,53 @@
 //! order is `stats_request.cc`. The text has half the size of the JSON, and is read line by line: with 1,000 services it has 1 MB.
 use std::collections::BTreeMap;
 
-use http::StatusCode;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ursa_traffic::Counts;
 
 use crate::admin::{Admin, Error};
 
 mod hosts;
 
-/// Clusters of services (their names are KRIs), and what is read of each:
-/// `^cluster\.kri_.+\.(upstream_rq_(completed|4xx|5xx|timeout|rx_reset|pending_overflow|time)|upstream_cx_(total|active|overflow|connect_fail|connect_ms|none_healthy|tx_bytes_total|rx_bytes_total))$`
-const PATH: &str = "/stats?usedonly&histogram_buckets=detailed&filter=%5Ecluster%5C.kri_.%2B%5C.%28upstream_rq_%28completed%7C4xx%7C5xx%7Ctimeout%7Crx_reset%7Cpending_overflow%7Ctime%29%7Cupstream_cx_%28total%7Cactive%7Coverflow%7Cconnect_fail%7Cconnect_ms%7Cnone_healthy%7Ctx_bytes_total%7Crx_bytes_total%29%29%24";
+/// Counters, then histograms, each with the metrics that are read. Envoy's time goes into walking through all its metrics, once for each type,
+/// whatever the filter is. Gauges are left out, which saves a quarter: open connections follow from two counters.
+const QUESTIONS: [(&str, &str); 2] = [
+    (
+        "type=Counters",
+        "upstream_rq_(completed|4xx|5xx|timeout|rx_reset|pending_overflow)|\
+         upstream_cx_(total|destroy|overflow|connect_fail|none_healthy|tx_bytes_total|rx_bytes_total)",
+    ),
+    (
+        "type=Histograms&histogram_buckets=detailed",
+        "upstream_rq_time|upstream_cx_connect_ms",
+    ),
+];
 /// Envoy counts calls again by where they came from, and each further try of a call.
 const REPEATED: [&str; 4] = [".external", ".internal", ".canary", ".retry"];
+/// Characters of a line that an error quotes.
+const QUOTED: usize = 200;
+
+/// Asks for the clusters of services, whose names are KRIs.
+fn path((kind, metrics): (&str, &str)) -> String {
+    let filter = format!(r"^cluster\.kri_.+\.({metrics})$");
+    format!("/stats?usedonly&{kind}&filter={}", utf8_percent_encode(&filter, NON_ALPHANUMERIC))
+}
 
 /// Totals of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Total {
-    /// Connections that are open now.
-    pub open: u64,
+    /// Connections that have ended, or that failed. Source: Envoy, `onConnectionEvent` in `source/common/conn_pool/conn_pool_base.cc`.
+    pub closed: u64,
     pub counts: Counts,
     /// Only of a MeshMultiZoneService.
     pub hosts: hosts::Hosts,
 }
 
 impl Total {
+    /// Connections that are open now.
+    pub fn open(&self) -> u64 {
+        self.counts.connections.saturating_sub(self.closed)
+    }
+
     /// What was counted since an earlier state of the same cluster.
     pub fn since(&self, before: &Self) -> Counts {
         let mut counts = self.counts.since(&before.counts);
@@ -42,17 +65,15 @@ pub type Totals = BTreeMap<String, Total>;
 /// What Envoy has counted of its calls to services.
 ///
 /// # Errors
-/// Envoy does not answer, or answers with an error. Lines that are not understood are left out.
+/// Envoy does not answer, answers with an error, or writes a line in an unknown form.
 pub async fn read(admin: &Admin) -> Result<Totals, Error> {
     let mut reading = Reading::default();
-    admin.lines(PATH, |line| reading.line(line)).await?;
-    let mut totals = reading.totals;
+    for question in QUESTIONS {
+        admin.lines(&path(question), |line| reading.line(line)).await?;
+    }
+    let mut totals = reading.finish()?;
     if let Some(path) = hosts::path(totals.keys()) {
-        let (status, text) = admin.relay("GET", &path).await?;
-        if status != StatusCode::OK {
-            let path = "/clusters".to_owned();
-            return Err(Error::Status { path, status });
-        }
+        let text = admin.get(&path).await?;
         for (cluster, hosts) in hosts::parse(&String::from_utf8_lossy(&text)) {
             if let Some(total) = totals.get_mut(cluster) {
                 total.hosts = hosts;
@@ -62,29 +83,44 @@ pub async fn read(admin: &Admin) -> Result<Totals, Error> {
     Ok(totals)
 }
 
-/// What was read of an answer so far. Counters and gauges come before all histograms.
+/// What was read of an answer so far. Counters come before all histograms.
 #[derive(Default)]
 struct Reading {
     totals: Totals,
     /// The name of the histogram that the next lines belong to.
     histogram: String,
+    /// The first line in an unknown form.
+    unknown: Option<String>,
 }
 
 impl Reading {
     fn line(&mut self, line: &str) {
-        if let Some(buckets) = line.strip_prefix("  totals=") {
-            self.buckets(buckets);
-        } else if line.starts_with(' ') {
-            // The last interval and the quantiles of a histogram.
-        } else if let Some(name) = line.strip_suffix(':') {
-            name.clone_into(&mut self.histogram);
-        } else if let Some((name, Ok(value))) = line.rsplit_once(": ").map(|(name, value)| (name, value.parse())) {
-            self.number(name, value);
+        if self.take(line).is_none() && self.unknown.is_none() {
+            self.unknown = Some(line.chars().take(QUOTED).collect());
         }
     }
 
+    fn finish(self) -> Result<Totals, Error> {
+        self.unknown.map_or(Ok(self.totals), |line| Err(Error::Line { line }))
+    }
+
+    /// `None`: the line has an unknown form.
+    fn take(&mut self, line: &str) -> Option<()> {
+        if let Some(buckets) = line.strip_prefix("  totals=") {
+            self.buckets(buckets)?;
+        } else if line.starts_with(' ') || line.is_empty() || line.ends_with(": No recorded values") {
+            // The last interval and the quantiles of a histogram, or a histogram that Envoy has not merged yet.
+        } else if let Some(name) = line.strip_suffix(':') {
+            name.clone_into(&mut self.histogram);
+        } else {
+            let (name, value) = line.rsplit_once(": ")?;
+            self.number(name, value.parse().ok()?);
+        }
+        Some(())
+    }
+
     fn number(&mut self, name: &str, value: u64) {
-        let Some((Total { open, counts, .. }, metric)) = find(&mut self.totals, name) else {
+        let Some((Total { closed, counts, .. }, metric)) = find(&mut self.totals, name) else {
             return;
         };
         let number = match metric {
@@ -99,25 +135,26 @@ impl Reading {
             "upstream_cx_none_healthy" => &mut counts.no_endpoint,
             "upstream_cx_tx_bytes_total" => &mut counts.sent_bytes,
             "upstream_cx_rx_bytes_total" => &mut counts.received_bytes,
-            "upstream_cx_active" => open,
+            "upstream_cx_destroy" => closed,
             _ => return,
         };
         *number = number.saturating_add(value);
     }
 
     /// `LOWER_BOUND,WIDTH:COUNT, …`, since Envoy's start.
-    fn buckets(&mut self, buckets: &str) {
+    fn buckets(&mut self, buckets: &str) -> Option<()> {
         let Some((total, metric)) = find(&mut self.totals, &self.histogram) else {
-            return;
+            return Some(());
         };
         // The time to connect is that of a call only where there are no requests.
         if (metric == "upstream_rq_time") != (total.counts.requests > 0) {
-            return;
+            return Some(());
         }
-        let parse = |bucket: &str| Some((bucket.split_once(',')?.0.parse().ok()?, bucket.rsplit_once(':')?.1.parse().ok()?));
-        for (milliseconds, calls) in buckets.split(", ").filter_map(parse) {
-            total.counts.latency.count(milliseconds, calls);
+        for bucket in buckets.split(", ").filter(|bucket| !bucket.is_empty()) {
+            let milliseconds = bucket.split_once(',')?.0.parse().ok()?;
+            total.counts.latency.count(milliseconds, bucket.rsplit_once(':')?.1.parse().ok()?);
         }
+        Some(())
     }
 }
 
@@ -141,7 +178,8 @@ mod tests {
     /// As Envoy 1.40 answers.
     const ANSWER: &str = "\
 cluster.kri_msvc_default_west__backend_http.external.upstream_rq_completed: 7
-cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
+cluster.kri_msvc_default_west__backend_http.upstream_cx_destroy: 2
+cluster.kri_msvc_default_west__backend_http.upstream_cx_total: 3
 cluster.kri_msvc_default_west__backend_http.upstream_rq_5xx: 2
 cluster.kri_msvc_default_west__backend_http.upstream_rq_completed: 7
 cluster.kri_msvc_default_west__db_5432.upstream_cx_total: 3
@@ -158,10 +196,23 @@ cluster.kri_msvc_default_west__db_5432.upstream_cx_connect_ms:
   intervals=
 ";
 
-    fn parse(text: &str) -> Totals {
+    fn try_parse(text: &str) -> Result<Totals, Error> {
         let mut reading = Reading::default();
         text.lines().for_each(|line| reading.line(line));
-        reading.totals
+        reading.finish()
+    }
+
+    fn parse(text: &str) -> Totals {
+        try_parse(text).unwrap()
+    }
+
+    #[test]
+    fn a_line_in_an_unknown_form_is_an_error_that_quotes_it() {
+        for line in [r#"{"stats":[]}"#, "cluster.kri_a.upstream_cx_total: many", "  totals=1..2=3"] {
+            let text = format!("cluster.kri_a.upstream_cx_connect_ms:\n{line}\n");
+            let error = try_parse(&text).unwrap_err().to_string();
+            assert!(error.contains(&format!("{line:?}")), "{error}");
+        }
     }
 
     #[test]
@@ -169,7 +220,7 @@ cluster.kri_msvc_default_west__db_5432.upstream_cx_connect_ms:
         let totals = parse(ANSWER);
         assert_eq!(totals.len(), 2);
         let http = &totals["kri_msvc_default_west__backend_http"];
-        assert_eq!((http.open, http.counts.requests, http.counts.status_5xx), (1, 7, 2));
+        assert_eq!((http.open(), http.counts.requests, http.counts.status_5xx), (1, 7, 2));
         assert_eq!((http.counts.latency.calls(), http.counts.latency.quantile(0.99)), (7, Some(12.0)));
         let tcp = &totals["kri_msvc_default_west__db_5432"];
         assert_eq!((tcp.counts.calls(), tcp.counts.latency.calls()), (3, 3));

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tracing::warn;
 use ursa_runtime::lease::within;
 use ursa_runtime::{Backoff, CancellationToken};
 use ursa_traffic::report::{Cluster, Received, Report, limit};
@@ -26,9 +27,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const REMIND: u64 = 10;
 /// What a control plane may ask for.
 const LONGEST: Duration = Duration::from_secs(30);
-/// The pause is this many times as long as reading took, nearly all of which is work of Envoy's main thread: 0.1 ms for each cluster. A larger
+/// The pause is this many times as long as reading took, nearly all of which is work of Envoy's main thread: 0.08 ms for each cluster. A larger
 /// factor saves processor time and delays reports: see "Counting calls" in `docs/benchmarks.md`.
-const SHARE: u32 = 150;
+const SHARE: u32 = 180;
 /// For the answer to a report.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// An answer has some bytes.
@@ -51,6 +52,8 @@ pub struct Traffic {
     report: Report,
     token: Token,
     state: State,
+    /// The log says already that Envoy's statistics cannot be read.
+    has_warned: bool,
 }
 
 /// What was reported, and what is on its way.
@@ -73,15 +76,15 @@ impl State {
         let clusters = now.iter().filter_map(|(name, total)| {
             let before = self.known.get(name);
             let counts = total.since(before.unwrap_or(&Total::default()));
-            is_due |= !counts.is_empty() || before.is_some_and(|before| before.open != total.open);
-            (!counts.is_empty() || total.open > 0).then(|| Cluster {
+            is_due |= !counts.is_empty() || before.is_some_and(|before| before.open() != total.open());
+            (!counts.is_empty() || total.open() > 0).then(|| Cluster {
                 name: name.clone(),
-                open: total.open,
+                open: total.open(),
                 counts,
             })
         });
         let clusters = limit(clusters.collect());
-        if !is_due || clusters.is_empty() && self.known.values().all(|total| total.open == 0) {
+        if !is_due || clusters.is_empty() && self.known.values().all(|total| total.open() == 0) {
             return;
         }
         self.number += 1;
@@ -109,6 +112,7 @@ impl Traffic {
             report,
             token,
             state: State::default(),
+            has_warned: false,
         }
     }
 
@@ -157,7 +161,12 @@ impl Exchange for Traffic {
             if self.state.unconfirmed.is_none() {
                 match counters::read(admin).await {
                     Ok(totals) => self.state.next(totals, begun),
-                    Err(error) => return error.into(),
+                    Err(error) => {
+                        if matches!(error, crate::admin::Error::Line { .. }) && !std::mem::replace(&mut self.has_warned, true) {
+                            warn!(%error, "calls are not counted: use the Envoy of this release");
+                        }
+                        return error.into();
+                    }
                 }
             }
             // The shorter one of two: a reading may have waited for other work of Envoy.
