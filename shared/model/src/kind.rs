@@ -13,6 +13,7 @@ use crate::{
 };
 
 pub mod access_role;
+pub mod ca_rotation;
 pub mod caller;
 pub mod common;
 pub mod config;
@@ -46,6 +47,7 @@ pub mod mesh_trace;
 pub mod mesh_traffic_permission;
 pub mod mesh_trust;
 pub mod mesh_zone_address;
+pub mod rollout;
 pub mod secret;
 pub mod telemetry;
 pub mod workload;
@@ -385,6 +387,10 @@ kinds! {
     MeshGlobalRateLimit(mesh_global_rate_limit::MeshGlobalRateLimit), "meshglobalratelimits",
         ["Mesh Global Rate Limit", "Mesh Global Rate Limits"], {
         short: "mgrl", flags: POLICY, is_ours: true, policy: Some(PolicyInfo::RULES) };
+    Rollout(rollout::Rollout), "rollouts", ["Rollout", "Rollouts"], {
+        flags: OWN, hashed: false, is_ours: true, has_status: true, read_only: true };
+    CaRotation(ca_rotation::CaRotation), "carotations", ["CA Rotation", "CA Rotations"], {
+        flags: G2Z, hashed: false, is_ours: true, read_only: true };
 }
 
 impl Kind {

@@ -285,6 +285,11 @@ impl CertificateAuthority {
         text::moment(&self.not_after)
     }
 
+    /// From when until when it can issue.
+    pub fn validity(&self) -> (OffsetDateTime, OffsetDateTime) {
+        (self.not_before, self.not_after)
+    }
+
     /// Can it issue at that time?
     ///
     /// # Errors

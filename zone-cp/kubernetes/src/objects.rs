@@ -70,12 +70,12 @@ struct Stored {
     owner: Option<ResourceKey>,
 }
 
-/// The kinds that a zone stores: all but the tokens of machines, which are valid for an hour.
+/// The kinds that a zone stores: all but the tokens of machines, which are valid for an hour, and the global's rollouts.
 pub(super) fn kinds() -> impl Iterator<Item = Kind> {
     kind::ALL
         .iter()
         .copied()
-        .filter(|kind| kind.descriptor().tier_zone == Tier::Durable && *kind != Kind::Enrolment)
+        .filter(|kind| kind.descriptor().tier_zone == Tier::Durable && !matches!(kind, Kind::Enrolment | Kind::Rollout))
 }
 
 /// The type of secrets in Kubernetes; `None` for other kinds.

@@ -316,7 +316,7 @@ fn authority(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, found: 
     {
         return Ok(Authority::Ready(ca));
     }
-    if !identity::creates_trust(&identity.spec) {
+    if !identity.spec.creates_trust() {
         return Err(Failure {
             step: Step::DependenciesReady,
             reason: "NoMeshTrust",

@@ -4,7 +4,7 @@ use ursa_model::{
     Resource,
     kind::{
         dataplane::Dataplane,
-        mesh_identity::{MeshIdentity, MeshIdentityStatus, TrustCreation},
+        mesh_identity::{MeshIdentity, MeshIdentityStatus},
     },
     template,
 };
@@ -55,15 +55,6 @@ pub fn spiffe_id(identity: &Parsed<MeshIdentity>, zone: &str, dataplane: &Parsed
 /// Whether the path names the workload, so that the proxy's token must be bound to one (Kuma: `pkg/xds/auth/universal/authenticator.go`).
 pub fn uses_workload(identity: &MeshIdentity) -> bool {
     path_template(identity).is_none_or(|path| path.contains(".Workload"))
-}
-
-/// A MeshTrust is made of its CA.
-pub fn creates_trust(identity: &MeshIdentity) -> bool {
-    identity
-        .provider
-        .as_ref()
-        .and_then(|p| p.bundled.as_ref())
-        .is_some_and(|b| b.mesh_trust_creation.unwrap_or(TrustCreation::Enabled) == TrustCreation::Enabled)
 }
 
 /// Names of the secrets that hold the CA which this zone generates: certificate and key. Source: Kuma,

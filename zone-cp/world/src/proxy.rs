@@ -47,6 +47,8 @@ pub struct IssuedSvid {
     pub key_pem: String,
     /// Serial number in hexadecimal: tells certificates apart without looking at keys.
     pub serial: String,
+    /// Of the CA that has issued it.
+    pub ca: ursa_pki::trust::Fingerprint,
     /// Seconds since the Unix epoch.
     pub not_before: i64,
     pub not_after: i64,

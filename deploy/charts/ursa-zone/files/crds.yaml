@@ -4947,6 +4947,61 @@ kind: CustomResourceDefinition
 metadata:
   annotations:
     helm.sh/resource-policy: keep
+  name: carotations.kuma.io
+spec:
+  group: kuma.io
+  names:
+    categories:
+    - kuma
+    kind: CaRotation
+    listKind: CaRotationList
+    plural: carotations
+    singular: carotation
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .metadata.labels.kuma\.io/mesh
+      name: Mesh
+      type: string
+    - jsonPath: .metadata.labels.kuma\.io/origin
+      name: Origin
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: CA Rotation
+        properties:
+          spec:
+            properties:
+              id:
+                type: string
+              ignoreOfflineProxies:
+                type: boolean
+              issuing:
+                additionalProperties:
+                  type: string
+                type: object
+              step:
+                description: One of Trust, Issue, Retire, Done, Aborted
+                type: string
+              without:
+                items:
+                  type: string
+                type: array
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+        type: object
+    served: true
+    storage: true
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
   name: containerpatches.kuma.io
 spec:
   group: kuma.io

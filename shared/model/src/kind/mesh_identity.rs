@@ -157,6 +157,20 @@ impl MeshIdentity {
         let ca = self.provider.as_ref()?.bundled.as_ref()?.ca.as_ref()?;
         Some((inline(ca.certificate.as_ref())?, inline(ca.private_key.as_ref())?))
     }
+
+    /// Whether each zone makes its own CA for it.
+    pub fn generates_ca(&self) -> bool {
+        let provider = self.provider.as_ref().filter(|provider| provider.kind == ProviderType::Bundled);
+        provider
+            .and_then(|provider| provider.bundled.as_ref())
+            .is_some_and(|bundled| bundled.ca.is_none())
+    }
+
+    /// Whether each zone makes a MeshTrust of its CA.
+    pub fn creates_trust(&self) -> bool {
+        let bundled = self.provider.as_ref().and_then(|provider| provider.bundled.as_ref());
+        bundled.is_some_and(|bundled| bundled.mesh_trust_creation.unwrap_or(TrustCreation::Enabled) == TrustCreation::Enabled)
+    }
 }
 
 impl Spec for MeshIdentity {

@@ -6,10 +6,7 @@ use ursa_model::kind::{dataplane::Dataplane, mesh_identity::MeshIdentity};
 use ursa_policy::{Parsed, identity::selecting};
 
 use super::MeshWorld;
-use crate::{
-    authority::{Authority, Failure, local_trust},
-    identity::creates_trust,
-};
+use crate::authority::{Authority, Failure, local_trust};
 
 impl MeshWorld {
     /// All identities in force that select the proxy, the one that issues first: most labels, then the smallest name.
@@ -27,7 +24,7 @@ impl MeshWorld {
         };
         // The zone makes the MeshTrust of an identity before the first certificate, and keeps it. Where the operator makes it, nothing tells.
         let bundled = identity.spec.provider.as_ref().and_then(|provider| provider.bundled.as_ref());
-        let may_have_issued = local_trust(&self.trusts, identity).is_some() || (bundled.is_some() && !creates_trust(&identity.spec));
+        let may_have_issued = local_trust(&self.trusts, identity).is_some() || (bundled.is_some() && !identity.spec.creates_trust());
         (!may_have_issued).then_some(failure)
     }
 }

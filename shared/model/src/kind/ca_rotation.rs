@@ -1,0 +1,71 @@
+//! CaRotation: tells the zones how far to go in replacing the CAs that they have generated for a MeshIdentity. It has the name of that identity.
+//! A kind of our own. The global control plane writes it, and moves it on when the zones report that it is safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::Spec;
+use crate::{labels::is_label_value, validate::Violations};
+
+/// On the Secrets of a CA: the id of the rotation that has made it.
+pub const LABEL: &str = "ursa.io/ca-rotation";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CaRotation {
+    /// Differs from that of each earlier rotation.
+    pub id: String,
+    pub step: Step,
+    /// Zones that shall issue with their new CA, each with the fingerprint of the root that all proxies trust.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub issuing: BTreeMap<String, String>,
+    /// Zones that take no part, and that nobody waits for.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without: BTreeSet<String>,
+    /// Nobody waits for proxies that are offline.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_offline_proxies: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    /// Each zone makes a new CA, and adds its root to its MeshTrust.
+    #[default]
+    Trust,
+    /// The zones in `issuing` replace their CA by the new one.
+    Issue,
+    /// Each zone removes its old root from its MeshTrust.
+    Retire,
+    Done,
+    /// Zones drop a new CA that does not issue yet. The others keep both roots.
+    Aborted,
+}
+
+impl Step {
+    pub fn is_active(self) -> bool {
+        !matches!(self, Self::Done | Self::Aborted)
+    }
+}
+
+impl CaRotation {
+    /// Its step, in a sentence.
+    pub fn describe(&self) -> String {
+        match self.step {
+            Step::Trust => "step 1 of 3: each zone makes a new CA, and all proxies get its root".to_owned(),
+            Step::Issue if self.issuing.len() == 1 => "step 2 of 3: 1 zone issues certificates with its new CA".to_owned(),
+            Step::Issue => format!("step 2 of 3: {} zones issue certificates with their new CAs", self.issuing.len()),
+            Step::Retire => "step 3 of 3: no proxy has an old certificate, and the old roots are removed".to_owned(),
+            Step::Done => "done: the new CAs issue, and the old roots are gone".to_owned(),
+            Step::Aborted => "aborted: zones that use their new CA keep it, and the old roots stay".to_owned(),
+        }
+    }
+}
+
+impl Spec for CaRotation {
+    fn validate(&self, out: &mut Violations) {
+        if self.id.is_empty() || !is_label_value(&self.id) {
+            out.add("id", "must be a label value, and not empty");
+        }
+    }
+}

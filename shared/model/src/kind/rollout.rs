@@ -1,0 +1,178 @@
+//! Rollout: changes of resources that reach the zones in waves. A kind of our own, which only the global control plane has.
+//!
+//! The stored resources stay as they are while it runs: zones whose wave has begun are sent its changes in their place. The last step writes the
+//! changes as one changeset.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Kind, Spec, common::validate_len};
+use crate::{Labels, Resource, ResourceKey, Timestamp, duration::GoDuration, validate::Violations};
+
+/// All proxies of a zone, in per cent.
+pub const WHOLE: u8 = 100;
+/// Most resources of one rollout.
+pub const MAX_CHANGES: usize = 200;
+/// Most waves of one rollout.
+pub const MAX_WAVES: usize = 32;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Rollout {
+    pub changes: Vec<Change>,
+    /// The last one has all zones.
+    pub waves: Vec<Wave>,
+    /// How long each wave is watched.
+    pub bake: GoDuration,
+    /// Calls that a wave needs to pass.
+    pub min_calls: u64,
+    /// Gates that do not stop it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ignore: BTreeSet<Gate>,
+}
+
+/// One resource of the rollout's mesh, as it shall be.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Change {
+    #[serde(rename = "type")]
+    pub kind: Kind,
+    pub name: String,
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub labels: Labels,
+    /// `None`: the resource is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec: Option<Value>,
+    /// The revision that wrote the stored resource. `None`: the resource is new.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<u64>,
+}
+
+/// Zones that get the changes together.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wave {
+    /// Empty: all zones, also those that join later.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub zones: BTreeSet<String>,
+    /// Per cent of the proxies of each zone: see [`crate::share`].
+    pub percent: u8,
+}
+
+/// A reason to stop a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Gate {
+    /// More calls end with a status from 500 to 599, or without an answer.
+    Failed,
+    /// More calls end with a status from 400 to 499.
+    Refused,
+    /// Calls take longer.
+    Slow,
+    /// Fewer calls reach a service.
+    Volume,
+    /// An Envoy refuses its configuration.
+    Config,
+    /// Proxies disconnect.
+    Proxies,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    Running,
+    /// No further wave begins. The gates can still take it back.
+    Paused,
+    Succeeded,
+    /// A gate ended it.
+    TakenBack,
+    /// A person ended it.
+    #[default]
+    Aborted,
+}
+
+impl Phase {
+    /// Whether zones are sent its changes in place of the stored resources.
+    pub fn is_active(self) -> bool {
+        matches!(self, Self::Running | Self::Paused)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct RolloutStatus {
+    pub phase: Phase,
+    /// The newest wave that has begun. The first is 1.
+    pub wave: usize,
+    /// What happened last, and why.
+    pub message: String,
+    /// When the wave began (RFC 3339). Its calls are compared with those before this time.
+    pub wave_started: String,
+    /// When the bake time began (RFC 3339). `None`: the zones of the wave do not have the changes yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watched_since: Option<String>,
+    /// Of the proxies that have the changes, those that were connected when the wave began.
+    pub proxies: u64,
+    /// How often these had refused a configuration by then.
+    pub rejections: u64,
+}
+
+impl RolloutStatus {
+    pub fn wave_started(&self) -> Timestamp {
+        Timestamp::parse_rfc3339(&self.wave_started).unwrap_or_default()
+    }
+
+    pub fn watched_since(&self) -> Option<Timestamp> {
+        Timestamp::parse_rfc3339(self.watched_since.as_deref()?)
+    }
+}
+
+/// Spec and status of a stored Rollout that has not ended.
+pub fn active(resource: &Resource) -> Option<(Rollout, RolloutStatus)> {
+    let status: RolloutStatus = resource.status().ok()?;
+    status.phase.is_active().then(|| Some((resource.spec().ok()?, status)))?
+}
+
+/// Whether a rollout can change resources of this kind. Identities and secrets are excluded: zones with different ones cannot call each other.
+pub fn can_change(kind: Kind) -> bool {
+    let others = [
+        Kind::MeshExternalService,
+        Kind::MeshMultiZoneService,
+        Kind::MeshOpenTelemetryBackend,
+    ];
+    kind.descriptor().policy.is_some() || others.contains(&kind)
+}
+
+/// Per cent of the proxies of a zone that have the changes once these waves have begun.
+pub fn percent_in(waves: &[Wave], zone: &str) -> u8 {
+    let own = waves.iter().filter(|wave| wave.zones.is_empty() || wave.zones.contains(zone));
+    own.map(|wave| wave.percent).max().unwrap_or(0)
+}
+
+impl Rollout {
+    /// The first `count` waves.
+    pub fn first_waves(&self, count: usize) -> &[Wave] {
+        self.waves.get(..count).unwrap_or(&self.waves)
+    }
+}
+
+impl Change {
+    pub fn key(&self, mesh: &str) -> Option<ResourceKey> {
+        ResourceKey::new(self.kind, mesh, &self.name).ok()
+    }
+
+    /// The resource as it shall be. `None`: it is deleted.
+    pub fn resource(&self, mesh: &str) -> Option<Resource> {
+        Some(Resource::unstored(self.key(mesh)?, self.labels.clone(), self.spec.clone()?))
+    }
+}
+
+impl Spec for Rollout {
+    fn validate(&self, out: &mut Violations) {
+        validate_len("changes", &self.changes, MAX_CHANGES, out);
+        validate_len("waves", &self.waves, MAX_WAVES, out);
+        if self.waves.last().is_none_or(|last| !last.zones.is_empty() || last.percent != WHOLE) {
+            out.add("waves", "the last wave must have all zones");
+        }
+    }
+}
