@@ -21,6 +21,7 @@ pub mod read;
 pub mod resource;
 pub mod role;
 mod schema;
+pub mod share;
 pub mod sni;
 pub mod template;
 pub mod validate;

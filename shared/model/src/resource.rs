@@ -219,6 +219,12 @@ impl Resource {
             .unwrap_or_else(|| self.name())
     }
 
+    /// What the proxy of a Dataplane runs: by its label, or if it has none, its own name.
+    pub fn workload(&self) -> &str {
+        let named = self.label(labels::WORKLOAD).filter(|workload| !workload.is_empty());
+        named.unwrap_or_else(|| self.display_name())
+    }
+
     pub fn label(&self, key: &str) -> Option<&str> {
         self.labels.get(key).map(String::as_str)
     }

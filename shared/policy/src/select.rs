@@ -14,6 +14,7 @@ use ursa_model::{
         dataplane::Dataplane,
     },
     labels,
+    share::Share,
 };
 
 use crate::parsed::Parsed;
@@ -48,7 +49,7 @@ pub fn is_shadow(policy: &Resource) -> bool {
 /// Does not look at [`is_shadow`].
 pub fn selects(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed<Dataplane>) -> Result<Selected, UnsupportedTarget> {
     let proxy = &dataplane.resource;
-    if !same_zone(policy, proxy) || !same_namespace(policy, proxy) {
+    if !same_zone(policy, proxy) || !same_namespace(policy, proxy) || Share::of(policy).is_some_and(|share| !share.contains(proxy)) {
         return Ok(Selected::default());
     }
     let gateway = dataplane.spec.networking.gateway.is_some();
@@ -104,7 +105,7 @@ fn same_namespace(policy: &Resource, proxy: &Resource) -> bool {
 }
 
 /// All wanted labels equal the proxy's; a label it lacks equals the empty value, as in Kuma.
-fn has_labels(proxy: &Resource, wanted: &Labels) -> bool {
+pub fn has_labels(proxy: &Resource, wanted: &Labels) -> bool {
     wanted.iter().all(|(key, value)| {
         let have = if key == labels::DISPLAY_NAME {
             proxy.display_name()

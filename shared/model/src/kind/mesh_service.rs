@@ -6,7 +6,11 @@ use super::{
     Spec,
     common::{validate_len, validate_port},
 };
-use crate::{labels::Labels, validate::Violations};
+use crate::{
+    Resource,
+    labels::{DISPLAY_NAME, Labels},
+    validate::Violations,
+};
 
 /// Most ports of a service.
 pub const MAX_PORTS: usize = 256;
@@ -39,6 +43,31 @@ pub struct Selector {
     pub dataplane_ref: Option<DataplaneRef>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dataplane_labels: Option<LabelSelector>,
+}
+
+/// Whether a proxy stands behind a service: it is of the service's zone and its selector fits.
+pub fn is_behind(service: &Resource, selector: &Selector, dataplane: &Resource) -> bool {
+    if service.zone() != dataplane.zone() {
+        return false;
+    }
+    match (&selector.dataplane_ref, &selector.dataplane_labels) {
+        (Some(by_name), _) => dataplane.display_name() == by_name.name,
+        (None, Some(by_labels)) => !by_labels.match_labels.is_empty() && dataplane.matches_labels(&by_labels.match_labels),
+        (None, None) => false,
+    }
+}
+
+impl Selector {
+    /// The first label that it asks for, with its value: the key for an index of Dataplanes.
+    pub fn first_label(&self) -> Option<(&str, &str)> {
+        match (&self.dataplane_ref, &self.dataplane_labels) {
+            (Some(by_name), _) => Some((DISPLAY_NAME, &by_name.name)),
+            (None, by_labels) => {
+                let (label, value) = by_labels.as_ref()?.match_labels.iter().next()?;
+                Some((label, value))
+            }
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

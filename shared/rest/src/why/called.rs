@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ursa_model::kind::mesh_service::is_behind;
 use ursa_model::{
     kind::{
         dataplane::{Dataplane, Inbound, ListenerState, ListenerType},
@@ -18,7 +19,6 @@ use super::{
     mesh::{Connection, MeshState, listed},
     name,
 };
-use crate::inspect::is_behind;
 
 /// Where a call goes once it has left the caller's proxy.
 pub(super) struct Target<'a> {

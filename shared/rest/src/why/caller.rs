@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ursa_model::kind::mesh_service::is_behind;
 use ursa_model::{kind::dataplane::Dataplane, labels, read::nearest};
 use ursa_policy::Parsed;
 
@@ -9,7 +10,6 @@ use super::{
     Finding, Step,
     mesh::{Connection, MeshState, listed},
 };
-use crate::inspect::is_behind;
 
 type Proxies = Vec<Arc<Parsed<Dataplane>>>;
 

@@ -1,0 +1,104 @@
+//! A share of the proxies of a zone. While a rollout's wave is such a share, the zone has both forms of each policy, and a label says which proxies
+//! each form applies to.
+//!
+//! A hash of its name gives every proxy a number from 0 to 99. So a proxy that is in 10 % is in 50 % too, on every control plane.
+
+use std::{fmt, str::FromStr};
+
+use sha2::{Digest, Sha256};
+
+pub use crate::kind::rollout::WHOLE;
+use crate::{Resource, labels::K8S_NAMESPACE};
+
+/// On a policy: `in-10` applies it only to 10 % of the proxies, `out-10` only to the others.
+pub const LABEL: &str = "ursa.io/rollout-share";
+
+/// The value of [`LABEL`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Share {
+    In(u8),
+    Out(u8),
+}
+
+impl Share {
+    /// `None`: the policy applies to all proxies.
+    pub fn of(policy: &Resource) -> Option<Self> {
+        policy.label(LABEL)?.parse().ok()
+    }
+
+    pub fn contains(self, dataplane: &Resource) -> bool {
+        match self {
+            Self::In(0) => false,
+            Self::In(percent) => percent >= WHOLE || number(dataplane) < percent,
+            Self::Out(percent) => !Self::In(percent).contains(dataplane),
+        }
+    }
+}
+
+/// Uses only what is the same in the zone and at the global control plane, where the stored name has a suffix.
+fn number(dataplane: &Resource) -> u8 {
+    let name = format!(
+        "{}.{}",
+        dataplane.display_name(),
+        dataplane.label(K8S_NAMESPACE).unwrap_or_default()
+    );
+    let [a, b, c, d, ..]: [u8; 32] = Sha256::digest(name).into();
+    u8::try_from(u32::from_be_bytes([a, b, c, d]) % u32::from(WHOLE)).unwrap_or(0)
+}
+
+impl fmt::Display for Share {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::In(percent) => write!(f, "in-{percent}"),
+            Self::Out(percent) => write!(f, "out-{percent}"),
+        }
+    }
+}
+
+impl FromStr for Share {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        match text.split_once('-').map(|(side, percent)| (side, percent.parse())) {
+            Some(("in", Ok(percent))) => Ok(Self::In(percent)),
+            Some(("out", Ok(percent))) => Ok(Self::Out(percent)),
+            _ => Err(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{Kind, Labels, ResourceKey, labels::DISPLAY_NAME};
+
+    fn dataplane(stored: &str, name: &str) -> Resource {
+        let labels = Labels::from([(DISPLAY_NAME.to_owned(), name.to_owned())]);
+        Resource::unstored(ResourceKey::new(Kind::Dataplane, "default", stored).unwrap(), labels, json!({}))
+    }
+
+    #[test]
+    fn every_proxy_is_on_one_side_and_stays_in_a_growing_share() {
+        let mut inside = 0;
+        for name in (0..1000).map(|n| format!("web-{n}")) {
+            let (in_zone, at_global) = (dataplane(&name, &name), dataplane(&format!("{name}-suffix"), &name));
+            let is_in = Share::In(10).contains(&in_zone);
+            assert_eq!(Share::In(10).contains(&at_global), is_in);
+            assert_eq!(Share::Out(10).contains(&in_zone), !is_in);
+            assert!(!is_in || Share::In(50).contains(&in_zone));
+            assert!(Share::In(WHOLE).contains(&in_zone) && !Share::In(0).contains(&in_zone));
+            inside += usize::from(is_in);
+        }
+        assert!((70..130).contains(&inside), "{inside}");
+    }
+
+    #[test]
+    fn the_label_is_read_as_it_is_written() {
+        for share in [Share::In(1), Share::Out(99)] {
+            assert_eq!(share.to_string().parse(), Ok(share));
+        }
+        assert!(["", "in", "in-x", "half-50"].iter().all(|text| text.parse::<Share>().is_err()));
+    }
+}
