@@ -40,6 +40,15 @@ impl Query {
         self.0.iter().find(|(k, _)| k == name).map_or("", |(_, v)| v)
     }
 
+    /// A parameter that is `true` or `false`. Without it, `false`.
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
+        match self.first(name) {
+            "" | "false" => Ok(false),
+            "true" => Ok(true),
+            _ => Err(Error::bad_request(format_args!("{name} must be true or false"))),
+        }
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(|(name, _)| name.as_str())
     }

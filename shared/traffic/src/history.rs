@@ -208,7 +208,8 @@ pub fn rows(minutes: Vec<(u64, Flow)>) -> BTreeMap<Key, Sums> {
 #[derive(Debug)]
 pub struct Reading {
     query: Query,
-    now: u64,
+    /// The end of the window.
+    until: u64,
     /// The tier to read.
     pub tier: Tier,
     /// The begin of the first row to read. The window is rounded up to whole rows, or to whole steps.
@@ -224,11 +225,13 @@ impl Reading {
             None if query.window > FROM_MINUTES => Tier::Hours,
             _ => Tier::Minutes,
         };
-        let from = now.saturating_sub(query.window.min(tier.kept()));
+        // A window in the past has only whole rows.
+        let until = query.ago.map_or(now, |ago| tier.begin(now.saturating_sub(ago)));
+        let from = until.saturating_sub(query.window.min(tier.kept()));
         Self {
             from: from - from % query.step.unwrap_or(0).max(tier.length()),
             query,
-            now,
+            until,
             tier,
             sums: Sums::default(),
             steps: BTreeMap::new(),
@@ -245,7 +248,7 @@ impl Reading {
 
     /// Takes a flow of the row, or of the unsaved minute, that begins then.
     pub fn add(&mut self, begin: u64, flow: Flow) {
-        if begin < self.from || !self.query.wants(&flow.edge) {
+        if begin < self.from || (self.query.ago.is_some() && begin >= self.until) || !self.query.wants(&flow.edge) {
             return;
         }
         match self.query.step {
@@ -270,8 +273,9 @@ impl Reading {
             ..flow
         });
         Window {
-            until: self.now,
-            seconds: self.now.saturating_sub(self.from.max(since)).max(1),
+            zone: String::new(),
+            until: self.until,
+            seconds: self.until.saturating_sub(self.from.max(since)).max(1),
             flows: flows.collect(),
             steps: self.steps,
             findings: None,

@@ -70,6 +70,9 @@ pub struct Ledger {
 /// The traffic of some time: what a zone tells the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Window {
+    /// The zone whose proxies made the calls.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub zone: String,
     /// Seconds since 1970.
     pub until: u64,
     pub seconds: u64,
@@ -146,9 +149,11 @@ impl Series {
         record(&mut self.unsaved, LONG_STEP, KEPT, now, counts);
     }
 
-    fn sum(&self, from: u64) -> Counts {
+    /// The sum of the steps that begin within `begins`.
+    fn sum(&self, begins: Range<u64>) -> Counts {
         let mut sum = Counts::default();
-        for step in self.recent.iter().rev().take_while(|step| step.begin >= from) {
+        let recent = self.recent.iter().rev().take_while(|step| step.begin >= begins.start);
+        for step in recent.filter(|step| step.begin < begins.end) {
             sum.add(&step.counts);
         }
         sum
@@ -283,7 +288,7 @@ impl Ledger {
     pub fn counts(&self, edge: &Edge, now: u64, seconds: u64) -> Counts {
         self.edges
             .get(edge)
-            .map_or_else(Counts::default, |series| series.sum(now.saturating_sub(seconds)))
+            .map_or_else(Counts::default, |series| series.sum(now.saturating_sub(seconds)..u64::MAX))
     }
 
     /// Proxies that report.
@@ -294,22 +299,36 @@ impl Ledger {
     /// The traffic of the last `seconds`, at most [`RECENT`], of the edges that are wanted.
     pub fn window(&self, now: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
         let seconds = seconds.clamp(STEP, RECENT);
-        let from = now.saturating_sub(seconds);
-        let open = self.open(now);
-        let flows = self.edges.iter().filter(|(edge, _)| wanted(edge)).map(|(edge, series)| Flow {
-            edge: Edge::clone(edge),
-            open: open.get(edge.as_ref()).copied().unwrap_or(0),
-            counts: series.sum(from),
-            identities: series.identities.clone(),
-        });
-        let mut flows: Vec<Flow> = flows.filter(|flow| flow.open > 0 || !flow.counts.is_empty()).collect();
-        flows.sort_by(|a, b| a.edge.cmp(&b.edge));
+        let flows = self.flows(now.saturating_sub(seconds)..u64::MAX, &self.open(now), wanted);
         Window {
             until: now,
             seconds,
             flows,
             ..Window::default()
         }
+    }
+
+    /// The traffic of the `seconds` before `until`, as far as it is [`RECENT`]. It has no call that was reported after `until`.
+    pub fn window_until(&self, until: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
+        let until = until - until % STEP;
+        Window {
+            until,
+            seconds,
+            flows: self.flows(until.saturating_sub(seconds)..until, &HashMap::new(), wanted),
+            ..Window::default()
+        }
+    }
+
+    fn flows(&self, begins: Range<u64>, open: &HashMap<&Edge, u64>, wanted: impl Fn(&Edge) -> bool) -> Vec<Flow> {
+        let flows = self.edges.iter().filter(|(edge, _)| wanted(edge)).map(|(edge, series)| Flow {
+            edge: Edge::clone(edge),
+            open: open.get(edge.as_ref()).copied().unwrap_or(0),
+            counts: series.sum(begins.clone()),
+            identities: series.identities.clone(),
+        });
+        let mut flows: Vec<Flow> = flows.filter(|flow| flow.open > 0 || !flow.counts.is_empty()).collect();
+        flows.sort_by(|a, b| a.edge.cmp(&b.edge));
+        flows
     }
 }
 

@@ -32,6 +32,9 @@ pub struct Query {
     pub to: Option<Box<Callee>>,
     /// Seconds.
     pub window: u64,
+    /// The window ends so many seconds before now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ago: Option<u64>,
     /// Sums for each step of so many seconds are wanted, in place of edges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<u64>,
@@ -49,6 +52,7 @@ impl Default for Query {
             from: None,
             to: None,
             window: WINDOW,
+            ago: None,
             step: None,
             alarms: false,
         }
@@ -61,7 +65,7 @@ impl Query {
 
     /// Whether the answer comes from the zone's disk.
     pub fn needs_history(&self) -> bool {
-        !self.alarms && (self.step.is_some() || self.window > RECENT)
+        !self.alarms && (self.step.is_some() || self.window.saturating_add(self.ago.unwrap_or(0)) > RECENT)
     }
 
     pub fn wants(&self, edge: &Edge) -> bool {
@@ -231,7 +235,7 @@ fn ratio(part: u64, whole: u64) -> f64 {
 }
 
 impl Figures {
-    pub(crate) fn of(counts: &Counts, open: u64, seconds: u64) -> Self {
+    pub fn of(counts: &Counts, open: u64, seconds: u64) -> Self {
         let (calls, failed, refused) = (counts.calls(), counts.failed(), counts.refused());
         let quantile = |share| counts.latency.quantile(share).map(f64::trunc);
         let latency = quantile(0.5).zip(quantile(0.95)).zip(quantile(0.99));

@@ -145,7 +145,7 @@ impl Traffic {
         Caller {
             zone: self.zone.to_string(),
             namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
-            workload: workload(dataplane).to_owned(),
+            workload: dataplane.workload().to_owned(),
         }
     }
 
@@ -214,15 +214,29 @@ impl Traffic {
         if !self.is_enabled {
             return Err(missing("its setting traffic.enabled is false".to_owned()));
         }
-        if query.alarms {
-            return Ok(self.findings(world, query));
-        }
-        if !query.needs_history() {
-            return Ok(self.ledger.lock().window(seconds(), query.window, |edge| query.wants(edge)));
-        }
-        let read = within(READ, self.archive.read(query, seconds())).await;
-        let read = read.map_err(|_| missing("its history was not read in time: ask for one service, or for steps of hours".to_owned()))?;
-        read.map_err(|error| missing(format!("its history cannot be read: {error}")))
+        let window = if query.alarms {
+            self.findings(world, query)
+        } else if query.needs_history() {
+            let read = within(READ, self.archive.read(query, seconds())).await;
+            let read =
+                read.map_err(|_| missing("its history was not read in time: ask for one service, or for steps of hours".to_owned()))?;
+            read.map_err(|error| missing(format!("its history cannot be read: {error}")))?
+        } else {
+            self.recent(query)
+        };
+        let zone = self.zone.to_string();
+        Ok(Window { zone, ..window })
+    }
+
+    /// The answer from memory. It covers no time before the start of this process, which would look like a time without calls.
+    fn recent(&self, query: &Query) -> Window {
+        let (now, ledger, wanted) = (seconds(), self.ledger.lock(), |edge: &Edge| query.wants(edge));
+        let mut window = match query.ago {
+            Some(ago) => ledger.window_until(now.saturating_sub(ago), query.window, wanted),
+            None => ledger.window(now, query.window, wanted),
+        };
+        window.seconds = window.seconds.min(window.until.saturating_sub(self.archive.started)).max(1);
+        window
     }
 
     /// Shows the counts of all calls beside the other metrics of this control plane.
@@ -333,12 +347,6 @@ fn subject(world: &World, alarm: &Alarm) -> Subject {
         .filter(|_| kind == Kind::MeshService)
         .map_or(service.name.as_str(), |stored| stored.name());
     Subject::named(kind, &alarm.mesh, name)
-}
-
-/// What a proxy runs: by its label, or if it has none, its own name.
-fn workload(dataplane: &Resource) -> &str {
-    let named = dataplane.label(labels::WORKLOAD).filter(|workload| !workload.is_empty());
-    named.unwrap_or_else(|| dataplane.display_name())
 }
 
 #[cfg(test)]

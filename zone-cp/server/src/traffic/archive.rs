@@ -22,7 +22,7 @@ pub(super) struct Archive {
     local: Option<Local>,
     max_bytes: u64,
     /// When this process began to count.
-    started: u64,
+    pub(super) started: u64,
     rows: tokio::sync::Mutex<Rows>,
 }
 
