@@ -72,6 +72,10 @@ reasons! {
     CertificateNotIssued: Warning,
     /// A proxy that is connected has a certificate that ended.
     CertificateExpired: Warning,
+    /// A CA has passed half of its life.
+    CaAging: Warning,
+    /// A CA rotation has taken a step.
+    CaRotationProgressed: Normal,
     ZoneOnline: Normal,
     ZoneOffline: Warning,
     /// In a zone: an ingress of another zone does not answer.
@@ -110,6 +114,16 @@ reasons! {
     CallsSlow: Warning,
     /// Calls are as usual again.
     CallsWell: Normal,
+    /// A wave of a rollout has begun, or is watched again.
+    RolloutProgressed: Normal,
+    /// A rollout waits for a person.
+    RolloutPaused: Warning,
+    /// The changes of a rollout are stored for all zones.
+    RolloutSucceeded: Normal,
+    /// A gate has ended a rollout.
+    RolloutTakenBack: Warning,
+    /// A person has ended a rollout.
+    RolloutAborted: Normal,
     /// Events were not kept.
     EventsLost: Warning,
 }

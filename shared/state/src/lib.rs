@@ -29,6 +29,7 @@ pub mod recovery;
 mod requests;
 pub mod snapshot;
 pub mod state;
+pub mod survey;
 mod tagged;
 pub mod view;
 pub mod weight;

@@ -7,7 +7,8 @@ use std::{fmt, future::Future, pin::Pin, str::FromStr, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use ursa_model::Resource;
+use serde_json::Value;
+use ursa_model::{Labels, Resource, ResourceKey};
 use ursa_traffic::{Query, Window, picture::Missing};
 
 /// Largest answer, in bytes. The configuration of an Envoy with a thousand clusters and their endpoints is about a third of it.
@@ -40,8 +41,22 @@ pub enum Question {
     /// What the control plane configures, as JSON. `shadow`: as if policies with the label `kuma.io/effect: shadow` were in force; `diff`: with the
     /// difference to what is.
     Config { shadow: bool, diff: bool },
-    /// The traffic of the zone that is asked, as JSON: a [`Window`]. The only question that is about no proxy.
+    /// The traffic of the zone that is asked, as JSON: a [`Window`]. It and the next ones are about no single proxy.
     Traffic(Query),
+    /// What changes of resources would do to the zone's proxies, as JSON: a `ZonePlan` of the module `survey`.
+    Plan { changes: Vec<Planned> },
+    /// The zone's CAs in a mesh, as JSON: a `ZoneAuthorities`.
+    Authorities { mesh: String },
+}
+
+/// A resource as a change would leave it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Planned {
+    pub key: ResourceKey,
+    #[serde(default)]
+    pub labels: Labels,
+    /// `None`: it is deleted.
+    pub spec: Option<Value>,
 }
 
 /// A request to Envoy's admin interface.
@@ -81,7 +96,7 @@ impl Question {
                 logger: Some(logger),
                 level,
             } => ("POST", format!("/logging?{logger}={level}")),
-            Self::Config { .. } | Self::Traffic(_) => return None,
+            Self::Config { .. } | Self::Traffic(_) | Self::Plan { .. } | Self::Authorities { .. } => return None,
         };
         Some(EnvoyRequest {
             method: method.to_owned(),
@@ -93,6 +108,7 @@ impl Question {
     pub fn wants_json(&self) -> bool {
         match self {
             Self::ConfigDump { .. } | Self::Certificates | Self::Config { .. } | Self::Traffic(_) => true,
+            Self::Plan { .. } | Self::Authorities { .. } => true,
             Self::Stats { json, .. } | Self::Clusters { json } => *json,
             Self::LogLevels | Self::SetLogLevel { .. } => false,
         }
@@ -202,6 +218,9 @@ pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, NoAnswer>> + Send>>;
 /// The traffic of each zone, or why it is missing.
 pub type Traffic = Pin<Box<dyn Future<Output = Vec<Result<Window, Missing>>> + Send>>;
 
+/// The name of each zone, with its answer.
+pub type Answers = Pin<Box<dyn Future<Output = Vec<(String, Result<Bytes, NoAnswer>)>> + Send>>;
+
 /// Answers questions about proxies.
 pub trait Respondent: Send + Sync + 'static {
     /// `dataplane`: as it is stored at this control plane.
@@ -209,6 +228,11 @@ pub trait Respondent: Send + Sync + 'static {
 
     /// Of this zone; at a global control plane, of all zones.
     fn traffic(&self, _query: Query) -> Traffic {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Asks this zone; at a global control plane, all zones.
+    fn survey(&self, _question: Question) -> Answers {
         Box::pin(std::future::ready(Vec::new()))
     }
 }

@@ -166,6 +166,10 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
             let window = window.map_err(|missing| missing.reason)?;
             return serde_json::to_vec(&window).map(Bytes::from).map_err(|why| why.to_string());
         }
+        if matches!(question, Question::Plan { .. } | Question::Authorities { .. }) {
+            let (_, answer) = respondent.survey(question).await.pop().ok_or("the zone has no answer")?;
+            return answer.map_err(|why| why.to_string());
+        }
         let kind: Option<Kind> = kind.parse().ok().filter(|kind| *kind == Kind::Dataplane);
         let key = kind.and_then(|kind| ResourceKey::new(kind, &mesh, &name).ok());
         let dataplane = key.and_then(|key| client.parts.source.peek().get(&key).cloned());

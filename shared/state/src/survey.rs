@@ -1,0 +1,171 @@
+//! What zones answer to questions about all their proxies: [`Question::Plan`] and [`Question::Authorities`]. The serialized forms are what control
+//! planes tell each other, and what the REST API shows.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
+use ursa_model::Timestamp;
+use ursa_traffic::picture::Missing;
+
+use crate::question::{Question, Respondent};
+
+/// The answers of the zones, and the zones that gave none.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Survey<T> {
+    pub zones: Vec<T>,
+    pub missing: Vec<Missing>,
+}
+
+impl<T: DeserializeOwned> Survey<T> {
+    pub async fn ask(respondent: &dyn Respondent, question: Question) -> Self {
+        let (mut zones, mut missing) = (Vec::new(), Vec::new());
+        for (zone, answer) in respondent.survey(question).await {
+            match answer.map(|bytes| serde_json::from_slice(&bytes)) {
+                Ok(Ok(answer)) => zones.push(answer),
+                Ok(Err(_)) => missing.push(Missing {
+                    zone,
+                    reason: "its control plane is of another version".to_owned(),
+                }),
+                Err(why) => missing.push(Missing {
+                    zone,
+                    reason: why.to_string(),
+                }),
+            }
+        }
+        Self { zones, missing }
+    }
+}
+
+/// What a change would do to the proxies of a zone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ZonePlan {
+    pub zone: String,
+    pub proxies: usize,
+    /// Those whose configuration would differ.
+    pub changed: usize,
+    /// The largest groups. Lists are cut; the counts beside them are complete.
+    pub groups: Vec<ProxyGroup>,
+    pub group_count: usize,
+    /// Hash of all differences and of the workloads that get them. It stays the same when a workload gets more or fewer proxies.
+    pub digest: String,
+}
+
+/// Proxies whose configurations would differ in the same way.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ProxyGroup {
+    pub mesh: String,
+    pub proxies: Vec<String>,
+    pub proxy_count: usize,
+    pub resources: Vec<ResourceDifference>,
+    pub resource_count: usize,
+    /// What would be left out of their configurations, and is not today.
+    pub warnings: Vec<String>,
+}
+
+/// One listener, route configuration or cluster of Envoy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ResourceDifference {
+    /// `create`, `update` or `delete`.
+    pub operation: String,
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub name: String,
+    /// Only of an update.
+    pub fields: Vec<FieldDifference>,
+    pub field_count: usize,
+}
+
+/// One field, with its values as JSON text. Long ones are cut.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FieldDifference {
+    /// A JSON pointer.
+    pub path: String,
+    pub before: Option<String>,
+    pub after: Option<String>,
+}
+
+/// The certificate authorities of one mesh in one zone, and whether its proxies have what the zone has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ZoneAuthorities {
+    pub zone: String,
+    pub identities: Vec<IdentityAuthority>,
+    /// Fingerprints of all roots that the zone gives to its proxies.
+    pub trusted: BTreeSet<String>,
+    /// Connected proxies that have not accepted their newest configuration yet.
+    pub behind: Proxies,
+    /// Proxies that are not connected, or that refuse part of their configuration.
+    pub offline: Proxies,
+}
+
+/// How many proxies there are, and the first of their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proxies {
+    pub count: usize,
+    pub names: Vec<String>,
+}
+
+impl Proxies {
+    const NAMED: usize = 5;
+
+    pub fn of<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut all = names.into_iter();
+        let names: Vec<String> = all.by_ref().take(Self::NAMED).map(str::to_owned).collect();
+        let count = names.len() + all.count();
+        Self { count, names }
+    }
+}
+
+impl std::fmt::Display for Proxies {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.names.join(", "))?;
+        match self.count.saturating_sub(self.names.len()) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
+/// The CA of one MeshIdentity in one zone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct IdentityAuthority {
+    pub identity: String,
+    /// The zone has made the MeshIdentity.
+    pub is_local: bool,
+    /// The CA that issues. `None`: there is none, and `problem` may say why.
+    pub ca: Option<Authority>,
+    pub problem: Option<String>,
+    /// The CA that a rotation has made, and that does not issue yet.
+    pub next: Option<Authority>,
+    /// Roots that a rotation has replaced are still trusted.
+    pub has_old_roots: bool,
+    /// Connected proxies with a certificate of `ca`, and with one of another CA.
+    pub certificates: usize,
+    pub old_certificates: usize,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Authority {
+    /// SHA-256 of its certificate.
+    pub fingerprint: String,
+    /// RFC 3339.
+    pub not_before: String,
+    pub not_after: String,
+    /// The id of the rotation that has made it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<String>,
+}
+
+impl Authority {
+    /// Whether half of its life is over.
+    pub fn is_aging(&self, now: Timestamp) -> bool {
+        let time = |text: &str| Timestamp::parse_rfc3339(text).unwrap_or_default().0;
+        now.0 >= time(&self.not_before).midpoint(time(&self.not_after))
+    }
+}
