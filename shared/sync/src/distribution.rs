@@ -3,6 +3,9 @@
 //!
 //! Input: catalogs. Output: a [`Distribution`] for each. Pure: no I/O, no clock. A changed resource is mapped and encoded once per class, however
 //! many zones are connected; a stream keeps only a clone of the snapshot that it sent last.
+//!
+//! While rollouts run, zones of one class see different content: [`Distribution::seen_by`]. A step of a rollout counts as a change of its resources,
+//! so sequence numbers and the log hold for every zone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,21 +16,23 @@ use std::{
     },
 };
 
+use parking_lot::Mutex;
 use rpds::RedBlackTreeMapSync;
-use ursa_model::{Kind, ResourceKey, kind::Tier};
+use ursa_model::{
+    Kind, ResourceKey,
+    kind::{ALL, Tier},
+};
 use ursa_state::{Catalog, GlobalRevision, Revision};
 
 use crate::{
     digest::{self, Sum},
-    mapping::{Class, Context, Entry, Problem, Recipient, down::is_enabled, map, trust::Bindings},
+    mapping::{Class, Context, Entry, Problem, Recipient, WireKey, down::is_enabled, map, trust::Bindings},
+    overlay::Overlay,
     peer::Features,
 };
 
 /// Changes that are kept. A stream that is further behind compares two snapshots instead, which is slower and gives the same result.
 const MAX_LOG: usize = 4096;
-
-/// A kind and the name on the wire. The order keeps all names of one kind together.
-pub type WireKey = (Kind, Arc<str>);
 
 /// The digests of one kind, by the features that a peer must have to see the entries.
 type Sums = BTreeMap<Features, Sum>;
@@ -75,6 +80,9 @@ pub struct Distribution {
     log: RedBlackTreeMapSync<u64, Arc<[WireKey]>>,
     /// Changes up to and including this sequence are forgotten.
     floor: u64,
+    overlays: Arc<[Overlay]>,
+    /// The content with overlays, by the percentage of each overlay. Made when a zone needs it, and kept until the next change.
+    overlaid: Arc<Mutex<BTreeMap<Vec<u8>, Self>>>,
 }
 
 impl Distribution {
@@ -86,6 +94,34 @@ impl Distribution {
     /// Sequence number of the last change: equal numbers of one distributor mean equal content.
     pub fn sequence(&self) -> u64 {
         self.sequence
+    }
+
+    /// The snapshot with the changes of the rollouts that have reached the recipient.
+    #[must_use]
+    pub fn seen_by(&self, recipient: &Recipient) -> Self {
+        let percents: Vec<u8> = self.overlays.iter().map(|overlay| overlay.percent_for(recipient)).collect();
+        if percents.iter().all(|percent| *percent == 0) {
+            return self.clone();
+        }
+        let mut overlaid = self.overlaid.lock();
+        let seen = overlaid.entry(percents).or_insert_with_key(|percents| {
+            let mut seen = Self {
+                overlays: Arc::default(),
+                overlaid: Arc::default(),
+                ..self.clone()
+            };
+            let replacements = self
+                .overlays
+                .iter()
+                .zip(percents)
+                .filter_map(|(overlay, percent)| overlay.at(*percent));
+            replacements.flatten().for_each(|(wire, entry)| seen.set(wire, entry.clone()));
+            seen
+        });
+        Self {
+            at: self.at,
+            ..seen.clone()
+        }
     }
 
     pub fn get(&self, key: &WireKey) -> Option<&Arc<Entry>> {
@@ -248,7 +284,7 @@ impl Distributor {
         keep_switched_zones(&mut suspects, &older, catalog);
         self.add_dependants(&mut suspects, catalog);
         self.add_dependants(&mut suspects, &older);
-        suspects.retain(|key| self.class.sends(key.kind()));
+        suspects.retain(|key| self.depends_on(key.kind()));
         if suspects.is_empty() {
             let at = older.durable.at_global();
             return Some(Distribution {
@@ -273,6 +309,10 @@ impl Distributor {
             self.trust = Bindings::of(&catalog);
         }
         let mut touched: BTreeSet<WireKey> = BTreeSet::new();
+        let mut replaced = self.current.overlays.iter().flat_map(Overlay::sources);
+        if suspects.iter().any(|key| key.kind() == Kind::Rollout) || replaced.any(|key| suspects.contains(key)) {
+            self.follow_rollouts(&catalog, &mut touched);
+        }
         for key in suspects {
             let entry = match catalog.get(&key) {
                 None => None,
@@ -301,6 +341,7 @@ impl Distributor {
         }
         if !touched.is_empty() {
             self.current.sequence += 1;
+            self.current.overlaid = Arc::default();
             self.current.log.insert_mut(self.current.sequence, touched.into_iter().collect());
             while self.current.log.size() > MAX_LOG {
                 let Some(oldest) = self.current.log.first().map(|(s, _)| *s) else {
@@ -313,6 +354,26 @@ impl Distributor {
         self.current.at = catalog.durable.at_global();
         self.catalog = Some(catalog);
         self.current.clone()
+    }
+
+    /// Makes the overlays anew. The names of an overlay that came, went or reaches other zones count as changed.
+    fn follow_rollouts(&mut self, catalog: &Catalog, touched: &mut BTreeSet<WireKey>) {
+        let trust = &self.trust;
+        let new: Arc<[Overlay]> = Overlay::all(&Context { catalog, trust }, &self.class).into();
+        let old = std::mem::replace(&mut self.current.overlays, new.clone());
+        self.current.overlaid = Arc::default();
+        let gone = old.iter().filter(|overlay| !new.contains(overlay));
+        let come = new.iter().filter(|overlay| !old.contains(overlay));
+        for wire in gone.chain(come).flat_map(Overlay::names) {
+            let stored = self.current.get(wire).cloned();
+            self.current.set(wire, stored);
+            touched.insert(wire.clone());
+        }
+    }
+
+    /// Whether resources of this kind decide what the class is sent.
+    fn depends_on(&self, kind: Kind) -> bool {
+        self.class.sends(kind) || (kind == Kind::Rollout && matches!(self.class, Class::ToZones { .. }))
     }
 
     /// Keys whose mapped form may have changed.
@@ -333,12 +394,14 @@ impl Distributor {
         }
         keep_switched_zones(&mut out, old, new);
         self.add_dependants(&mut out, new);
-        out.retain(|key| self.class.sends(key.kind()));
+        out.retain(|key| self.depends_on(key.kind()));
         out
     }
 
     fn everything(&self, catalog: &Catalog) -> BTreeSet<ResourceKey> {
-        let mut all: BTreeSet<ResourceKey> = self.class.kinds().flat_map(|k| catalog.list(k)).map(|r| r.key.clone()).collect();
+        let kinds = ALL.iter().copied().filter(|kind| self.depends_on(*kind));
+        let mut all: BTreeSet<ResourceKey> = kinds.flat_map(|k| catalog.list(k)).map(|r| r.key.clone()).collect();
+        all.extend(self.current.overlays.iter().flat_map(Overlay::sources).cloned());
         all.extend(self.by_source.keys().cloned());
         all
     }

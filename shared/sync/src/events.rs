@@ -11,7 +11,8 @@ use ursa_state::events::{Event, Reason, Report, Subject};
 pub const MAX_REPORTS: usize = 100;
 
 /// The reasons of which zones tell, if the event is a warning. The global notices itself when a proxy connects or refuses its configuration.
-pub const TOLD: [Reason; 11] = [
+pub const TOLD: [Reason; 12] = [
+    Reason::CaAging,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
     Reason::ProxyRefused,

@@ -38,6 +38,7 @@ pub mod distribution;
 pub mod events;
 pub mod mapping;
 pub mod metrics;
+mod overlay;
 pub mod peer;
 pub mod ports;
 pub mod quotas;

@@ -101,8 +101,10 @@ impl Features {
     pub const ZONE_PING_HEALTH: Self = Self(1 << 5);
     /// Sends and understands progress markers.
     pub const PROGRESS: Self = Self(1 << 6);
+    /// Applies a policy to a share of its proxies: [`ursa_model::share`].
+    pub const ROLLOUT_SHARES: Self = Self(1 << 7);
 
-    const NAMES: [(Self, &'static str); 7] = [
+    const NAMES: [(Self, &'static str); 8] = [
         (Self::HASH_SUFFIX, "hash-suffix"),
         (Self::HG_MZ_SELECTOR, "hg-mz-selector"),
         (Self::PRODUCER_POLICY_FLOW, "producer-policy-flow"),
@@ -110,11 +112,13 @@ impl Features {
         (Self::OPTIONAL_TOP_LEVEL_TARGET_REF, "optional-top-level-target-ref"),
         (Self::ZONE_PING_HEALTH, "zone-ping-health"),
         (Self::PROGRESS, "ursa-progress"),
+        (Self::ROLLOUT_SHARES, "ursa-rollout-shares"),
     ];
 
     /// What our own node metadata announces, zone and global alike.
     pub const OURS_IN_NODE: Self =
-        Self(Self::HASH_SUFFIX.0 | Self::HG_MZ_SELECTOR.0 | Self::PRODUCER_POLICY_FLOW.0 | Self::ZONE_TOKEN.0 | Self::PROGRESS.0);
+        Self(Self::HASH_SUFFIX.0 | Self::HG_MZ_SELECTOR.0 | Self::PRODUCER_POLICY_FLOW.0 | Self::ZONE_TOKEN.0 | Self::PROGRESS.0)
+            .with(Self::ROLLOUT_SHARES);
     /// What our zone's gRPC metadata announces.
     pub const OURS_IN_METADATA: Self = Self(Self::ZONE_PING_HEALTH.0 | Self::HASH_SUFFIX.0 | Self::PROGRESS.0);
 

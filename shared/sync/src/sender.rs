@@ -198,7 +198,7 @@ impl Sender {
         match event {
             Event::Request(request) => self.on_request(request, &mut out),
             Event::Content(content) => {
-                self.content = Some(Arc::new(content));
+                self.content = Some(Arc::new(content.seen_by(&self.config.recipient)));
                 self.flush(&mut out);
             }
             Event::Retry => {

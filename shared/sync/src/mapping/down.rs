@@ -7,10 +7,11 @@ use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
 use ursa_model::{
-    Kind, Labels, Origin, Resource, ResourceKey,
+    Kind, Labels, Origin, Resource, ResourceKey, hash,
     kind::{config, secret::Secret, zone::Zone},
     labels::{ORIGIN, POLICY_ROLE},
     role,
+    share::{self, Share},
 };
 use ursa_pki::token::VerifyingKey;
 use ursa_proto::kds::KumaResource;
@@ -48,6 +49,10 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     }
     if kind.descriptor().hashed && hash_suffix {
         name = hashed_name(resource.mesh(), &name, &mut labels);
+    }
+    // The zone has the new form of the policy under its usual name.
+    if matches!(Share::of(resource), Some(Share::Out(_))) {
+        name = hash::hashed(resource.mesh(), resource.display_name(), &[share::LABEL, &name]);
     }
     let from: Option<Arc<str>> = if made == Made::InZone {
         source_zone(resource).map(Into::into)

@@ -15,7 +15,7 @@ use ursa_model::{
     labels::{DISPLAY_NAME, K8S_NAMESPACE, KDS_SYNC, ORIGIN, ZONE},
     wire,
 };
-use ursa_state::Catalog;
+use ursa_state::{Catalog, question::Planned};
 
 use crate::{
     digest,
@@ -54,6 +54,9 @@ impl Class {
         kinds::ALL.iter().copied().filter(|k| self.sends(*k))
     }
 }
+
+/// A kind and the name on the wire. The order keeps all names of one kind together.
+pub type WireKey = (Kind, Arc<str>);
 
 /// One resource in the form in which a class of peers gets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,6 +124,35 @@ pub fn map(context: &Context<'_>, class: &Class, resource: &Resource) -> Result<
         Class::ToZones { hash_suffix, line } => down::map(context, resource, *hash_suffix, *line),
         Class::ToGlobal { zone } => up::map(resource, zone),
     }
+}
+
+/// Planned changes of the global as Ursa's zones would store them. What zones do not get is left out.
+pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
+    let class = Class::ToZones {
+        hash_suffix: true,
+        line: ReleaseLine::V3,
+    };
+    let trust = &trust::Bindings::of(catalog);
+    let stored = |resource: &Resource| {
+        let entry = map(&Context { catalog, trust }, &class, resource).ok()??;
+        wire::decode(resource.kind(), wire::RESOURCE_TYPE_URL, &entry.bytes).ok()
+    };
+    let one = |change: &Planned| {
+        let new = change
+            .spec
+            .clone()
+            .map(|spec| Resource::unstored(change.key.clone(), change.labels.clone(), spec));
+        let (incoming, stays) = match new.as_ref().and_then(stored) {
+            Some(new) => (new, true),
+            None => (stored(catalog.get(&change.key)?)?, false),
+        };
+        Some(Planned {
+            key: incoming.key,
+            labels: incoming.labels,
+            spec: stays.then_some(incoming.spec),
+        })
+    };
+    changes.iter().filter_map(one).collect()
 }
 
 /// Label `kuma.io/kds-sync`; some kinds are sent only with it.

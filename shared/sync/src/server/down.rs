@@ -119,7 +119,7 @@ async fn serve(
 fn held(inner: &Inner, caller: &Caller, class: &Class, recipient: &Recipient) -> Option<Distribution> {
     let (at, claimed) = caller.resume?;
     let covered: Vec<Kind> = class.kinds().filter(|k| digest::is_covered(*k)).collect();
-    inner.hub.at(class, at)?.held_by(&covered, recipient, claimed)
+    inner.hub.at(class, at)?.seen_by(recipient).held_by(&covered, recipient, claimed)
 }
 
 /// Creates the Zone when it connects for the first time. Another stream may do the same at the same time.

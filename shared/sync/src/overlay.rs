@@ -1,0 +1,106 @@
+//! What a running rollout puts in place of stored resources, for the zones that its waves have reached.
+//!
+//! Input: a catalog and a class of zones. Output: the encoded entries, once for all zones of the class. Pure. Zones need not know rollouts: they get
+//! ordinary resources. Only a wave with a share of the proxies needs [`Features::ROLLOUT_SHARES`]; other zones get nothing in such a wave.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use ursa_model::{
+    Kind, Resource, ResourceKey,
+    kind::rollout::{self, Change, Wave, percent_in},
+    share::{self, Share, WHOLE},
+};
+
+use crate::{
+    mapping::{Class, Context, Entry, Recipient, WireKey, map},
+    peer::Features,
+};
+
+/// Entries in place of the stored ones. `None`: the zone does not get the name.
+pub(crate) type Replacements = BTreeMap<WireKey, Option<Arc<Entry>>>;
+
+/// One running rollout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Overlay {
+    /// The waves that have begun.
+    waves: Vec<Wave>,
+    by_percent: BTreeMap<u8, Replacements>,
+    /// The stored resources that it replaces.
+    sources: Vec<ResourceKey>,
+}
+
+impl Overlay {
+    /// The overlays of all running rollouts.
+    pub(crate) fn all(context: &Context<'_>, class: &Class) -> Vec<Self> {
+        let of = |stored: &Arc<Resource>| {
+            let (spec, status) = rollout::active(stored)?;
+            let (mesh, waves) = (stored.mesh(), spec.first_waves(status.wave));
+            let mut by_percent = BTreeMap::new();
+            for wave in waves {
+                by_percent.entry(wave.percent).or_insert_with(|| {
+                    let each = spec
+                        .changes
+                        .iter()
+                        .map(|change| replace(context, class, mesh, change, wave.percent));
+                    each.flatten().collect()
+                });
+            }
+            Some(Self {
+                waves: waves.to_vec(),
+                by_percent,
+                sources: spec.changes.iter().filter_map(|change| change.key(mesh)).collect(),
+            })
+        };
+        context.catalog.durable.list(Kind::Rollout).filter_map(of).collect()
+    }
+
+    /// Per cent of the recipient's proxies that get the changes.
+    pub(crate) fn percent_for(&self, recipient: &Recipient) -> u8 {
+        let percent = recipient.zone.as_ref().map_or(0, |zone| percent_in(&self.waves, zone));
+        match percent == WHOLE || recipient.features.contains(Features::ROLLOUT_SHARES) {
+            true => percent,
+            false => 0,
+        }
+    }
+
+    /// `None`: nothing is replaced at this percentage.
+    pub(crate) fn at(&self, percent: u8) -> Option<&Replacements> {
+        self.by_percent.get(&percent)
+    }
+
+    /// Every name that it replaces for some zone.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &WireKey> {
+        self.by_percent.values().flat_map(BTreeMap::keys)
+    }
+
+    pub(crate) fn sources(&self) -> &[ResourceKey] {
+        &self.sources
+    }
+}
+
+/// The stored form goes, then the new one comes. For a share of the proxies, the stored form stays under another name for the other proxies.
+fn replace(context: &Context<'_>, class: &Class, mesh: &str, change: &Change, percent: u8) -> Replacements {
+    let entry = |resource: &Resource, share: Option<Share>| {
+        let mut resource = resource.clone();
+        resource
+            .labels
+            .extend(share.map(|share| (share::LABEL.to_owned(), share.to_string())));
+        // A resource that cannot be encoded is not sent, as when it is stored.
+        let entry = map(context, class, &resource).ok()??;
+        Some(((change.kind, entry.name.clone()), Some(Arc::new(entry))))
+    };
+    let stored = change.key(mesh).and_then(|key| context.catalog.get(&key));
+    let is_share = percent < WHOLE;
+    let mut replacements = Replacements::new();
+    replacements.extend(stored.and_then(|old| entry(old, None)).map(|(name, _)| (name, None)));
+    replacements.extend(stored.filter(|_| is_share).and_then(|old| entry(old, Some(Share::Out(percent)))));
+    replacements.extend(
+        change
+            .resource(mesh)
+            .and_then(|new| entry(&new, is_share.then_some(Share::In(percent)))),
+    );
+    replacements
+}
+
+#[cfg(test)]
+mod tests;

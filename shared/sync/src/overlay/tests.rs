@@ -1,0 +1,149 @@
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use ursa_model::{labels::Site, wire};
+use ursa_state::{Op, Role};
+
+use super::*;
+use crate::{
+    distribution::{Distribution, Distributor},
+    peer::ReleaseLine,
+    testing::{Memory, key, made_at, put_op},
+};
+
+const CLASS: Class = Class::ToZones {
+    hash_suffix: true,
+    line: ReleaseLine::V3,
+};
+const KIND: Kind = Kind::MeshTimeout;
+
+fn timeout(seconds: u32) -> Value {
+    json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{seconds}s")}}]})
+}
+
+/// A global with the policies `changed` and `deleted`, at 1 s.
+fn global() -> Memory {
+    let memory = Memory::new(Role::Global, 1);
+    memory.put(Site::Global, Kind::Mesh, "", "default", json!({}));
+    for name in ["changed", "deleted"] {
+        memory.put(Site::Global, KIND, "default", name, timeout(1));
+    }
+    memory
+}
+
+/// The rollout sets `changed` and `created` to 2 s, and deletes `deleted`.
+fn rollout(phase: &str, wave: usize) -> Op {
+    let put = |name| json!({"type": KIND, "name": name, "labels": made_at(Site::Global, &key(KIND, "default", name)), "spec": timeout(2)});
+    let changes = json!([put("changed"), put("created"), {"type": KIND, "name": "deleted"}]);
+    let waves = json!([{"zones": ["east"], "percent": 10}, {"zones": ["east"], "percent": 100}, {"percent": 100}]);
+    let spec = json!({"changes": changes, "waves": waves, "bake": "1m", "minCalls": 1});
+    let Op::Put(mut put) = put_op(key(Kind::Rollout, "default", "r"), Default::default(), spec) else {
+        unreachable!()
+    };
+    put.status = Some(json!({"phase": phase, "wave": wave}));
+    Op::Put(put)
+}
+
+fn zone(name: &str, features: Features) -> Recipient {
+    let zone = Some(name.into());
+    Recipient { zone, features }
+}
+
+fn ours(name: &str) -> Recipient {
+    zone(name, Features::OURS_IN_NODE)
+}
+
+/// Each policy as `NAME SECONDS [SHARE]`.
+fn policies(content: &Distribution, recipient: &Recipient) -> Vec<String> {
+    let text = |(_, entry): (_, &Arc<Entry>)| {
+        let got = wire::decode(KIND, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap();
+        let time = got.spec["to"][0]["default"]["idleTimeout"].as_str().unwrap();
+        let share = got.labels.get(share::LABEL).map(|share| format!(" {share}")).unwrap_or_default();
+        format!("{} {time}{share}", got.labels["kuma.io/display-name"])
+    };
+    let sorted: BTreeSet<String> = content.seen_by(recipient).of_kind(KIND).map(text).collect();
+    sorted.into_iter().collect()
+}
+
+const OLD: [&str; 2] = ["changed 1s", "deleted 1s"];
+const NEW: [&str; 2] = ["changed 2s", "created 2s"];
+
+#[test]
+fn each_zone_gets_the_form_of_its_wave() {
+    let (memory, mut distributor) = (global(), Distributor::new(CLASS));
+    let mut after = |op| {
+        memory.ops(vec![op]);
+        distributor.update(memory.catalog())
+    };
+    let stock = zone("east", Features::HASH_SUFFIX);
+    let content = after(rollout("Running", 1));
+    let both = ["changed 1s out-10", "changed 2s in-10", "created 2s in-10", "deleted 1s out-10"];
+    assert_eq!(policies(&content, &ours("east")), both);
+    assert_eq!(policies(&content, &ours("west")), OLD);
+    assert_eq!(policies(&content, &stock), OLD, "it would apply both forms to all proxies");
+    let content = after(rollout("Paused", 2));
+    assert_eq!(policies(&content, &ours("east")), NEW);
+    assert_eq!(policies(&content, &stock), NEW);
+    assert_eq!(policies(&content, &ours("west")), OLD);
+    assert_eq!(policies(&after(rollout("Running", 3)), &ours("joined-later")), NEW);
+    let content = after(rollout("TakenBack", 3));
+    assert!(["east", "west"].iter().all(|name| policies(&content, &ours(name)) == OLD));
+}
+
+/// A stream sends only the names that `changed_since` gives, and resumes from what `at` gives.
+#[test]
+fn the_log_and_the_past_hold_for_every_zone() {
+    let (memory, mut distributor) = (global(), Distributor::new(CLASS));
+    let mut all = vec![distributor.update(memory.catalog())];
+    let stored = |name, seconds| {
+        put_op(
+            key(KIND, "default", name),
+            made_at(Site::Global, &key(KIND, "default", name)),
+            timeout(seconds),
+        )
+    };
+    let commit = vec![
+        rollout("Succeeded", 3),
+        stored("changed", 2),
+        stored("created", 2),
+        Op::delete(key(KIND, "default", "deleted")),
+    ];
+    let steps = [
+        rollout("Running", 1),
+        stored("changed", 7),
+        stored("other", 1),
+        rollout("Running", 2),
+        rollout("Aborted", 2),
+        rollout("Running", 3),
+    ];
+    for ops in steps.into_iter().map(|op| vec![op]).chain([commit]) {
+        memory.ops(ops);
+        all.push(distributor.update(memory.catalog()));
+    }
+    for recipient in [ours("east"), ours("west")] {
+        let versions = |content: &Distribution| -> BTreeMap<Arc<str>, Arc<str>> {
+            content
+                .of_kind(KIND)
+                .map(|((_, name), entry)| (name.clone(), entry.version.clone()))
+                .collect()
+        };
+        let seen: Vec<Distribution> = all.iter().map(|content| content.seen_by(&recipient)).collect();
+        for (n, older) in seen.iter().enumerate() {
+            let past = distributor.at(older.at(), 100).unwrap().seen_by(&recipient);
+            assert_eq!(versions(&past), versions(older), "step {n}");
+            assert_eq!(past.sum(KIND, &recipient), older.sum(KIND, &recipient));
+            for newer in &seen[n..] {
+                let (mut held, wanted) = (versions(older), versions(newer));
+                for name in newer.changed_since(older, KIND) {
+                    held.remove(&name);
+                    held.extend(wanted.get(&name).map(|version| (name, version.clone())));
+                }
+                assert_eq!(held, wanted, "from step {n}");
+            }
+        }
+        let [.., last_wave, committed] = seen.as_slice() else {
+            unreachable!()
+        };
+        assert_eq!(versions(last_wave), versions(committed), "the commit sends nothing");
+    }
+}
