@@ -1,0 +1,31 @@
+//! Rollouts: a change goes to some zones first, their calls are watched, and it goes on or is taken back.
+//! No clock and no I/O of its own: callers give the time, and somebody who asks the zones for their traffic.
+//!
+//! ```text
+//! request ── [`start`] ──> Rollout in the store ──> zone sync sends its changes to the zones of the waves that have begun
+//!                               ^        |
+//!                        [`Step`]        v
+//!                     [`Supervisor`] <── [`gates`] <── traffic before and since the wave began, of the edges in its [`Scope`]
+//! ```
+//! All state is in the stored Rollout, so any node can show the [`Progress`], and a new leader can go on.
+//!
+//! A CA is replaced in steps too, which wait for facts instead of calls: [`ca`].
+
+pub mod ca;
+pub mod gates;
+mod progress;
+mod sample;
+mod scope;
+pub mod start;
+mod steps;
+mod supervisor;
+pub mod waves;
+
+pub use progress::Progress;
+pub use sample::Sample;
+pub use scope::Scope;
+pub use steps::{Active, Step};
+pub use supervisor::Supervisor;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,204 @@
+//! Turns planned writes into a new Rollout.
+//!
+//! Invariants: two active rollouts never change the same resource, and a zone can store all changes of one rollout in one log entry.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use ursa_model::{
+    Kind, Labels, Resource, ResourceKey, Timestamp, Violations,
+    duration::GoDuration,
+    kind::rollout::{Change, Gate, MAX_CHANGES, Phase, Rollout, RolloutStatus, can_change},
+    labels, name,
+    share::WHOLE,
+};
+use ursa_state::{Catalog, Expect, Op};
+
+use crate::{Active, waves};
+
+/// Most rollouts that run at once.
+pub const MAX_ACTIVE: usize = 8;
+/// Most bytes of the changes, as JSON. A zone stores up to 2 MiB in one entry, and may get two forms of each resource.
+pub const MAX_BYTES: usize = 512 * 1024;
+/// Ended rollouts that are kept in each mesh.
+pub const KEPT: usize = 20;
+/// Sidecars report their calls every 2 s at best.
+const SHORTEST_BAKE: Duration = Duration::from_secs(5);
+/// Zones keep the minutes before a wave for a day.
+const LONGEST_BAKE: Duration = Duration::from_secs(12 * 3600);
+
+/// What a user asks for.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub mesh: String,
+    /// Empty: the name of the first resource.
+    pub name: String,
+    /// See [`waves`].
+    pub waves: String,
+    pub bake: Duration,
+    pub min_calls: u64,
+    pub ignore: BTreeSet<Gate>,
+}
+
+impl Request {
+    pub const BAKE: Duration = Duration::from_secs(300);
+    pub const MIN_CALLS: u64 = 100;
+}
+
+/// Why a rollout does not start.
+#[derive(Clone, Debug)]
+pub enum Error {
+    /// The request must be corrected.
+    Invalid(Violations),
+    /// Another rollout must end first.
+    Conflict(String),
+}
+
+/// The new Rollout in its first wave, and the ops that store it. `writes`: valid puts and deletes, which are not carried out.
+///
+/// # Errors
+/// [`Error`].
+pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp) -> Result<(Active, Vec<Op>), Error> {
+    let mut found = Violations::default();
+    let changes = changes(&request.mesh, writes, catalog, &mut found);
+    let waves = waves::parse(&request.waves, &catalog.durable).unwrap_or_else(|why| {
+        found.add("waves", why.to_string());
+        Vec::new()
+    });
+    if waves.iter().any(|wave| wave.percent < WHOLE)
+        && let Some(change) = changes.iter().find(|change| change.kind.descriptor().policy.is_none())
+    {
+        found.add(
+            "waves",
+            format!("only policies can go to a share of the proxies, not a {}", change.kind),
+        );
+    }
+    if !(SHORTEST_BAKE..=LONGEST_BAKE).contains(&request.bake) {
+        found.add("bake", "must be from 5s to 12h");
+    }
+    let name = match changes.first() {
+        Some(first) if request.name.is_empty() => &first.name,
+        _ => &request.name,
+    };
+    let key = name::check_resource_name(name).map_err(|why| why.to_string());
+    let key = key.and_then(|()| ResourceKey::new(Kind::Rollout, &request.mesh, name).map_err(|why| why.to_string()));
+    let key = match key {
+        Ok(key) if found.is_empty() => key,
+        Err(why) if !name.is_empty() => {
+            found.add("name", why);
+            return Err(Error::Invalid(found));
+        }
+        _ => return Err(Error::Invalid(found)),
+    };
+    let spec = Rollout {
+        changes,
+        waves,
+        bake: GoDuration(request.bake),
+        min_calls: request.min_calls,
+        ignore: request.ignore.clone(),
+    };
+    let labels = labels::computed(labels::Site::Global, Kind::Rollout, key.mesh(), key.name(), Labels::new(), None);
+    let mut rollout = Active {
+        resource: Arc::new(Resource::unstored(key, labels, serde_json::to_value(&spec).unwrap_or_default())),
+        spec,
+        status: RolloutStatus::default(),
+    };
+    check_others(&rollout, catalog).map_err(Error::Conflict)?;
+    rollout.status = rollout.begin_wave(1, "", catalog, now);
+    let mut ops = make_room(&rollout.resource.key, catalog);
+    ops.push(rollout.put(&rollout.status, Expect::Absent));
+    Ok((rollout, ops))
+}
+
+/// The writes that change something.
+fn changes(mesh: &str, writes: &[Op], catalog: &Catalog, found: &mut Violations) -> Vec<Change> {
+    let mut changes: Vec<Change> = Vec::new();
+    for write in writes.iter().filter(|write| !changes_nothing(write, catalog)) {
+        let key = write.key();
+        if !can_change(key.kind()) {
+            found.add(
+                key.to_string(),
+                format!("a rollout cannot change a {}: apply it by itself first", key.kind()),
+            );
+        } else if key.mesh() != mesh {
+            found.add(key.to_string(), format!("is not in mesh {mesh}: a rollout changes one mesh"));
+        } else if changes.iter().take(MAX_CHANGES).any(|other| other.key(mesh).as_ref() == Some(key)) {
+            found.add(key.to_string(), "is both written and deleted");
+        }
+        let put = match write {
+            Op::Put(put) => Some(put),
+            Op::Delete { .. } => None,
+        };
+        changes.push(Change {
+            kind: key.kind(),
+            name: key.name().to_owned(),
+            labels: put.map(|put| put.labels.clone()).unwrap_or_default(),
+            spec: put.map(|put| put.spec.clone()),
+            replaces: catalog.get(key).map(|stored| stored.mod_revision),
+        });
+    }
+    let bytes = serde_json::to_vec(&changes).map_or(0, |json| json.len());
+    if changes.is_empty() {
+        found.add("put", "the resources are stored like this already: there is nothing to roll out");
+    } else if changes.len() > MAX_CHANGES || bytes > MAX_BYTES {
+        let has = format!("{} resources with {} KiB", changes.len(), bytes / 1024);
+        found.add(
+            "put",
+            format!(
+                "{has} change; a rollout has at most {MAX_CHANGES} with {} KiB: split it",
+                MAX_BYTES / 1024
+            ),
+        );
+    }
+    changes
+}
+
+/// Whether the store has the resource already as a write would leave it.
+pub fn changes_nothing(write: &Op, catalog: &Catalog) -> bool {
+    match (write, catalog.get(write.key())) {
+        (Op::Put(put), Some(stored)) => put.spec == stored.spec && put.labels == stored.labels,
+        (Op::Delete { .. }, None) => true,
+        _ => false,
+    }
+}
+
+fn check_others(new: &Active, catalog: &Catalog) -> Result<(), String> {
+    let others: Vec<Active> = Active::all(&catalog.durable).collect();
+    for other in &others {
+        if let Some(key) = new.keys().find(|key| other.changes(key)) {
+            return Err(other.in_the_way_of(&key));
+        }
+        if other.resource.key == new.resource.key {
+            return Err(format!(
+                "a rollout with the name {} runs already: choose another name",
+                other.resource.name()
+            ));
+        }
+    }
+    if others.len() >= MAX_ACTIVE {
+        return Err(format!(
+            "{MAX_ACTIVE} rollouts run already: wait for one to end, or abort one (`ursactl rollout status`)"
+        ));
+    }
+    Ok(())
+}
+
+/// Deletes the ended rollout of this name, and the oldest ended ones.
+fn make_room(new: &ResourceKey, catalog: &Catalog) -> Vec<Op> {
+    let has_ended = |stored: &&Arc<Resource>| {
+        !stored
+            .status::<RolloutStatus>()
+            .map_or(Phase::default(), |status| status.phase)
+            .is_active()
+    };
+    let mut ended: Vec<_> = catalog.durable.list_in(Kind::Rollout, new.mesh()).filter(has_ended).collect();
+    ended.sort_by_key(|stored| std::cmp::Reverse(stored.mod_revision));
+    let gone = ended
+        .into_iter()
+        .enumerate()
+        .filter(|(age, stored)| *age >= KEPT || stored.key == *new);
+    gone.map(|(_, stored)| Op::Delete {
+        key: stored.key.clone(),
+        expect: Expect::Version(stored.version),
+    })
+    .collect()
+}
