@@ -1,0 +1,206 @@
+//! A rollout that has not ended, and the ops of each step that it can take.
+//!
+//! Invariant: every step is one atomic changeset, which fails if the Rollout has changed since it was read. So the leader and a person never both
+//! decide, and the last step writes all resources or none.
+
+use std::sync::Arc;
+
+use ursa_model::{
+    Kind, Resource, ResourceKey, Timestamp,
+    kind::{
+        rollout::{self, Phase, Rollout, RolloutStatus, Wave, percent_in},
+        zone_insight::ZoneInsight,
+    },
+};
+use ursa_state::{Catalog, Expect, Op, Put, View};
+
+use crate::{Scope, waves};
+
+/// A running or paused rollout.
+#[derive(Clone, Debug)]
+pub struct Active {
+    pub resource: Arc<Resource>,
+    pub spec: Rollout,
+    pub status: RolloutStatus,
+}
+
+/// What happens next. A text says why.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// The zones of the wave have the changes: the bake time begins.
+    Watch,
+    Pause(String),
+    /// The bake time of the wave begins again.
+    Resume(String),
+    /// The next wave begins. After the last one, as [`Step::Commit`].
+    Advance(String),
+    /// The changes are stored, and all zones get them.
+    Commit(String),
+    TakeBack(String),
+    Abort(String),
+}
+
+impl Active {
+    /// `None`: it has ended.
+    pub fn of(resource: &Arc<Resource>) -> Option<Self> {
+        let (spec, status) = rollout::active(resource)?;
+        let resource = resource.clone();
+        Some(Self { resource, spec, status })
+    }
+
+    pub fn all(view: &View) -> impl Iterator<Item = Self> {
+        view.list(Kind::Rollout).filter_map(Self::of)
+    }
+
+    /// The resources that it changes.
+    pub fn keys(&self) -> impl Iterator<Item = ResourceKey> {
+        self.spec.changes.iter().filter_map(|change| change.key(self.resource.mesh()))
+    }
+
+    pub fn changes(&self, key: &ResourceKey) -> bool {
+        let mut changes = self.spec.changes.iter();
+        key.mesh() == self.resource.mesh() && changes.any(|change| change.kind == key.kind() && change.name == key.name())
+    }
+
+    /// The refusal of a write of one of its resources.
+    pub fn in_the_way_of(&self, key: &ResourceKey) -> String {
+        let (mesh, name) = (self.resource.mesh(), self.resource.name());
+        format!("rollout {name} is changing {key}: wait for its end, or end it with `ursactl rollout abort {name} --mesh {mesh}`")
+    }
+
+    /// The newest wave that has begun.
+    pub fn wave(&self) -> Option<&Wave> {
+        self.spec.first_waves(self.status.wave).last()
+    }
+
+    /// Whether wave number `wave` gives the changes to more proxies of a zone.
+    pub(crate) fn reaches(&self, wave: usize, zone: &str) -> bool {
+        percent_in(self.spec.first_waves(wave), zone) > percent_in(self.spec.first_waves(wave.saturating_sub(1)), zone)
+    }
+
+    /// Why it must not go on, if a write got past it: both were decided at the same moment.
+    pub fn overtaken(&self, view: &View) -> Option<String> {
+        let changed = self.spec.changes.iter().find_map(|change| {
+            let key = change.key(self.resource.mesh())?;
+            (view.get(&key).map(|stored| stored.mod_revision) != change.replaces).then_some(key)
+        });
+        if let Some(key) = changed {
+            return Some(format!("{key} was changed by somebody else"));
+        }
+        let mut older = Self::all(view).filter(|other| other.resource.create_revision < self.resource.create_revision);
+        older.find_map(|other| Some(other.in_the_way_of(&self.keys().find(|key| other.changes(key))?)))
+    }
+
+    /// Zones of the wave that do not have the changes yet. Nobody waits for an offline zone that the wave does not name.
+    pub(crate) fn waiting_for(&self, catalog: &Catalog) -> Vec<String> {
+        let named = self.wave().map(|wave| wave.zones.clone()).unwrap_or_default();
+        let history = catalog.durable.history_id().to_string();
+        let lacks = |zone: &str| {
+            let key = ResourceKey::new(Kind::ZoneInsight, "", zone).ok();
+            let insight: ZoneInsight = key.and_then(|key| catalog.get(&key)?.spec().ok()).unwrap_or_default();
+            match &insight.ursa_progress {
+                _ if !insight.is_online() => !named.is_empty(),
+                // A zone of Kuma does not say what it has stored.
+                None => false,
+                Some(progress) => {
+                    let stored = progress.stored.as_ref().and_then(|stored| stored.parse::<u64>().ok());
+                    progress.history != history || stored < Some(self.resource.mod_revision)
+                }
+            }
+        };
+        let known = catalog.durable.list(Kind::Zone).map(|zone| zone.name());
+        let zones: Vec<&str> = match named.is_empty() {
+            true => known.collect(),
+            false => named.iter().map(String::as_str).collect(),
+        };
+        let waiting = zones.into_iter().filter(|zone| self.reaches(self.status.wave, zone) && lacks(zone));
+        waiting.map(str::to_owned).collect()
+    }
+
+    /// The ops of a step. The first one writes the Rollout.
+    pub fn ops(&self, step: &Step, catalog: &Catalog, now: Timestamp) -> Vec<Op> {
+        let with = |phase, message: String| RolloutStatus {
+            phase,
+            message,
+            watched_since: None,
+            ..self.status.clone()
+        };
+        let (wave, waves) = (self.status.wave, self.spec.waves.len());
+        let status = match step {
+            Step::Watch => RolloutStatus {
+                watched_since: Some(now.rfc3339()),
+                ..self.status.clone()
+            },
+            Step::Pause(why) => with(Phase::Paused, format!("paused in wave {wave} of {waves}: {why}")),
+            Step::Resume(why) => with(Phase::Running, format!("wave {wave} of {waves} is watched again: {why}")),
+            Step::Advance(why) => match self.next_wave(&catalog.durable) {
+                Some(next) => self.begin_wave(next, why, catalog, now),
+                None => return self.ops(&Step::Commit(why.clone()), catalog, now),
+            },
+            Step::Commit(why) => with(Phase::Succeeded, format!("the changes are stored for all zones: {why}")),
+            Step::TakeBack(why) => {
+                let seconds = now.0.saturating_sub(self.status.wave_started().0) / 1000;
+                with(Phase::TakenBack, format!("taken back after {seconds} s of wave {wave}: {why}"))
+            }
+            Step::Abort(why) => with(Phase::Aborted, format!("aborted in wave {wave} of {waves}: {why}")),
+        };
+        let mut ops = vec![self.put(&status, Expect::Version(self.resource.version))];
+        if status.phase == Phase::Succeeded {
+            ops.extend(self.writes(&catalog.durable));
+        }
+        ops
+    }
+
+    /// The next wave that reaches a zone. `rest` reaches none if the waves before it have named all.
+    fn next_wave(&self, view: &View) -> Option<usize> {
+        (self.status.wave + 1..=self.spec.waves.len()).find(|wave| view.list(Kind::Zone).any(|zone| self.reaches(*wave, zone.name())))
+    }
+
+    pub(crate) fn begin_wave(&self, wave: usize, why: &str, catalog: &Catalog, now: Timestamp) -> RolloutStatus {
+        let proxies = Scope::in_wave(self, wave, catalog).proxies(catalog);
+        let zones = self.spec.first_waves(wave).last().map(waves::describe).unwrap_or_default();
+        let why = if why.is_empty() { String::new() } else { format!(": {why}") };
+        RolloutStatus {
+            phase: Phase::Running,
+            wave,
+            message: format!("wave {wave} of {} ({zones}) has begun{why}", self.spec.waves.len()),
+            wave_started: now.rfc3339(),
+            watched_since: None,
+            proxies: proxies.connected,
+            rejections: proxies.rejections,
+        }
+    }
+
+    pub(crate) fn put(&self, status: &RolloutStatus, expect: Expect) -> Op {
+        let status = serde_json::to_value(status).ok();
+        Op::Put(Put {
+            status,
+            ..owned(&self.resource, expect)
+        })
+    }
+
+    fn writes(&self, view: &View) -> impl Iterator<Item = Op> {
+        let mesh = self.resource.mesh();
+        self.spec.changes.iter().filter_map(move |change| {
+            let key = change.key(mesh)?;
+            let expect = view.get(&key).map_or(Expect::Absent, |stored| Expect::Version(stored.version));
+            Some(
+                change
+                    .resource(mesh)
+                    .map_or(Op::Delete { key, expect }, |new| Op::Put(owned(&new, expect))),
+            )
+        })
+    }
+}
+
+/// The put of a resource that is deleted with its mesh.
+fn owned(resource: &Resource, expect: Expect) -> Put {
+    Put {
+        key: resource.key.clone(),
+        labels: resource.labels.clone(),
+        spec: resource.spec.clone(),
+        status: None,
+        owner: ResourceKey::mesh_itself(resource.mesh()).ok(),
+        expect,
+    }
+}

@@ -1,0 +1,113 @@
+//! The life of a rollout: waves, pauses, a new leader, other writers.
+
+use ursa_model::{Kind, kind::rollout::Phase};
+use ursa_state::Op;
+
+use super::mesh::{Calls, Mesh, USUAL, key, request, timeout};
+use crate::{Step, Supervisor};
+
+#[test]
+fn resources_change_only_at_the_end_and_all_in_one_revision() {
+    let mut mesh = Mesh::new(1, USUAL);
+    mesh.apply(vec![timeout("changed", 1), timeout("deleted", 1)]);
+    let writes = [
+        timeout("changed", 2),
+        timeout("created", 2),
+        Op::delete(key(Kind::MeshTimeout, "deleted")),
+    ];
+    mesh.start(&request("east; west,north"), &writes).unwrap();
+    mesh.pass(590);
+    assert_eq!(mesh.status().wave, 2);
+    assert!(mesh.get(Kind::MeshTimeout, "created").is_none() && mesh.get(Kind::MeshTimeout, "changed").unwrap().version == 1);
+    mesh.pass(20);
+    assert_eq!(mesh.status().phase, Phase::Succeeded, "no zone is left for `rest`");
+    let revision = |kind, name| mesh.get(kind, name).map(|stored| stored.mod_revision);
+    let end = revision(Kind::Rollout, "r");
+    assert_eq!(
+        ["changed", "created", "deleted"].map(|name| revision(Kind::MeshTimeout, name)),
+        [end, end, None]
+    );
+}
+
+#[test]
+fn without_numbers_it_pauses_and_says_why() {
+    let mut mesh = Mesh::new(2, Calls { rate: 0.0, ..USUAL });
+    mesh.start(&request("east; west"), &[timeout("t", 1)]).unwrap();
+    assert!(
+        mesh.finish()
+            .message
+            .ends_with("only 0 calls went through the proxies that got the changes in this wave; 100 are needed")
+    );
+    mesh.offline.insert("west");
+    mesh.take(&Step::Advance(String::new()));
+    assert!(mesh.finish().message.contains("have not reached west within 60 s"));
+    mesh.offline.clear();
+    mesh.take(&Step::Resume(String::new()));
+    mesh.pass(100);
+    mesh.offline.insert("west");
+    assert!(mesh.finish().message.ends_with("there are no numbers of zone west: it is offline"));
+    assert_eq!((mesh.status().phase, mesh.status().wave), (Phase::Paused, 2));
+}
+
+#[test]
+fn rest_does_not_wait_for_an_offline_zone() {
+    let mut mesh = Mesh::new(3, USUAL);
+    mesh.offline.insert("north");
+    mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
+    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+}
+
+#[test]
+fn a_paused_rollout_stays_in_its_wave_and_is_still_guarded() {
+    let mut mesh = Mesh::new(4, USUAL);
+    mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
+    mesh.take(&Step::Pause(String::new()));
+    mesh.pass(400);
+    assert_eq!((mesh.status().phase, mesh.status().wave), (Phase::Paused, 1));
+    mesh.changed.failed = 0.5;
+    mesh.pass(40);
+    assert_eq!(mesh.status().phase, Phase::TakenBack);
+}
+
+#[test]
+fn a_new_leader_watches_the_whole_wave_and_compares_with_the_time_before_it() {
+    let mut mesh = Mesh::new(5, USUAL);
+    mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
+    mesh.pass(290);
+    mesh.supervisor = Supervisor::default();
+    mesh.pass(290);
+    assert_eq!(mesh.status().wave, 1);
+
+    // Each leader dies before it can confirm anything, for longer than a baseline is.
+    mesh.changed.failed = 0.5;
+    for _ in 0..320 {
+        mesh.supervisor = Supervisor::default();
+        mesh.pass(1);
+    }
+    assert_eq!(mesh.status().phase, Phase::Running);
+    assert_eq!((mesh.finish().phase, mesh.status().wave), (Phase::TakenBack, 1));
+}
+
+#[test]
+fn a_write_that_got_past_it_is_not_overwritten() {
+    let mut mesh = Mesh::new(6, USUAL);
+    mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
+    mesh.apply(vec![timeout("t", 9)]);
+    let status = mesh.finish();
+    assert!(
+        status.phase == Phase::TakenBack && status.message.ends_with("was changed by somebody else"),
+        "{status:?}"
+    );
+}
+
+#[test]
+fn of_two_steps_that_were_decided_at_once_only_one_is_committed() {
+    let mut mesh = Mesh::new(7, USUAL);
+    mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
+    let late = mesh
+        .rollout()
+        .unwrap()
+        .ops(&Step::Commit(String::new()), &mesh.catalog(), mesh.now());
+    mesh.take(&Step::Abort(String::new()));
+    assert!(!mesh.apply(late) && mesh.get(Kind::MeshTimeout, "t").is_none());
+}
