@@ -1,0 +1,156 @@
+//! What people see of a rollout: its waves, and the calls with its changes beside those before and those without.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use ursa_model::{
+    Resource, Timestamp,
+    kind::rollout::{Phase, Rollout, RolloutStatus},
+};
+use ursa_state::{Catalog, question::Respondent};
+use ursa_traffic::picture::{Figures, Missing};
+
+use crate::{
+    Active, Sample, Scope,
+    gates::Comparison,
+    sample::seconds,
+    scope::Exposure,
+    supervisor::gates,
+    waves::{describe, some_of},
+};
+
+/// Most findings that are shown.
+const FINDINGS: usize = 5;
+
+/// See the module's text.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Progress {
+    pub mesh: String,
+    pub name: String,
+    pub phase: Phase,
+    /// The state in one line.
+    pub summary: String,
+    /// The newest wave that has begun. The first is 1.
+    pub wave: usize,
+    pub waves: Vec<String>,
+    /// The last step, why it was taken, when, and its revision.
+    pub message: String,
+    pub since: String,
+    pub revision: u64,
+    /// Seconds of the bake time that are left. Only while it counts down.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_left: Option<u64>,
+    /// Zones of the wave that do not have the changes yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for: Vec<String>,
+    /// Only until it ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub calls: Option<Calls>,
+}
+
+/// The calls that the changes apply to.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Calls {
+    /// Through proxies that have the changes: since the wave began, at most in the last two minutes.
+    pub with: Figures,
+    /// The same edges before the wave began.
+    pub before: Figures,
+    /// In the same time as `with`, through proxies that get the changes later.
+    pub without: Figures,
+    /// What looks worse, and has not stopped the rollout so far.
+    pub findings: Vec<String>,
+    /// Zones that gave no numbers.
+    pub missing: Vec<Missing>,
+}
+
+impl Progress {
+    /// Without `zones`, or after its end, it has no numbers.
+    pub async fn of(stored: &Arc<Resource>, catalog: &Catalog, zones: Option<&dyn Respondent>, now: Timestamp) -> Self {
+        let (spec, status): (Rollout, RolloutStatus) = (stored.spec().unwrap_or_default(), stored.status().unwrap_or_default());
+        let mut progress = Self {
+            mesh: stored.mesh().to_owned(),
+            name: stored.name().to_owned(),
+            phase: status.phase,
+            summary: status.message.clone(),
+            wave: status.wave,
+            waves: spec.waves.iter().map(describe).collect(),
+            since: stored.modified.rfc3339(),
+            revision: stored.mod_revision,
+            seconds_left: status
+                .watched_since()
+                .map(|since| spec.bake.0.as_secs().saturating_sub(seconds(since, now))),
+            message: status.message,
+            ..Self::default()
+        };
+        let Some(rollout) = Active::of(stored) else { return progress };
+        if let Some(zones) = zones {
+            progress.calls = Some(Calls::of(&rollout, catalog, zones, now).await);
+        }
+        if progress.phase == Phase::Running {
+            if progress.seconds_left.is_none() {
+                progress.waiting_for = rollout.waiting_for(catalog);
+            }
+            progress.summary = progress.running();
+        }
+        progress
+    }
+
+    /// `wave 2 of 3 (west), failed 0.2 % against 0.2 % before, p99 31 against 30 ms, next step in 3 min`.
+    fn running(&self) -> String {
+        let zones = self.waves.get(self.wave.saturating_sub(1)).map_or("", String::as_str);
+        let mut parts = vec![format!("wave {} of {} ({zones})", self.wave, self.waves.len())];
+        match &self.calls {
+            Some(Calls { with, before, .. }) if with.calls > 0 => {
+                let against = match before.calls {
+                    0 => String::new(),
+                    _ => format!(" against {:.1} % before", before.failed_share * 100.0),
+                };
+                parts.push(format!("{} calls, failed {:.1} %{against}", with.calls, with.failed_share * 100.0));
+                parts.extend(
+                    with.latency
+                        .zip(before.latency)
+                        .map(|(with, before)| format!("p99 {} against {} ms", with.p99, before.p99)),
+                );
+            }
+            Some(_) => parts.push("no calls yet".to_owned()),
+            None => {}
+        }
+        match self.seconds_left {
+            Some(left @ ..120) => parts.push(format!("next step in {left} s")),
+            Some(left) => parts.push(format!("next step in {} min", left.div_ceil(60))),
+            None if self.waiting_for.is_empty() => {}
+            None => parts.push(format!("waiting for {}", some_of(self.waiting_for.iter().map(String::as_str)))),
+        }
+        parts.join(", ")
+    }
+}
+
+impl Calls {
+    async fn of(rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Self {
+        let scope = &Scope::of(rollout, catalog);
+        let mut before = Sample::default();
+        before.add_baseline(rollout, zones, now).await;
+        let sample = Sample::of_wave(rollout, zones, now).await;
+        let figures = |sample: &Sample, is_wanted: fn(Exposure) -> bool| {
+            let seconds = sample.seconds.values().copied().max().unwrap_or(0);
+            Figures::of(&sample.sum(|edge| is_wanted(scope.of_edge(edge))), 0, seconds)
+        };
+        let comparison = Comparison {
+            scope,
+            before: &before,
+            now: &sample,
+        };
+        let findings = comparison.findings(&gates(rollout, &sample, now));
+        // Edges differ in their usual failures, so only those that have calls now are shown beside each other.
+        before.edges.retain(|edge, _| sample.edges.contains_key(edge));
+        Self {
+            with: figures(&sample, Exposure::has_changes),
+            before: figures(&before, Exposure::has_changes),
+            without: figures(&sample, |exposure| exposure == Exposure::Later),
+            findings: findings.into_iter().take(FINDINGS).map(|finding| finding.text).collect(),
+            missing: sample.missing,
+        }
+    }
+}

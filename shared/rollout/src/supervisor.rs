@@ -1,0 +1,218 @@
+//! Decides the next step of one rollout. Only the leader has a supervisor.
+//!
+//! In: the stored rollout, the catalog, the zones' traffic, the time. Out: a [`Step`], or none.
+//! Invariants: a wave passes only after one supervisor has watched it for the whole bake time, with enough calls. Missing numbers pause a rollout.
+
+use std::collections::BTreeSet;
+
+use ursa_model::{
+    Timestamp,
+    kind::rollout::{Gate, Phase},
+};
+use ursa_state::{Catalog, question::Respondent};
+use ursa_traffic::ledger::RECENT;
+
+use crate::{
+    Active, Sample, Scope, Step,
+    gates::{Comparison, Finding},
+    sample::seconds,
+    scope::Exposure,
+    waves::some_of,
+};
+
+/// Seconds for which a rollout waits for the zones of a wave.
+const DELIVERY: u64 = 60;
+/// Seconds after which zones without a baseline are asked again.
+const BASELINE_AGAIN: u64 = 30;
+/// The longest pause between two looks, and between a first finding and the calls that must confirm it, in seconds.
+const LONGEST_PAUSE: u64 = 5;
+/// A sidecar with many services reports every 30 s at worst. Fewer calls say nothing before that, in seconds.
+const VOLUME_AFTER: u64 = 45;
+/// A change takes calls away at once. Later, the time of day does, in seconds.
+const VOLUME_UNTIL: u64 = 600;
+/// Seconds of the bake time that the last look covers at most.
+const LONGEST_SAMPLE: u64 = 3600;
+
+/// Seconds between looks: a sixtieth of the bake time. Zero below one minute.
+fn pause(rollout: &Active) -> u64 {
+    (rollout.spec.bake.0.as_secs() / 60).min(LONGEST_PAUSE)
+}
+
+/// The gates that judge calls at this time.
+pub(crate) fn gates(rollout: &Active, sample: &Sample, now: Timestamp) -> BTreeSet<Gate> {
+    let age = seconds(rollout.status.wave_started(), now);
+    let least = VOLUME_AFTER.min(rollout.spec.bake.0.as_secs());
+    // A zone control plane that has just started has a shorter sample, and its proxies are still connecting.
+    let has_volume = (least..=VOLUME_UNTIL).contains(&age) && sample.seconds.values().all(|seconds| *seconds >= least);
+    let all = [Gate::Failed, Gate::Refused, Gate::Slow]
+        .into_iter()
+        .chain(has_volume.then_some(Gate::Volume));
+    all.filter(|gate| !rollout.spec.ignore.contains(gate)).collect()
+}
+
+/// See the module's text. It keeps only what a new leader can get again.
+#[derive(Debug, Default)]
+pub struct Supervisor {
+    /// The rollout, by the revision that created it, and its wave.
+    wave: (u64, usize),
+    first_look: Timestamp,
+    last_look: Timestamp,
+    baseline: Sample,
+    baseline_asked: Option<Timestamp>,
+    /// The begin of the bake time, if this supervisor has set it.
+    watched_since: Option<Timestamp>,
+    /// When calls were first seen to be worse, plus a pause. Calls after that time must confirm it.
+    confirm_from: Option<Timestamp>,
+}
+
+impl Supervisor {
+    /// Looks at a rollout. Call it about once a second.
+    pub async fn look(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
+        let wave = (rollout.resource.create_revision, rollout.status.wave);
+        if self.wave != wave {
+            *self = Self {
+                wave,
+                first_look: now,
+                ..Self::default()
+            };
+        }
+        if let Some(why) = rollout.overtaken(&catalog.durable) {
+            return Some(Step::TakeBack(why));
+        }
+        let is_running = rollout.status.phase == Phase::Running;
+        let watched_since = rollout.status.watched_since().filter(|since| Some(*since) == self.watched_since);
+        if is_running
+            && watched_since.is_none()
+            && let Some(step) = self.deliver(rollout, catalog, now)
+        {
+            return Some(step);
+        }
+        let is_baked = is_running && watched_since.is_some_and(|since| seconds(since, now) >= rollout.spec.bake.0.as_secs());
+        if !is_baked && seconds(self.last_look, now) < pause(rollout) {
+            return None;
+        }
+        self.last_look = now;
+        self.judge(rollout, catalog, zones, now, is_baked).await
+    }
+
+    /// Begins the bake time once the zones of the wave have the changes. A new leader begins it again.
+    fn deliver(&mut self, rollout: &Active, catalog: &Catalog, now: Timestamp) -> Option<Step> {
+        let waiting = rollout.waiting_for(catalog);
+        if waiting.is_empty() {
+            self.watched_since = Some(now);
+            return Some(Step::Watch);
+        }
+        (seconds(rollout.resource.modified.max(self.first_look), now) >= DELIVERY).then(|| {
+            let zones = some_of(waiting.iter().map(String::as_str));
+            Step::Pause(format!(
+                "the changes have not reached {zones} within {DELIVERY} s; see `ursactl zones`"
+            ))
+        })
+    }
+
+    async fn judge(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp, is_baked: bool) -> Option<Step> {
+        let scope = Scope::of(rollout, catalog);
+        let proxies = scope.proxies(catalog);
+        let applies = |gate| !rollout.spec.ignore.contains(&gate);
+        if applies(Gate::Config) && proxies.rejections > rollout.status.rejections {
+            let refusing = some_of(proxies.refusing.iter().map(String::as_str));
+            return Some(Step::TakeBack(format!(
+                "Envoy refused the configuration of {refusing}; see `ursactl events --reason ConfigRefused`"
+            )));
+        }
+        if self
+            .baseline_asked
+            .is_none_or(|asked| !self.baseline.missing.is_empty() && seconds(asked, now) >= BASELINE_AGAIN)
+        {
+            self.baseline_asked = Some(now);
+            self.baseline.add_baseline(rollout, zones, now).await;
+        }
+        let mut sample = Sample::of_wave(rollout, zones, now).await;
+        let mut findings = self.findings(&scope, &sample, &gates(rollout, &sample, now));
+        if let Some(finding) = self.confirm(rollout, &scope, &findings, zones, now).await {
+            return Some(Step::TakeBack(finding.text.clone()));
+        }
+        if !is_baked {
+            return None;
+        }
+        // The history has whole minutes: a minute less keeps out the calls before the wave.
+        let whole = rollout.spec.bake.0.as_secs().saturating_sub(60).min(LONGEST_SAMPLE);
+        if whole > RECENT && findings.is_empty() {
+            sample = Sample::last(whole, rollout, zones).await;
+            findings = self.findings(&scope, &sample, &gates(rollout, &sample, now));
+        }
+        if let Some(why) = findings
+            .first()
+            .map(|finding| finding.text.clone())
+            .or_else(|| lacks_numbers(rollout, &scope, &sample))
+        {
+            return Some(Step::Pause(why));
+        }
+        let (before, connected) = (rollout.status.proxies, proxies.connected);
+        if applies(Gate::Proxies) && connected * 2 < before {
+            return Some(Step::Pause(format!(
+                "only {connected} of {before} proxies with the changes are still connected"
+            )));
+        }
+        let calls = sample.sum(|edge| scope.of_edge(edge).has_changes());
+        let wave = rollout.status.wave;
+        Some(Step::Advance(format!(
+            "wave {wave} passed with {} calls, of which {} failed",
+            calls.calls(),
+            calls.failed()
+        )))
+    }
+
+    fn findings(&self, scope: &Scope, now: &Sample, gates: &BTreeSet<Gate>) -> Vec<Finding> {
+        let before = &self.baseline;
+        Comparison { scope, before, now }.findings(gates)
+    }
+
+    /// The finding for which the rollout is taken back. A restart of one instance fails calls for a moment, so later calls must be worse too. With
+    /// a bake time below one minute there is no time for that.
+    async fn confirm<'a>(
+        &mut self,
+        rollout: &Active,
+        scope: &Scope,
+        findings: &'a [Finding],
+        zones: &dyn Respondent,
+        now: Timestamp,
+    ) -> Option<&'a Finding> {
+        let mut blaming = findings.iter().filter(|finding| finding.blames_rollout);
+        let Some(first) = blaming.clone().next() else {
+            self.confirm_from = None;
+            return None;
+        };
+        // Too few calls are counted over 45 s at least, which is no moment.
+        if pause(rollout) == 0 || first.gate == Gate::Volume {
+            return Some(first);
+        }
+        let from = *self.confirm_from.get_or_insert(Timestamp(now.0 + pause(rollout) * 1000));
+        if from >= now {
+            return None;
+        }
+        let later = Sample::last(seconds(from, now).min(RECENT), rollout, zones).await;
+        let gates = blaming
+            .clone()
+            .map(|finding| finding.gate)
+            .filter(|gate| *gate != Gate::Volume)
+            .collect();
+        let again = self.findings(scope, &later, &gates);
+        blaming.find(|finding| {
+            again
+                .iter()
+                .any(|again| again.blames_rollout && (again.gate, &again.group) == (finding.gate, &finding.group))
+        })
+    }
+}
+
+/// Why the calls of a wave prove nothing.
+fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<String> {
+    let needed = rollout.spec.min_calls;
+    let is_named = |zone: &str| rollout.wave().is_some_and(|wave| wave.zones.contains(zone));
+    if let Some(missing) = sample.missing.iter().find(|missing| needed > 0 && is_named(&missing.zone)) {
+        return Some(format!("there are no numbers of zone {}: {}", missing.zone, missing.reason));
+    }
+    let calls = sample.sum(|edge| scope.of_edge(edge) == Exposure::Now).calls();
+    (calls < needed).then(|| format!("only {calls} calls went through the proxies that got the changes in this wave; {needed} are needed"))
+}
