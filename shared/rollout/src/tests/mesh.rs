@@ -1,0 +1,324 @@
+//! A mesh of three zones on simulated time. In each zone, `web` calls `payments` and `search`.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::FutureExt;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use serde_json::{Value, json};
+use ursa_model::{
+    Kind, Labels, Resource, ResourceKey, Timestamp,
+    kind::rollout::{Phase, RolloutStatus, percent_in},
+    labels::{self, Site},
+};
+use ursa_state::{
+    Catalog, Changeset, Command, Expect, Observed, Op, Put, RequestId, Role, State,
+    observed::Observation,
+    question::{self, Answer, Question, Respondent},
+};
+use ursa_traffic::{Callee, Caller, Counts, Edge, Query, Window, ledger::Flow, picture::Missing};
+
+use crate::{Active, Step, Supervisor, start};
+
+pub(super) const ZONES: [&str; 3] = ["east", "west", "north"];
+const SERVICES: [&str; 2] = ["payments", "search"];
+const BEGIN: u64 = 1_800_000_000;
+
+/// How the calls of an edge go: calls a second, shares that fail and that are refused, usual milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Calls {
+    pub(super) rate: f64,
+    pub(super) failed: f64,
+    pub(super) refused: f64,
+    pub(super) latency: f64,
+}
+
+pub(super) const USUAL: Calls = Calls {
+    rate: 20.0,
+    failed: 0.002,
+    refused: 0.01,
+    latency: 20.0,
+};
+
+pub(super) struct Mesh {
+    state: State,
+    observed: Observed,
+    random: StdRng,
+    /// The counts of each second so far.
+    seconds: Vec<Vec<(Edge, Counts)>>,
+    pub(super) supervisor: Supervisor,
+    /// Of calls without the changes, and of those to `payments` with them.
+    pub(super) usual: Calls,
+    pub(super) changed: Calls,
+    pub(super) offline: BTreeSet<&'static str>,
+    /// Calls with the changes that went worse than usual, and all calls since the rollout began.
+    pub(super) hurt: f64,
+    pub(super) all: f64,
+}
+
+pub(super) fn key(kind: Kind, name: &str) -> ResourceKey {
+    ResourceKey::new(
+        kind,
+        if matches!(kind, Kind::Mesh | Kind::Zone | Kind::ZoneInsight) {
+            ""
+        } else {
+            "default"
+        },
+        name,
+    )
+    .unwrap()
+}
+
+pub(super) fn put(kind: Kind, name: &str, spec: Value) -> Op {
+    Op::Put(Put {
+        key: key(kind, name),
+        labels: labels::computed(
+            Site::Global,
+            kind,
+            "default",
+            name,
+            Labels::from([("tier".to_owned(), name.len().to_string())]),
+            None,
+        ),
+        spec,
+        status: None,
+        owner: None,
+        expect: Expect::Any,
+    })
+}
+
+/// A policy for calls to `payments`.
+pub(super) fn timeout(name: &str, seconds: u32) -> Op {
+    let target = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "payments"}});
+    put(
+        Kind::MeshTimeout,
+        name,
+        json!({"to": [{"targetRef": target, "default": {"idleTimeout": format!("{seconds}s")}}]}),
+    )
+}
+
+pub(super) fn request(waves: &str) -> start::Request {
+    start::Request {
+        mesh: "default".to_owned(),
+        name: "r".to_owned(),
+        waves: waves.to_owned(),
+        bake: Duration::from_secs(300),
+        min_calls: 100,
+        ignore: BTreeSet::new(),
+    }
+}
+
+fn of_zone(zone: &str, kind: Kind, name: &str, workload: &str) -> (ResourceKey, Labels) {
+    let given = Labels::from([(labels::WORKLOAD.to_owned(), workload.to_owned())]);
+    (
+        key(kind, &format!("{name}-{zone}")),
+        labels::computed(Site::Zone(zone), kind, "default", name, given, None),
+    )
+}
+
+impl Mesh {
+    /// With six minutes of usual calls.
+    pub(super) fn new(seed: u64, usual: Calls) -> Self {
+        let mut mesh = Self {
+            state: State::default(),
+            observed: Observed::default(),
+            random: StdRng::seed_from_u64(seed),
+            seconds: Vec::new(),
+            supervisor: Supervisor::default(),
+            usual,
+            changed: usual,
+            offline: BTreeSet::new(),
+            hurt: 0.0,
+            all: 0.0,
+        };
+        assert!(mesh.apply(vec![put(Kind::Mesh, "default", json!({}))]));
+        for zone in ZONES {
+            mesh.apply(vec![put(Kind::Zone, zone, json!({}))]);
+            for workload in SERVICES.into_iter().chain(["web"]) {
+                mesh.observe(of_zone(zone, Kind::Dataplane, workload, workload), json!({}));
+                mesh.connect(zone, workload, json!({}));
+                let (key, labels) = of_zone(zone, Kind::MeshService, workload, workload);
+                let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": workload}}}});
+                let Op::Put(service) = put(Kind::MeshService, workload, spec) else {
+                    unreachable!()
+                };
+                mesh.apply(vec![Op::Put(Put { key, labels, ..service })]);
+            }
+        }
+        (0..360).for_each(|_| mesh.call());
+        mesh
+    }
+
+    fn observe(&self, (key, labels): (ResourceKey, Labels), spec: Value) {
+        let (status, owner) = (None, None);
+        self.observed.apply(
+            self.now(),
+            [Observation::Put {
+                key,
+                labels,
+                spec,
+                status,
+                owner,
+            }],
+        );
+    }
+
+    /// Sets the newest stream of a proxy.
+    pub(super) fn connect(&self, zone: &str, proxy: &str, stream: Value) {
+        self.observe(
+            of_zone(zone, Kind::DataplaneInsight, proxy, proxy),
+            json!({"subscriptions": [stream]}),
+        );
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        Timestamp((BEGIN + self.seconds.len() as u64) * 1000)
+    }
+
+    pub(super) fn catalog(&self) -> Catalog {
+        Catalog {
+            role: Role::Global,
+            durable: self.state.view().clone(),
+            observed: self.observed.view(),
+        }
+    }
+
+    /// Whether the changeset is committed.
+    pub(super) fn apply(&mut self, ops: Vec<Op>) -> bool {
+        let index = self.state.applied_index() + 1;
+        let set = Changeset::atomic(RequestId(index.into()), self.now(), ops);
+        self.state.apply(index, &Command::Change(set)).rejected.is_none()
+    }
+
+    pub(super) fn start(&mut self, request: &start::Request, writes: &[Op]) -> Result<(), start::Error> {
+        let (_, ops) = start::start(request, writes, &self.catalog(), self.now())?;
+        assert!(self.apply(ops));
+        Ok(())
+    }
+
+    pub(super) fn get(&self, kind: Kind, name: &str) -> Option<&Resource> {
+        self.state.view().get(&key(kind, name)).map(AsRef::as_ref)
+    }
+
+    pub(super) fn rollout(&self) -> Option<Active> {
+        Active::all(self.state.view()).next()
+    }
+
+    pub(super) fn status(&self) -> RolloutStatus {
+        self.get(Kind::Rollout, "r").unwrap().status().unwrap()
+    }
+
+    pub(super) fn take(&mut self, step: &Step) {
+        let ops = self.rollout().unwrap().ops(step, &self.catalog(), self.now());
+        assert!(self.apply(ops));
+    }
+
+    /// One second of calls.
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a small number of calls")]
+    fn call(&mut self) {
+        let rollout = self.rollout();
+        let mut second = Vec::new();
+        for (zone, service) in ZONES.into_iter().flat_map(|zone| SERVICES.map(|service| (zone, service))) {
+            let reaches = |rollout: &Active| percent_in(rollout.spec.first_waves(rollout.status.wave), zone) > 0;
+            let is_changed = service == "payments" && rollout.as_ref().is_some_and(reaches);
+            let calls = if is_changed { self.changed } else { self.usual };
+            let mut counts = Counts::default();
+            for _ in 0..(calls.rate * self.random.random_range(0.5..1.5) + self.random.random::<f64>()) as u64 {
+                let (luck, time): (f64, f64) = (self.random.random(), self.random.random());
+                counts.requests += 1;
+                counts.status_5xx += u64::from(luck < calls.failed);
+                counts.status_4xx += u64::from(luck > 1.0 - calls.refused);
+                counts.latency.count((calls.latency * (0.5 - (1.0 - time).ln() / 2.0)).floor(), 1);
+            }
+            let usual = self.usual;
+            let worse = (calls.failed - usual.failed) + (calls.refused - usual.refused) + f64::from(calls.latency > 2.0 * usual.latency);
+            self.hurt += worse.max(0.0) * calls.rate + (usual.rate - calls.rate).max(0.0);
+            self.all += usual.rate * f64::from(self.get(Kind::Rollout, "r").is_some());
+            let (zone, workload, name) = (zone.to_owned(), "web".to_owned(), service.to_owned());
+            let from = Caller {
+                zone: zone.clone(),
+                workload,
+                ..Caller::default()
+            };
+            let to = Callee {
+                kind: "MeshService".to_owned(),
+                zone,
+                name,
+                ..Callee::default()
+            };
+            second.push((
+                Edge {
+                    mesh: "default".to_owned(),
+                    from,
+                    to,
+                },
+                counts,
+            ));
+        }
+        self.seconds.push(second);
+    }
+
+    /// Lets time pass, with a look of the supervisor each second.
+    pub(super) fn pass(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.call();
+            let Some(rollout) = self.rollout() else { continue };
+            for zone in ZONES {
+                let ended = self.offline.contains(zone).then_some("2027-01-01T00:00:00Z");
+                let stream = json!({"connectTime": "2027-01-01T00:00:00Z", "disconnectTime": ended});
+                self.observe((key(Kind::ZoneInsight, zone), Labels::new()), json!({"subscriptions": [stream]}));
+            }
+            let mut supervisor = std::mem::take(&mut self.supervisor);
+            let step = supervisor.look(&rollout, &self.catalog(), self, self.now()).now_or_never().unwrap();
+            self.supervisor = supervisor;
+            step.iter().for_each(|step| self.take(step));
+        }
+    }
+
+    /// Lets time pass until the rollout has ended or paused.
+    pub(super) fn finish(&mut self) -> RolloutStatus {
+        for _ in 0..3600 {
+            if self.status().phase != Phase::Running {
+                return self.status();
+            }
+            self.pass(1);
+        }
+        panic!("it is still running: {:?}", self.status());
+    }
+}
+
+impl Respondent for Mesh {
+    fn ask(&self, _: &Resource, _: Question) -> Answer {
+        unreachable!("rollouts ask no proxy")
+    }
+
+    fn traffic(&self, query: Query) -> question::Traffic {
+        let end = self.seconds.len().saturating_sub(usize::try_from(query.ago.unwrap_or(0)).unwrap());
+        let seconds = &self.seconds[end.saturating_sub(usize::try_from(query.window).unwrap())..end];
+        let of_zone = |name: &str| {
+            let zone = name.to_owned();
+            if self.offline.contains(name) {
+                return Err(Missing {
+                    zone,
+                    reason: "it is offline".to_owned(),
+                });
+            }
+            let edges = self.seconds[0].iter().enumerate().filter(|(_, (edge, _))| edge.from.zone == name);
+            let flows = edges.map(|(at, (edge, _))| {
+                let mut flow = Flow {
+                    edge: edge.clone(),
+                    ..Flow::default()
+                };
+                seconds.iter().for_each(|second| flow.counts.add(&second[at].1));
+                flow
+            });
+            let flows = flows.filter(|flow| !flow.counts.is_empty()).collect();
+            Ok(Window {
+                zone,
+                seconds: seconds.len() as u64,
+                flows,
+                ..Window::default()
+            })
+        };
+        Box::pin(std::future::ready(ZONES.map(of_zone).into()))
+    }
+}
