@@ -1,0 +1,127 @@
+//! Decides the steps of a CA rotation from what the zones report. No step depends on time.
+//!
+//! Invariants: a zone issues with a new CA only after every proxy of every zone has accepted its root. Old roots go only after every proxy has
+//! accepted a certificate of a new CA. A zone that does not answer stops the rotation, unless a person has excluded it.
+
+use std::sync::Arc;
+
+use ursa_model::{
+    Kind, Labels, Resource, ResourceKey,
+    kind::ca_rotation::{CaRotation, Step},
+    labels,
+};
+use ursa_state::{
+    Expect, Op, Put, View,
+    survey::{Authority, IdentityAuthority, Survey, ZoneAuthorities},
+};
+
+/// The rotations that have not ended.
+pub fn active(view: &View) -> impl Iterator<Item = (&Arc<Resource>, CaRotation)> {
+    let all = view
+        .list(Kind::CaRotation)
+        .filter_map(|stored| Some((stored, stored.spec::<CaRotation>().ok()?)));
+    all.filter(|(_, rotation)| rotation.step.is_active())
+}
+
+/// The op that stores a rotation, if the stored one is still as in the view.
+pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &View) -> Op {
+    Op::Put(Put {
+        key: key.clone(),
+        labels: labels::computed(labels::Site::Global, Kind::CaRotation, key.mesh(), key.name(), Labels::new(), None),
+        spec: serde_json::to_value(rotation).unwrap_or_default(),
+        status: None,
+        owner: ResourceKey::mesh_itself(key.mesh()).ok(),
+        expect: view.get(key).map_or(Expect::Absent, |stored| Expect::Version(stored.version)),
+    })
+}
+
+/// Zones and proxies that would miss a step, and that a rotation therefore waits for. Each text names the way out.
+pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Vec<String> {
+    let missing = survey.missing.iter().filter(|missing| !rotation.without.contains(&missing.zone));
+    let zones = missing.map(|missing| {
+        format!(
+            "zone {0} gives no answer ({1}); `--without {0}` goes on without it",
+            missing.zone, missing.reason
+        )
+    });
+    let with_offline = taking_part(rotation, survey).filter(|zone| zone.offline.count > 0 && !rotation.ignore_offline_proxies);
+    let proxies = with_offline.map(|zone| {
+        let (name, offline) = (&zone.zone, &zone.offline);
+        format!("in zone {name}, {offline} is offline or refuses its configuration; `--ignore-offline-proxies` goes on without it")
+    });
+    zones.chain(proxies).collect()
+}
+
+fn taking_part<'a>(rotation: &CaRotation, survey: &'a Survey<ZoneAuthorities>) -> impl Iterator<Item = &'a ZoneAuthorities> {
+    survey.zones.iter().filter(|zone| !rotation.without.contains(&zone.zone))
+}
+
+/// The rotation after its next step.
+///
+/// # Errors
+/// What it waits for.
+pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Result<CaRotation, String> {
+    if let Some(obstacle) = obstacles(rotation, survey).into_iter().next() {
+        return Err(obstacle);
+    }
+    let mut next = rotation.clone();
+    let mut waiting = Vec::new();
+    for zone in taking_part(rotation, survey) {
+        let name = &zone.zone;
+        if zone.behind.count > 0 {
+            return Err(format!(
+                "in zone {name}, {} has not accepted its newest configuration yet",
+                zone.behind
+            ));
+        }
+        // A zone that has not got the identity yet makes its first CA now.
+        let Some(facts) = zone.identities.iter().find(|facts| facts.identity == identity && !facts.is_local) else {
+            continue;
+        };
+        match new_ca(rotation, facts).map_err(|why| format!("zone {name} {why}"))? {
+            Some(ca) if rotation.issuing.get(name) == Some(&ca.fingerprint) => {
+                return Err(format!("zone {name} does not use its new CA yet"));
+            }
+            Some(ca) => waiting.push((name, ca)),
+            None => {}
+        }
+    }
+    if waiting.is_empty() {
+        next.step = if rotation.step == Step::Retire { Step::Done } else { Step::Retire };
+        return Ok(next);
+    }
+    // One zone first, then as many as there are already.
+    waiting.truncate(rotation.issuing.len().max(1));
+    for (name, ca) in waiting {
+        if let Some(zone) = taking_part(rotation, survey).find(|zone| !zone.trusted.contains(&ca.fingerprint)) {
+            return Err(format!("zone {} does not have the new root of zone {name} yet", zone.zone));
+        }
+        next.issuing.insert(name.clone(), ca.fingerprint.clone());
+    }
+    next.step = Step::Issue;
+    Ok(next)
+}
+
+/// The new CA of a zone that does not issue with it yet. `None`: the zone has done its part of this step. `Err`: what it lacks.
+fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Option<&'a Authority>, String> {
+    let is_new = |ca: &&Authority| ca.rotation.as_ref() == Some(&rotation.id);
+    if let Some(problem) = &facts.problem {
+        return Err(format!("cannot issue certificates: {problem}"));
+    }
+    match facts.ca.as_ref().filter(is_new) {
+        Some(_) if facts.old_certificates > 0 => Err(format!(
+            "still has {} proxies with a certificate of the old CA",
+            facts.old_certificates
+        )),
+        Some(_) if rotation.step == Step::Retire && facts.has_old_roots => Err("has not removed its old root yet".to_owned()),
+        Some(_) => Ok(None),
+        // It has joined after all other zones had changed over.
+        None if rotation.step == Step::Retire => Ok(None),
+        None => facts
+            .next
+            .as_ref()
+            .filter(is_new)
+            .map(Some)
+            .ok_or_else(|| "has not made its new CA yet".to_owned()),
+    }
+}

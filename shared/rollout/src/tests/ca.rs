@@ -1,0 +1,100 @@
+//! What a CA rotation waits for.
+
+use ursa_model::kind::ca_rotation::{CaRotation, Step};
+use ursa_state::survey::{Authority, IdentityAuthority, Proxies, Survey, ZoneAuthorities};
+use ursa_traffic::picture::Missing;
+
+use crate::ca::next;
+
+const ZONES: [&str; 4] = ["a", "b", "c", "d"];
+
+fn rotation() -> CaRotation {
+    let id = "1".to_owned();
+    CaRotation {
+        id,
+        ..CaRotation::default()
+    }
+}
+
+/// Each zone has made its new CA, and has all new roots.
+fn prepared() -> Survey<ZoneAuthorities> {
+    let zone = |name: &str| ZoneAuthorities {
+        zone: name.to_owned(),
+        identities: vec![IdentityAuthority {
+            identity: "identity".to_owned(),
+            ca: Some(Authority::default()),
+            next: Some(Authority {
+                fingerprint: name.to_owned(),
+                rotation: Some("1".to_owned()),
+                ..Authority::default()
+            }),
+            ..IdentityAuthority::default()
+        }],
+        trusted: ZONES.map(str::to_owned).into(),
+        ..ZoneAuthorities::default()
+    };
+    Survey {
+        zones: ZONES.map(zone).into(),
+        missing: Vec::new(),
+    }
+}
+
+#[test]
+fn each_step_waits_for_its_facts() {
+    let (mut rotation, mut survey) = (rotation(), prepared());
+    let waits = |rotation: &CaRotation, survey: &Survey<_>| next("identity", rotation, survey).unwrap_err();
+    for issuing in [1, 2, 4] {
+        rotation = next("identity", &rotation, &survey).unwrap();
+        assert_eq!((rotation.step, rotation.issuing.len()), (Step::Issue, issuing));
+        assert!(waits(&rotation, &survey).ends_with("does not use its new CA yet"));
+        for facts in survey.zones.iter_mut().take(issuing).map(|zone| &mut zone.identities[0]) {
+            (facts.ca, facts.has_old_roots) = (facts.next.take().or(facts.ca.take()), true);
+        }
+        survey.zones[issuing - 1].identities[0].old_certificates = 3;
+        assert!(waits(&rotation, &survey).ends_with("still has 3 proxies with a certificate of the old CA"));
+        survey.zones[issuing - 1].identities[0].old_certificates = 0;
+    }
+    rotation = next("identity", &rotation, &survey).unwrap();
+    assert_eq!(rotation.step, Step::Retire);
+    assert_eq!(waits(&rotation, &survey), "zone a has not removed its old root yet");
+    survey.zones.iter_mut().for_each(|zone| zone.identities[0].has_old_roots = false);
+    assert_eq!(next("identity", &rotation, &survey).unwrap().step, Step::Done);
+}
+
+#[test]
+fn no_zone_issues_before_every_proxy_has_the_new_root() {
+    type Fault = fn(&mut Survey<ZoneAuthorities>);
+    let offline: Fault = |survey| {
+        survey.missing.extend(survey.zones.pop().map(|d| Missing {
+            zone: d.zone,
+            reason: "offline".to_owned(),
+        }))
+    };
+    let faults: [(Fault, &str); 5] = [
+        (offline, "zone d gives no answer (offline); `--without d`"),
+        (
+            |survey| survey.zones[3].trusted.clear(),
+            "zone d does not have the new root of zone a yet",
+        ),
+        (
+            |survey| survey.zones[3].behind = Proxies::of(["web-1"]),
+            "in zone d, web-1 has not accepted",
+        ),
+        (
+            |survey| survey.zones[3].offline = Proxies::of(["web-1"]),
+            "`--ignore-offline-proxies`",
+        ),
+        (
+            |survey| survey.zones[3].identities[0].next = None,
+            "zone d has not made its new CA yet",
+        ),
+    ];
+    for (fault, wanted) in faults {
+        let (mut rotation, mut survey) = (rotation(), prepared());
+        fault(&mut survey);
+        let why = next("identity", &rotation, &survey).unwrap_err();
+        assert!(why.contains(wanted), "{why}");
+        rotation.without.insert("d".to_owned());
+        assert_eq!(next("identity", &rotation, &survey).unwrap().step, Step::Issue, "{wanted}");
+    }
+}
