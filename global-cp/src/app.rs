@@ -78,6 +78,7 @@ async fn serve(host: &Host, config: &Config, serving: ReadinessGuard) -> Result<
     );
     host.show_pending_deletions(kds.deletions());
     host.ask_zones(kds.zone_lines());
+    host.supervise_rollouts();
     kds.share_quotas(host.quotas());
     kds.keep_events(host.events_of_zones());
     let draining = kds.clone();

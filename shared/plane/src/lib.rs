@@ -26,6 +26,7 @@ mod questions;
 mod quotas;
 mod requests;
 mod retention;
+mod rollouts;
 mod status;
 
 // Fault injection and seeded defects may be compiled only into the simulation.

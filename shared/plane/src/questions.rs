@@ -17,8 +17,12 @@ use ursa_model::{Kind, Resource, ZoneName, labels};
 use ursa_proto::peer::{ZoneAnswer, ZoneQuestion, observed_client::ObservedClient, zone_answer::Result as Outcome};
 use ursa_runtime::lease::within;
 use ursa_state::question::{self, Answer, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Respondent, ZONE_PATIENCE};
+use ursa_state::{Catalog, ObservedView, Role};
 use ursa_store::Store;
-use ursa_sync::server::{NameInZone, ZoneLines};
+use ursa_sync::{
+    mapping,
+    server::{NameInZone, ZoneLines},
+};
 use ursa_traffic::{Query, Window, picture::Missing};
 
 /// Bytes of a message besides the answer in it.
@@ -33,6 +37,9 @@ const SAME: Duration = Duration::from_secs(1);
 
 /// A zone that told no traffic is asked again after this time: one of Kuma would write each question into its log.
 const AGAIN: Duration = Duration::from_secs(10);
+
+/// Zones that are asked at once in a survey: a question may have 2 MiB.
+const SURVEYED: usize = 64;
 
 /// The traffic of all zones, for everybody who asked the same.
 type Asked = Shared<question::Traffic>;
@@ -148,11 +155,13 @@ async fn traffic_of(questions: ZoneQuestions, zone: String, query: Query) -> Res
     told
 }
 
+/// In a question that is about no single proxy.
+const NOBODY: NameInZone = NameInZone {
+    mesh: String::new(),
+    name: String::new(),
+};
+
 async fn ask_for_traffic(questions: ZoneQuestions, zone: String, query: Query) -> Result<Window, Missing> {
-    let nobody = NameInZone {
-        mesh: String::new(),
-        name: String::new(),
-    };
     let missing = |reason: String| Missing {
         zone: zone.clone(),
         reason,
@@ -163,7 +172,7 @@ async fn ask_for_traffic(questions: ZoneQuestions, zone: String, query: Query) -
     } else {
         TRAFFIC_PATIENCE
     };
-    let answer = within(patience, questions.ask_zone(&name, nobody, Question::Traffic(query))).await;
+    let answer = within(patience, questions.ask_zone(&name, NOBODY, Question::Traffic(query))).await;
     let answer = answer.map_err(|_| missing(format!("it did not answer within {patience:?}")))?;
     let answer = answer.map_err(|why| missing(why.to_string()))?;
     serde_json::from_slice(&answer).map_err(|_| missing("its control plane is of another version".to_owned()))
@@ -180,6 +189,26 @@ impl Respondent for ZoneQuestions {
             let zone = zone.ok_or_else(|| NoAnswer::unanswered("the Dataplane belongs to no zone"))?;
             let _place = this.places.clone().try_acquire_owned().map_err(|_| NoAnswer::Busy)?;
             this.ask_zone(&zone, proxy, question).await
+        })
+    }
+
+    fn survey(&self, mut question: Question) -> question::Answers {
+        let catalog = Catalog {
+            role: Role::Global,
+            durable: self.store.view(),
+            observed: ObservedView::default(),
+        };
+        if let Question::Plan { changes } = &mut question {
+            *changes = mapping::for_zones(&catalog, changes);
+        }
+        let zones = catalog
+            .durable
+            .list(Kind::Zone)
+            .filter_map(|zone| zone.name().parse::<ZoneName>().ok());
+        let (this, zones): (_, Vec<ZoneName>) = (self.clone(), zones.collect());
+        Box::pin(async move {
+            let ask = async |zone: ZoneName| (zone.to_string(), this.ask_zone(&zone, NOBODY, question.clone()).await);
+            futures::stream::iter(zones).map(ask).buffered(SURVEYED).collect().await
         })
     }
 

@@ -1,4 +1,5 @@
-//! Reports events of resources, from the committed changes: created, changed, removed; and a MeshIdentity that cannot issue certificates.
+//! Reports events of resources, from the committed changes: created, changed, removed; the steps of rollouts and CA rotations; and a MeshIdentity that cannot
+//! issue certificates.
 //!
 //! Every change is reported once, also across restarts, unless its revision was compacted meanwhile. Events contain names of resources and
 //! nothing else of their content. Many changes of one kind in one revision become one event.
@@ -6,7 +7,14 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use ursa_model::{Kind, Labels, Resource, Timestamp, kind::mesh_identity::MeshIdentityStatus};
+use ursa_model::{
+    Kind, Labels, Resource, Timestamp,
+    kind::{
+        ca_rotation::CaRotation,
+        mesh_identity::MeshIdentityStatus,
+        rollout::{Phase, RolloutStatus},
+    },
+};
 use ursa_runtime::CancellationToken;
 use ursa_state::{
     Change, RevisionChanges,
@@ -77,6 +85,8 @@ fn reports(changes: &RevisionChanges) -> Vec<Report> {
         found.push(Report::new(reason, Subject::named(kind, "", ""), message));
     }
     found.extend(changes.changes.iter().filter_map(not_issued));
+    found.extend(changes.changes.iter().filter_map(rollout_step));
+    found.extend(changes.changes.iter().filter_map(rotation_step));
     for report in &mut found {
         (report.at, report.revision) = (changes.at, Some(changes.revision));
     }
@@ -122,6 +132,39 @@ fn not_issued(change: &Change) -> Option<Report> {
         return None;
     }
     Some(Report::new(Reason::CertificateNotIssued, Subject::from(&change.key), now).in_zone(zone(change)))
+}
+
+/// The event of a Rollout whose status has a new message.
+fn rollout_step(change: &Change) -> Option<Report> {
+    let status = |resource: &Resource| Some((resource.create_revision, resource.status::<RolloutStatus>().ok()?));
+    let (created, now) = status(change.after.as_ref().filter(|after| after.kind() == Kind::Rollout)?)?;
+    let before = change.before.as_deref().and_then(status);
+    if before.is_some_and(|(earlier, before)| earlier == created && before.message == now.message) {
+        return None;
+    }
+    let reason = match now.phase {
+        Phase::Running => Reason::RolloutProgressed,
+        Phase::Paused => Reason::RolloutPaused,
+        Phase::Succeeded => Reason::RolloutSucceeded,
+        Phase::TakenBack => Reason::RolloutTakenBack,
+        Phase::Aborted => Reason::RolloutAborted,
+    };
+    Some(Report::new(reason, Subject::from(&change.key), now.message))
+}
+
+/// The event of a CaRotation that has changed.
+fn rotation_step(change: &Change) -> Option<Report> {
+    let rotation: CaRotation = change
+        .after
+        .as_ref()
+        .filter(|after| after.kind() == Kind::CaRotation)?
+        .spec()
+        .ok()?;
+    Some(Report::new(
+        Reason::CaRotationProgressed,
+        Subject::from(&change.key),
+        rotation.describe(),
+    ))
 }
 
 #[cfg(test)]

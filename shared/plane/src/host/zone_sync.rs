@@ -16,6 +16,7 @@ use crate::{
         zones,
     },
     questions::ZoneQuestions,
+    rollouts,
 };
 
 impl Host {
@@ -44,6 +45,13 @@ impl Host {
             group.serve_questions(questions.clone());
         }
         self.plane.answer_questions(Arc::new(questions));
+    }
+
+    /// Moves rollouts and CA rotations on, whenever this node leads.
+    pub fn supervise_rollouts(&self) {
+        let plane = self.plane.clone();
+        self.tasks
+            .spawn("rollouts", OnExit::Shutdown, |cancel| rollouts::run(plane, cancel));
     }
 
     /// The quotas that zones share, counted by the leader of this global.

@@ -1,0 +1,106 @@
+//! Moves rollouts and CA rotations on: while this node leads, it looks at each one every second, and commits the step that is due.
+//!
+//! A step is committed only in the term in which it was decided. One that is not committed is decided again at the next look, or by the next leader.
+//! Without an active rollout or rotation there is no timer.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::future::join_all;
+use tracing::{debug, info, warn};
+use ursa_model::{Resource, ResourceKey, Timestamp, kind::ca_rotation::CaRotation};
+use ursa_rest::{Backend, NotEarly, ProposeError};
+use ursa_rollout::{Active, Step, Supervisor, ca};
+use ursa_runtime::{CancellationToken, heartbeat};
+use ursa_state::{Catalog, Changeset, Op, RequestId, View, question::Question, survey::Survey};
+
+use crate::Plane;
+
+/// The global control plane has new numbers once a second.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// The state that the leader decides on, and its term.
+type Lead = (Catalog, u64);
+
+/// Waits until there is work, the next look is due, and this node leads. `None`: the process ends.
+async fn next_look(plane: &Plane, ticker: &mut heartbeat::Ticker, has_work: fn(&View) -> bool) -> Option<Lead> {
+    let mut views = plane.store.subscribe();
+    while views.wait_for(has_work).await.is_ok() && ticker.tick().await {
+        if let Some(lead) = plane.provisional().await {
+            return Some(lead);
+        }
+    }
+    None
+}
+
+/// Runs until cancelled.
+pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
+    let rollouts = async {
+        let (mut ticker, mut term, mut supervisors) = (heartbeat::every(LOOK, &cancel), 0, BTreeMap::new());
+        while let Some(lead) = next_look(&plane, &mut ticker, |view| Active::all(view).next().is_some()).await {
+            // A new leader watches each wave again.
+            if std::mem::replace(&mut term, lead.1) != lead.1 {
+                supervisors.clear();
+            }
+            let looks = Active::all(&lead.0.durable).map(|rollout| {
+                let supervisor = supervisors.remove(&rollout.resource.key).unwrap_or_default();
+                supervise(&plane, &lead, rollout, supervisor)
+            });
+            let looks: Vec<_> = looks.collect();
+            supervisors = join_all(looks).await.into_iter().collect();
+        }
+    };
+    let rotations = async {
+        let mut ticker = heartbeat::every(LOOK, &cancel);
+        while let Some(lead) = next_look(&plane, &mut ticker, |view| ca::active(view).next().is_some()).await {
+            let looks: Vec<_> = ca::active(&lead.0.durable)
+                .map(|(stored, rotation)| rotate(&plane, &lead, stored, rotation))
+                .collect();
+            join_all(looks).await;
+        }
+    };
+    cancel.run_until_cancelled(futures::future::join(rollouts, rotations)).await;
+    // If the store has ended, the process is about to end.
+    cancel.cancelled().await;
+}
+
+async fn supervise(plane: &Plane, (catalog, term): &Lead, rollout: Active, mut supervisor: Supervisor) -> (ResourceKey, Supervisor) {
+    let (key, now) = (rollout.resource.key.clone(), Timestamp::now());
+    if let Some(zones) = plane.respondent()
+        && let Some(step) = supervisor.look(&rollout, catalog, zones.as_ref(), now).await
+    {
+        // Asking the zones took some time, which does not belong to the next wave.
+        let at = if step == Step::Watch { now } else { Timestamp::now() };
+        commit(plane, *term, &key, &format!("{step:?}"), rollout.ops(&step, catalog, at)).await;
+    }
+    (key, supervisor)
+}
+
+async fn rotate(plane: &Plane, (catalog, term): &Lead, stored: &Resource, rotation: CaRotation) {
+    let Some(zones) = plane.respondent() else { return };
+    let mesh = stored.mesh().to_owned();
+    let survey = Survey::ask(zones.as_ref(), Question::Authorities { mesh }).await;
+    match ca::next(stored.name(), &rotation, &survey) {
+        Ok(next) => {
+            commit(
+                plane,
+                *term,
+                &stored.key,
+                &next.describe(),
+                vec![ca::put(&stored.key, &next, &catalog.durable)],
+            )
+            .await
+        }
+        Err(reason) => debug!(of = %stored.key, reason, "a CA rotation waits"),
+    }
+}
+
+async fn commit(plane: &Plane, term: u64, of: &ResourceKey, step: &str, ops: Vec<Op>) {
+    let mut set = Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), ops);
+    set.actor = format!("{} {}", of.kind(), of.name());
+    match plane.propose_in(term, set).await {
+        Ok(applied) if applied.rejected.is_none() => info!(%of, step, revision = applied.revision, "a step is committed"),
+        Ok(_) => debug!(%of, step, "somebody else has taken a step meanwhile"),
+        Err(NotEarly::Failed(error @ ProposeError::NoSpace(_))) => warn!(%of, step, %error, "a step cannot be stored"),
+        Err(error) => debug!(%of, step, %error, "a step is not committed"),
+    }
+}
