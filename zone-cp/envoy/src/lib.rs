@@ -71,6 +71,10 @@ impl Generator for Encoder {
         plan_with(world, proxy, shadow, &encoder).map(|(plan, _)| encoder.snapshot(world, plan))
     }
 
+    fn scratch(&self) -> Box<dyn Generator> {
+        Box::new(Self::default())
+    }
+
     fn tell_program(&self, snapshot: &mut ProxySnapshot, workdir: &str) {
         tell_program(self, snapshot, workdir);
     }

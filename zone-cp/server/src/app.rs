@@ -163,6 +163,7 @@ async fn serve(
     let traffic = count_traffic(host, &zone, &config.traffic, world_views.clone())?;
     let inspection = Arc::new(Inspection::new(
         world_views.clone(),
+        host.plane.store.subscribe(),
         connections.clone(),
         desk.clone(),
         traffic.clone(),

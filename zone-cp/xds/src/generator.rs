@@ -16,6 +16,9 @@ pub trait Generator: Send + Sync + 'static {
     /// A configuration that is only shown, with or without shadow policies. No cache keeps any part of it.
     fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot>;
 
+    /// A generator with empty caches, for a world that is not served.
+    fn scratch(&self) -> Box<dyn Generator>;
+
     /// Adds the listener at which a stock `kuma-dp` asks its Envoy for hostnames and for its settings of metrics. `workdir`: that of `kuma-dp`.
     fn tell_program(&self, snapshot: &mut ProxySnapshot, workdir: &str);
 

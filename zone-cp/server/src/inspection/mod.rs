@@ -9,7 +9,10 @@ use time::OffsetDateTime;
 use tokio::sync::{Semaphore, watch};
 use tracing::{error, info};
 use ursa_model::Resource;
-use ursa_state::question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Respondent};
+use ursa_state::{
+    View,
+    question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Respondent},
+};
 use ursa_traffic::Query;
 use ursa_zone_world::{proxy::ProxyId, world::World};
 use ursa_zone_xds::Generator;
@@ -23,13 +26,16 @@ use crate::{
     traffic::Traffic,
 };
 
+mod authorities;
 mod config;
+mod plan;
 mod redact;
 
 /// See the module's text. Clones share the limit.
 #[derive(Clone)]
 pub struct Inspection {
     worlds: watch::Receiver<Arc<World>>,
+    views: watch::Receiver<View>,
     connections: Connections,
     desk: Desk,
     traffic: Traffic,
@@ -42,6 +48,7 @@ pub struct Inspection {
 impl Inspection {
     pub fn new(
         worlds: watch::Receiver<Arc<World>>,
+        views: watch::Receiver<View>,
         connections: Connections,
         desk: Desk,
         traffic: Traffic,
@@ -49,6 +56,7 @@ impl Inspection {
     ) -> Self {
         Self {
             worlds,
+            views,
             connections,
             desk,
             traffic,
@@ -88,6 +96,27 @@ impl Inspection {
         }
     }
 
+    /// The answer to a question about all proxies, as JSON.
+    async fn answer_for_zone(&self, world: Arc<World>, question: Question) -> Result<Bytes, NoAnswer> {
+        let view = self.views.borrow().clone();
+        let json = match question {
+            Question::Authorities { mesh } => serde_json::to_vec(&authorities::answer(&world, &view, &self.connections, &mesh).await),
+            Question::Plan { changes } => {
+                let (place, generator) = (
+                    self.places.clone().try_acquire_owned().map_err(|_| NoAnswer::Busy)?,
+                    self.generator.clone(),
+                );
+                let plan = tokio::task::spawn_blocking(move || {
+                    let _place = place;
+                    plan::answer(generator.as_ref(), &world, &view, changes)
+                });
+                serde_json::to_vec(&plan.await.map_err(NoAnswer::unanswered)??)
+            }
+            _ => return Err(NoAnswer::unanswered("the question is about one proxy")),
+        };
+        json.map(Bytes::from).map_err(NoAnswer::unanswered)
+    }
+
     /// The way to the Envoy of a proxy whose program answers no questions.
     fn door(&self, proxy: &ProxyId, connection: &Connection) -> Result<Arc<Door>, NoAnswer> {
         let world = self.worlds.borrow().clone();
@@ -125,6 +154,11 @@ impl Respondent for Inspection {
             let _place = this.places.clone().try_acquire_owned().map_err(|_| NoAnswer::Busy)?;
             this.answer(&proxy, question).await
         })
+    }
+
+    fn survey(&self, question: Question) -> question::Answers {
+        let (this, world) = (self.clone(), self.worlds.borrow().clone());
+        Box::pin(async move { vec![(world.zone.to_string(), this.answer_for_zone(world, question).await)] })
     }
 
     fn traffic(&self, query: Query) -> question::Traffic {

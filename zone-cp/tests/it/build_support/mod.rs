@@ -238,6 +238,7 @@ impl Zone {
             chain_pem: svid.cert_chain_pem,
             key_pem: svid.key_pem,
             serial: svid.serial,
+            ca: ca.fingerprint(),
             not_before: svid.not_before.unix_timestamp(),
             not_after: svid.not_after.unix_timestamp(),
         };

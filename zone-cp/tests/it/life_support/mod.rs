@@ -213,6 +213,7 @@ impl Life {
         let traffic = Counted::new(zone.clone(), &Default::default(), None);
         let inspection = Inspection::new(
             world_views.clone(),
+            self.store.subscribe(),
             connections.clone(),
             questions.desk.clone(),
             traffic.clone(),

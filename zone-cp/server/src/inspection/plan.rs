@@ -1,0 +1,219 @@
+//! What changes of resources would do to the configuration of each proxy. Nothing is stored or served.
+//!
+//! In: the world, the store's view, the changes. Out: a [`ZonePlan`]. Listeners, routes and clusters are compared. Endpoints and certificates are
+//! not: they change all the time by themselves.
+//! Time: two builds for each class of proxies that policies cannot tell apart, and one comparison for each pair of versions of a resource.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use json_patch::PatchOperation;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use ursa_model::{Resource, envoy, labels::DISPLAY_NAME, share::Share};
+use ursa_runtime::lease::Deadline;
+use ursa_state::{
+    Expect, Op, Put, View,
+    question::{NoAnswer, Planned},
+    survey::{FieldDifference, ProxyGroup, ResourceDifference, ZonePlan},
+};
+use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_zone_xds::{
+    Generator,
+    snapshot::{ProxySnapshot, XdsResource, XdsType},
+};
+
+/// The global control plane waits 11 s.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Most groups, proxies and resources of a group, and fields of a resource that an answer shows.
+const SHOWN: usize = 20;
+/// Most characters of a value.
+const VALUE: usize = 300;
+
+type Hash = [u8; 32];
+
+/// A difference, and the hash of all of it.
+type Compared = Arc<(ResourceDifference, Hash)>;
+
+/// The answer to [`ursa_state::question::Question::Plan`]. Blocks.
+pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, changes: Vec<Planned>) -> Result<ZonePlan, NoAnswer> {
+    let deadline = Deadline::after(PATIENCE);
+    let (planned, _) = view
+        .preview(changes.into_iter().map(op).collect())
+        .map_err(|(_, why)| NoAnswer::unanswered(why))?;
+    let next = |world: &World, view| world.next(view, world.inputs.clone(), world.svids.clone(), &mut Vec::new());
+    let before = next(world, view);
+    let after = next(&before, &planned);
+    let generators = [generator.scratch(), generator.scratch()];
+    let mut plan = ZonePlan {
+        zone: world.zone.to_string(),
+        proxies: before.meshes.values().map(|mesh| mesh.dataplanes.values().count()).sum(),
+        ..ZonePlan::default()
+    };
+    let mut comparer = Comparer::default();
+    let mut groups: BTreeMap<Hash, (ProxyGroup, BTreeSet<String>)> = BTreeMap::new();
+    for mesh in after.changes.keys() {
+        for class in classes(&before, &after, mesh) {
+            if deadline.has_passed() {
+                return Err(NoAnswer::unanswered(format_args!(
+                    "its proxies were not all compared within {PATIENCE:?}"
+                )));
+            }
+            let Some(first) = class.first() else { continue };
+            let proxy = ProxyId::new(mesh, first.name());
+            let build = |at: usize, world| generators.get(at)?.generate(world, &proxy, None).map(|(snapshot, _)| snapshot);
+            let Some((group, hash)) = comparer.group(mesh, build(0, &before).as_ref(), build(1, &after).as_ref()) else {
+                continue;
+            };
+            let (group, workloads) = groups.entry(hash).or_insert((group, BTreeSet::new()));
+            let room = SHOWN.saturating_sub(group.proxies.len());
+            group.proxies.extend(class.iter().take(room).map(|proxy| proxy.name().to_owned()));
+            group.proxy_count += class.len();
+            workloads.insert(first.workload().to_owned());
+        }
+    }
+    plan.digest = hash(&groups.iter().map(|(hash, (_, workloads))| (hash, workloads)).collect::<Vec<_>>())
+        .map(|byte| format!("{byte:02x}"))
+        .concat();
+    plan.groups = groups.into_values().map(|(group, _)| group).collect();
+    plan.groups
+        .sort_by(|a, b| b.proxy_count.cmp(&a.proxy_count).then_with(|| a.proxies.cmp(&b.proxies)));
+    (plan.changed, plan.group_count) = (plan.groups.iter().map(|group| group.proxy_count).sum(), plan.groups.len());
+    plan.groups.truncate(SHOWN);
+    Ok(plan)
+}
+
+fn op(Planned { key, labels, spec }: Planned) -> Op {
+    let Some(spec) = spec else { return Op::delete(key) };
+    Op::Put(Put {
+        key,
+        labels,
+        spec,
+        status: None,
+        owner: None,
+        expect: Expect::Any,
+    })
+}
+
+fn hash(value: &impl serde::Serialize) -> Hash {
+    Sha256::digest(serde_json::to_vec(value).unwrap_or_default()).into()
+}
+
+/// The Dataplanes of a mesh, grouped so that those of one group differ only in their addresses, and in names that no policy selects by.
+fn classes(before: &World, after: &World, mesh: &str) -> Vec<Vec<Arc<Resource>>> {
+    let policies = || {
+        [before, after]
+            .into_iter()
+            .filter_map(|world| world.mesh(mesh))
+            .flat_map(|mesh| mesh.policies.iter())
+    };
+    let has_shares = policies().any(|policy| Share::of(&policy.resource).is_some());
+    let named: BTreeSet<&String> = policies()
+        .filter_map(|policy| policy.target.as_ref()?.labels.as_ref()?.get(DISPLAY_NAME))
+        .collect();
+    let mut classes: BTreeMap<Hash, Vec<Arc<Resource>>> = BTreeMap::new();
+    for dataplane in before.mesh(mesh).into_iter().flat_map(|mesh| mesh.dataplanes.values()) {
+        let resource = &dataplane.resource;
+        let is_told_apart = |label: &str, value: &String| label != DISPLAY_NAME || has_shares || named.contains(&value);
+        let labels: Vec<_> = resource
+            .labels
+            .iter()
+            .filter(|(label, value)| is_told_apart(label, value))
+            .collect();
+        let spec = resource
+            .spec
+            .to_string()
+            .replace(&format!("{:?}", dataplane.spec.networking.address), "");
+        classes.entry(hash(&(labels, spec))).or_default().push(resource.clone());
+    }
+    classes.into_values().collect()
+}
+
+/// Compares resources, each pair of versions once.
+#[derive(Default)]
+struct Comparer(HashMap<[Option<Arc<str>>; 2], Compared>);
+
+impl Comparer {
+    /// How two configurations differ, without the proxies. `None`: they do not.
+    fn group(&mut self, mesh: &str, before: Option<&ProxySnapshot>, after: Option<&ProxySnapshot>) -> Option<(ProxyGroup, Hash)> {
+        let mut all: Vec<Compared> = Vec::new();
+        for kind in [XdsType::Listener, XdsType::Route, XdsType::Cluster] {
+            let sides = [before, after].map(|side| side.map(|snapshot| snapshot.of(kind)));
+            let names: BTreeSet<_> = sides.iter().flatten().flat_map(|side| side.keys()).collect();
+            for name in names {
+                let resources = sides.map(|side| side?.get(name));
+                // A version is a hash of type, name and content.
+                let versions = resources.map(|resource| resource.map(|resource| resource.version.clone()));
+                if versions[0] != versions[1] {
+                    all.push(self.0.entry(versions).or_insert_with(|| compare(kind, name, resources)).clone());
+                }
+            }
+        }
+        let is_new = |warning: &&String| before.is_none_or(|before| !before.warnings.contains(warning));
+        let warnings: Vec<String> = after
+            .iter()
+            .flat_map(|after| &after.warnings)
+            .filter(is_new)
+            .take(SHOWN)
+            .cloned()
+            .collect();
+        if all.is_empty() && warnings.is_empty() {
+            return None;
+        }
+        let hash = hash(&(mesh, all.iter().map(|compared| compared.1).collect::<Vec<_>>(), &warnings));
+        let group = ProxyGroup {
+            mesh: mesh.to_owned(),
+            resources: all.iter().take(SHOWN).map(|compared| compared.0.clone()).collect(),
+            resource_count: all.len(),
+            warnings,
+            ..ProxyGroup::default()
+        };
+        Some((group, hash))
+    }
+}
+
+fn compare(kind: XdsType, name: &str, resources: [Option<&XdsResource>; 2]) -> Compared {
+    let message = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
+    let json = |resource: &XdsResource| {
+        envoy::decode(message, &resource.bytes)
+            .and_then(|decoded| envoy::to_json(&decoded))
+            .unwrap_or_default()
+    };
+    let (operation, mut fields) = match resources {
+        [Some(before), Some(after)] => ("update", fields(&json(before), &json(after))),
+        [None, _] => ("create", Vec::new()),
+        [_, None] => ("delete", Vec::new()),
+    };
+    let (hash, field_count) = (hash(&(operation, message, name, &fields)), fields.len());
+    fields.truncate(SHOWN);
+    for value in fields.iter_mut().flat_map(|field| [&mut field.before, &mut field.after]).flatten() {
+        if let Some((end, _)) = value.char_indices().nth(VALUE) {
+            value.replace_range(end.., "…");
+        }
+    }
+    let difference = ResourceDifference {
+        operation: operation.to_owned(),
+        kind: message.rsplit('.').next().unwrap_or_default().to_owned(),
+        name: name.to_owned(),
+        fields,
+        field_count,
+    };
+    Arc::new((difference, hash))
+}
+
+fn fields(before: &Value, after: &Value) -> Vec<FieldDifference> {
+    let field = |operation: PatchOperation| {
+        let path = operation.path().to_string();
+        let earlier = before.pointer(&path).map(Value::to_string);
+        let (before, after) = match operation {
+            PatchOperation::Add(add) => (None, Some(add.value.to_string())),
+            PatchOperation::Replace(replace) => (earlier, Some(replace.value.to_string())),
+            _ => (earlier, None),
+        };
+        FieldDifference { path, before, after }
+    };
+    json_patch::diff(before, after).0.into_iter().map(field).collect()
+}
