@@ -21,6 +21,7 @@ use ursa_zone_world::{
 };
 
 mod authorities;
+mod rotation;
 
 struct Zone {
     state: State,

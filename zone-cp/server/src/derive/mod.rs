@@ -1,9 +1,10 @@
 //! What a zone derives from its own resources, in the same step as the change that causes it: MeshServices, Workloads, MeshZoneAddresses,
-//! CAs and MeshTrusts. Everything here is pure, except that [`trust`] makes keys and [`given`] reads files.
+//! CAs and MeshTrusts. Everything here is pure, except that [`trust`] and [`rotation`] make keys and [`given`] reads files.
 
 pub mod addresses;
 pub mod given;
 pub(crate) mod pending;
+pub mod rotation;
 pub mod services;
 pub(crate) mod serving;
 pub mod trust;
@@ -23,6 +24,7 @@ pub fn derive(world: &World, view: &View, connected: &Connected, now: Timestamp,
     for mesh in world.meshes.values() {
         for identity in mesh.identities.iter() {
             ops.extend(trust::wanted(world, mesh, identity, OffsetDateTime::now_utc(), problems));
+            ops.extend(rotation::wanted(world, mesh, identity, view, OffsetDateTime::now_utc()));
         }
         ops.extend(services::wanted(world, mesh, now, problems));
         ops.extend(addresses::wanted(world, mesh, view, &advertised, problems));

@@ -15,7 +15,7 @@ use ursa_zone_world::{
     world::{MeshWorld, World},
 };
 
-use super::{addresses, services, trust, workloads};
+use super::{addresses, rotation, services, trust, workloads};
 use crate::{
     connections::Connected,
     derive::serving::{advertised, served},
@@ -113,6 +113,7 @@ impl Pending {
         for mesh in world.meshes.values() {
             for identity in mesh.identities.iter() {
                 ops.extend(trust::wanted(world, mesh, identity, OffsetDateTime::now_utc(), problems));
+                ops.extend(rotation::wanted(world, mesh, identity, view, OffsetDateTime::now_utc()));
             }
             ops.extend(addresses::wanted(world, mesh, view, &advertised, problems));
         }

@@ -16,7 +16,7 @@ use ursa_model::{
     },
     labels::{Site, computed},
 };
-use ursa_pki::{CaMaterial, CertificateAuthority, TrustDomain};
+use ursa_pki::{Bundle, CaMaterial, CertificateAuthority, TrustDomain};
 use ursa_policy::Parsed;
 use ursa_state::{Expect, Op, Put};
 use ursa_zone_world::{
@@ -76,7 +76,7 @@ fn generate(
     info!(mesh = %mesh.mesh, identity = identity.resource.name(), trust_domain = %domain, "certificate authority made");
     ops.extend(store(world, identity, &made));
     ops.extend(publish(world, mesh, identity, &ca));
-    let taken = name_taken(&mesh.trusts, identity).filter(|_| identity::creates_trust(&identity.spec));
+    let taken = name_taken(&mesh.trusts, identity).filter(|_| identity.spec.creates_trust());
     taken.map_or(Ok(Arc::new(ca)), Err)
 }
 
@@ -87,23 +87,40 @@ fn store(world: &World, identity: &Parsed<MeshIdentity>, ca: &CaMaterial) -> Vec
     [(cert_name, &ca.cert_pem), (key_name, &ca.key_pem)]
         .into_iter()
         .filter_map(|(name, pem)| {
-            let labels = computed(Site::Zone(world.zone.as_str()), Kind::Secret, mesh, &name, Labels::new(), None);
-            Some(Op::Put(Put {
-                key: ResourceKey::new(Kind::Secret, mesh, &name).ok()?,
-                labels,
-                spec: serde_json::to_value(Secret::of(pem.as_bytes())).ok()?,
-                status: None,
-                owner: ResourceKey::mesh_itself(mesh).ok(),
-                expect: Expect::Absent,
-            }))
+            secret(
+                world,
+                ResourceKey::new(Kind::Secret, mesh, &name).ok()?,
+                pem.as_bytes(),
+                Expect::Absent,
+            )
         })
+        .map(Op::Put)
         .collect()
 }
 
-/// The op that brings the roots of a CA into this zone's MeshTrust for the identity. A CA is added to a MeshTrust, never removed: its
+/// The put of a Secret that this zone makes.
+pub(super) fn secret(world: &World, key: ResourceKey, pem: &[u8], expect: Expect) -> Option<Put> {
+    Some(Put {
+        labels: computed(
+            Site::Zone(world.zone.as_str()),
+            Kind::Secret,
+            key.mesh(),
+            key.name(),
+            Labels::new(),
+            None,
+        ),
+        spec: serde_json::to_value(Secret::of(pem)).ok()?,
+        status: None,
+        owner: ResourceKey::mesh_itself(key.mesh()).ok(),
+        key,
+        expect,
+    })
+}
+
+/// The op that brings the roots of a CA into this zone's MeshTrust for the identity. Other roots stay: their
 /// certificates may still be in use.
-fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, ca: &CertificateAuthority) -> Option<Op> {
-    if !identity::creates_trust(&identity.spec) || name_taken(&mesh.trusts, identity).is_some() {
+pub(super) fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, ca: &CertificateAuthority) -> Option<Op> {
+    if !identity.spec.creates_trust() || name_taken(&mesh.trusts, identity).is_some() {
         return None;
     }
     let domain = identity::trust_domain(identity, world.zone.as_str()).ok()?;
@@ -117,6 +134,22 @@ fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, ca:
         kind: BundleType::Pem,
         pem: Some(Pem { value: root.to_pem() }),
     }));
+    put_trust(world, mesh, identity, &spec)
+}
+
+/// The op that removes these roots from this zone's MeshTrust for the identity. `None`: it has none of them.
+pub(super) fn unpublish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, roots: &Bundle) -> Option<Op> {
+    let stored = &local_trust(&mesh.trusts, identity)?.spec;
+    let is_among = |bundle: &CaBundle| {
+        let parsed = bundle.pem.as_ref().and_then(|pem| Bundle::parse(&pem.value).ok());
+        parsed.is_some_and(|parsed| parsed.certificates().iter().all(|root| roots.contains(root.fingerprint())))
+    };
+    let mut spec = stored.clone();
+    spec.ca_bundles.retain(|bundle| !is_among(bundle));
+    (spec.ca_bundles.len() < stored.ca_bundles.len()).then(|| put_trust(world, mesh, identity, &spec))?
+}
+
+fn put_trust(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, spec: &MeshTrust) -> Option<Op> {
     let status = MeshTrustStatus {
         origin: Some(TrustOrigin {
             kri: Some(identity.kri().to_string()),
@@ -172,7 +205,9 @@ fn conditions(outcome: &Outcome, identity: &MeshIdentity) -> Vec<Condition> {
             condition("Ready", false, "PartiallyReady", "it names workloads, and issues no certificates"),
         ],
         Ok(Some(ca)) => {
-            let trust = identity::creates_trust(identity).then(|| condition("MeshTrustCreated", true, "MeshTrustCreated", ""));
+            let trust = identity
+                .creates_trust()
+                .then(|| condition("MeshTrustCreated", true, "MeshTrustCreated", ""));
             // Who brought a CA has to replace it in time.
             let bundled = identity.provider.as_ref().and_then(|provider| provider.bundled.as_ref());
             let end = match bundled.and_then(|bundled| bundled.ca.as_ref()) {
