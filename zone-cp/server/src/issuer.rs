@@ -270,6 +270,7 @@ fn issue(basis: &Basis, ca: &CertificateAuthority, now: OffsetDateTime) -> Resul
             chain_pem: svid.cert_chain_pem,
             key_pem: svid.key_pem,
             serial: svid.serial,
+            ca: basis.ca,
             not_before: svid.not_before.unix_timestamp(),
             not_after: svid.not_after.unix_timestamp(),
         }),

@@ -18,6 +18,7 @@ use ursa_zone_world::{
 };
 
 use crate::{
+    aging::Aging,
     connections::{Connected, Connections},
     derive::{given, pending::Pending},
     ingresses::Reachability,
@@ -69,6 +70,7 @@ impl Reconciler {
         Box::pin(async move {
             let mut issuer = Issuer::default();
             let mut leases = Leases::new(self.events.clone());
+            let mut aging = Aging::default();
             let mut pending = Pending::default();
             let mut connected = self.connections.subscribe();
             let mut silent = self.reachability.subscribe();
@@ -113,6 +115,10 @@ impl Reconciler {
                 self.publish(&world);
                 self.connections.publish(&world, moved.into_iter().chain(certified));
 
+                aging
+                    .look(&world, OffsetDateTime::now_utc())
+                    .into_iter()
+                    .for_each(|report| self.events.record(report));
                 pending.note(&world, &touched);
                 self.observed.apply(Timestamp::now(), pending.observations(&world, &now_connected));
                 let mut ops = pending.ops(&world, &view, &now_connected, &mut problems);

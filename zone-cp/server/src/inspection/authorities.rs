@@ -1,0 +1,97 @@
+//! The CAs of a mesh in this zone, who has their certificates, and which proxies may lack the newest roots. A CA rotation waits for these facts.
+
+use std::time::Duration;
+
+use time::OffsetDateTime;
+use ursa_model::{Timestamp, kind::mesh_identity::MeshIdentity};
+use ursa_pki::CertificateAuthority;
+use ursa_policy::Parsed;
+use ursa_state::{
+    View,
+    survey::{self, IdentityAuthority, Proxies, ZoneAuthorities},
+};
+use ursa_zone_world::{
+    authority::Authority,
+    proxy::ProxyId,
+    services::is_local,
+    world::{MeshWorld, World},
+};
+
+use crate::{
+    connections::Connections,
+    derive::rotation::{Secrets, fingerprint},
+};
+
+/// How long proxies get to accept what they were sent.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The answer to [`ursa_state::question::Question::Authorities`]. `view`: at least as new as the world.
+pub(super) async fn answer(world: &World, view: &View, connections: &Connections, mesh: &str) -> ZoneAuthorities {
+    let zone = world.zone.to_string();
+    let Some(of_mesh) = world.mesh(mesh) else {
+        return ZoneAuthorities {
+            zone,
+            ..ZoneAuthorities::default()
+        };
+    };
+    // All facts are of one revision.
+    let view = view.at(world.zone_revision).unwrap_or_else(|_| view.clone());
+    let applied = connections.applied(world.zone_revision, PATIENCE).await;
+    let connected = connections.now();
+    let names = of_mesh.dataplanes.values().map(|dataplane| dataplane.resource.name());
+    let offline = names.filter(|name| !connected.contains_key(&ProxyId::new(mesh, name)));
+    let in_mesh = |proxy: &&ProxyId| &*proxy.mesh == mesh;
+    let refusing = applied.refused.iter().map(|(proxy, _)| proxy).filter(in_mesh);
+    let roots = of_mesh.trusted.bundles.values().flat_map(|bundle| bundle.certificates());
+    ZoneAuthorities {
+        zone,
+        identities: of_mesh
+            .identities
+            .iter()
+            .map(|identity| of_identity(world, of_mesh, identity, &view))
+            .collect(),
+        trusted: roots.map(|root| root.fingerprint().to_string()).collect(),
+        behind: Proxies::of(applied.behind.iter().filter(in_mesh).map(|proxy| &*proxy.name)),
+        offline: Proxies::of(offline.chain(refusing.map(|proxy| &*proxy.name))),
+    }
+}
+
+fn of_identity(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, view: &View) -> IdentityAuthority {
+    let secrets = Secrets::of(identity, view);
+    let mut facts = IdentityAuthority {
+        identity: identity.resource.display_name().to_owned(),
+        is_local: is_local(&identity.resource),
+        next: secrets.next().map(|next| shown(&next.ca, Some(next.rotation))),
+        has_old_roots: secrets.has_old_roots(),
+        ..IdentityAuthority::default()
+    };
+    let ca = match mesh.authority(identity) {
+        Authority::Ready(ca) | Authority::Untrusted(ca) => ca,
+        Authority::Unwanted | Authority::Missing(_) => return facts,
+        Authority::Failed(why) => {
+            facts.problem = Some(why.to_string());
+            return facts;
+        }
+    };
+    facts.ca = Some(shown(ca, secrets.made_by()));
+    let kri = identity.kri().to_string();
+    for svid in world.svids.values().filter(|svid| svid.secret_name == kri) {
+        *(if svid.ca == ca.fingerprint() {
+            &mut facts.certificates
+        } else {
+            &mut facts.old_certificates
+        }) += 1;
+    }
+    facts
+}
+
+fn shown(ca: &CertificateAuthority, rotation: Option<&str>) -> survey::Authority {
+    let (not_before, not_after) = ca.validity();
+    let text = |time: OffsetDateTime| Timestamp(u64::try_from(time.unix_timestamp()).unwrap_or(0).saturating_mul(1000)).rfc3339();
+    survey::Authority {
+        fingerprint: fingerprint(ca),
+        not_before: text(not_before),
+        not_after: text(not_after),
+        rotation: rotation.map(str::to_owned),
+    }
+}
