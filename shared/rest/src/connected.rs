@@ -10,12 +10,15 @@ use std::{
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Resource, ResourceKey,
-    kind::{dataplane_insight::DataplaneInsight, mesh_service::MeshService},
+    kind::{
+        dataplane_insight::DataplaneInsight,
+        mesh_service::{MeshService, is_behind},
+    },
     labels,
 };
 use ursa_state::Catalog;
 
-use crate::{Site, inspect::is_behind};
+use crate::Site;
 
 /// A mesh, and a label with its value, by which a service selects its proxies.
 type Selected = (String, String, String);
@@ -95,14 +98,6 @@ fn spec(service: &Resource) -> Option<MeshService> {
 
 /// The first label that the service's selector asks for.
 fn selected(service: &Resource, spec: &MeshService) -> Option<Selected> {
-    let (label, value) = match (&spec.selector.dataplane_ref, &spec.selector.dataplane_labels) {
-        (Some(by_name), _) => (labels::DISPLAY_NAME.to_owned(), by_name.name.clone()),
-        (None, Some(by_labels)) => by_labels
-            .match_labels
-            .iter()
-            .next()
-            .map(|(label, value)| (label.clone(), value.clone()))?,
-        (None, None) => return None,
-    };
-    Some((service.mesh().to_owned(), label, value))
+    let (label, value) = spec.selector.first_label()?;
+    Some((service.mesh().to_owned(), label.to_owned(), value.to_owned()))
 }

@@ -13,7 +13,7 @@ use ursa_model::{
         mesh_external_service::MeshExternalService,
         mesh_identity::{MeshIdentity, MeshIdentityStatus},
         mesh_multi_zone_service::MeshMultiZoneService,
-        mesh_service::{MeshService, Selector},
+        mesh_service::MeshService,
     },
 };
 use ursa_pki::spiffe::SpiffeId;
@@ -121,16 +121,4 @@ pub(crate) fn spiffe_id(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Datapl
         return None;
     }
     identity::spiffe_id(chosen, zone, dataplane).ok()?.parse().ok()
-}
-
-/// Whether a proxy stands behind a service: it is of the service's zone and its selector fits.
-pub(crate) fn is_behind(service: &Resource, selector: &Selector, dataplane: &Resource) -> bool {
-    if service.zone() != dataplane.zone() {
-        return false;
-    }
-    match (&selector.dataplane_ref, &selector.dataplane_labels) {
-        (Some(by_name), _) => dataplane.display_name() == by_name.name,
-        (None, Some(by_labels)) => !by_labels.match_labels.is_empty() && dataplane.matches_labels(&by_labels.match_labels),
-        (None, None) => false,
-    }
 }

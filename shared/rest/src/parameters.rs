@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 15] = [
+const OWN_ROUTES: [(&str, &[&str]); 22] = [
     (
         "/events",
         &[
@@ -21,8 +21,18 @@ const OWN_ROUTES: [(&str, &[&str]); 15] = [
         &["from", "to", "type", "mesh", "name", "history", "size", "offset", "stale"],
     ),
     ("/_history", &["from", "to", "type", "mesh", "name", "history", "size", "stale"]),
-    ("/_rollback", &["wait", "stale"]),
-    ("/changesets", &["dryRun", "unchangedSince", "history", "wait", "stale"]),
+    ("/_rollback", &["wait", "force", "stale"]),
+    ("/meshes/{mesh}/rollouts/{name}/_progress", &["stale"]),
+    ("/meshes/{mesh}/rollouts/{name}/_pause", &["stale"]),
+    ("/meshes/{mesh}/rollouts/{name}/_resume", &["stale"]),
+    ("/meshes/{mesh}/rollouts/{name}/_promote", &["all", "wait", "stale"]),
+    ("/meshes/{mesh}/rollouts/{name}/_abort", &["wait", "stale"]),
+    (
+        "/changesets",
+        &["dryRun", "plan", "unchangedSince", "history", "wait", "force", "stale"],
+    ),
+    ("/meshes/{mesh}/_authorities", &["stale"]),
+    ("/meshes/{mesh}/meshidentities/{name}/_rotation", &["stale"]),
     ("/who-am-i/access", &["access", "type", "mesh", "name", "stale"]),
     ("/zones/_applied", &["revision", "history", "wait", "stale"]),
     (
@@ -42,8 +52,9 @@ const OWN_ROUTES: [(&str, &[&str]); 15] = [
 ];
 
 /// Parameters of all other routes: first those that Ursa added, then Kuma's. Source: Kuma, `pkg/api-server`.
-const OTHER_ROUTES: [&str; 20] = [
+const OTHER_ROUTES: [&str; 21] = [
     "wait",
+    "force",
     "watch",
     "after",
     "zone",

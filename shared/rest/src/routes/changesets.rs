@@ -3,6 +3,8 @@
 //! The body is a stream of YAML documents or a JSON list, each a resource as for a PUT; or `{"put": [resources], "delete": [{"type", "mesh", "name"}]}`.
 //! The order does not matter: a Mesh is written before what lives in it. Everything that is wrong is told at once. `?unchangedSince=<revision>` lets it
 //! pass only if none of the resources has changed since then.
+//!
+//! `?plan=true` is a dry run that also shows what would change at the proxies of each zone. `?plan=<hash>` writes only if that is still true.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +16,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{Kind, ResourceKey, Scope, Violations};
-use ursa_state::{Applied, Catalog, Expect, Op, Revision};
+use ursa_state::{Applied, Catalog, Change, Expect, Op, Revision};
 
 use super::{
     Answer,
@@ -27,7 +29,7 @@ use crate::{
     body,
     call::{Call, json},
     error::Error,
-    past,
+    past, plan,
     rules::Document,
     wait,
     write::{NO_VERSION, Write, WriteId, commit_with, now_ns, rejected},
@@ -42,7 +44,7 @@ const DEFAULT_MESH: &str = "default";
 /// What is asked for.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Request {
+pub(super) struct Request {
     #[serde(default)]
     put: Vec<Value>,
     #[serde(default)]
@@ -51,7 +53,7 @@ struct Request {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Reference {
+pub(super) struct Reference {
     #[serde(rename = "type")]
     kind: String,
     #[serde(default)]
@@ -69,6 +71,8 @@ struct Done<T> {
     changes: Vec<T>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<plan::Plan>,
 }
 
 impl Request {
@@ -85,7 +89,11 @@ impl Request {
                 one => request.put.push(one),
             }
         }
-        let count = request.put.len() + request.delete.len();
+        Self::new(request.put, request.delete)
+    }
+
+    pub(super) fn new(put: Vec<Value>, delete: Vec<Reference>) -> Result<Self, Error> {
+        let count = put.len() + delete.len();
         if count == 0 {
             return Err(Error::bad_request("there is no resource in it"));
         }
@@ -93,7 +101,18 @@ impl Request {
             let detail = format!("{count} resources are more than the {MAX_RESOURCES} that are changed at once: do it in parts");
             return Err(Error::bad_request(detail));
         }
-        Ok(request)
+        Ok(Self { put, delete })
+    }
+
+    /// The ops, and warnings about them. `mesh`: of resources that name none.
+    pub(super) async fn plan(self, call: &Call, mesh: &str, title: &'static str) -> Result<(Vec<Op>, Vec<String>), Error> {
+        let mut plan = Plan::default();
+        plan.put(call, self.put, mesh).await?;
+        plan.delete(call, self.delete, mesh)?;
+        match plan.found.is_empty() {
+            true => Ok((plan.ops, plan.warnings)),
+            false => Err(Error::invalid(title, plan.found)),
+        }
     }
 }
 
@@ -107,10 +126,10 @@ struct Plan {
 
 impl Plan {
     /// Plans what is written, each resource on the state that those before it leave.
-    async fn put(&mut self, call: &Call, documents: Vec<Value>) -> Result<(), Error> {
+    async fn put(&mut self, call: &Call, documents: Vec<Value>, default_mesh: &str) -> Result<(), Error> {
         let mut all = Vec::with_capacity(documents.len());
         for (n, document) in documents.into_iter().enumerate() {
-            match read(call, document) {
+            match read(call, document, default_mesh) {
                 Ok(read) => all.push(read),
                 Err((name, error)) => {
                     let of = if name.is_empty() { format!("resource {}", n + 1) } else { name };
@@ -166,7 +185,7 @@ impl Plan {
     }
 
     /// Plans what is deleted: what lives in a Mesh before it.
-    fn delete(&mut self, call: &Call, references: Vec<Reference>) -> Result<(), Error> {
+    fn delete(&mut self, call: &Call, references: Vec<Reference>, default_mesh: &str) -> Result<(), Error> {
         let mut all = BTreeSet::new();
         for Reference { kind, mesh, name } in references {
             let of = [&*kind, &*mesh, &*name]
@@ -182,7 +201,7 @@ impl Plan {
                 }
             };
             let mesh = match (kind.descriptor().scope, mesh.as_str()) {
-                (Scope::Mesh, "") => DEFAULT_MESH,
+                (Scope::Mesh, "") => default_mesh,
                 (_, mesh) => mesh,
             };
             match ResourceKey::new(kind, mesh, &name) {
@@ -241,7 +260,7 @@ fn writable(call: &Call, name: &str) -> Result<Kind, Error> {
 }
 
 /// Reads one resource. The error has its name, if it has one.
-fn read(call: &Call, document: Value) -> Result<(Kind, Document), (String, Error)> {
+fn read(call: &Call, document: Value, default_mesh: &str) -> Result<(Kind, Document), (String, Error)> {
     let text = |key: &str| document.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     // An object for Kubernetes says `kind`: how to write it here is told when it is read.
     let kind = Some(text("type")).filter(|kind| !kind.is_empty()).unwrap_or_else(|| text("kind"));
@@ -252,7 +271,7 @@ fn read(call: &Call, document: Value) -> Result<(Kind, Document), (String, Error
     let kind = writable(call, &kind).map_err(|error| (of.clone(), error))?;
     let mut document = Document::read(kind, document).map_err(|error| (of, error))?;
     if kind.descriptor().scope == Scope::Mesh && document.mesh.is_empty() {
-        document.mesh = DEFAULT_MESH.to_owned();
+        document.mesh = default_mesh.to_owned();
     }
     Ok((kind, document))
 }
@@ -262,37 +281,39 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     call.require_role("several resources at once")?;
     let format = body::format(&call.headers)?;
     let wait = wait::asked(&call)?;
-    let dry_run = match call.query.first("dryRun") {
-        "" | "false" => false,
-        "true" => true,
-        _ => return Err(Error::bad_request("dryRun must be true or false")),
+    let (shows_plan, planned) = match call.query.first("plan") {
+        "true" => (true, ""),
+        "false" => (false, ""),
+        hash => (false, hash),
     };
+    let dry_run = call.query.flag("dryRun")? || shows_plan;
     let bytes = body::read(&call.headers, body, &call.api().limits).await?;
     let id = WriteId::of(&call, &bytes)?;
     let request = Request::read(body::parse_all(format, bytes).await.map_err(Error::bad_request)?)?;
     let received_ns = now_ns();
 
     let subject = format!("{} resources", request.put.len() + request.delete.len());
-    let mut plan = Plan::default();
-    plan.put(&call, request.put).await?;
-    plan.delete(&call, request.delete)?;
-    let Plan { mut ops, warnings, found } = plan;
-    if !found.is_empty() {
-        return Err(Error::invalid(TITLE, found));
+    let (mut ops, warnings) = request.plan(&call, DEFAULT_MESH, TITLE).await?;
+    let mut outdated = changed_since(&call, &ops)?.map(|key| format!("{key} has changed since you read it: read it again"));
+    if outdated.is_none() && !planned.is_empty() {
+        outdated = plan::Plan::differs(&call, &preview(&call, ops.clone())?, planned).await?;
     }
-    if let Some(key) = changed_since(&call, &ops)? {
-        if dry_run || !id.chosen {
-            return Err(Error::precondition_failed(format!(
-                "{key} has changed since you read it: read it again"
-            )));
-        }
+    if let Some(why) = &outdated {
+        // The first try of this request may be the cause. Only the store knows that.
+        let Some(op) = ops.first().filter(|_| id.chosen && !dry_run) else {
+            return Err(Error::precondition_failed(why.clone()));
+        };
         ops = vec![Op::Delete {
-            key,
+            key: op.key().clone(),
             expect: Expect::Version(NO_VERSION),
         }];
     }
     if dry_run {
-        let (_, changes) = call.catalog.durable.preview(ops).map_err(|(_, why)| Error::conflict(why))?;
+        let changes = preview(&call, ops)?;
+        let plan = match shows_plan {
+            true => Some(plan::Plan::of(&call, &changes).await?),
+            false => None,
+        };
         let shown = changes.iter().filter(|change| !change.key.kind().descriptor().internal);
         // Whoever may delete a mesh, or replace a secret, may not always read it.
         let shown = shown.map(|change| match call.may_read(&change.key) {
@@ -300,7 +321,13 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
             false => Valued::of(change).without_values(),
         });
         let revision = call.catalog.durable.revision();
-        return Ok(json(StatusCode::OK, &done(&call, revision, true, shown.collect(), warnings)));
+        return Ok(json(
+            StatusCode::OK,
+            &Done {
+                plan,
+                ..done(&call, revision, true, shown.collect(), warnings)
+            },
+        ));
     }
     let write = Write {
         subject,
@@ -310,7 +337,17 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         id,
         wait,
     };
-    Ok(commit_with(&call, write, |applied, after, warnings| answer(&call, applied, after, warnings)).await)
+    let answer = |applied: &Applied, after: Option<&Catalog>, warnings| match &outdated {
+        Some(why) if applied.rejected.is_some() => Error::precondition_failed(why.clone()).into_response(),
+        _ => answer(&call, applied, after, warnings),
+    };
+    Ok(commit_with(&call, write, answer).await)
+}
+
+/// What ops would change.
+pub(super) fn preview(call: &Call, ops: Vec<Op>) -> Result<Vec<Change>, Error> {
+    let (_, changes) = call.catalog.durable.preview(ops).map_err(|(_, why)| Error::conflict(why))?;
+    Ok(changes)
 }
 
 fn answer(call: &Call, applied: &Applied, after: Option<&Catalog>, warnings: Vec<String>) -> Response {
@@ -330,5 +367,6 @@ fn done<T>(call: &Call, revision: u64, dry_run: bool, changes: Vec<T>, warnings:
         dry_run,
         changes,
         warnings,
+        plan: None,
     }
 }

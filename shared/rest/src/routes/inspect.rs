@@ -12,7 +12,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Kri, Labels, Resource, ResourceKey,
-    kind::{ALL, dataplane::Dataplane, mesh_service::MeshService},
+    kind::{
+        ALL,
+        dataplane::Dataplane,
+        mesh_service::{MeshService, is_behind},
+    },
 };
 use ursa_policy::Parsed;
 
@@ -145,7 +149,7 @@ fn attachments(kind: Kind, call: &Call) -> Answer {
 async fn of_service(call: Call) -> Answer {
     let service = resource(&call, Kind::MeshService, NO_SERVICE)?;
     let spec: MeshService = service.spec().map_err(|_| Error::internal(INSPECT))?;
-    page_of(&call, |dataplane| inspect::is_behind(&service, &spec.selector, &dataplane.resource))
+    page_of(&call, |dataplane| is_behind(&service, &spec.selector, &dataplane.resource))
 }
 
 /// `dataplanes/{name}/policies`, for kumactl up to 2.14 and Kuma's GUI.

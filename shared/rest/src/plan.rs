@@ -1,0 +1,83 @@
+//! Plans: what a change would do to the proxies of each zone, and the hash by which a write says that it wants exactly this.
+//!
+//! The hash covers the resources before and after the change, and each zone's differences. It is checked just before the write. The store guards
+//! the resources themselves; a zone may still change in between.
+
+use serde::Serialize;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use ursa_model::{
+    Kind,
+    kind::access_role::{Access, Action},
+};
+use ursa_state::{
+    Change,
+    question::{Planned, Question},
+    survey::{Survey, ZonePlan},
+};
+
+use crate::{call::Call, error::Error};
+
+/// Bytes of the hash that people see.
+const HASH_BYTES: usize = 6;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Plan {
+    pub(crate) hash: String,
+    #[serde(flatten)]
+    survey: Survey<ZonePlan>,
+}
+
+impl Plan {
+    /// Asks the zones. The caller needs the right to see the configuration of proxies.
+    pub(crate) async fn of(call: &Call, changes: &[Change]) -> Result<Self, Error> {
+        for change in changes {
+            let view = Action::Resource {
+                access: Access::ViewConfigDump,
+                kind: Kind::Dataplane,
+                mesh: change.key.mesh(),
+                name: "",
+                specs: &[],
+            };
+            call.require(&[view], "the configuration of proxies, which a plan shows")?;
+        }
+        let planned = |change: &Change| Planned {
+            key: change.key.clone(),
+            labels: change.after.as_ref().map(|after| after.labels.clone()).unwrap_or_default(),
+            spec: change.after.as_ref().map(|after| after.spec.clone()),
+        };
+        let planned: Vec<Planned> = changes.iter().map(planned).collect();
+        // A new mesh gets new keys each time, and a hash of a secret would let people test guesses of it.
+        let content = |change: &Planned| {
+            json!([
+                change.key,
+                change.labels,
+                change.spec.as_ref().filter(|_| !change.key.kind().descriptor().admin_only)
+            ])
+        };
+        let revisions: Vec<_> = changes
+            .iter()
+            .map(|change| change.before.as_ref().map(|before| before.mod_revision))
+            .collect();
+        let resources = json!([planned.iter().map(content).collect::<Vec<_>>(), revisions]);
+        let survey: Survey<ZonePlan> = match call.api().backend.respondent() {
+            Some(zones) => Survey::ask(zones.as_ref(), Question::Plan { changes: planned }).await,
+            None => Survey::default(),
+        };
+        let digests: Vec<_> = survey.zones.iter().map(|zone| (&zone.zone, &zone.digest)).collect();
+        let missing: Vec<_> = survey.missing.iter().map(|missing| &missing.zone).collect();
+        let hash = Sha256::digest(json!([resources, digests, missing]).to_string());
+        let hash = hash.iter().take(HASH_BYTES).map(|byte| format!("{byte:02x}")).collect();
+        Ok(Self { hash, survey })
+    }
+
+    /// Why a write that names the plan `wanted` must not be done. `None`: the plan is still true.
+    pub(crate) async fn differs(call: &Call, changes: &[Change], wanted: &str) -> Result<Option<String>, Error> {
+        let now = Self::of(call, changes).await?;
+        Ok((!now.hash.eq_ignore_ascii_case(wanted.trim())).then(|| {
+            "the plan is not true any more: the files, the stored resources or the proxies of a zone have changed. Nothing was changed. \
+             Make a new plan with `ursactl apply --plan`"
+                .to_owned()
+        }))
+    }
+}
