@@ -131,6 +131,9 @@ impl Plan {
 
 /// Why a resource is skipped.
 fn hands_off(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Option<&Resource>, credentials_too: bool) -> Option<String> {
+    if matches!(key.kind(), Kind::Rollout | Kind::CaRotation) {
+        return Some("it is not rolled back: end a running one with `ursactl rollout abort` or `ursactl ca abort`".to_owned());
+    }
     if api.is_read_only(key.kind()) {
         return Some("resources of this type belong to another control plane and can only be read here".to_owned());
     }

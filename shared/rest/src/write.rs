@@ -18,6 +18,7 @@ use crate::{
     backend::{Freshness, NotEarly, ProposeError},
     call::{Call, REQUEST_ID_HEADER, json, set_revision},
     error::Error,
+    rollout_guard,
     wait::{self, APPLIED_HEADER, Wait},
 };
 
@@ -172,12 +173,20 @@ async fn try_commit(
 ) -> Result<Response, Again> {
     let Write {
         subject,
-        ops,
+        mut ops,
         mut warnings,
         received_ns,
         id,
         wait,
     } = write;
+    if let Err(error) = rollout_guard::guard(call, &mut ops) {
+        return match call.term {
+            // The rollout may have ended in a view that is newer than the provisional one.
+            Some(_) => Err(Again { doubt: false }),
+            None if doubt => Ok(unknown(call, &subject, id).into_response()),
+            None => Ok(error.into_response()),
+        };
+    }
     let mut set = Changeset::atomic(id.store, Timestamp::now(), ops);
     set.actor = call.caller.user.name.clone();
     let backend = &call.api().backend;

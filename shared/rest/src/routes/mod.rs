@@ -28,6 +28,7 @@ use crate::{
 };
 
 mod applied;
+mod authorities;
 mod changesets;
 mod crud;
 mod enrolments;
@@ -42,6 +43,7 @@ mod legacy;
 mod list;
 mod lost;
 mod rollback;
+mod rollouts;
 mod suggestions;
 mod tokens;
 mod traffic;
@@ -51,7 +53,11 @@ mod why;
 
 /// Why a kind is read-only.
 fn why_read_only(api: &Api, kind: Kind) -> &'static str {
-    if kind.descriptor().read_only {
+    if kind == Kind::Rollout {
+        "start a rollout with `ursactl apply --rollout` or POST /meshes/MESH/rollouts, and end it with `ursactl rollout abort`"
+    } else if kind == Kind::CaRotation {
+        "start a rotation with `ursactl ca rotate`, and end it with `ursactl ca abort`"
+    } else if kind.descriptor().read_only {
         "resources of this kind follow from others: control planes make them, and they can only be read"
     } else if api.site.is_global() {
         "resources of this kind belong to the zones: they are made and changed at the zone control plane, and can only be read at the global control plane"
@@ -96,6 +102,11 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/meshes/{mesh}/_suggestions/timeouts", get(suggestions::timeouts))
         .route("/dataplanes/_lost", get(lost::get))
         .route("/meshes/{mesh}/dataplanes/_lost", get(lost::get))
+        .route("/meshes/{mesh}/_authorities", get(authorities::get))
+        .route(
+            "/meshes/{mesh}/meshidentities/{name}/_rotation",
+            post(authorities::rotate).delete(authorities::abort),
+        )
         .route("/_changes", get(history::changes))
         .route("/_history", get(history::log))
         .route("/_rollback", post(rollback::post))
@@ -116,7 +127,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
     if shared.api.site.is_global() {
         router = router.route("/zones/_applied", get(applied::get));
     }
-    router = inspect::routes(legacy::routes(router));
+    router = rollouts::routes(inspect::routes(legacy::routes(router)));
     for kind in ALL.iter().copied().filter(|k| !k.descriptor().internal) {
         let descriptor = kind.descriptor();
         for segment in [Some(descriptor.path), descriptor.path_alias].into_iter().flatten() {

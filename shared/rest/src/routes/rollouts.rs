@@ -1,0 +1,236 @@
+//! Starts and steers rollouts, at the global control plane. They are listed and watched like other resources.
+//!
+//! - `POST /meshes/{mesh}/rollouts`: `{"waves": "east; rest", "bake": "5m", "put": [resources], "delete": [{"type", "name"}]}`.
+//! - `GET /meshes/{mesh}/rollouts/{name}/_progress`: its state, with the numbers of its calls.
+//! - `POST /meshes/{mesh}/rollouts/{name}/_pause`, `_resume`, `_promote`, `_abort`.
+//!
+//! Whoever may change all resources of a rollout may start and steer it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use axum::{
+    body::Body,
+    response::{IntoResponse, Response},
+    routing::{get, post},
+};
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use ursa_model::{
+    Kind, Resource, ResourceKey, Timestamp,
+    duration::GoDuration,
+    kind::rollout::{Gate, Phase, RolloutStatus},
+};
+use ursa_rollout::{Active, Progress, Step, start};
+use ursa_state::{Applied, Catalog, Expect, Op, RequestId};
+
+use super::{
+    Answer, Routes,
+    changesets::{self, Reference},
+};
+use crate::{
+    Freshness, body,
+    call::{Call, json},
+    error::Error,
+    plan::Plan,
+    rollout_guard::require_all,
+    wait,
+    write::{NO_VERSION, Write, WriteId, commit_with, now_ns},
+};
+
+const START: &str = "Could not start the rollout";
+const FIND: &str = "Could not find the rollout";
+/// How often a pause or an abort is tried, if the leader takes a step at the same moment.
+const ATTEMPTS: u128 = 3;
+
+pub(super) fn routes(router: Routes) -> Routes {
+    router
+        .route("/meshes/{mesh}/rollouts", post(create))
+        .route("/meshes/{mesh}/rollouts/{name}/_progress", get(progress))
+        .route(
+            "/meshes/{mesh}/rollouts/{name}/_pause",
+            post(async |call| steer(call, Action::Pause).await),
+        )
+        .route(
+            "/meshes/{mesh}/rollouts/{name}/_resume",
+            post(async |call| steer(call, Action::Resume).await),
+        )
+        .route(
+            "/meshes/{mesh}/rollouts/{name}/_promote",
+            post(async |call| steer(call, Action::Promote).await),
+        )
+        .route(
+            "/meshes/{mesh}/rollouts/{name}/_abort",
+            post(async |call| steer(call, Action::Abort).await),
+        )
+}
+
+/// Unknown fields are refused: a misspelt `bake` must not shorten the watch.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct Request {
+    #[serde(default)]
+    name: String,
+    waves: String,
+    bake: Option<GoDuration>,
+    min_calls: Option<u64>,
+    #[serde(default)]
+    ignore: BTreeSet<Gate>,
+    #[serde(default)]
+    put: Vec<Value>,
+    #[serde(default)]
+    delete: Vec<Reference>,
+    /// The hash of a plan that must still be true.
+    plan: Option<String>,
+}
+
+async fn create(call: Call, body: Body) -> Answer {
+    call.require_role("rollouts")?;
+    if !call.api().site.is_global() {
+        return Err(Error::bad_request("rollouts run at the global control plane: start it there"));
+    }
+    let mesh = call.mesh()?;
+    let format = body::format(&call.headers)?;
+    let bytes = body::read(&call.headers, body, &call.api().limits).await?;
+    let id = WriteId::of(&call, &bytes)?;
+    let value = body::parse(format, bytes).await.map_err(Error::bad_request)?;
+    if !value.is_object() {
+        return Err(Error::bad_request("expected an object with the fields waves and put"));
+    }
+    let request: Request = serde_path_to_error::deserialize(value).map_err(Error::bad_request)?;
+    let resources = changesets::Request::new(request.put, request.delete)?;
+    let (writes, warnings) = resources.plan(&call, mesh, START).await?;
+    let asked = start::Request {
+        mesh: mesh.to_owned(),
+        name: request.name,
+        waves: request.waves,
+        bake: request.bake.map_or(start::Request::BAKE, |bake| bake.0),
+        min_calls: request.min_calls.unwrap_or(start::Request::MIN_CALLS),
+        ignore: request.ignore,
+    };
+    let (key, ops) = match start::start(&asked, &writes, &call.catalog, Timestamp::now()) {
+        Ok((rollout, ops)) => (rollout.resource.key.clone(), Ok(ops)),
+        Err(start::Error::Invalid(found)) => return Err(Error::invalid(START, found)),
+        Err(start::Error::Conflict(why)) => (ResourceKey::mesh_itself(mesh).map_err(Error::bad_request)?, Err(why)),
+    };
+    if let Some(hash) = request.plan.filter(|_| ops.is_ok())
+        && let Some(why) = Plan::differs(&call, &changesets::preview(&call, writes)?, &hash).await?
+    {
+        return Err(Error::precondition_failed(why));
+    }
+    commit(&call, id, &key, ops, warnings, StatusCode::CREATED).await
+}
+
+fn stored(call: &Call) -> Result<Arc<Resource>, Error> {
+    let key = ResourceKey::new(Kind::Rollout, call.mesh()?, call.param("name")).ok();
+    key.and_then(|key| call.catalog.get(&key).cloned()).ok_or(Error::not_found(FIND))
+}
+
+async fn progress(call: Call) -> Answer {
+    let zones = call.api().backend.respondent();
+    let progress = Progress::of(&stored(&call)?, &call.catalog, zones.as_deref(), Timestamp::now()).await;
+    Ok(json(StatusCode::OK, &progress))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Action {
+    Pause,
+    Resume,
+    /// To the next wave; with `all=true` to the end.
+    Promote,
+    Abort,
+}
+
+async fn steer(mut call: Call, action: Action) -> Answer {
+    call.require_role("rollouts")?;
+    let mut id = WriteId::of(&call, call.uri.query().unwrap_or_default().as_bytes())?;
+    // A promotion is not tried again: it would skip the wave that has just begun.
+    let mut attempts = if action == Action::Promote { 1 } else { ATTEMPTS };
+    loop {
+        let stored = stored(&call)?;
+        require_all(&call, &stored)?;
+        let ops = step(&call, &stored, action)?.map(|(rollout, step)| rollout.ops(&step, &call.catalog, Timestamp::now()));
+        let is_possible = ops.is_ok();
+        let response = commit(&call, id, &stored.key, ops, Vec::new(), StatusCode::OK).await?;
+        attempts -= 1;
+        if response.status() != StatusCode::CONFLICT || !is_possible || attempts == 0 {
+            return Ok(response);
+        }
+        id.store = RequestId(id.store.0.wrapping_add(1));
+        let newest = call.api().backend.catalog(Freshness::Linearizable).await;
+        call.catalog = newest.map_err(|unavailable| Error::unavailable(&unavailable))?;
+    }
+}
+
+/// The step of an action, or why the rollout cannot take it now.
+fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(Active, Step), String>, Error> {
+    let all = call.query.flag("all")?;
+    let Some(rollout) = Active::of(stored) else {
+        let status: RolloutStatus = stored.status().unwrap_or_default();
+        return Ok(Err(format!("rollout {} has ended: {}", stored.name(), status.message)));
+    };
+    // Everybody may read the status, and only administrators may see who made a change: the history has the name.
+    let why = |did: &str| format!("a person {did} it");
+    let step = match action {
+        Action::Pause if rollout.status.phase == Phase::Paused => Err(format!("rollout {} is paused already", stored.name())),
+        Action::Resume if rollout.status.phase == Phase::Running => Err(format!("rollout {} is not paused", stored.name())),
+        Action::Pause => Ok(Step::Pause(why("paused"))),
+        Action::Resume => Ok(Step::Resume(why("resumed"))),
+        Action::Abort => Ok(Step::Abort(why("aborted"))),
+        Action::Promote => match rollout.overtaken(&call.catalog.durable) {
+            Some(why) => Err(why),
+            None if all => Ok(Step::Commit(why("promoted"))),
+            None => Ok(Step::Advance(why("promoted"))),
+        },
+    };
+    Ok(step.map(|step| (rollout, step)))
+}
+
+/// Commits ops, and answers with the rollout's name and status. `Err` in `ops`: a conflict, which the first try of this request may have caused.
+/// Only the store knows that, so it gets an op that it refuses unless it knows the request.
+async fn commit(
+    call: &Call,
+    id: WriteId,
+    key: &ResourceKey,
+    ops: Result<Vec<Op>, String>,
+    warnings: Vec<String>,
+    status: StatusCode,
+) -> Answer {
+    let conflict = ops.as_ref().err().cloned();
+    let ops = match ops {
+        Ok(ops) => ops,
+        Err(why) if !id.chosen => return Err(Error::conflict(why)),
+        Err(_) => vec![Op::Delete {
+            key: key.clone(),
+            expect: Expect::Version(NO_VERSION),
+        }],
+    };
+    let write = Write {
+        subject: key.to_string(),
+        ops,
+        warnings,
+        received_ns: now_ns(),
+        id,
+        wait: wait::asked(call)?,
+    };
+    let answer = |applied: &Applied, after: Option<&Catalog>, warnings: Vec<String>| -> Response {
+        if applied.rejected.is_some() {
+            let why = conflict
+                .as_deref()
+                .unwrap_or("the rollout has just taken a step: look at its status, then try again");
+            return Error::conflict(why).into_response();
+        }
+        let rollouts = after
+            .into_iter()
+            .flat_map(|after| after.durable.list_in(Kind::Rollout, call.param("mesh")));
+        let rollout = rollouts
+            .into_iter()
+            .find(|rollout| rollout.key == *key || rollout.create_revision == applied.revision);
+        let (name, state) = rollout.map_or((key.name(), None), |rollout| (rollout.name(), rollout.status.as_ref()));
+        json(
+            status,
+            &json!({"name": name, "status": state, "revision": applied.revision, "warnings": warnings}),
+        )
+    };
+    Ok(commit_with(call, write, answer).await)
+}
