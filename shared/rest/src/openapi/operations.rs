@@ -142,6 +142,63 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "Bring resources back to how they were",
         || json!({"to": 41, "type": "MeshTimeout", "mesh": "default", "name": "slow", "history": "", "dryRun": true}),
     ),
+    Operation {
+        site: Some(true),
+        query: &["wait"],
+        ..send(
+            "post",
+            "/meshes/{mesh}/rollouts",
+            CHANGES,
+            "Send changes to the zones in waves, and take them back if calls get worse",
+            || {
+                let timeout = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "5s"}}}]});
+                let put = json!([{"type": "MeshTimeout", "name": "slow", "spec": timeout}]);
+                json!({"name": "slow", "waves": "east 10%; east; rest", "bake": "5m", "minCalls": 100, "ignore": [], "put": put, "delete": []})
+            },
+        )
+    },
+    get(
+        "/meshes/{mesh}/rollouts/{name}/_progress",
+        CHANGES,
+        "The state of a rollout, with the numbers of its calls",
+    ),
+    plain("post", "/meshes/{mesh}/rollouts/{name}/_pause", CHANGES, "Begin no further wave"),
+    plain(
+        "post",
+        "/meshes/{mesh}/rollouts/{name}/_resume",
+        CHANGES,
+        "Watch the wave again, then go on",
+    ),
+    plain(
+        "post",
+        "/meshes/{mesh}/rollouts/{name}/_promote",
+        CHANGES,
+        "Begin the next wave now",
+    ),
+    plain(
+        "post",
+        "/meshes/{mesh}/rollouts/{name}/_abort",
+        CHANGES,
+        "Take the changes back in all zones",
+    ),
+    get(
+        "/meshes/{mesh}/_authorities",
+        INSPECT,
+        "The CAs of each zone, and what a rotation waits for",
+    ),
+    send(
+        "post",
+        "/meshes/{mesh}/meshidentities/{name}/_rotation",
+        CHANGES,
+        "Replace the CAs that the zones have generated",
+        || json!({"without": [], "ignoreOfflineProxies": false, "dryRun": true}),
+    ),
+    plain(
+        "delete",
+        "/meshes/{mesh}/meshidentities/{name}/_rotation",
+        CHANGES,
+        "Abort the rotation of the CAs",
+    ),
     get(
         "/traffic",
         INSPECT,
@@ -361,6 +418,13 @@ pub(super) const PARAMETERS: &[(&str, &str, &str)] = &[
         "string",
         "Answer once all zones have it, at most after this time, such as 5s",
     ),
+    ("force", "boolean", "Abort a rollout that is changing the resource"),
+    (
+        "plan",
+        "string",
+        "`true`: only show what would change at the proxies. The hash of that answer: write if it is still true",
+    ),
+    ("all", "boolean", "Skip all remaining waves"),
     ("dryRun", "boolean", "Only show what would change"),
     (
         "unchangedSince",
