@@ -36,6 +36,7 @@ mod random;
 mod resources;
 mod roles;
 mod rollback;
+mod rollouts;
 mod system;
 mod table;
 mod traffic;

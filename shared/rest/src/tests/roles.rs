@@ -5,7 +5,7 @@ use ursa_state::observed::Observation;
 use super::*;
 
 /// A server where jane, of the group shop, has a role with these rules.
-async fn with_rules(rules: Value) -> (Server, Member) {
+pub(super) async fn with_rules(rules: Value) -> (Server, Member) {
     let server = Server::global().await;
     server
         .put("/access-roles/shop", json!({"type": "AccessRole", "name": "shop", "rules": rules}))
@@ -18,10 +18,10 @@ async fn with_rules(rules: Value) -> (Server, Member) {
     (server, member)
 }
 
-struct Member(String);
+pub(super) struct Member(String);
 
 impl Member {
-    async fn call(&self, server: &Server, method: Method, path: &str, body: &Value) -> Got {
+    pub(super) async fn call(&self, server: &Server, method: Method, path: &str, body: &Value) -> Got {
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -40,7 +40,7 @@ impl Member {
     }
 }
 
-fn timeout(mesh: &str, name: &str, app: &str) -> Value {
+pub(super) fn timeout(mesh: &str, name: &str, app: &str) -> Value {
     json!({"type": "MeshTimeout", "mesh": mesh, "name": name, "spec": {
         "targetRef": {"kind": "Dataplane", "labels": {"app": app}},
         "rules": [{"default": {"idleTimeout": "20s"}}],

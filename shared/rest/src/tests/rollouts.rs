@@ -1,0 +1,236 @@
+//! Rollouts, plans and CA rotations at the API: who may start them, and what they keep other writes from.
+
+use super::{
+    roles::{timeout, with_rules},
+    *,
+};
+
+const ROLLOUTS: &str = "/meshes/default/rollouts";
+const SLOW: &str = "/meshes/default/meshtimeouts/slow";
+
+fn slow(app: &str) -> Value {
+    timeout("default", "slow", app)
+}
+
+/// A global with two zones and the policy `slow`.
+async fn prepared(server: Server) -> Server {
+    for zone in ["east", "west"] {
+        server
+            .put(&format!("/zones/{zone}"), json!({"type": "Zone", "name": zone}))
+            .await
+            .is(201);
+    }
+    server.put(SLOW, slow("old")).await.is(201);
+    server
+}
+
+fn request() -> Value {
+    json!({"waves": "east", "put": [slow("new")]})
+}
+
+impl Server {
+    async fn steer(&self, action: &str) -> Got {
+        self.post(&format!("{ROLLOUTS}/slow/{action}"), Value::Null).await
+    }
+
+    async fn stored_app(&self) -> Value {
+        self.admin_get(SLOW).await.json()["spec"]["targetRef"]["labels"]["app"].clone()
+    }
+
+    /// With a request id, as `ursactl` sends it.
+    async fn post_once(&self, path: &str, body: &Value, id: &str) -> Got {
+        let request = Request::post(path).header(header::AUTHORIZATION, format!("Bearer {}", self.admin));
+        let request = request
+            .header(header::CONTENT_TYPE, "application/json")
+            .header("idempotency-key", id);
+        self.send(request.body(Body::from(body.to_string())).unwrap()).await
+    }
+}
+
+#[tokio::test]
+async fn a_person_steers_a_rollout_to_its_end() {
+    let server = prepared(Server::global().await).await;
+    assert_eq!(server.post(ROLLOUTS, request()).await.is(201).json()["name"], "slow");
+    let progress = server.admin_get(&format!("{ROLLOUTS}/slow/_progress")).await.is(200).json();
+    assert_eq!(
+        (&progress["waves"], &progress["waitingFor"]),
+        (&json!(["east", "rest"]), &json!(["east"]))
+    );
+    assert!(server.steer("_resume").await.is(409).text().contains("is not paused"));
+    for (action, phase, wave, app) in [
+        ("_pause", "Paused", 1, "old"),
+        ("_resume", "Running", 1, "old"),
+        ("_promote", "Running", 2, "old"),
+        ("_promote", "Succeeded", 2, "new"),
+    ] {
+        let status = server.steer(action).await.is(200).json()["status"].clone();
+        assert_eq!(
+            (&status["phase"], &status["wave"], &server.stored_app().await),
+            (&json!(phase), &json!(wave), &json!(app))
+        );
+    }
+    assert!(server.steer("_abort").await.is(409).text().contains("has ended"));
+    assert!(
+        server
+            .delete(&format!("{ROLLOUTS}/slow"))
+            .await
+            .is(405)
+            .text()
+            .contains("ursactl rollout abort")
+    );
+}
+
+#[tokio::test]
+async fn a_request_that_is_sent_again_is_done_once() {
+    let server = prepared(Server::global().await).await;
+    for _ in 0..2 {
+        assert_eq!(server.post_once(ROLLOUTS, &request(), "a").await.is(201).json()["name"], "slow");
+    }
+    assert!(
+        server
+            .post_once(ROLLOUTS, &request(), "b")
+            .await
+            .is(409)
+            .text()
+            .contains("rollout slow is changing")
+    );
+    for _ in 0..2 {
+        let got = server
+            .post_once(&format!("{ROLLOUTS}/slow/_promote"), &Value::Null, "c")
+            .await
+            .is(200);
+        assert_eq!(
+            (&got.json()["status"]["wave"], &server.stored_app().await),
+            (&json!(2), &json!("old"))
+        );
+    }
+}
+
+#[tokio::test]
+async fn other_writes_of_its_resources_need_force() {
+    let server = prepared(Server::global().await).await;
+    let revision = server.post(ROLLOUTS, request()).await.is(201).revision();
+    let rollback = json!({"to": revision - 2});
+    let writes = [
+        server.put(SLOW, slow("other")).await,
+        server.delete(SLOW).await,
+        server.post("/changesets", json!([slow("other")])).await,
+        server.post("/_rollback", rollback).await,
+    ];
+    for got in writes {
+        assert!(got.is(409).text().contains("`ursactl rollout abort slow --mesh default`"));
+    }
+    server.put(SLOW, slow("old")).await.is(200);
+    let forced = server.put(&format!("{SLOW}?force=true"), slow("other")).await.is(200).revision();
+    let progress = server.admin_get(&format!("{ROLLOUTS}/slow/_progress")).await.json();
+    assert_eq!((&progress["phase"], &progress["revision"]), (&json!("Aborted"), &json!(forced)));
+}
+
+#[tokio::test]
+async fn a_rollout_needs_the_right_to_change_all_its_resources() {
+    let rules = json!([{"types": ["MeshTimeout"], "names": ["slow"], "access": ["CREATE", "UPDATE"]}]);
+    let (server, jane) = with_rules(rules).await;
+    let server = prepared(server).await;
+    let by_jane = async |path: &str, body: Value| jane.call(&server, Method::POST, path, &body).await;
+    let both = json!({"waves": "east", "put": [slow("new"), timeout("default", "other", "new")]});
+    by_jane(ROLLOUTS, both.clone()).await.is(403);
+    server.post(ROLLOUTS, both).await.is(201);
+    by_jane(&format!("{ROLLOUTS}/slow/_promote"), Value::Null).await.is(403);
+    by_jane("/changesets?force=true", slow("other")).await.is(403);
+    server.steer("_abort").await.is(200);
+    by_jane("/changesets?plan=true", slow("new")).await.is(403);
+    by_jane(ROLLOUTS, request()).await.is(201);
+    by_jane(&format!("{ROLLOUTS}/slow/_promote?all=true"), Value::Null).await.is(200);
+    assert_eq!(server.stored_app().await, "new");
+}
+
+#[tokio::test]
+async fn bad_requests_name_the_field() {
+    let server = prepared(Server::global().await).await;
+    for (field, value, wanted) in [
+        ("waves", json!("eats"), "there is no zone"),
+        ("bake", json!("5"), "bake"),
+        ("bakeTime", json!("5m"), "unknown field"),
+        ("ignore", json!(["errors"]), "ignore[0]"),
+        ("put", json!([{"type": "MeshTimeout", "name": "x", "spec": {"too": []}}]), "too"),
+    ] {
+        let mut body = request();
+        body[field] = value;
+        let text = server.post(ROLLOUTS, body).await.is(400).text();
+        assert!(text.contains(wanted), "{text}");
+    }
+    assert!(
+        Server::zone()
+            .await
+            .post(ROLLOUTS, request())
+            .await
+            .is(400)
+            .text()
+            .contains("at the global control plane")
+    );
+}
+
+#[tokio::test]
+async fn a_plan_is_applied_only_while_it_is_true() {
+    let server = prepared(Server::global().await).await;
+    let plan = async |app| {
+        server.post("/changesets?plan=true", slow(app)).await.is(200).json()["plan"]["hash"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let hash = plan("new").await;
+    assert_eq!(server.stored_app().await, "old");
+    server.post(&format!("/changesets?plan={hash}"), slow("another")).await.is(412);
+    server.put(SLOW, slow("meanwhile")).await.is(200);
+    let outdated = server.post_once(&format!("/changesets?plan={hash}"), &slow("new"), "a").await;
+    assert!(outdated.is(412).text().contains("ursactl apply --plan"));
+    server
+        .post(ROLLOUTS, json!({"waves": "east", "put": [slow("new")], "plan": hash}))
+        .await
+        .is(412);
+    let path = format!("/changesets?plan={}", plan("new").await);
+    for _ in 0..2 {
+        server.post_once(&path, &slow("new"), "b").await.is(200);
+    }
+    assert_eq!(server.stored_app().await, "new");
+}
+
+#[tokio::test]
+async fn only_a_generated_ca_is_rotated() {
+    let (server, jane) = with_rules(json!([{"types": ["MeshTimeout"], "access": ["UPDATE"]}])).await;
+    let server = prepared(server).await;
+    let identity = |name: &str, bundled: Value| {
+        let spec = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": {"type": "Bundled", "bundled": bundled}});
+        server.store(Kind::MeshIdentity, "default", name, &[], spec);
+        format!("/meshes/default/meshidentities/{name}/_rotation")
+    };
+    let (own, generated) = (
+        identity("own", json!({"ca": {}})),
+        identity("id", json!({"autogenerate": {"enabled": true}})),
+    );
+    assert!(server.post(&own, Value::Null).await.is(400).text().contains("docs/identity.md"));
+    jane.call(&server, Method::POST, &generated, &Value::Null).await.is(403);
+    server.delete(&generated).await.is(409);
+    assert!(
+        server
+            .post(&generated, json!({"without": ["north"]}))
+            .await
+            .is(400)
+            .text()
+            .contains("there is no zone")
+    );
+    let stored = async || server.admin_get("/meshes/default/carotations/id").await;
+    server.post(&generated, json!({"dryRun": true})).await.is(200);
+    stored().await.is(404);
+    server.post(&generated, Value::Null).await.is(200);
+    let first = stored().await.json()["spec"].clone();
+    server.post(&generated, json!({"without": ["west"]})).await.is(200);
+    assert_eq!(
+        stored().await.json()["spec"],
+        json!({"id": first["id"], "step": "Trust", "without": ["west"]})
+    );
+    assert_eq!(server.delete(&generated).await.is(200).json()["step"], "Aborted");
+    server.post(&generated, Value::Null).await.is(200);
+    assert_ne!(stored().await.json()["spec"]["id"], first["id"]);
+}
