@@ -97,7 +97,7 @@ export async function read(path) {
   const start = Date.now();
   let way = LATE;
   // A proxy or zone that hangs is no trouble of the control plane.
-  const asksProxies = path.includes('/_why/') || path.startsWith('/traffic');
+  const asksProxies = path.includes('/_why/') || path.endsWith('/_progress') || path.startsWith('/traffic');
   try {
     const answer = await answered(path, { signal: AbortSignal.timeout(asksProxies ? LONG_PATIENCE : PATIENCE) });
     // How long a node was away says nothing about how large the mesh is.
@@ -143,15 +143,20 @@ async function change(path, { body, type, dryRun }) {
 /**
  * Makes resources what YAML documents say, all or none; `{"delete": [{type, mesh, name}]}` deletes. `dryRun`: only tells what would change. `waits`: for the
  * zones, which a global control plane can. `seen`: an answer with a revision and its history; what somebody else has changed after it stays as it is.
+ * `plan`: `true` asks the zones what their proxies would get; the hash of that answer applies the documents only if it is still true.
  */
-export function apply(yaml, { dryRun, waits, seen }) {
+export function apply(yaml, { dryRun, waits, seen, plan }) {
   const query = new URLSearchParams({
     ...(dryRun && { dryRun }),
+    ...(plan && { plan }),
     ...(waits && !dryRun && { wait: '10s' }),
     ...(seen && { unchangedSince: seen.revision, history: seen.history }),
   });
-  return change(`/changesets?${query}`, { body: yaml, type: 'application/yaml', dryRun });
+  return change(`/changesets?${query}`, { body: yaml, type: 'application/yaml', dryRun: dryRun && !plan });
 }
+
+/** Sends any other change. */
+export const post = (path, body) => change(path, { body: body && JSON.stringify(body), type: 'application/json' });
 
 /** Brings resources back to a revision. `wanted`: `{to, history, type, mesh, name}`; without a type, all resources. Only for administrators. */
 export function rollBack(wanted, { dryRun, waits }) {

@@ -4,6 +4,8 @@ import { apply } from './api.js';
 import { Changes } from './difference.js';
 import { Button } from './keyboard.js';
 import { Problem, useAnswer } from './parts.js';
+import { Plan } from './plan.js';
+import { StartRollout } from './rollouts.js';
 import { Done } from './takeback.js';
 
 /** `read`: the answer that the text is from, if it is of a resource that is there. Nobody's change since then is overwritten. */
@@ -13,11 +15,11 @@ export function Editor({ text: given, read }) {
   const [state, set] = useState({});
   const { answer: site } = useAnswer('/');
   const waits = site?.mode === 'global';
-  const run = async (dryRun) => {
+  const run = async (dryRun, plan) => {
     const start = performance.now();
     set({ isBusy: true });
     try {
-      const answer = await apply(text, { dryRun, waits, seen: dryRun ? origin : state.answer });
+      const answer = await apply(text, { dryRun, waits, plan, seen: dryRun ? origin : state.answer });
       if (origin && !dryRun) setOrigin(answer);
       set({ answer, took: Math.round(performance.now() - start) });
     } catch (error) {
@@ -34,12 +36,15 @@ export function Editor({ text: given, read }) {
     <textarea spellcheck="false" aria-label="YAML" rows=${Math.min(40, text.split('\n').length + 2)} value=${text} onInput=${edit}></textarea>
     <p class="tools">
       <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true)}>Show what would change<//>
-      <button class="main" disabled=${isBusy || !isSeen} onClick=${() => run(false)}>Apply</button>
+      <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true, true)}>Show what proxies would get<//>
+      <button class="main" disabled=${isBusy || !isSeen} onClick=${() => run(false, answer.plan?.hash)}>Apply</button>
     </p>
+    ${isSeen && waits && html`<${StartRollout} changes=${answer.changes} plan=${answer.plan?.hash} />`}
     <${Problem} error=${error} />
     ${error?.status === 412 && html`<p>${origin ? 'Copy what you need of your text, then close this and change what is there now.' : 'Look again at what would change.'}</p>`}
     ${answer?.warnings?.map((warning) => html`<p class="problem">${warning}</p>`)}
     ${answer?.dryRun && (isSeen ? html`<${Changes} changes=${answer.changes} />` : html`<p>This would change nothing.</p>`)}
+    ${isSeen && answer.plan && html`<${Plan} plan=${answer.plan} />`}
     ${answer && !answer.dryRun && html`<${Done} answer=${answer} waits=${waits} took=${took} />`}`;
 }
 

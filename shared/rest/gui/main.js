@@ -9,13 +9,14 @@ import { Mesh, Meshes } from './mesh.js';
 import { Nodes, Overview } from './overview.js';
 import { Events, useAnswer, withoutHash } from './parts.js';
 import { ByKri, Resource } from './resource.js';
+import { Rollouts } from './rollouts.js';
 import { Traffic } from './traffic.js';
 import { Why } from './why.js';
 import { Zone, Zones } from './zones.js';
 
 const MENU = [
   ['', 'Overview'], ['traffic', 'Traffic'], ['zones', 'Zones'], ['meshes', 'Meshes'], ['meshservices', 'Services'], ['dataplanes', 'Proxies'],
-  ['history', 'History'], ['events', 'Events'], ['apply', 'Apply'],
+  ['rollouts', 'Rollouts'], ['history', 'History'], ['events', 'Events'], ['apply', 'Apply'],
 ];
 
 /** `subject`: the kind, mesh and name of one subject, or empty for all events. */
@@ -58,6 +59,7 @@ function page(address) {
   if (first === 'events') return html`<${AllEvents} subject=${address.slice(1)} />`;
   if (first === 'apply') return html`<${Apply} />`;
   if (first === 'traffic') return html`<${Traffic} searched=${second} />`;
+  if (first === 'rollouts') return html`<${Rollouts} />`;
   if (first === 'history') return past(address.slice(1));
   if (first === '_kri') return html`<${ByKri} kri=${second} />`;
   if (first === 'zones') return second ? html`<${Zone} name=${second} />` : html`<${Zones} />`;
@@ -90,7 +92,7 @@ function App() {
   const main = useRef(null);
   const first = useRef(shown);
   const plane = site?.zone ? `zone ${site.zone}` : 'global';
-  const menu = MENU.filter(([path]) => path !== 'zones' || !site?.zone);
+  const menu = MENU.filter(([path]) => !['zones', 'rollouts'].includes(path) || !site?.zone);
   document.title = [shown.at(-1), 'Ursa', site && plane].filter(Boolean).join(' · ');
   useEffect(() => {
     const move = () => {

@@ -4,6 +4,7 @@ import { AlarmLines, kindOf } from './alarms.js';
 import { useLost } from './lost.js';
 import { count, rate, share } from './numbers.js';
 import { Events, Missing, Problem, Shown, Table, to, useAnswer } from './parts.js';
+import { RolloutLines } from './rollouts.js';
 import { useStates, useUnwell } from './states.js';
 
 function Card({ title, href, count: { total = 0, online = total } = {}, note }) {
@@ -63,6 +64,7 @@ export function Overview() {
   return html`<h1>Overview</h1>
     <${Problem} error=${error ?? failure} />
     <${AlarmLines} alarms=${alarms} />
+    ${isGlobal && html`<${RolloutLines} />`}
     <${Missing} missing=${missing} />
     <${Shown} path="/global-insight">${({ zones, dataplanes, services, policies }) => html`<div class="cards">
       <${Traffic} alarms=${alarms} total=${total} />
