@@ -26,7 +26,7 @@ const HINTS: [(&[&str], &str); 13] = [
         "`ursactl edit TYPE NAME` changes a resource",
     ),
     (
-        &["rollout", "undo"],
+        &["undo"],
         "`ursactl history` shows what was changed, and `ursactl rollback REVISION` takes it back",
     ),
     (

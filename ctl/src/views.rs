@@ -39,6 +39,7 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
         "MeshMultiZoneService" => &["ZONE", "PORTS", "PROXIES", "AGE"],
         "MeshInsight" => &["PROXIES", "AGE"],
         "MeshIdentity" => &["READY", "ZONE", "AGE", "WHY"],
+        "Rollout" => &["STATUS", "AGE", "WHY"],
         _ if kind.policy.is_some() => &["TARGET", "ZONE", "AGE"],
         _ => &["ZONE", "AGE"],
     };
@@ -75,6 +76,8 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
             ]
             .concat(),
         ),
+        ("Rollout", "STATUS") => phase(text(resource, "/status/phase")),
+        ("Rollout", "WHY") => text(resource, "/status/message").into(),
         ("Zone", "STATUS") => of_zone(resource).state.cell(),
         ("Zone", "WHY") => of_zone(resource).reason.into(),
         ("Zone", "VERSION") => newest(resource, "/version/kumaCp/version").into(),
@@ -145,6 +148,16 @@ pub(crate) fn target(target: Option<&Value>) -> String {
     }
     shown.retain(|part| !part.is_empty());
     shown.join(" ")
+}
+
+/// The phase of a rollout, in its colour.
+pub(crate) fn phase(phase: &str) -> Cell {
+    match phase {
+        "Succeeded" => Cell::from(phase).colour(Colour::Green),
+        "Paused" => Cell::from(phase).colour(Colour::Yellow),
+        "TakenBack" => Cell::from(phase).colour(Colour::Red),
+        _ => Cell::from(phase),
+    }
 }
 
 #[cfg(test)]

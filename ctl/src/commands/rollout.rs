@@ -1,0 +1,310 @@
+//! `ursactl rollout`: starts, shows and steers changes that go to the zones in waves.
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::apply::warnings;
+use crate::access::InMesh;
+use crate::client::Client;
+use crate::error::{Error, Exit, Result};
+use crate::kinds::part;
+use crate::moment::age;
+use crate::resource::{self, items, text};
+use crate::table::{Cell, Table};
+use crate::terminal::{Colour, Paint, Progress, note, print, print_data, safe, warn, width};
+use crate::views::phase;
+use crate::wait::duration;
+
+/// Between two looks of `--follow`.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Flags of `apply` and `delete`.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Rollout")]
+pub(crate) struct InWaves {
+    /// Send it to the zones in waves, such as "east 10%; east; west,north; env=prod; rest", and take it back if calls get worse
+    #[arg(long, value_name = "WAVES", conflicts_with_all = ["wait", "force"])]
+    pub rollout: Option<String>,
+    /// How long each wave is watched [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = duration, requires = "rollout")]
+    bake: Option<Duration>,
+    /// Calls that a wave needs; with fewer the rollout pauses [default: 100]
+    #[arg(long, value_name = "N", requires = "rollout")]
+    min_calls: Option<u64>,
+    /// Gates that do not stop it
+    #[arg(long, value_name = "GATE,GATE", value_delimiter = ',', requires = "rollout", ignore_case = true,
+        value_parser = ["failed", "refused", "slow", "volume", "config", "proxies"])]
+    ignore: Vec<String>,
+    /// Its name [default: that of the first resource]
+    #[arg(long, value_name = "NAME", requires = "rollout")]
+    rollout_name: Option<String>,
+    /// Stay until it ends or pauses; the exit code is 0 only if it has succeeded
+    #[arg(long, requires = "rollout")]
+    follow: bool,
+    /// Abort a rollout that is changing one of the resources
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl InWaves {
+    /// The query of a write without waves.
+    pub(crate) fn query(&self) -> &'static str {
+        if self.force { "?force=true" } else { "" }
+    }
+
+    /// Starts the rollout. `request`: an object with `put` or `delete`.
+    pub(crate) fn start(&self, client: &mut Client, mesh: &str, mut request: Value) -> Result<()> {
+        request["waves"] = json!(self.rollout);
+        request["bake"] = json!(self.bake.map(|bake| format!("{}s", bake.as_secs())));
+        request["minCalls"] = json!(self.min_calls);
+        request["ignore"] = self.ignore.iter().map(|gate| gate.to_ascii_lowercase()).collect();
+        request["name"] = json!(self.rollout_name.as_deref().unwrap_or_default());
+        let answer = client.call(Method::POST, &collection(mesh), Some(&request))?.body;
+        warnings(&answer);
+        let name = text(&answer, "/name");
+        if self.follow {
+            return follow(client, mesh, name);
+        }
+        print(&line(name, text(&answer, "/status/message")))?;
+        note(&format!("Watch it with `ursactl rollout status {name} --mesh {mesh} --follow`."));
+        Ok(())
+    }
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum Rollout {
+    /// Show the rollouts, or one with the numbers of its calls. `apply --rollout` starts one
+    Status(Status),
+    /// Begin no further wave; bad calls still take it back
+    Pause(One),
+    /// Watch the wave again, then go on
+    Resume(One),
+    /// Begin the next wave now, without proof
+    Promote(Promote),
+    /// Take the changes back in all zones
+    Abort(One),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct One {
+    /// The rollout [default: the only one that is running or paused]
+    name: Option<String>,
+    #[command(flatten)]
+    place: InMesh,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Promote {
+    /// Skip all remaining waves, and store the changes
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    one: One,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Status {
+    /// Only this rollout, with details
+    name: Option<String>,
+    /// Stay until it ends or pauses; the exit code is 0 only if it has succeeded
+    #[arg(long, conflicts_with = "json")]
+    follow: bool,
+    /// Print the answer of the API
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    place: InMesh,
+}
+
+fn collection(mesh: &str) -> String {
+    format!("/meshes/{}/rollouts", part(mesh))
+}
+
+fn progress(client: &mut Client, mesh: &str, name: &str) -> Result<Value> {
+    let answer = client.get(&format!("{}/{}/_progress", collection(mesh), part(name)));
+    answer.map_err(|error| error.about(format!("rollout {name} in mesh {mesh}")))
+}
+
+fn line(name: &str, message: &str) -> String {
+    safe(&format!("{name}: {message}\n"))
+}
+
+fn is_active(rollout: &Value) -> bool {
+    matches!(text(rollout, "/status/phase"), "Running" | "Paused")
+}
+
+/// The name that was given, or that of the only active rollout.
+fn chosen(client: &mut Client, mesh: &str, name: Option<&String>) -> Result<String> {
+    if let Some(name) = name {
+        return Ok(name.clone());
+    }
+    let all = client.list(&collection(mesh), usize::MAX)?;
+    match all
+        .iter()
+        .filter(|rollout| is_active(rollout))
+        .map(|rollout| text(rollout, "/name"))
+        .collect::<Vec<_>>()
+        .as_slice()
+    {
+        [] => Err(Error::new(
+            Exit::NotFound,
+            format!("no rollout is running in mesh {mesh}; `ursactl rollout status` shows those that have ended"),
+        )),
+        [name] => Ok((*name).to_owned()),
+        names => Err(Error::usage(format!("name the rollout: {}", names.join(", ")))),
+    }
+}
+
+/// Prints each step until the rollout ends or pauses.
+fn follow(client: &mut Client, mesh: &str, name: &str) -> Result<()> {
+    let (mut printed, mut shown) = (String::new(), Progress::default());
+    loop {
+        let now = progress(client, mesh, name)?;
+        let message = text(&now, "/message");
+        if message != printed {
+            shown = Progress::default();
+            print(&line(name, message))?;
+            message.clone_into(&mut printed);
+        }
+        match text(&now, "/phase") {
+            "Running" => shown.show(text(&now, "/summary")),
+            "Succeeded" => return Ok(()),
+            "Paused" => return Err(Error::new(Exit::Late, format!("the rollout is paused. {}", ways_on(name, mesh)))),
+            _ => return Err(Error::failed("the rollout has ended, and no zone has its changes")),
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+fn ways_on(name: &str, mesh: &str) -> String {
+    format!("Go on with `ursactl rollout resume {name} --mesh {mesh}`, or with `promote` or `abort` in place of `resume`.")
+}
+
+impl Rollout {
+    pub fn place(&mut self) -> &mut InMesh {
+        match self {
+            Self::Status(status) => &mut status.place,
+            Self::Pause(one) | Self::Resume(one) | Self::Abort(one) | Self::Promote(Promote { one, .. }) => &mut one.place,
+        }
+    }
+
+    pub fn run(&self) -> Result<()> {
+        let (one, action) = match self {
+            Self::Status(status) => return status.run(),
+            Self::Pause(one) => (one, "_pause"),
+            Self::Resume(one) => (one, "_resume"),
+            Self::Abort(one) => (one, "_abort"),
+            Self::Promote(Promote { one, all }) => (one, if *all { "_promote?all=true" } else { "_promote" }),
+        };
+        let (mut client, mesh) = one.place.open()?;
+        let name = chosen(&mut client, &mesh, one.name.as_ref())?;
+        let answer = client.call(Method::POST, &format!("{}/{}/{action}", collection(&mesh), part(&name)), None)?;
+        print(&line(&name, text(&answer.body, "/status/message")))
+    }
+}
+
+impl Status {
+    fn run(&self) -> Result<()> {
+        let (mut client, mesh) = self.place.open()?;
+        if self.follow {
+            let name = chosen(&mut client, &mesh, self.name.as_ref())?;
+            return follow(&mut client, &mesh, &name);
+        }
+        let Some(name) = &self.name else {
+            return self.list(&mut client, &mesh);
+        };
+        let now = progress(&mut client, &mesh, name)?;
+        if self.json {
+            return print_data(&resource::json(&now)?);
+        }
+        print(&format!(
+            "{}\n{}",
+            line(name, text(&now, "/summary")),
+            waves(&now).render(width(), Paint::stdout())
+        ))?;
+        if let Some(numbers) = now.get("calls") {
+            print(&format!("\n{}", calls(numbers).render(width(), Paint::stdout())))?;
+            items(numbers, "/findings").iter().filter_map(Value::as_str).for_each(warn);
+            for missing in items(numbers, "/missing") {
+                note(&format!(
+                    "Zone {} is missing here: {}",
+                    text(missing, "/zone"),
+                    text(missing, "/reason")
+                ));
+            }
+        }
+        if now["phase"] == "Paused" {
+            note(&ways_on(name, &mesh));
+        }
+        Ok(())
+    }
+
+    /// Active ones first, then the newest.
+    fn list(&self, client: &mut Client, mesh: &str) -> Result<()> {
+        let mut stored = client.list(&collection(mesh), usize::MAX)?;
+        stored.sort_by_key(|rollout| std::cmp::Reverse((is_active(rollout), crate::moment::parse(text(rollout, "/modificationTime")))));
+        let all = stored
+            .iter()
+            .map(|rollout| progress(client, mesh, text(rollout, "/name")))
+            .collect::<Result<Vec<_>>>()?;
+        if self.json {
+            return print_data(&resource::json(&json!({"items": all}))?);
+        }
+        if all.is_empty() {
+            note(&format!(
+                "There is no rollout in mesh {mesh}. Start one with `ursactl apply -f FILE --rollout \"ZONE; rest\"`."
+            ));
+            return Ok(());
+        }
+        let mut table = Table::new(["NAME", "STATUS", "SINCE", "DETAILS"]).with_text();
+        for now in &all {
+            let since = age(text(now, "/since"));
+            table.row([
+                text(now, "/name").into(),
+                phase(text(now, "/phase")),
+                since.into(),
+                text(now, "/summary").into(),
+            ]);
+        }
+        print(&table.render(width(), Paint::stdout()))
+    }
+}
+
+fn waves(now: &Value) -> Table {
+    let mut table = Table::new(["WAVE", "ZONES", "HAS THE CHANGES"]);
+    for (number, zones) in (1..).zip(items(now, "/waves")) {
+        let has = match (text(now, "/phase"), Some(number) <= now["wave"].as_u64()) {
+            ("Succeeded", _) | ("Running" | "Paused", true) => "yes",
+            (_, true) => "not any more",
+            (_, false) => "no",
+        };
+        table.row([number.to_string().into(), zones.as_str().unwrap_or_default().into(), has.into()]);
+    }
+    table
+}
+
+fn calls(numbers: &Value) -> Table {
+    let mut table = Table::new(["CALLS", "COUNT", "FAILED", "REFUSED", "P99"]);
+    for (title, field) in [
+        ("with the changes", "with"),
+        ("the same, before the wave", "before"),
+        ("without the changes", "without"),
+    ] {
+        let figures = &numbers[field];
+        let percent = |field: &str| format!("{:.1} %", figures[field].as_f64().unwrap_or(0.0) * 100.0);
+        let p99 = figures["latency"]["p99"]
+            .as_f64()
+            .map(|p99| format!("{p99} ms"))
+            .unwrap_or_default();
+        table.row([
+            title.into(),
+            figures["calls"].to_string().into(),
+            percent("failedShare").into(),
+            percent("refusedShare").into(),
+            p99.into(),
+        ]);
+    }
+    table
+}
