@@ -1,6 +1,7 @@
 //! One module for each command of the program, or for a few that belong together.
 pub(crate) mod apply;
 pub(crate) mod auth;
+pub(crate) mod ca;
 pub(crate) mod check;
 pub(crate) mod cluster;
 pub(crate) mod context;
@@ -13,6 +14,7 @@ pub(crate) mod get;
 pub(crate) mod gui;
 pub(crate) mod history;
 pub(crate) mod inspect;
+pub(crate) mod rollout;
 pub(crate) mod suggest;
 pub(crate) mod token;
 pub(crate) mod traffic;

@@ -21,6 +21,7 @@ mod health;
 mod hints;
 mod kinds;
 mod moment;
+mod plan;
 mod report;
 mod resource;
 mod services;
@@ -33,7 +34,8 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    apply, auth, check, cluster, context, delete, describe, edit, events, get, gui, history, inspect, suggest, token, traffic, why, zones,
+    apply, auth, ca, check, cluster, context, delete, describe, edit, events, get, gui, history, inspect, rollout, suggest, token, traffic,
+    why, zones,
 };
 use error::{Error, Exit, Result};
 use terminal::{Colour, Paint, print, safe};
@@ -81,6 +83,9 @@ pub enum Command {
     Edit(edit::Edit),
     /// Delete resources
     Delete(delete::Delete),
+    /// Show and steer changes that go to the zones in waves
+    #[command(subcommand)]
+    Rollout(rollout::Rollout),
     /// Show who calls whom, what fails, and which change did it
     Traffic(traffic::Traffic),
     /// As `traffic`, again every 2 seconds
@@ -117,6 +122,9 @@ pub enum Command {
     /// Show who you are to the control plane, and what you may do there
     #[command(subcommand)]
     Auth(auth::Auth),
+    /// Show and rotate the certificate authorities of a mesh
+    #[command(subcommand)]
+    Ca(ca::Ca),
     /// The nodes of a control plane
     #[command(subcommand)]
     Cluster(cluster::Cluster),
@@ -178,6 +186,8 @@ impl Command {
             | Self::Rollback(history::Rollback { place, .. })
             | Self::Auth(auth::Auth::CanI(auth::CanI { place, .. }))
             | Self::Token(token::Token::Dataplane(token::Dataplane { place, .. })) => Some(place),
+            Self::Rollout(rollout) => Some(rollout.place()),
+            Self::Ca(ca) => Some(ca.place()),
             _ => None,
         };
         if let Some(place) = place {
@@ -245,6 +255,8 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Diff(diff) => diff.run(),
         Command::Edit(edit) => edit.run(),
         Command::Delete(delete) => delete.run(),
+        Command::Rollout(rollout) => rollout.run(),
+        Command::Ca(ca) => ca.run(),
         Command::Events(events) => events.run(),
         Command::Traffic(traffic) => traffic.run(),
         Command::Top(top) => top.run(),

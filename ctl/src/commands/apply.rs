@@ -3,12 +3,14 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::rollout::InWaves;
 use crate::access::InMesh;
 use crate::client::{Answer, Client};
 use crate::difference;
 use crate::documents::{Document, Files};
 use crate::error::{Error, Exit, Result};
 use crate::kinds::{Kinds, Target, part};
+use crate::plan;
 use crate::resource::{items, text, written};
 use crate::terminal::{Colour, Paint, note, print, print_step, safe, warn};
 use crate::wait::Wait;
@@ -21,11 +23,16 @@ pub struct Apply {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "client", hide_possible_values = true,
         value_parser = ["client", "none"])]
     dry_run: Option<String>,
+    /// Show which proxies would change in each zone, and how. With the hash that this prints: apply only if the plan is still true
+    #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "HASH", conflicts_with = "dry_run")]
+    plan: Option<String>,
     /// One line for each resource, without the differences
     #[arg(short, long)]
     quiet: bool,
     #[command(flatten)]
     wait: Wait,
+    #[command(flatten)]
+    waves: InWaves,
     #[command(flatten)]
     pub place: InMesh,
 }
@@ -134,13 +141,19 @@ fn preview(client: &mut Client, mut asked: Vec<&mut Step>) -> Result<Option<Resu
 impl Apply {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
-        let is_dry = self.dry_run.as_deref().is_some_and(|how| how == "client");
+        let shows_plan = self.plan.as_deref() == Some("");
+        let is_dry = shows_plan || self.dry_run.as_deref().is_some_and(|how| how == "client");
         let Steps { all: steps, preview } = steps(&mut client, &self.files, &mesh, is_dry)?;
         // What would be refused is refused again when it is written.
         if let Some(preview) = preview.filter(|_| is_dry) {
             warnings(&preview?);
         }
-        let together = if is_dry { None } else { together(&mut client, &steps)? };
+        let new: Vec<&Document> = steps.iter().filter(|step| !step.is_same()).map(|step| &step.document).collect();
+        if let Some(first) = new.first().filter(|_| !is_dry && self.waves.rollout.is_some()) {
+            let mesh = if first.mesh.is_empty() { &mesh } else { &first.mesh };
+            return self.waves.start(&mut client, mesh, json!({"put": values(&new), "plan": self.plan}));
+        }
+        let together = if is_dry { None } else { self.together(&mut client, &new)? };
         let is_written = together.is_some();
         let mut last = together.unwrap_or_default();
         let mut failed = Vec::new();
@@ -153,7 +166,7 @@ impl Apply {
             } else if is_written {
                 step.outcome(&mut client)
             } else {
-                step.write(&mut client, &mut last)
+                step.write(&mut client, self.waves.query(), &mut last)
             };
             match done {
                 Ok((what, difference)) => {
@@ -166,6 +179,9 @@ impl Apply {
                 }
                 Err(error) => failed.push(error.about(format!("{} ({})", step.title(), step.document.origin))),
             }
+        }
+        if shows_plan && !new.is_empty() {
+            show_plan(&mut client, &new)?;
         }
         if last.revision > 0 && !is_dry {
             self.wait.after(&mut client, &last)?;
@@ -183,26 +199,38 @@ impl Apply {
             }
         }
     }
+
+    /// Writes resources in one revision: all of them or none. `None`: one resource needs no changeset, or this control plane takes them one by one.
+    fn together(&self, client: &mut Client, new: &[&Document]) -> Result<Option<Answer>> {
+        let path = match &self.plan {
+            _ if new.is_empty() => return Ok(None),
+            None if new.len() == 1 => return Ok(None),
+            None => format!("/changesets{}", self.waves.query()),
+            Some(hash) => format!("/changesets?plan={}&force={}", part(hash), self.waves.force),
+        };
+        match client.call(Method::POST, &path, Some(&values(new))) {
+            Ok(answer) => {
+                warnings(&answer.body);
+                Ok(Some(answer))
+            }
+            Err(error) if error.exit() == Exit::NotFound && self.plan.is_none() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
 }
 
-/// Writes several resources in one revision: all of them or none. `None`: there are not several, or this control plane takes them one by one.
-fn together(client: &mut Client, steps: &[Step]) -> Result<Option<Answer>> {
-    let new: Vec<&Value> = steps
-        .iter()
-        .filter(|step| !step.is_same())
-        .map(|step| &step.document.value)
-        .collect();
-    if new.len() < 2 {
-        return Ok(None);
-    }
-    match client.call(Method::POST, "/changesets", Some(&json!(new))) {
-        Ok(answer) => {
-            warnings(&answer.body);
-            Ok(Some(answer))
-        }
-        Err(error) if error.exit() == Exit::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+fn values(documents: &[&Document]) -> Value {
+    documents.iter().map(|document| document.value.clone()).collect()
+}
+
+fn show_plan(client: &mut Client, new: &[&Document]) -> Result<()> {
+    let answer = client.call(Method::POST, "/changesets?plan=true", Some(&values(new)))?.body;
+    let hash = safe(text(&answer, "/plan/hash"));
+    print(&format!("{}\nPlan: {hash}\n", plan::lines(&answer["plan"], Paint::stdout())))?;
+    note(&format!(
+        "Nothing was changed. To apply exactly this, run the same command with `--plan {hash}`."
+    ));
+    Ok(())
 }
 
 impl Step {
@@ -223,9 +251,9 @@ impl Step {
         }
     }
 
-    fn write(&self, client: &mut Client, last: &mut Answer) -> Result<(&'static str, String)> {
+    fn write(&self, client: &mut Client, query: &str, last: &mut Answer) -> Result<(&'static str, String)> {
         let path = self.document.kind.item(&self.document.mesh, &self.document.name);
-        *last = client.call(Method::PUT, &path, Some(&self.document.value))?;
+        *last = client.call(Method::PUT, &(path + query), Some(&self.document.value))?;
         warnings(&last.body);
         self.outcome(client)
     }

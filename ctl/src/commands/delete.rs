@@ -6,6 +6,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::rollout::InWaves;
 use crate::access::InMesh;
 use crate::client::{Answer, Client};
 use crate::documents::Files;
@@ -34,6 +35,8 @@ pub struct Delete {
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
+    waves: InWaves,
+    #[command(flatten)]
     pub place: InMesh,
 }
 
@@ -53,6 +56,19 @@ impl Delete {
         } else {
             kinds.targets(&self.words, &mesh)?
         };
+        if self.waves.rollout.is_some() {
+            let references = targets
+                .iter()
+                .map(|target| json!({"type": target.kind.name, "mesh": target.mesh, "name": target.name.as_deref().unwrap_or_default()}));
+            let mesh = targets
+                .iter()
+                .map(|target| &target.mesh)
+                .find(|mesh| !mesh.is_empty())
+                .unwrap_or(&mesh);
+            return self
+                .waves
+                .start(&mut client, mesh, json!({"delete": references.collect::<Vec<_>>()}));
+        }
         if !self.may_go_on(&mut client, &targets)? {
             note("Nothing was deleted.");
             return Ok(());
@@ -63,7 +79,7 @@ impl Delete {
                 return Err(Error::usage(format!("name what to delete: `ursactl delete {} NAME`", kind.path)));
             };
             let title = safe(&kind.title(mesh, name));
-            match client.call(Method::DELETE, &kind.item(mesh, name), None) {
+            match client.call(Method::DELETE, &(kind.item(mesh, name) + self.waves.query()), None) {
                 Ok(answer) => {
                     last = answer;
                     print_step(&format!("{title} deleted\n"))?;
