@@ -12,6 +12,7 @@
 //! - [`faults`]: single faults of networks, processes, disks and clocks
 //! - [`oracles`]: what histories, logs and resources must fulfil
 //! - [`envoy_admin`]: statistics and configuration of an Envoy
+//! - [`rollout`]: waits for a rollout
 //! - [`report`]: steps, checks and histograms, as a table and as JSON
 //! - [`demo`]: the demo
 //! - [`chaos`]: scenarios of faults under load
@@ -35,5 +36,6 @@ pub mod faults;
 pub mod harness;
 pub mod oracles;
 pub mod report;
+pub mod rollout;
 pub mod scale;
 pub mod traffic;

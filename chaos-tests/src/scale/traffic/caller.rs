@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::Router;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -139,28 +139,38 @@ fn ran(thread: &Path) -> anyhow::Result<f64> {
 }
 
 async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
-    let (ip, dir) = (zone_cp.ip, zone_cp.fleet().dir());
+    let ip = zone_cp.ip;
     let mut own = dataplane(zone, NAME, 0, services, Some(&(0..services).collect::<Vec<_>>()));
     own["networking"]["address"] = json!(ip);
     own["networking"]["inbound"] = json!([]);
     for outbound in own["networking"]["outbound"].as_array_mut().into_iter().flatten() {
         outbound["address"] = json!(ip);
     }
-    let claims = json!({"mesh": MESH, "name": NAME, "workload": service_name(services), "validFor": "24h"});
-    std::fs::write(dir.join("caller.token"), token(zone_cp.api(), "dataplane", &claims).await?)?;
-    std::fs::write(dir.join("caller.json"), own.to_string())?;
+    sidecar(zone_cp, &own, port::READINESS, bin, envoy).await
+}
+
+/// The process of a sidecar that brings this Dataplane, and has its name.
+///
+/// # Errors
+/// If it gets no token, or `dataplane` is not built.
+pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+    let (ip, name) = (zone_cp.ip, own["name"].as_str().context("a Dataplane has a name")?);
+    let file = |ending: &str| zone_cp.fleet().dir().join(format!("{name}.{ending}"));
+    let claims = json!({"mesh": MESH, "name": name, "workload": own["labels"]["kuma.io/workload"], "validFor": "24h"});
+    std::fs::write(file("token"), token(zone_cp.api(), "dataplane", &claims).await?)?;
+    std::fs::write(file("json"), own.to_string())?;
     Ok(
-        Spec::new(NAME, bin.join("dataplane").canonicalize().context("dataplane is not built")?)
+        Spec::new(name, bin.join("dataplane").canonicalize().context("dataplane is not built")?)
             .arg("run")
             .opt("--cp-address", format!("https://{ip}:{}", port::DP_SERVER))
             .opt("--ca-cert-file", zone_cp.ca_file().display())
-            .opt("--dataplane-token-file", dir.join("caller.token").display())
-            .opt("--dataplane-file", dir.join("caller.json").display())
+            .opt("--dataplane-token-file", file("token").display())
+            .opt("--dataplane-file", file("json").display())
             .opt("--envoy", envoy.display())
             .opt("--concurrency", 1)
-            .opt("--work-dir", dir.join("dp").display())
+            .opt("--work-dir", file("dp").display())
             .opt("--readiness-address", ip)
-            .opt("--readiness-port", port::READINESS)
-            .ready_at((ip, port::READINESS).into(), "/ready"),
+            .opt("--readiness-port", readiness)
+            .ready_at((ip, readiness).into(), "/ready"),
     )
 }
