@@ -12,7 +12,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 ENVOY_DIR := .env-tools/envoy
 envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 
-.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes demo-kubernetes test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
+.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes demo-kubernetes test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -76,7 +76,7 @@ fuzz: basics ## give our parsers changed inputs, for a minute: DURATION=1h SEED=
 
 chaos_run = $(TARGET)/debug/chaos run --envoy "$(envoy_bin)" --out $(TARGET)/chaos $(if $(SEED),--seed $(SEED)) $(if $(SLACK),--slack $(SLACK))
 
-chaos: prerequisites envoy build ## run chaos scenarios, a quarter of an hour: SCENARIO=name, ROUNDS=n, SEED=n; PROFILE=soak DURATION=2h; page in target/chaos
+chaos: prerequisites envoy build ## run chaos scenarios, 20 minutes: SCENARIO=name, ROUNDS=n, SEED=n; PROFILE=soak DURATION=2h; page in target/chaos
 ifeq ($(PROFILE),soak)
 	@exec $(chaos_run) soak --duration $(or $(DURATION),1h)
 else
@@ -128,6 +128,11 @@ bench-traffic: prerequisites envoy ## what it costs to count calls, at a real si
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
 	@ulimit -Sn hard; exec $(TARGET)/release/bench scale traffic --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(SERVICES),--services $(SERVICES)) \
 	  $(if $(PROXIES),--proxies $(PROXIES)) $(if $(COUNTED),--counted $(COUNTED))
+
+bench-rollouts: prerequisites envoy ## roll out 60 bad and 60 good policies to real Envoys in three zones: BAD=n GOOD=n BAKE=seconds; 15 minutes; report in target/bench
+	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
+	@exec $(TARGET)/release/bench scale rollouts --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(BAD),--bad $(BAD)) $(if $(GOOD),--good $(GOOD)) \
+	  $(if $(BAKE),--bake $(BAKE))
 
 bench-start: prerequisites envoy ## how long an Envoy takes to start with 20, 200 and 1,000 services; report in target/bench
 	$(CARGO) build --locked --bin zone-cp

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 use ursa_chaos_tests::bench::{Options, Part, member, run};
-use ursa_chaos_tests::scale::{self, cost, proxies, traffic, watchers, zones};
+use ursa_chaos_tests::scale::{self, cost, proxies, rollouts, traffic, watchers, zones};
 
 /// Measurements with real programs on loopback, beside the bare disk and a peer.
 #[derive(Debug, Parser)]
@@ -87,6 +87,24 @@ enum Scale {
         /// How long
         #[arg(long, value_name = "S", default_value_t = 30)]
         seconds: u32,
+    },
+    /// How well rollouts tell bad policies from good ones, with real Envoys in three zones
+    Rollouts {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
+        /// Bad policies, of eight sorts in turn
+        #[arg(long, value_name = "N", default_value_t = 60)]
+        bad: usize,
+        /// Good policies
+        #[arg(long, value_name = "N", default_value_t = 60)]
+        good: usize,
+        /// Services, whose rollouts run at the same time; at most 8
+        #[arg(long, value_name = "N", default_value_t = 4)]
+        services: usize,
+        /// Seconds for which each wave is watched
+        #[arg(long, value_name = "N", default_value_t = 10)]
+        bake: u64,
     },
     /// What it costs to count calls: at a real sidecar, and at a zone control plane with many simulated ones
     Traffic {
@@ -256,6 +274,19 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             requests: requests.clamp(1, 10_000),
             writes: writes.clamp(1, 1000),
             seconds: seconds.clamp(1, 3600),
+        }),
+        Scale::Rollouts {
+            envoy,
+            bad,
+            good,
+            services,
+            bake,
+        } => scale::Part::Rollouts(rollouts::Options {
+            envoy,
+            bad,
+            good,
+            services: services.clamp(1, 8),
+            bake: bake.clamp(5, 3600),
         }),
         Scale::Traffic {
             envoy,

@@ -8,6 +8,7 @@
 //! - [`growth`]: the short form for every change: a single change must not cost more because the zone is larger
 //! - [`start`]: how long a real Envoy takes to start with many services
 //! - [`traffic`]: what it costs to count calls, and how exact and how new the numbers are
+//! - [`rollouts`]: how well rollouts tell bad policies from good ones
 //! - [`cost`]: a mesh of two zones, beside a Kuma
 //! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
 //! - [`sidecar`]: a simulated sidecar; its pure half is [`envoy`], which finds names by [`references`];
@@ -26,6 +27,7 @@ pub mod grpc;
 pub mod process;
 pub mod proxies;
 pub mod references;
+pub mod rollouts;
 pub mod sidecar;
 pub mod sidecars;
 pub mod start;
@@ -68,6 +70,8 @@ pub enum Part {
     Start(start::Options),
     /// See [`traffic`].
     Traffic(traffic::Options),
+    /// See [`rollouts`].
+    Rollouts(rollouts::Options),
 }
 
 impl Part {
@@ -81,6 +85,7 @@ impl Part {
             Self::Cost(_) => "scale-cost",
             Self::Start(_) => "scale-start",
             Self::Traffic(_) => "scale-traffic",
+            Self::Rollouts(_) => "scale-rollouts",
         }
     }
 
@@ -93,7 +98,7 @@ impl Part {
             Self::Watchers(options) => options.watchers,
             Self::Growth => growth::LARGE,
             Self::Cost(options) => 2 * options.proxies,
-            Self::Start(_) => 1,
+            Self::Start(_) | Self::Rollouts(_) => 1,
             Self::Traffic(options) => (2 * most(&options.proxies)).max(4 * most(&options.services)),
         }
     }
@@ -118,6 +123,7 @@ pub async fn run(part: &Part, places: &Places) -> anyhow::Result<bool> {
         Part::Growth => growth::run(&places.bin, &data, &mut report).await,
         Part::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
         Part::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
+        Part::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,
         Part::Traffic(options) => Box::pin(traffic::run(options, &places.bin, &data, &mut report)).await,
     };
     if let Err(error) = &done {

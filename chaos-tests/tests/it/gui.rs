@@ -242,6 +242,8 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     }
     tab.look(&pictures, "service").await?;
 
+    roll_out(&tab, base, &pictures).await?;
+
     // The keyboard gets past the menu with one key, and through 300 services to the edges.
     tab.visit(&format!("{base}#/traffic")).await?;
     tab.run("location.reload()").await?;
@@ -257,4 +259,34 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
         }
     }
     anyhow::bail!("60 stops of the keyboard do not reach the table of edges")
+}
+
+/// A person looks at the plan of a change, sends it out in waves, pauses it, and takes it back.
+async fn roll_out(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> {
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "7s"}}}]);
+    let timeout = json!({"type": "MeshTimeout", "mesh": "default", "name": "a-shorter-timeout", "spec": {"to": to}});
+    tab.visit(&format!("{base}#/apply")).await?;
+    tab.shows("Show what proxies would get").await?;
+    tab.write("//textarea", &timeout.to_string()).await?;
+    tab.click("//button[.='Show what proxies would get']").await?;
+    tab.shows("Zone west: 59 of").await?;
+    tab.click("//details[1]/summary").await?;
+    tab.shows("+ \"7s\"").await?;
+    tab.look(pictures, "plan").await?;
+    tab.write("//input[@name='waves']", "east 50%; east; west,north").await?;
+    tab.click("//button[.='Roll out']").await?;
+    for text in ["wave 1 of 4 (east 50%)", "next step in 5 min", "calls, failed"] {
+        tab.shows(text).await?;
+    }
+    tab.look(pictures, "rollouts").await?;
+    for (button, text) in [
+        ("Promote…", "Promote now"),
+        ("Promote now", "wave 2 of 4"),
+        ("Pause", "paused in wave 2"),
+        ("Take it back", "aborted in wave 2"),
+    ] {
+        tab.click(&format!("//button[.='{button}']")).await?;
+        tab.shows(text).await?;
+    }
+    Ok(())
 }

@@ -8,6 +8,7 @@ mod machines;
 mod no_timer_on_the_path;
 mod orderly_stop;
 mod released;
+mod rollouts;
 mod scale;
 mod scenarios;
 mod traffic;

@@ -1,0 +1,113 @@
+//! Plans and rollouts with real control planes and Envoys in three zones. Needs the built programs and `ENVOY_BIN`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+use ursa_chaos_tests::client::Api;
+use ursa_chaos_tests::harness::{Poll, wait_through};
+use ursa_chaos_tests::rollout::{ROLLOUTS, settled};
+use ursa_chaos_tests::scale::rollouts::{mesh::Mesh, policies};
+
+const SOON: Duration = Duration::from_secs(120);
+const LOOK: Duration = Duration::from_millis(100);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_reaches_its_waves_and_a_bad_one_is_taken_back() {
+    let Some(envoy) = std::env::var_os("ENVOY_BIN").map(PathBuf::from) else {
+        assert!(std::env::var_os("CI").is_none(), "ENVOY_BIN must name an Envoy");
+        return eprintln!("SKIPPED: ENVOY_BIN names no Envoy; make test sets it");
+    };
+    let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = async {
+        let mesh = Box::pin(Mesh::start(bin, dir.path(), &envoy, crate::address(3), 1)).await?;
+        waves(&mesh).await?;
+        taken_back(&mesh).await
+    };
+    if let Err(error) = Box::pin(scenario).await {
+        panic!("{error:?}\nlogs are kept in {}", dir.keep().display());
+    }
+}
+
+/// A route that tells the service its version, in a header.
+fn version(value: &str) -> Value {
+    let (_, mut route) = policies::good(1, 0);
+    route["spec"]["to"][0]["rules"][0]["default"]["filters"][0]["requestHeaderModifier"]["set"][0]["value"] = json!(value);
+    route
+}
+
+/// Waits until the callers of the three zones send these versions.
+async fn zones_have(mesh: &Mesh, wanted: [&str; 3]) -> anyhow::Result<()> {
+    let look = async || {
+        let mut found = Vec::new();
+        for call in mesh.calls() {
+            found.push(Api::new(call.target).get_json("/").await?["headers"]["x-team"].take());
+        }
+        Ok(Poll::when(found == wanted, (), || format!("{found:?}")))
+    };
+    wait_through(&format!("the zones have {wanted:?}"), SOON, LOOK, look)
+        .await
+        .map(drop)
+}
+
+async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
+    let api = mesh.global();
+    api.post("/changesets?wait=55s", &version("old")).await?.success()?;
+    let plan = api
+        .post("/changesets?plan=true", &version("new"))
+        .await?
+        .success()?
+        .json::<Value>()?["plan"]
+        .take();
+    for zone in (0..3).map(|at| &plan["zones"][at]) {
+        let (group, field) = (&zone["groups"][0], &zone["groups"][0]["resources"][0]["fields"][0]);
+        ensure!(
+            zone["changed"] == 1 && zone["proxies"] == 2 && group["proxies"] == json!(["svc-1-0"]),
+            "{plan}"
+        );
+        ensure!(
+            group["resourceCount"] == 1 && field["before"] == "\"old\"" && field["after"] == "\"new\"",
+            "{plan}"
+        );
+    }
+    // The caller's name hashes to 41, so it is in 99 % and not in 1 %.
+    let request =
+        json!({"name": "r", "waves": "east,west 1%; east 99%; west", "bake": "1h", "put": [version("new")], "plan": plan["hash"]});
+    api.post(&format!("{ROLLOUTS}?wait=55s"), &request).await?.success()?;
+    let steer = async |action: &str| anyhow::Ok(api.post(&format!("{ROLLOUTS}/r/{action}"), &Value::Null).await?.success()?);
+    zones_have(mesh, ["old", "old", "old"]).await?;
+    steer("_promote").await?;
+    // By now west has had both forms for a while.
+    zones_have(mesh, ["new", "old", "old"]).await?;
+    steer("_promote").await?;
+    zones_have(mesh, ["new", "new", "old"]).await?;
+    steer("_abort").await?;
+    zones_have(mesh, ["old", "old", "old"]).await
+}
+
+async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
+    let (api, _loads) = (mesh.global(), mesh.load());
+    // A denial and a refusal of Envoy: one gate of the calls, and one of the proxies.
+    for (number, reason) in [
+        (2, "in west were refused"),
+        (7, "Envoy refused the configuration of svc-0-0 in west"),
+    ] {
+        mesh.is_well(0).await?;
+        let request = json!({"name": "r", "waves": "west", "bake": "59s", "ignore": ["slow"], "put": [policies::bad(number, 0).1]});
+        api.post(ROLLOUTS, &request).await?.success()?;
+        let status = settled(api, "r", SOON).await?;
+        ensure!(
+            status["phase"] == "TakenBack" && status["message"].to_string().contains(reason),
+            "{status}"
+        );
+    }
+    mesh.is_well(0).await?;
+    // A busy machine must not decide this one.
+    let request = json!({"name": "r", "waves": "rest", "bake": "5s", "minCalls": 1, "ignore": ["slow", "volume"], "put": [version("new")]});
+    api.post(ROLLOUTS, &request).await?.success()?;
+    let status = settled(api, "r", SOON).await?;
+    ensure!(status["phase"] == "Succeeded", "{status}");
+    zones_have(mesh, ["new", "new", "new"]).await
+}
