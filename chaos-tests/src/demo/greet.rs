@@ -177,7 +177,8 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
     let here = std::env::current_dir()?;
     // Short where it is below this folder, which the first command enters.
     let short = |path: &Path| quoted(path.strip_prefix(&here).unwrap_or(path));
-    let call = format!("curl http://{}/", demo.topology.proxy("frontend-east").at(port::OUTBOUND));
+    let url = format!("http://{}/", demo.topology.proxy("frontend-east").at(port::OUTBOUND));
+    let call = format!("curl {url}");
     let resource = |file: &str| short(&demo.places.resources.join(file));
     let curl = match has_program("curl") {
         true => "",
@@ -208,6 +209,16 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
         &["ursactl delete meshtrafficpermission allow-frontend".to_owned(), call],
     );
     add(&"Give it back:", &[format!("ursactl apply -f {}", resource("allow-frontend.yaml"))]);
+    add(
+        &"Roll out a timeout that is too short, while calls run. It reaches one zone, and Ursa takes it back:",
+        &[
+            format!("for i in {{1..300}}; do curl -so /dev/null '{url}?takes=30'; done & sleep 4"),
+            format!(
+                "ursactl apply -f {} --rollout 'east; west' --bake 30s --follow",
+                resource("mesh-timeout.yaml")
+            ),
+        ],
+    );
     add(&"Addresses", &addresses(demo));
     text += "\nMore to try: docs/demo.md. Ctrl-C stops everything.\n";
     Ok(text)

@@ -7,6 +7,7 @@ pub mod identity;
 pub mod limit;
 pub mod locality;
 pub mod propagation;
+pub mod rollout;
 pub mod secrets;
 pub mod survive;
 pub mod traffic;

@@ -1,5 +1,5 @@
 //! After step 4: calls are counted, and a wrong timeout is found. An alarm names the revision that did it, and ends when a person takes that
-//! back in a browser.
+//! back in a browser. The same calls then serve [`super::rollout`].
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,11 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         // Most of them fail on purpose.
         judge: Arc::new(|_| Ok("answered".to_owned())),
     });
-    let found = find(demo).await;
+    let found = async {
+        find(demo).await?;
+        super::rollout::run(demo).await
+    }
+    .await;
     load.stop().await;
     found
 }

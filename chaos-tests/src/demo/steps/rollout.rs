@@ -1,0 +1,44 @@
+//! The wrong timeout again, this time as a rollout: it reaches one zone, fails calls there, and is taken back without a person.
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::demo::{Demo, SOON};
+use crate::harness::{POLL, Poll, wait_through};
+use crate::rollout::{ROLLOUTS, settled};
+
+/// Needs traffic from the frontend whose calls take 30 ms.
+///
+/// # Errors
+/// If the rollout is refused or does not end.
+pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.report.step("A rollout of the wrong timeout takes itself back");
+    let (global, timeout) = (demo.global()?, demo.places.resource("mesh-timeout.yaml")?);
+    let began = Instant::now();
+    let request = json!({"name": "impatient", "waves": "east; west", "bake": "59s", "put": [timeout]});
+    global.post(ROLLOUTS, &request).await?.success()?;
+    let status = settled(&global, "impatient", SOON * demo.slack).await?;
+    demo.report.did("the rollout has ended", began.elapsed());
+    let message = status["message"].as_str().unwrap_or_default();
+    let is_back = status["phase"] == "TakenBack" && status["wave"] == 1 && message.contains("calls from frontend in east to backend");
+    demo.report
+        .check("it was taken back in its first wave, for the frontend's calls", is_back, message);
+    let stored = global.get(&crate::demo::programs::path_of(&timeout)?).await?.status;
+    demo.report.check("the timeout was never stored", stored == 404, stored.to_string());
+    let frontend = crate::client::Api::new(demo.call().target);
+    wait_through(
+        "an event says why, and slow calls are answered again",
+        SOON * demo.slack,
+        POLL,
+        async || {
+            let events: Value = global.get_json("/events?reason=RolloutTakenBack").await?;
+            let status = frontend.get("/?takes=30").await?.status;
+            Ok(Poll::when(events["items"][0]["message"] == message && status == 200, (), || {
+                format!("{status}, {events}")
+            }))
+        },
+    )
+    .await?;
+    demo.report
+        .did("an event says why, and slow calls are answered again", began.elapsed());
+    Ok(())
+}
