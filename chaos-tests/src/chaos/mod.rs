@@ -21,6 +21,7 @@ pub mod partition;
 pub mod pauses;
 pub mod power;
 pub mod restored;
+pub mod rollouts;
 pub mod soak;
 pub mod stage;
 pub mod wiped;
@@ -72,8 +73,8 @@ pub struct Scenario {
     pub needs: Needs,
     /// Default number of rounds.
     pub rounds: u32,
-    /// Duration in seconds with the default number of rounds, on an idle machine with two cores. All scenarios together should take about a
-    /// quarter of an hour.
+    /// Duration in seconds with the default number of rounds, on an idle machine with two cores. All scenarios together should take less than
+    /// half an hour.
     pub takes: u32,
 }
 
@@ -88,7 +89,7 @@ const fn scenario(name: &'static str, needs: Needs, (rounds, takes): (u32, u32),
 }
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 16] = [
+pub const SCENARIOS: [Scenario; 18] = [
     scenario(
         "leader-kill",
         Needs::Cluster,
@@ -160,6 +161,18 @@ pub const SCENARIOS: [Scenario; 16] = [
         Needs::Links,
         (13, 40),
         "a node comes back with a file cut short, changed or gone; rounds: how many damages",
+    ),
+    scenario(
+        "rollout",
+        Needs::Links,
+        (12, 185),
+        "the leader, a zone's control plane and its network fail in each phase of a rollout",
+    ),
+    scenario(
+        "ca-rotation",
+        Needs::Links,
+        (3, 95),
+        "the same faults while the CAs of both zones are rotated; no call may fail",
     ),
     scenario(
         "disks",
@@ -303,6 +316,8 @@ async fn staged(demo: &mut Demo, links: &Links, name: &str, settings: &Settings)
         "pause" => pauses::run(&mut stage, rounds).await,
         "wiped" => wiped::run(&mut stage, rounds).await,
         "damaged" => damaged::run(&mut stage, &damage::ALL[..many.min(damage::ALL.len())]).await,
+        "rollout" => Box::pin(rollouts::run(&mut stage, rounds)).await,
+        "ca-rotation" => Box::pin(rollouts::rotate(&mut stage, rounds)).await,
         "disks" => disks::run(&mut stage, rounds).await,
         "power" => power::run(&mut stage, rounds).await,
         "clocks" => clocks::run(&mut stage, rounds).await,
@@ -432,10 +447,10 @@ mod tests {
     }
 
     #[test]
-    fn all_of_them_take_about_a_quarter_of_an_hour() {
+    fn all_of_them_take_about_twenty_minutes() {
         let all: Duration = SCENARIOS.iter().map(|s| s.takes(s.rounds)).sum();
         let minutes = all.as_secs() / 60;
-        assert!((12..=16).contains(&minutes), "{all:?}");
+        assert!((18..=22).contains(&minutes), "{all:?}");
         let leader_kill = &SCENARIOS[0];
         assert!(leader_kill.takes(20) > leader_kill.takes(5) * 3 && leader_kill.takes(0) < leader_kill.takes(1));
     }
