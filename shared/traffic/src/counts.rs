@@ -138,18 +138,19 @@ impl Counts {
         self.latency.is_valid() && self.zones.len() <= MAX_ZONES && self.zones.keys().all(|zone| zone.len() <= 63)
     }
 
-    /// What was counted since `before`. If that is no earlier state of the same counters, Envoy or the cluster is new, and all of it was.
+    /// What was counted since `before`. If connections or bytes went down, Envoy or the cluster is new, and all of it was.
     /// Zones stay as they are: Envoy has no totals of them.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let mut since = self.clone();
-        let is_later = self.numbers().into_iter().zip(before.numbers()).all(|(now, then)| now >= then);
-        // Envoy merges its histograms later than it counts, so each may be new alone.
-        if is_later {
+        // Envoy makes the counters of statuses when it first needs them. When it replaces a cluster, each of them may begin again, while the others go on.
+        let lasting = |counts: &Self| [counts.connections, counts.sent_bytes, counts.received_bytes];
+        if lasting(self).into_iter().zip(lasting(before)).all(|(now, then)| now >= then) {
             for (number, then) in since.numbers_mut().into_iter().zip(before.numbers()) {
-                *number -= then;
+                *number = number.checked_sub(then).unwrap_or(*number);
             }
         }
+        // Envoy merges its histograms later than it counts, so they may be new alone.
         since.latency = self.latency.since(&before.latency).unwrap_or_else(|| self.latency.clone());
         since
     }
@@ -185,6 +186,7 @@ mod tests {
         let then = Counts {
             requests: 100,
             connections: 3,
+            sent_bytes: 9000,
             ..Counts::default()
         };
         let mut now = then.clone();
@@ -202,6 +204,19 @@ mod tests {
             ..Counts::default()
         };
         assert_eq!(restarted.since(&then), restarted);
+    }
+
+    #[test]
+    fn a_counter_that_begins_again_does_not_repeat_the_others() {
+        let counts = |requests, status_4xx, status_5xx, connections| Counts {
+            requests,
+            status_4xx,
+            status_5xx,
+            connections,
+            ..Counts::default()
+        };
+        assert_eq!(counts(12_040, 0, 5, 4).since(&counts(12_000, 24, 30, 3)), counts(40, 0, 5, 1));
+        assert_eq!(counts(40, 0, 0, 901).since(&counts(12_000, 0, 0, 900)), counts(40, 0, 0, 1));
     }
 
     #[test]
