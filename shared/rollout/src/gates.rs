@@ -268,6 +268,12 @@ impl Comparison<'_> {
         }
         let without = callers.iter().filter(|((_, has_changes), _)| !has_changes);
         let (others, others_expected) = without.fold((0.0, 0.0), |sum, (_, [calls, expected, _])| (sum.0 + calls, sum.1 + expected));
+        let blames_rollout = others >= others_expected * 0.75;
+        let also = if blames_rollout {
+            ""
+        } else {
+            "; without the changes there are fewer too"
+        };
         let needed = EVIDENCE + float(callers.len() as u64).ln();
         let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&Caller, bool), &[f64; 3])| {
             // Of all calls in both times, the share that fell into the second one.
@@ -275,9 +281,9 @@ impl Comparison<'_> {
             let group = Group::From(caller.clone());
             (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| Finding {
                 gate: Gate::Volume,
-                text: format!("{calls} {group} reached a service, against {expected:.0} in the same time before"),
+                text: format!("{calls} {group} reached a service, against {expected:.0} in the same time before{also}"),
                 group,
-                blames_rollout: others >= others_expected * 0.75,
+                blames_rollout,
                 evidence,
             })
         };
