@@ -242,7 +242,8 @@ pub(super) async fn run<E: Exchange>(
                     // Whoever asked may have given up.
                     if let Some((asker, is_extension)) = open.remove(&id) {
                         let outcome = match outcome {
-                            Ok(_) if is_extension && !extended => {
+                            // Also an error is then about another question.
+                            _ if is_extension && !extended => {
                                 Err("the control plane of the zone does not know this question: it is Kuma's, or of an earlier version".to_owned())
                             }
                             outcome => outcome,

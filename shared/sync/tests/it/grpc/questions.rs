@@ -107,15 +107,20 @@ async fn a_stock_zone_answers_what_kuma_knows() {
     });
     assert_eq!(said, Some(Ok("a: 1".to_owned())));
     // It does not see that it is asked for something else.
-    let (said, ()) = tokio::join!(ask(&global, "stock", "web", Question::Certificates), async {
-        let question = within("the question", about.message()).await.unwrap().unwrap();
-        let answer = XdsConfigResponse {
-            request_id: question.request_id,
-            result: Some(xds_config_response::Result::Config("{}".into())),
-            ..XdsConfigResponse::default()
-        };
-        configs.send(answer).await.unwrap();
-    });
-    let why = said.unwrap().unwrap_err();
-    assert!(why.contains("does not know this question"), "{why}");
+    for result in [
+        xds_config_response::Result::Config("{}".into()),
+        xds_config_response::Result::Error("no such Dataplane".into()),
+    ] {
+        let (said, ()) = tokio::join!(ask(&global, "stock", "web", Question::Certificates), async {
+            let question = within("the question", about.message()).await.unwrap().unwrap();
+            let answer = XdsConfigResponse {
+                request_id: question.request_id,
+                result: Some(result),
+                ..XdsConfigResponse::default()
+            };
+            configs.send(answer).await.unwrap();
+        });
+        let why = said.unwrap().unwrap_err();
+        assert!(why.contains("does not know this question"), "{why}");
+    }
 }
