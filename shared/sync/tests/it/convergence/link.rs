@@ -31,6 +31,7 @@ pub struct Link {
     pub corrupted: bool,
     /// The first responses on this stream are changes.
     pub resumed: bool,
+    pub rollouts: rollout::Rollouts,
 }
 
 pub fn class(way: Way) -> Class {
@@ -125,6 +126,7 @@ impl Link {
             refusals: 0,
             corrupted: false,
             resumed: false,
+            rollouts: rollout::Rollouts::default(),
         };
         link.receive(receiver::Event::Start);
         link
@@ -154,6 +156,9 @@ impl Link {
                 self.source.observed.apply(Timestamp(1), [Observation::Delete(key.clone())]);
                 self.source.ops(vec![ursa_state::Op::delete(key)]);
             }
+            Step::Advance | Step::Abort if self.way == Way::Up => {}
+            Step::Advance => self.rollouts.advance(&self.source),
+            Step::Abort => self.rollouts.abort(&self.source),
             Step::Switch(on) => self.source.put(Made::Global, Kind::Zone, "", "west", json!({"enabled": on})),
             Step::Local(n) => {
                 let origin = if self.way == Way::Down { "zone" } else { "global" };
@@ -240,6 +245,7 @@ impl Link {
         distributor.update(self.source.catalog());
         let Some(shown) = distributor.at(at, 1000) else { return };
         let recipient = recipient(self.way, self.progress);
+        let shown = shown.seen_by(&recipient);
         let class = class(self.way);
         let mut sums = class.kinds().filter(|k| is_covered(*k)).map(|k| shown.sum(k, &recipient));
         let sum = sums.try_fold(0_u128, |total, sum| Some(total.wrapping_add(sum?)));
@@ -266,7 +272,7 @@ impl Link {
         }
         let expected = self.expected(&content);
         self.told.insert(content.at().revision, expected);
-        self.fed = Some(content.clone());
+        self.fed = Some(content.seen_by(&recipient(self.way, self.progress)));
         self.send(sender::Event::Content(content));
     }
 
@@ -362,6 +368,9 @@ impl Link {
             }
         }
         self.target.observed.apply(Timestamp(1), batch.observations.clone());
+        if self.progress && !self.corrupted {
+            rollout::check_whole(&self.target);
+        }
         assert!(
             batch.peer.is_some() == self.progress,
             "with a peer that sends markers, a batch ends at a marker"
@@ -409,6 +418,7 @@ impl Link {
     pub fn expected(&self, content: &Distribution) -> Content {
         let mut out = Content::default();
         let recipient = recipient(self.way, self.progress);
+        let content = content.seen_by(&recipient);
         for kind in class(self.way).kinds() {
             for (_, entry) in content.of_kind(kind).filter(|(_, e)| recipient.sees(e)) {
                 match wire::decode(kind, wire::RESOURCE_TYPE_URL, &entry.bytes) {

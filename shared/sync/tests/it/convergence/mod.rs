@@ -1,10 +1,11 @@
-//! Property tests of both ends of a stream. Random scripts drive a sender and a receiver with changes, answers, refusals, slow and failing
+//! Property tests of both ends of a stream. Random scripts drive a sender and a receiver with changes, rollouts, answers, refusals, slow and failing
 //! stores, and reconnects; the link between them keeps the order of messages, but may break.
 //!
 //! Whatever the script, both ends have the same content in the end, and no acknowledgement on the way is wrong. The checks at each step are
 //! in `link::Link`. The state machines, the mapping and the `State` are the real ones.
 
 mod link;
+mod rollout;
 mod script;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -71,6 +72,9 @@ fn play(way: Way, progress: bool, script: &[Step]) {
     assert!(!progress || deletions.is_empty(), "a peer that is known is believed: {deletions:?}");
     have.retain(|key, _| want.good.contains_key(key) || !(want.bad.contains(key) || deletions.contains(key)));
     assert_eq!(have, want.good, "both ends agree");
+    if way == Way::Down && deletions.is_empty() {
+        link.rollouts.check_end(&link.target, progress);
+    }
     assert_eq!(
         want.bad.is_empty(),
         link.sender.refused().next().is_none(),

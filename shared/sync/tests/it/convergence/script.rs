@@ -16,6 +16,9 @@ pub enum Step {
     /// Writes a slot of the source with one of a few contents; 3 is one that the receiver must refuse.
     Put(usize, u8),
     Delete(usize),
+    /// Starts a rollout, begins its next wave, or commits it.
+    Advance,
+    Abort,
     /// Enables or disables another zone.
     Switch(bool),
     /// Writes a resource that belongs to the receiver.
@@ -46,6 +49,8 @@ pub fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (0..SLOTS, 0..4_u8).prop_map(|(slot, variant)| Step::Put(slot, variant)),
         3 => (0..SLOTS).prop_map(Step::Delete),
+        5 => Just(Step::Advance),
+        1 => Just(Step::Abort),
         1 => any::<bool>().prop_map(Step::Switch),
         1 => (0..3_u8).prop_map(Step::Local),
         5 => Just(Step::Feed),
