@@ -12,8 +12,8 @@ use crate::error::{Error, Exit, Result};
 use crate::kinds::part;
 use crate::moment::age;
 use crate::resource::{self, items, text};
-use crate::table::{Cell, Table};
-use crate::terminal::{Colour, Paint, Progress, note, print, print_data, safe, warn, width};
+use crate::table::Table;
+use crate::terminal::{Paint, Progress, note, print, print_data, safe, warn, width};
 use crate::views::phase;
 use crate::wait::duration;
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::Value;
 use ursa_model::Timestamp;
 use ursa_traffic::picture::Missing;
 
