@@ -49,6 +49,7 @@ pub mod mesh_trust;
 pub mod mesh_zone_address;
 pub mod rollout;
 pub mod secret;
+pub mod signed_ca;
 pub mod telemetry;
 pub mod workload;
 pub mod zone;

@@ -22,8 +22,11 @@ use crate::text;
 use crate::trust::{Bundle, Fingerprint, TrustedCa};
 
 mod reissue;
+mod request;
 #[cfg(test)]
 pub(crate) mod tests;
+
+pub use request::SigningRequest;
 
 /// Life of a generated CA, as Kuma's.
 pub const CA_LIFE: Duration = Duration::days(3650);

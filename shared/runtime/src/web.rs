@@ -1,12 +1,12 @@
-//! Gets small documents from other servers by HTTPS, such as the keys of an identity provider.
+//! Exchanges small documents with other servers by HTTPS, such as the keys of an identity provider.
 //!
 //! No redirect is followed, and an answer has a largest size and a longest time. What the server answers goes into no message: whoever chose the address
 //! may not be allowed to read it.
 
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{Request, StatusCode, Uri, body::Bytes, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{HeaderMap, Method, Request, StatusCode, Uri, body::Bytes, header};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
@@ -20,6 +20,7 @@ use crate::{error::Chain, lease::within};
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Largest document. Key sets have some KiB.
 const MAX_BYTES: usize = 1024 * 1024;
+const JSON: header::HeaderValue = header::HeaderValue::from_static("application/json");
 
 /// Why there is no document.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,7 +39,7 @@ pub enum Error {
 
 /// Clones share their connections.
 #[derive(Clone, Debug)]
-pub struct Web(Client<HttpsConnector<HttpConnector>, Empty<Bytes>>);
+pub struct Web(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
 
 impl Web {
     /// `trust`: who may have signed the servers' certificates ([`crate::tls::client_config`], [`crate::tls::public_client_config`]).
@@ -55,21 +56,36 @@ impl Web {
     /// # Errors
     /// Nothing came, or no document.
     pub async fn get(&self, address: &str) -> Result<Bytes, Error> {
+        match self.exchange(Method::GET, address, HeaderMap::new(), Bytes::new()).await? {
+            (StatusCode::OK, document) => Ok(document),
+            (status, _) => Err(Error::Status(address.to_owned(), status)),
+        }
+    }
+
+    /// Sends JSON, and returns the answer whatever its status is.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub async fn post(&self, address: &str, mut headers: HeaderMap, json: String) -> Result<(StatusCode, Bytes), Error> {
+        headers.insert(header::CONTENT_TYPE, JSON);
+        self.exchange(Method::POST, address, headers, json.into()).await
+    }
+
+    async fn exchange(&self, method: Method, address: &str, mut headers: HeaderMap, body: Bytes) -> Result<(StatusCode, Bytes), Error> {
         let of = || address.to_owned();
         let uri: Uri = address.parse().map_err(|_| Error::Address(of()))?;
         if uri.scheme_str() != Some("https") || uri.host().is_none() {
             return Err(Error::Address(of()));
         }
-        let request = Request::get(uri).header(header::ACCEPT, "application/json").body(Empty::new());
-        let request = request.map_err(|_| Error::Address(of()))?;
+        headers.insert(header::ACCEPT, JSON);
+        let mut request = Request::new(Full::new(body));
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
         let exchange = async {
             let answer = self.0.request(request).await;
             let answer = answer.map_err(|error| Error::Unreachable(of(), Chain(&error).to_string()))?;
-            if answer.status() != StatusCode::OK {
-                return Err(Error::Status(of(), answer.status()));
-            }
+            let status = answer.status();
             let body = Limited::new(answer.into_body(), MAX_BYTES).collect().await;
-            body.map(|body| body.to_bytes()).map_err(|_| Error::Body(of()))
+            body.map(|body| (status, body.to_bytes())).map_err(|_| Error::Body(of()))
         };
         within(PATIENCE, exchange).await.unwrap_or_else(|_| Err(Error::Late(of())))
     }

@@ -10,6 +10,7 @@ use super::{
     caller::check_spiffe_id,
     common::{DataSourceKind, SecureDataSource},
     mesh_service::LabelSelector,
+    signed_ca::SignedCa,
 };
 use crate::{duration::GoDuration, template, validate::Violations};
 
@@ -158,18 +159,53 @@ impl MeshIdentity {
         Some((inline(ca.certificate.as_ref())?, inline(ca.private_key.as_ref())?))
     }
 
+    fn provider_of(&self, kind: ProviderType) -> Option<&Provider> {
+        self.provider.as_ref().filter(|provider| provider.kind == kind)
+    }
+
+    fn bundled(&self) -> Option<&Bundled> {
+        self.provider_of(ProviderType::Bundled)?.bundled.as_ref()
+    }
+
     /// Whether each zone makes its own CA for it.
     pub fn generates_ca(&self) -> bool {
-        let provider = self.provider.as_ref().filter(|provider| provider.kind == ProviderType::Bundled);
-        provider
-            .and_then(|provider| provider.bundled.as_ref())
-            .is_some_and(|bundled| bundled.ca.is_none())
+        self.bundled().is_some_and(|bundled| bundled.ca.is_none())
+    }
+
+    /// Whether proxies get their certificates from a SPIRE agent, and not from the zone.
+    pub fn is_spire(&self) -> bool {
+        self.provider_of(ProviderType::Spire).is_some()
+    }
+
+    /// `Some` if Vault or cert-manager signs each zone's CA. The error says what is wrong with the extension's configuration.
+    pub fn signed_ca(&self) -> Option<Result<SignedCa, Violations>> {
+        SignedCa::of(self.provider_of(ProviderType::Extension)?.extension.as_ref()?)
+    }
+
+    /// Who makes the MeshTrust for its CA: the zone (`true`) or the operator. `None`: it has no CA in the zone.
+    fn trust_creation(&self) -> Option<bool> {
+        match self.bundled() {
+            Some(bundled) => Some(bundled.mesh_trust_creation != Some(TrustCreation::Disabled)),
+            None => Some(self.signed_ca()?.ok()?.creates_trust),
+        }
     }
 
     /// Whether each zone makes a MeshTrust of its CA.
     pub fn creates_trust(&self) -> bool {
-        let bundled = self.provider.as_ref().and_then(|provider| provider.bundled.as_ref());
-        bundled.is_some_and(|bundled| bundled.mesh_trust_creation.unwrap_or(TrustCreation::Enabled) == TrustCreation::Enabled)
+        self.trust_creation() == Some(true)
+    }
+
+    /// Whether the operator makes the MeshTrust of its CA.
+    pub fn needs_given_trust(&self) -> bool {
+        self.trust_creation() == Some(false)
+    }
+
+    /// Life of a workload's certificate, if it is written.
+    pub fn expiry(&self) -> Option<GoDuration> {
+        match self.bundled() {
+            Some(bundled) => bundled.certificate_parameters.as_ref()?.expiry,
+            None => self.signed_ca()?.ok()?.expiry,
+        }
     }
 }
 
@@ -194,8 +230,11 @@ impl Spec for MeshIdentity {
         }
     }
 
-    /// Proxies without a SPIFFE ID take no calls.
+    /// Proxies without a CA or a SPIFFE ID take no calls.
     fn validate_new(&self, out: &mut Violations) {
+        if let Some(Err(found)) = self.signed_ca() {
+            out.0.extend(found.0);
+        }
         let Some(written) = &self.spiffe_id else { return };
         if let Some(template) = &written.trust_domain {
             let checked = template::sample(template, &DOMAIN_VARIABLES).and_then(|domain| match domain.contains('/') {
