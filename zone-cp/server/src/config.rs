@@ -11,7 +11,7 @@ use ursa_runtime::{
 };
 use ursa_zone_kubernetes as kubernetes;
 
-use crate::traffic;
+use crate::{signing::vault, traffic};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -30,6 +30,8 @@ pub struct Config {
     pub history: History,
     pub events: Events,
     pub traffic: traffic::Settings,
+    /// For MeshIdentities with the extension `vault`.
+    pub vault: vault::Settings,
     pub store: Store,
     pub api: Listen,
     pub login: Login,
@@ -79,6 +81,7 @@ impl Default for Config {
             },
             events: Events::default(),
             traffic: traffic::Settings::default(),
+            vault: vault::Settings::default(),
             store: Store::default(),
             api: Listen::everywhere(5682),
             login: Login::default(),
@@ -116,6 +119,7 @@ impl Config {
         self.history.validate(&mut problems);
         self.events.validate(&mut problems);
         self.traffic.validate(&mut problems);
+        self.vault.validate(&mut problems);
         self.login.validate(&mut problems);
         self.store.validate(&mut problems);
         self.encryption.validate(&mut problems);
