@@ -9,6 +9,7 @@
 //!   that proxies trust.
 //! - [`active`]: which of several Pods does all this.
 //! - [`inject`]: gives Pods their sidecars, as [`patches`] want them. - [`identity`]: and these their tokens. - [`pods`] and [`services`]: what those are in the mesh.
+//! - [`cert_manager`]: has the zone's CAs signed.
 //! - [`events`]: tells what went wrong with them.
 //! - [`gateway`] and [`routes`]: what HTTPRoutes of the Gateway API are in the mesh.
 //!
@@ -21,6 +22,7 @@
 mod active;
 mod admission;
 mod authority;
+mod cert_manager;
 mod config;
 pub mod crds;
 mod events;
@@ -48,7 +50,7 @@ use ursa_plane::Host;
 use ursa_runtime::{lease::within, tasks::ExitStatus};
 
 use self::active::{Active, Candidate};
-pub use self::config::Config;
+pub use self::{cert_manager::CertManager, config::Config};
 
 /// The name under which this program writes fields.
 const MANAGER: &str = "ursa-zone-cp";
@@ -90,6 +92,11 @@ impl Cluster {
                 active,
             }))
         })
+    }
+
+    /// Asks for certificates in the zone's namespace.
+    pub fn cert_manager(&self) -> CertManager {
+        CertManager::new(&self.client, &self.config.namespace)
     }
 
     /// The routes for sidecars, beside those for all proxies.

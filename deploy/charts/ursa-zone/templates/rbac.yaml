@@ -43,6 +43,9 @@ rules:
   - { apiGroups: [coordination.k8s.io], resources: [leases], verbs: [create] }
   - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}], verbs: [get, list, watch, update] }
   - { apiGroups: [""], resources: [pods], verbs: [patch] }
+  {{- if (.Values.certManager).enabled }}
+  - { apiGroups: [cert-manager.io], resources: [certificaterequests], verbs: [create, watch, delete] }
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
