@@ -23,18 +23,23 @@ impl Aging {
         {
             let Authority::Ready(ca) = mesh.authority(identity) else { continue };
             let (begin, end) = ca.validity();
-            if now - begin < end - now || self.0.contains_key(&ca.fingerprint()) {
+            // The zone renews a CA of Vault or cert-manager itself, at half of its life.
+            let unsigned = world.inputs.unsigned.get(&identity.resource.key);
+            let is_renewed = unsigned.is_none() && identity.spec.signed_ca().is_some();
+            if now - begin < end - now || is_renewed || self.0.contains_key(&ca.fingerprint()) {
                 continue;
             }
             self.0.insert(ca.fingerprint(), now);
-            let advice = match identity.spec.generates_ca() {
-                true => format!("`ursactl ca rotate {} --mesh {}`", identity.resource.display_name(), mesh.mesh),
-                false => "a new certificate and key".to_owned(),
+            let advice = match (unsigned, identity.spec.generates_ca()) {
+                (Some(why), _) => format!("the zone cannot renew it: {why}"),
+                (None, true) => format!(
+                    "replace it with `ursactl ca rotate {} --mesh {}`",
+                    identity.resource.display_name(),
+                    mesh.mesh
+                ),
+                (None, false) => "replace it with a new certificate and key".to_owned(),
             };
-            let message = format!(
-                "its CA has passed half of its life, and ends at {}: replace it with {advice}",
-                ca.end()
-            );
+            let message = format!("its CA has passed half of its life, and ends at {}: {advice}", ca.end());
             reports.push(Report::new(Reason::CaAging, Subject::from(&identity.resource.key), message));
         }
         reports

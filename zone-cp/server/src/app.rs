@@ -44,6 +44,7 @@ use crate::{
     monitoring,
     quotas::RateLimiter,
     reconcile::Reconciler,
+    signing::{signers, vault::Vault},
     standby,
     to_store::{Propose, ToStore},
     traffic::{Exporter, Settings, Traffic},
@@ -156,6 +157,7 @@ async fn serve(
         observed: host.plane.observed.clone(),
         events: host.events.clone(),
         issuer_keys: Some(config.data_dir.join("issuer-keys.json")),
+        sign: signers(Vault::new(&config.vault)?, cluster.map(Cluster::cert_manager)),
     };
     host.tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
     host.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));

@@ -229,7 +229,7 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Wanted 
         return Wanted::Nothing;
     };
     let ca = match mesh.authority(chosen) {
-        Authority::Unwanted => return Wanted::Nothing,
+        Authority::Unwanted | Authority::Spire => return Wanted::Nothing,
         // The change that makes it comes back here.
         Authority::Missing(_) | Authority::Untrusted(_) | Authority::Failed(_) => return Wanted::Same,
         Authority::Ready(ca) => ca,
@@ -280,10 +280,6 @@ fn issue(basis: &Basis, ca: &CertificateAuthority, now: OffsetDateTime) -> Resul
 
 fn expiry(identity: &MeshIdentity) -> Duration {
     identity
-        .provider
-        .as_ref()
-        .and_then(|p| p.bundled.as_ref())
-        .and_then(|b| b.certificate_parameters.as_ref())
-        .and_then(|c| c.expiry)
+        .expiry()
         .map_or(DEFAULT_EXPIRY, |e| if e.0.is_zero() { DEFAULT_EXPIRY } else { e.0.max(MIN_EXPIRY) })
 }

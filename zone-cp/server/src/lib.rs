@@ -23,6 +23,7 @@ pub mod monitoring;
 pub mod quotas;
 pub mod reconcile;
 pub mod resolve;
+pub mod signing;
 pub mod standby;
 pub mod to_store;
 pub mod traffic;

@@ -26,6 +26,7 @@ use crate::{
     key_sets::{Fetcher, by_https},
     leases::Leases,
     resolve::Resolver,
+    signing::{Sign, Signing},
     to_store::Propose,
 };
 
@@ -47,6 +48,8 @@ pub struct Reconciler {
     pub events: Recorder,
     /// File that keeps the keys of issuers over a restart.
     pub issuer_keys: Option<PathBuf>,
+    /// Asks Vault or cert-manager for a CA.
+    pub sign: Sign,
 }
 
 /// Proxies that the world's changes concern: those whose Dataplane differs, and where an identity does, all that are connected.
@@ -79,6 +82,7 @@ impl Reconciler {
             let mut resolver = Resolver::default();
             let mut given = given::Reader::default();
             let mut key_sets = Fetcher::new(by_https(), self.issuer_keys.clone());
+            let mut signing = Signing::new(self.sign.clone());
             let mut all_due = Deadline::after(GRACE_CHECK);
             loop {
                 // In this order: a proxy stores its Dataplane before it shows as connected, so the view holds it.
@@ -92,6 +96,7 @@ impl Reconciler {
                     silent: silent.borrow_and_update().clone(),
                     given: found,
                     key_sets: key_sets.sets(),
+                    unsigned: signing.failures(),
                 };
                 let before = self.worlds.borrow().clone();
                 let mut world = before.next(&view, inputs, issuer.svids(), &mut problems);
@@ -122,6 +127,7 @@ impl Reconciler {
                 pending.note(&world, &touched);
                 self.observed.apply(Timestamp::now(), pending.observations(&world, &now_connected));
                 let mut ops = pending.ops(&world, &view, &now_connected, &mut problems);
+                ops.extend(signing.look(&world, &view, OffsetDateTime::now_utc()));
                 ops.extend(leases.expired(&view, &now_connected, &touched));
                 self.tell_new(problems, &mut known_problems);
                 let failed = !ops.is_empty() && !self.store_derived(&ops).await;
@@ -144,6 +150,7 @@ impl Reconciler {
                     () = resolver.changed() => {}
                     () = given.changed() => {}
                     () = key_sets.changed() => {}
+                    () = signing.changed() => {}
                     () = self.connections.served() => {}
                 }
             }

@@ -42,19 +42,21 @@ pub enum Authority {
     /// It can issue as soon as this zone has stored the MeshTrust for it.
     Untrusted(Arc<CertificateAuthority>),
     Ready(Arc<CertificateAuthority>),
+    /// The zone has none: each proxy asks the SPIRE agent of its machine.
+    Spire,
     Failed(Failure),
 }
 
 impl Authority {
     /// It issues, or is about to.
     pub fn can_issue(&self) -> bool {
-        matches!(self, Self::Missing(_) | Self::Untrusted(_) | Self::Ready(_))
+        matches!(self, Self::Missing(_) | Self::Untrusted(_) | Self::Ready(_) | Self::Spire)
     }
 
     /// The same for a proxy and for who issues.
     pub fn same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Unwanted, Self::Unwanted) => true,
+            (Self::Unwanted, Self::Unwanted) | (Self::Spire, Self::Spire) => true,
             (Self::Missing(a), Self::Missing(b)) => a == b,
             (Self::Untrusted(a), Self::Untrusted(b)) | (Self::Ready(a), Self::Ready(b)) => Arc::ptr_eq(a, b),
             (Self::Failed(a), Self::Failed(b)) => a == b,
@@ -84,6 +86,9 @@ pub enum Step {
 }
 
 impl Failure {
+    /// The reason while Vault or cert-manager has not signed the first CA.
+    pub const NOT_SIGNED: &str = "CaNotSigned";
+
     pub fn provider(message: impl Into<String>) -> Self {
         Self {
             step: Step::Provider,
@@ -203,17 +208,28 @@ fn material(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>) -> Resul
     let bundled = match (provider.kind, &provider.bundled) {
         (ProviderType::Bundled, Some(bundled)) => bundled,
         (ProviderType::Bundled, None) => return Err(Failure::provider("provider.bundled is missing")),
-        (other @ (ProviderType::Spire | ProviderType::Extension), _) => {
-            return Err(Failure {
-                reason: "ProviderNotFoundError",
-                ..Failure::provider(format!("the provider {other:?} does not exist here; the provider Bundled does"))
-            });
-        }
+        (ProviderType::Spire, _) => return Ok(None),
+        (ProviderType::Extension, _) => return signed(identity, around.view).map(Some),
     };
     match &bundled.ca {
         Some(ca) => given(identity, ca, around).map(Some),
         None => generated(identity, around.view),
     }
+}
+
+/// The CA that Vault or cert-manager has signed for this zone.
+fn signed(identity: &Parsed<MeshIdentity>, view: &View) -> Result<Material, Failure> {
+    let config = identity.spec.signed_ca().ok_or_else(|| Failure {
+        reason: "ProviderNotFoundError",
+        ..Failure::provider("its extension does not exist here; vault and certmanager do")
+    })?;
+    config.map_err(|found| Failure::provider(found.to_string()))?;
+    let stored = identity::signed_ca_secret(identity).and_then(|key| view.get(&key)?.spec::<Secret>().ok()?.bytes());
+    let pem = stored.ok_or_else(|| Failure {
+        reason: Failure::NOT_SIGNED,
+        ..Failure::provider("the zone's CA is not signed yet")
+    })?;
+    Ok((pem.clone(), pem))
 }
 
 /// The CA that this zone made.
@@ -286,10 +302,14 @@ fn authority(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, found: 
         Found::Loaded { loaded, .. } => Some(loaded.clone()?),
     };
     let domain = identity::trust_domain(identity, around.zone).map_err(|why| Failure::provider(why.to_string()))?;
-    let allowed = provider
-        .bundled
-        .as_ref()
-        .is_some_and(|b| b.insecure_allow_self_signed == Some(true));
+    let allowed = match provider.kind {
+        ProviderType::Spire => return Ok(Authority::Spire),
+        ProviderType::Bundled => provider
+            .bundled
+            .as_ref()
+            .is_some_and(|b| b.insecure_allow_self_signed == Some(true)),
+        ProviderType::Extension => true,
+    };
     if !allowed && ca.as_ref().is_none_or(|ca| ca.is_self_signed()) {
         return Err(Failure::provider(
             "self-signed certificates are not allowed: set provider.bundled.insecureAllowSelfSigned to true, or give a CA that is below another one",

@@ -1,7 +1,7 @@
 //! What a MeshIdentity gives a proxy of this zone, and what it asks of this zone. Templates: [`ursa_policy::identity`].
 
 use ursa_model::{
-    Resource,
+    Kind, Resource, ResourceKey,
     kind::{
         dataplane::Dataplane,
         mesh_identity::{MeshIdentity, MeshIdentityStatus},
@@ -62,6 +62,12 @@ pub fn uses_workload(identity: &MeshIdentity) -> bool {
 pub fn ca_secret_names(identity: &Parsed<MeshIdentity>) -> (String, String) {
     let name = identity.resource.display_name();
     (format!("{name}-root-ca"), format!("{name}-private-key"))
+}
+
+/// The Secret with the CA that Vault or cert-manager has signed. It holds certificates and key, so that both change in one step.
+pub fn signed_ca_secret(identity: &Parsed<MeshIdentity>) -> Option<ResourceKey> {
+    let name = format!("{}-signed-ca", identity.resource.display_name());
+    ResourceKey::new(Kind::Secret, identity.resource.mesh(), &name).ok()
 }
 
 /// Whether the identity has issued certificates in this zone before, by its status.

@@ -50,6 +50,8 @@ pub struct Inputs {
     pub given: Arc<Given>,
     /// Keys of the issuers that MeshJWT policies name.
     pub key_sets: Arc<KeySets>,
+    /// By MeshIdentity, why Vault or cert-manager has not signed a new CA.
+    pub unsigned: BTreeMap<ResourceKey, String>,
 }
 
 /// See the module's text.
@@ -189,6 +191,17 @@ impl World {
             }
             _ => true,
         }
+    }
+
+    /// The SPIFFE ID in a proxy's certificate.
+    pub fn spiffe_id(&self, proxy: &ProxyId) -> Option<String> {
+        if let Some(svid) = self.svids.get(proxy) {
+            return Some(svid.spiffe_id.clone());
+        }
+        let mesh = self.mesh(&proxy.mesh)?;
+        let dataplane = mesh.dataplanes.get(&proxy.name)?;
+        let id = identity::spiffe_id(mesh.spire_identity(dataplane)?, self.zone.as_str(), dataplane);
+        id.ok().map(|id| id.to_string())
     }
 
     /// The same content, told by identity: never true for different content.

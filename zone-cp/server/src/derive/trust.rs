@@ -25,7 +25,7 @@ use ursa_zone_world::{
     world::{MeshWorld, World},
 };
 
-/// An authority that issues; `None` for an identity that only names workloads.
+/// An authority that issues; `None` for an identity that has no CA in the zone.
 type Outcome = Result<Option<Arc<CertificateAuthority>>, Failure>;
 
 /// Ops that bring CA, MeshTrust and status of an identity to what the world says; empty when they are there.
@@ -37,8 +37,9 @@ pub fn wanted(
     problems: &mut Vec<String>,
 ) -> Vec<Op> {
     let mut ops = Vec::new();
+    let unsigned = world.inputs.unsigned.get(&identity.resource.key);
     let outcome: Outcome = match mesh.authority(identity) {
-        Authority::Unwanted => Ok(None),
+        Authority::Unwanted | Authority::Spire => Ok(None),
         Authority::Missing(domain) => generate(world, mesh, identity, domain, now, &mut ops).map(Some),
         Authority::Untrusted(ca) | Authority::Ready(ca) => {
             // Also of a CA that is not valid now: it is no new one any more then, for whose certificates proxies would wait in plain text.
@@ -47,6 +48,14 @@ pub fn wanted(
                 .map(|()| Some(ca.clone()))
                 .map_err(|why| Failure::provider(why.to_string()))
         }
+        Authority::Failed(failure) if failure.reason == Failure::NOT_SIGNED => match unsigned {
+            // The first request is on its way.
+            None => return ops,
+            Some(why) => Err(Failure {
+                message: format!("{failure}: {why}"),
+                ..failure.clone()
+            }),
+        },
         Authority::Failed(failure) => Err(failure.clone()),
     };
     if let Err(why) = &outcome {
@@ -55,8 +64,13 @@ pub fn wanted(
             None => "issues no certificates, and proxies that it selects take nothing in unless they still have one",
         };
         problems.push(format!("{} {effect}: {why}", identity.resource.key));
+    } else if let Some(why) = unsigned {
+        problems.push(format!(
+            "{} keeps its CA, because no new one is signed: {why}",
+            identity.resource.key
+        ));
     }
-    ops.extend(status(identity, &outcome));
+    ops.extend(status(identity, &outcome, unsigned));
     ops
 }
 
@@ -99,7 +113,7 @@ fn store(world: &World, identity: &Parsed<MeshIdentity>, ca: &CaMaterial) -> Vec
 }
 
 /// The put of a Secret that this zone makes.
-pub(super) fn secret(world: &World, key: ResourceKey, pem: &[u8], expect: Expect) -> Option<Put> {
+pub(crate) fn secret(world: &World, key: ResourceKey, pem: &[u8], expect: Expect) -> Option<Put> {
     Some(Put {
         labels: computed(
             Site::Zone(world.zone.as_str()),
@@ -167,9 +181,9 @@ fn put_trust(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, s
 }
 
 /// The op that writes an identity's status, unless it says so already.
-fn status(identity: &Parsed<MeshIdentity>, outcome: &Outcome) -> Option<Op> {
+fn status(identity: &Parsed<MeshIdentity>, outcome: &Outcome, unsigned: Option<&String>) -> Option<Op> {
     let wanted = MeshIdentityStatus {
-        conditions: conditions(outcome, &identity.spec),
+        conditions: conditions(outcome, &identity.spec, unsigned),
     };
     let resource = &identity.resource;
     let stored = resource.status.clone().and_then(|status| serde_json::from_value(status).ok());
@@ -186,7 +200,7 @@ fn status(identity: &Parsed<MeshIdentity>, outcome: &Outcome) -> Option<Op> {
     }))
 }
 
-fn conditions(outcome: &Outcome, identity: &MeshIdentity) -> Vec<Condition> {
+fn conditions(outcome: &Outcome, identity: &MeshIdentity, unsigned: Option<&String>) -> Vec<Condition> {
     let condition = |kind: &str, holds: bool, reason: &str, message: &str| Condition {
         kind: kind.into(),
         status: if holds { "True" } else { "False" }.into(),
@@ -195,6 +209,7 @@ fn conditions(outcome: &Outcome, identity: &MeshIdentity) -> Vec<Condition> {
     };
     let provider = |message: &str| condition("Provider", true, "ProviderInitialized", message);
     match outcome {
+        Ok(None) if identity.is_spire() => vec![provider("SPIRE issues its certificates"), condition("Ready", true, "Ready", "")],
         Ok(None) => vec![
             condition(
                 "SpiffeIDProvider",
@@ -208,11 +223,10 @@ fn conditions(outcome: &Outcome, identity: &MeshIdentity) -> Vec<Condition> {
             let trust = identity
                 .creates_trust()
                 .then(|| condition("MeshTrustCreated", true, "MeshTrustCreated", ""));
-            // Who brought a CA has to replace it in time.
-            let bundled = identity.provider.as_ref().and_then(|provider| provider.bundled.as_ref());
-            let end = match bundled.and_then(|bundled| bundled.ca.as_ref()) {
-                Some(_) => format!("its CA can issue until {}", ca.end()),
-                None => String::new(),
+            let end = match unsigned {
+                Some(why) => format!("its CA can issue until {}; no new one is signed: {why}", ca.end()),
+                None if identity.generates_ca() => String::new(),
+                None => format!("its CA can issue until {}", ca.end()),
             };
             [provider(&end)]
                 .into_iter()

@@ -67,7 +67,7 @@ fn of_identity(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>,
     };
     let ca = match mesh.authority(identity) {
         Authority::Ready(ca) | Authority::Untrusted(ca) => ca,
-        Authority::Unwanted | Authority::Missing(_) => return facts,
+        Authority::Unwanted | Authority::Missing(_) | Authority::Spire => return facts,
         Authority::Failed(why) => {
             facts.problem = Some(why.to_string());
             return facts;

@@ -16,6 +16,14 @@ impl MeshWorld {
         found
     }
 
+    /// The identity of a proxy, if its certificate comes from SPIRE.
+    pub fn spire_identity(&self, dataplane: &Parsed<Dataplane>) -> Option<&Arc<Parsed<MeshIdentity>>> {
+        let is_spire = |identity: &&Arc<Parsed<MeshIdentity>>| matches!(self.authority(identity), Authority::Spire);
+        // Most meshes have none, and every build of a proxy asks.
+        self.identities.iter().find(is_spire)?;
+        self.identities_of(dataplane).first().copied().filter(is_spire)
+    }
+
     /// Why an identity is not in force: it cannot issue, and never did in this zone. A mistake in a new identity must not cut off proxies that work, so
     /// these go on as before it. Once an identity has issued, its proxies are closed rather than in plain text.
     pub fn why_not_in_force(&self, identity: &Parsed<MeshIdentity>) -> Option<&Failure> {
@@ -23,8 +31,7 @@ impl MeshWorld {
             return None;
         };
         // The zone makes the MeshTrust of an identity before the first certificate, and keeps it. Where the operator makes it, nothing tells.
-        let bundled = identity.spec.provider.as_ref().and_then(|provider| provider.bundled.as_ref());
-        let may_have_issued = local_trust(&self.trusts, identity).is_some() || (bundled.is_some() && !identity.spec.creates_trust());
+        let may_have_issued = local_trust(&self.trusts, identity).is_some() || identity.spec.needs_given_trust();
         (!may_have_issued).then_some(failure)
     }
 }

@@ -1,0 +1,271 @@
+//! Gets the zone's CAs signed by Vault or cert-manager, and renews them at half of their life.
+//!
+//! In: the identities of a world. Out: puts of Secrets, and why a signature is missing. The zone issues the certificates of proxies itself, so
+//! proxies join and control planes restart while the signer is away. Invariant: a stored CA is replaced only by one that proxies will trust.
+
+use std::{collections::BTreeMap, sync::Arc, task::Poll, time::Duration};
+
+use futures::future::{self, BoxFuture};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use time::OffsetDateTime;
+use tracing::info;
+use ursa_model::{
+    ResourceKey,
+    kind::{
+        mesh_identity::MeshIdentity,
+        signed_ca::{SignedCa, Signer},
+    },
+};
+use ursa_pki::{CertificateAuthority, TrustDomain, ca::SigningRequest};
+use ursa_policy::Parsed;
+use ursa_runtime::{
+    backoff::Backoff,
+    lease::{self, Deadline},
+};
+use ursa_state::{Expect, Op, View};
+use ursa_zone_kubernetes::CertManager;
+use ursa_zone_world::{
+    identity,
+    world::{MeshWorld, World},
+};
+
+use crate::derive::trust;
+
+pub mod vault;
+
+/// Labels of the Secret: a hash of what was asked for, and when it is due, in seconds since the Unix epoch.
+const SIGNED_FOR: &str = "ursa.io/signed-for";
+const RENEW_AT: &str = "ursa.io/renew-at";
+/// Shortest and longest pause after a failed request.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Pause after a signed CA was handed to the store. It limits the requests if the store fails, or if the signer gives only very short lives.
+const PAUSE: Duration = Duration::from_secs(10);
+/// The zone waits this long for a CA to become valid. cert-manager begins a CA's life at the time of its own clock.
+const MAX_SKEW: Duration = Duration::from_secs(60);
+
+/// Asks a signer for a CA with this lifetime. The answer is PEM: the new certificate, and those above it.
+pub type Sign = Arc<dyn Fn(Signer, SigningRequest, Duration) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
+
+/// Asks the signers that this zone has.
+pub fn signers(vault: Option<vault::Vault>, cert_manager: Option<CertManager>) -> Sign {
+    Arc::new(move |signer, request, lifetime| {
+        let (vault, cert_manager) = (vault.clone(), cert_manager.clone());
+        Box::pin(async move {
+            match signer {
+                Signer::Vault(issuer) => {
+                    let vault = vault.ok_or("this zone control plane has no setting vault.address")?;
+                    vault.sign(&issuer, &request, lifetime).await
+                }
+                Signer::CertManager(issuer) => {
+                    let cert_manager = cert_manager.ok_or("cert-manager signs only for zones in Kubernetes")?;
+                    cert_manager.sign(&issuer, &request.csr_pem, lifetime).await
+                }
+            }
+        })
+    })
+}
+
+/// A CA as the signer returned it, with its key.
+struct Signed {
+    ca: CertificateAuthority,
+    pem: String,
+}
+
+enum State {
+    /// The next request begins when this has passed.
+    Waiting(Deadline),
+    Running(BoxFuture<'static, Result<Box<Signed>, String>>),
+    /// Not stored yet.
+    Signed(Box<Signed>),
+}
+
+/// The work for one identity that needs a new CA.
+struct Job {
+    signed_for: String,
+    state: State,
+    backoff: Backoff,
+    failure: Option<String>,
+}
+
+/// The requests of a zone.
+pub struct Signing {
+    sign: Sign,
+    jobs: BTreeMap<ResourceKey, Job>,
+    /// When the next request or renewal is due.
+    wake: Option<Deadline>,
+    /// A failure was found or ended in a look, and no world has it yet.
+    has_news: bool,
+}
+
+impl Signing {
+    pub fn new(sign: Sign) -> Self {
+        Self {
+            sign,
+            jobs: BTreeMap::new(),
+            wake: None,
+            has_news: false,
+        }
+    }
+
+    /// By identity, why its last request gave no CA.
+    pub fn failures(&self) -> BTreeMap<ResourceKey, String> {
+        let failure = |(key, job): (&ResourceKey, &Job)| Some((key.clone(), job.failure.clone()?));
+        self.jobs.iter().filter_map(failure).collect()
+    }
+
+    /// Begins the requests that are due. Returns the puts of the CAs that were signed since the last look.
+    pub fn look(&mut self, world: &World, view: &View, now: OffsetDateTime) -> Vec<Op> {
+        let (mut before, mut ops, mut waits) = (std::mem::take(&mut self.jobs), Vec::new(), Vec::new());
+        for mesh in world.meshes.values() {
+            for need in mesh.identities.iter().filter_map(|identity| Need::of(world, mesh, identity)) {
+                if let Some(left) = need.until_renewal(view, now) {
+                    waits.push(left);
+                    continue;
+                }
+                let key = &need.identity.resource.key;
+                let job = before.remove(key).filter(|job| job.signed_for == need.signed_for);
+                let mut job = job.unwrap_or_else(|| Job::new(&need));
+                ops.extend(job.advance(&need, &self.sign));
+                if let State::Waiting(due) = &job.state {
+                    waits.push(due.remaining());
+                }
+                self.jobs.insert(key.clone(), job);
+            }
+        }
+        self.wake = waits.into_iter().min().map(Deadline::after);
+        self.has_news = self.failures() != world.inputs.unsigned;
+        ops
+    }
+
+    /// Returns when another look is needed; never if no identity has a signer. Cancel-safe.
+    pub async fn changed(&mut self) {
+        if std::mem::take(&mut self.has_news) {
+            return;
+        }
+        let jobs = &mut self.jobs;
+        let answered = future::poll_fn(|context| match jobs.values_mut().any(|job| job.poll(context)) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        });
+        tokio::select! {
+            () = answered => {}
+            () = lease::passed(self.wake.as_ref()) => {}
+        }
+    }
+}
+
+impl Job {
+    fn new(need: &Need<'_>) -> Self {
+        Self {
+            signed_for: need.signed_for.clone(),
+            state: State::Waiting(Deadline::after(Duration::ZERO)),
+            backoff: Backoff::new(RETRY.0, RETRY.1),
+            failure: None,
+        }
+    }
+
+    fn advance(&mut self, need: &Need<'_>, sign: &Sign) -> Option<Op> {
+        match &self.state {
+            State::Waiting(due) if due.has_passed() => {
+                self.state = State::Running(Box::pin(request(sign.clone(), need.config.clone(), need.domain.clone())));
+            }
+            State::Waiting(_) | State::Running(_) => {}
+            State::Signed(signed) => {
+                self.failure = need.why_untrusted(&signed.ca);
+                if self.failure.is_none() {
+                    info!(identity = %need.identity.resource.key, until = signed.ca.end(), "certificate authority signed");
+                    let put = need.put(signed);
+                    self.state = State::Waiting(Deadline::after(PAUSE));
+                    return put;
+                }
+            }
+        }
+        None
+    }
+
+    /// Whether its request has just ended.
+    fn poll(&mut self, context: &mut std::task::Context<'_>) -> bool {
+        let State::Running(running) = &mut self.state else { return false };
+        let Poll::Ready(answer) = running.as_mut().poll(context) else {
+            return false;
+        };
+        (self.state, self.failure) = match answer {
+            Ok(signed) => (State::Signed(signed), None),
+            Err(why) => (State::Waiting(Deadline::after(self.backoff.next_delay().max(RETRY.0))), Some(why)),
+        };
+        true
+    }
+}
+
+async fn request(sign: Sign, config: SignedCa, domain: TrustDomain) -> Result<Box<Signed>, String> {
+    let (request, key) = SigningRequest::new(&domain).map_err(|why| why.to_string())?;
+    let pem = format!("{}\n{key}", sign(config.signer, request, config.lifetime).await?);
+    let unusable = |why| format!("the signed CA cannot be used: {why}");
+    let ca = CertificateAuthority::load(&pem, &pem).map_err(unusable)?;
+    if let Ok(early) = Duration::try_from(ca.validity().0 - OffsetDateTime::now_utc())
+        && early <= MAX_SKEW
+    {
+        Deadline::after(early).passed().await;
+    }
+    ca.check_time(OffsetDateTime::now_utc()).map_err(unusable)?;
+    Ok(Box::new(Signed { ca, pem }))
+}
+
+/// The CA that an identity asks for.
+struct Need<'a> {
+    world: &'a World,
+    mesh: &'a MeshWorld,
+    identity: &'a Parsed<MeshIdentity>,
+    config: SignedCa,
+    domain: TrustDomain,
+    secret: ResourceKey,
+    signed_for: String,
+}
+
+impl<'a> Need<'a> {
+    /// `None` also for an identity with a mistake: its status says which.
+    fn of(world: &'a World, mesh: &'a MeshWorld, identity: &'a Parsed<MeshIdentity>) -> Option<Self> {
+        let config = identity.spec.signed_ca()?.ok()?;
+        let domain = identity::trust_domain(identity, world.zone.as_str()).ok()?;
+        let asked = json!([config.signer, config.lifetime.as_secs(), domain.as_str()]).to_string();
+        Some(Self {
+            world,
+            mesh,
+            identity,
+            secret: identity::signed_ca_secret(identity)?,
+            signed_for: Sha256::digest(asked).iter().take(8).map(|byte| format!("{byte:02x}")).collect(),
+            config,
+            domain,
+        })
+    }
+
+    /// `None`: a new CA is needed now.
+    fn until_renewal(&self, view: &View, now: OffsetDateTime) -> Option<Duration> {
+        let stored = view
+            .get(&self.secret)
+            .filter(|stored| stored.label(SIGNED_FOR) == Some(&self.signed_for))?;
+        let due = OffsetDateTime::from_unix_timestamp(stored.label(RENEW_AT)?.parse().ok()?).ok()?;
+        (due - now).try_into().ok()
+    }
+
+    fn why_untrusted(&self, ca: &CertificateAuthority) -> Option<String> {
+        let bundle = self.mesh.trusted.bundles.get(self.domain.as_str());
+        let is_trusted = bundle.is_some_and(|bundle| ca.is_trusted_by(bundle)) || (self.config.creates_trust && ca.leads_to_root());
+        (!is_trusted).then(|| {
+            format!(
+                "proxies would not trust the signed CA: make a MeshTrust of trust domain {} with the self-signed root above the signer",
+                self.domain
+            )
+        })
+    }
+
+    fn put(&self, signed: &Signed) -> Option<Op> {
+        let (begin, end) = signed.ca.validity();
+        let renew_at = begin.unix_timestamp().midpoint(end.unix_timestamp());
+        let mut put = trust::secret(self.world, self.secret.clone(), signed.pem.as_bytes(), Expect::Any)?;
+        put.labels.insert(SIGNED_FOR.to_owned(), self.signed_for.clone());
+        put.labels.insert(RENEW_AT.to_owned(), renew_at.to_string());
+        Some(Op::Put(put))
+    }
+}
