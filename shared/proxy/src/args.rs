@@ -58,6 +58,10 @@ pub struct ProxyArgs {
     #[arg(long, value_name = "FILE", value_parser = path(), hide_short_help = true, help_heading = "Control plane")]
     pub account_token_file: Option<PathBuf>,
 
+    /// Socket of the SPIRE agent, if a MeshIdentity has the provider Spire [default: /tmp/spire-agent/public/api.sock]
+    #[arg(long, value_name = "FILE", env = "KUMA_DATAPLANE_RUNTIME_SPIRE_SOCKET_PATH", value_parser = path(), hide_short_help = true, help_heading = "Envoy")]
+    pub spire_socket_path: Option<PathBuf>,
+
     /// The dataplane token itself; everyone on this machine can list flags, so prefer the file
     #[arg(
         long,
@@ -204,6 +208,7 @@ impl ProxyArgs {
             "token": given(&self.dataplane_token),
             "token_file": given_path(&self.dataplane_token_file),
             "account_token_file": given_path(&self.account_token_file),
+            "spire_socket_path": given_path(&self.spire_socket_path),
             "app_probe_port": self.app_probe_port.filter(|port| *port != 0),
             "app_probes": (!self.app_probes.is_empty()).then_some(&self.app_probes),
             "envoy": {

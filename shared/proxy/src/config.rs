@@ -31,6 +31,8 @@ pub struct ProxyConfig {
     pub token_file: Option<PathBuf>,
     /// In a Kubernetes cluster: the token of the Pod's ServiceAccount, for which the control plane gives a dataplane token.
     pub account_token_file: Option<PathBuf>,
+    /// The socket of the SPIRE agent, for a MeshIdentity with the provider `Spire`. Default `/tmp/spire-agent/public/api.sock`.
+    pub spire_socket_path: Option<PathBuf>,
     /// Port where the probes of the Pod's containers are answered, at the address of `readiness`. Unset: nowhere.
     pub app_probe_port: Option<u16>,
     /// The probes that are answered there, as the kubelet asks: `/8080/health`, `/tcp/6379`, `/grpc/9000`.
@@ -192,6 +194,11 @@ impl ProxyConfig {
         });
         problems.check(!retry_max_duration.is_zero(), || {
             "control_plane.retry_max_duration must be above zero".to_owned()
+        });
+        // A unix socket's path holds at most 107 bytes.
+        let is_socket = |path: &PathBuf| path.is_absolute() && path.as_os_str().len() <= 107;
+        problems.check(self.spire_socket_path.as_ref().is_none_or(is_socket), || {
+            "spire_socket_path must begin with a slash, and have at most 107 bytes".to_owned()
         });
         let level = self.envoy.log_level.as_str();
         problems.check(LOG_LEVELS.contains(&level), || {

@@ -207,6 +207,7 @@ impl Supervisor {
         request.dataplane_token_path = self.config.token_file.as_deref().map(text);
         request.ca_cert = self.given_ca.clone().unwrap_or_default();
         request.readiness_port = self.config.readiness.port.into();
+        request.spire_resources.socket_path = self.config.spire_socket_path.as_deref().map(text).unwrap_or_default();
         request.workdir = text(&self.work_dir);
         request
     }

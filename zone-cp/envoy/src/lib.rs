@@ -105,13 +105,13 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
     };
     let matched = rules.matched(dataplane, shadow);
     let mut plan = Plan::default();
-    let security = tls::security(world, mesh, dataplane, &matched, world.svids.get(proxy), &mut plan);
+    let stream = world.stream(proxy).map(|stream| &*stream.new);
+    let security = tls::security(world, mesh, dataplane, &matched, world.svids.get(proxy), stream, &mut plan);
     let tracer = Tracer::of(&matched, mesh, dataplane).unwrap_or_else(|why| {
         plan.warn(why);
         None
     });
     let redirected = Redirected::of(&dataplane.spec);
-    let stream = world.stream(proxy).map(|stream| &*stream.new);
     let mut builder = Builder {
         mesh,
         for_all: &encoder.for_all(world, &mesh.mesh),

@@ -10,6 +10,12 @@ use super::plan::{Socket, listener::Direction};
 /// The secret with the trust bundles of all trust domains.
 pub const TRUST_BUNDLE: &str = "system_trust_bundle";
 
+/// The secret of a SPIRE agent with its own and all federated trust bundles. Source: SPIRE Agent Configuration Reference, "Envoy SDS Support".
+pub const SPIRE_BUNDLES: &str = "ALL";
+
+/// The cluster of the SPIRE agent.
+pub const SPIRE_AGENT: &str = "system_identity_sds-spire-agent";
+
 /// The cluster for connections that lead nowhere.
 pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";
 

@@ -2,23 +2,36 @@
 //! Fail closed: a proxy that an identity selects, but that has no certificate yet, takes nothing in; a destination whose
 //! identities are not known is not spoken to.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use ursa_model::{kind::dataplane::Dataplane, sni::sni};
+use ursa_model::{
+    kind::{dataplane::Dataplane, mesh_identity::MeshIdentity},
+    labels::K8S_NAMESPACE,
+    sni::sni,
+};
 use ursa_policy::{Backend, Matched, Parsed, identity::selecting};
 use ursa_zone_world::{
     authority::Authority,
     identity,
-    proxy::IssuedSvid,
+    proxy::{IssuedSvid, NewStream},
     services::{is_local, takes_tls},
     world::{Egresses, MeshWorld, World, egress_zone, ids_of_other_zone},
 };
 
 use super::{
     names,
-    plan::{Plan, Secret, cluster::UpstreamTls, listener::DownstreamTls},
+    plan::{
+        Plan, Secret,
+        cluster::{Cluster, HttpVersion, Members, UpstreamHttp, UpstreamTls},
+        listener::DownstreamTls,
+    },
     policy::mesh_tls::TlsTerms,
 };
+
+/// Where a SPIRE agent listens by default, and how long Envoy tries to connect. Source: Kuma, `pkg/config/plugins/runtime/universal/config.go` and
+/// `pkg/core/resources/apis/meshidentity/providers/spire/spire.go`.
+const SPIRE_SOCKET: &str = "/tmp/spire-agent/public/api.sock";
+const SPIRE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a proxy is secured.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,6 +49,8 @@ pub(super) enum Security {
 pub(super) struct MeshTls {
     /// Name of the secret with its certificate.
     pub(super) identity: String,
+    /// Name of the secret with the trust bundles.
+    pub(super) trust: &'static str,
     /// `spiffe://<trust domain>/` of all trusted domains, sorted.
     pub(super) prefixes: Vec<String>,
     pub(super) terms: TlsTerms,
@@ -46,7 +61,7 @@ impl MeshTls {
     pub(super) fn downstream(&self) -> DownstreamTls {
         DownstreamTls {
             identity: self.identity.clone(),
-            trust: names::TRUST_BUNDLE.into(),
+            trust: self.trust.into(),
             prefixes: self.prefixes.clone(),
             terms: self.terms.clone(),
         }
@@ -60,6 +75,7 @@ pub(super) fn security(
     dataplane: &Parsed<Dataplane>,
     matched: &Matched,
     svid: Option<&Arc<IssuedSvid>>,
+    stream: Option<&NewStream>,
     plan: &mut Plan,
 ) -> Security {
     for identity in selecting(mesh.identities.iter(), dataplane) {
@@ -70,6 +86,18 @@ pub(super) fn security(
                 world.zone
             ));
         }
+    }
+    if let Some(chosen) = mesh.spire_identity(dataplane) {
+        let terms = TlsTerms::of(matched, &mesh.policies);
+        return by_spire(world, chosen, dataplane, stream, plan).map_or_else(Security::Broken, |identity| {
+            Security::Mutual(MeshTls {
+                identity,
+                trust: names::SPIRE_BUNDLES,
+                // The agent knows the trust domains, and its bundles tie each one to its own CAs.
+                prefixes: vec!["spiffe://".to_owned()],
+                terms,
+            })
+        });
     }
     let Some(svid) = svid else {
         return without_certificate(world, mesh, dataplane);
@@ -89,9 +117,39 @@ pub(super) fn security(
     );
     Security::Mutual(MeshTls {
         identity: svid.secret_name.clone(),
+        trust: names::TRUST_BUNDLE,
         prefixes,
         terms: TlsTerms::of(matched, &mesh.policies),
     })
+}
+
+/// Puts the cluster of the SPIRE agent into the plan. Returns the proxy's SPIFFE ID, which is the name of its certificate at the agent.
+fn by_spire(
+    world: &World,
+    chosen: &Parsed<MeshIdentity>,
+    dataplane: &Parsed<Dataplane>,
+    stream: Option<&NewStream>,
+    plan: &mut Plan,
+) -> Result<String, String> {
+    let id = identity::spiffe_id(chosen, world.zone.as_str(), dataplane).map_err(|why| why.to_string())?;
+    let socket = stream.and_then(|stream| stream.spire_socket.as_deref());
+    if socket.is_none() && stream.is_some() && dataplane.resource.label(K8S_NAMESPACE).is_some() {
+        return Err(format!(
+            "MeshIdentity {} selects it, and its Pod has no socket of SPIRE: set the chart's spire.enabled, then restart the Pod",
+            chosen.resource.display_name()
+        ));
+    }
+    let spire = chosen.spec.provider.as_ref().and_then(|provider| provider.spire.as_ref());
+    let timeout = spire.and_then(|spire| spire.agent.as_ref()?.timeout).map(|timeout| timeout.0);
+    let agent = Cluster {
+        http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
+        ..Cluster::new(
+            Members::Pipe(socket.unwrap_or(SPIRE_SOCKET).to_owned()),
+            timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(SPIRE_TIMEOUT),
+        )
+    };
+    plan.clusters.insert(names::SPIRE_AGENT.into(), agent);
+    Ok(id.to_string())
 }
 
 /// Without a certificate a proxy is plain only as long as none is meant for it: no identity selects it, or one that issues nothing, or
@@ -105,7 +163,9 @@ fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Datap
         Authority::Unwanted => Security::None,
         Authority::Missing(_) | Authority::Untrusted(_) if !identity::was_ready(&chosen.resource) => Security::None,
         Authority::Missing(_) | Authority::Untrusted(_) => Security::Broken(format!("MeshIdentity {name} is about to get another CA")),
-        Authority::Ready(_) => Security::Broken(format!("MeshIdentity {name} selects it, and no certificate is issued to it")),
+        Authority::Ready(_) | Authority::Spire => {
+            Security::Broken(format!("MeshIdentity {name} selects it, and no certificate is issued to it"))
+        }
         Authority::Failed(why) => Security::Broken(format!("MeshIdentity {name} cannot issue in zone {}: {why}", world.zone)),
     }
 }
@@ -188,7 +248,7 @@ fn mutual(own: &MeshTls, sans: Vec<String>, to: &Backend<'_>) -> Upstream {
         sni,
         sans,
         identity: own.identity.clone(),
-        trust: names::TRUST_BUNDLE.into(),
+        trust: own.trust.into(),
         terms: own.terms.of_caller(),
     })
 }

@@ -121,6 +121,8 @@ pub struct NewStream {
     pub given: Option<GivenSpec>,
     /// File with the authorities that the proxy's machine trusts.
     pub system_ca: Option<Arc<str>>,
+    /// The socket of the SPIRE agent, if the proxy names one.
+    pub spire_socket: Option<Arc<str>>,
     pub files: Option<Arc<Files>>,
     /// Its Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,

@@ -3,9 +3,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::VERSION;
-use crate::bootstrap::{
-    BootstrapRequest, EnvoyVersion, KumaDpVersion, MetricsResources, ProxyResources, SpireResources, TransparentProxy, Version,
-};
+use crate::bootstrap::{BootstrapRequest, EnvoyVersion, KumaDpVersion, MetricsResources, ProxyResources, TransparentProxy, Version};
 use crate::{host, token};
 
 /// Inbounds refuse ports that the Dataplane does not name. Nothing but Envoy's configuration is needed for it.
@@ -124,7 +122,6 @@ impl ProxySpec {
             system_ca_path: system_ca.map(super::text).unwrap_or_default(),
             transparent_proxy: self.transparent_proxy.clone(),
             ipv6_enabled: self.ipv6 && host::has_ipv6(),
-            spire_resources: SpireResources::default(),
             ..BootstrapRequest::default()
         }
     }

@@ -7,7 +7,7 @@ use ursa_model::{
     kind::{
         dataplane::Dataplane,
         dataplane_insight::DataplaneInsight,
-        mesh_identity::{MeshIdentity, MeshIdentityStatus, TrustCreation},
+        mesh_identity::{MeshIdentity, MeshIdentityStatus},
         mesh_trust::MeshTrustStatus,
         zone_insight::ZoneInsight,
     },
@@ -110,13 +110,13 @@ impl<'a> MeshState<'a> {
 
     /// Whether an identity may have issued certificates in a zone: the zone makes its MeshTrust before the first one, unless the operator makes it.
     fn may_have_issued(&self, identity: &Parsed<MeshIdentity>, zone: &str) -> bool {
-        let bundled = identity.spec.provider.as_ref().and_then(|provider| provider.bundled.as_ref());
         let kri = identity.kri().to_string();
         let is_its_own = |trust: &Arc<Resource>| {
             let status: MeshTrustStatus = trust.status().unwrap_or_default();
             self.zone(trust) == zone && status.origin.and_then(|origin| origin.kri).as_ref() == Some(&kri)
         };
-        bundled.is_some_and(|bundled| bundled.mesh_trust_creation == Some(TrustCreation::Disabled))
+        identity.spec.needs_given_trust()
+            || identity.spec.is_spire()
             || self.catalog.list_in(Kind::MeshTrust, self.mesh).iter().any(is_its_own)
     }
 
@@ -128,12 +128,20 @@ impl<'a> MeshState<'a> {
         let Some(first) = selecting.first().copied() else {
             return Security::None;
         };
+        let named = |issuer: &Parsed<MeshIdentity>| match identity::spiffe_id(issuer, zone, proxy) {
+            Ok(id) => Security::Certificate(id),
+            Err(why) => Security::Missing(format!("MeshIdentity {} gives it no name: {why}", issuer.resource.display_name())),
+        };
+        // One that has never issued is not in force, and one without a provider never will.
+        let in_force = selecting
+            .iter()
+            .find(|i| i.spec.provider.is_none() || self.may_have_issued(i, zone));
+        // No control plane sees the certificates of SPIRE.
+        if let Some(spire) = in_force.filter(|i| i.spec.is_spire()) {
+            return named(spire);
+        }
         let issued = self.insight(&proxy.resource).and_then(|insight| insight.mtls);
         let Some(issued) = issued.filter(|issued| !issued.issued_backend.is_empty()) else {
-            // One that has never issued is not in force, and one without a provider never will.
-            let in_force = selecting
-                .iter()
-                .find(|i| i.spec.provider.is_none() || self.may_have_issued(i, zone));
             return match in_force.filter(|i| i.spec.provider.is_some()) {
                 None => Security::None,
                 Some(identity) => Security::Missing(format!(
@@ -151,10 +159,7 @@ impl<'a> MeshState<'a> {
             .iter()
             .find(|i| i.kri().to_string() == issued.issued_backend)
             .unwrap_or(&first);
-        match identity::spiffe_id(issuer, zone, proxy) {
-            Ok(id) => Security::Certificate(id),
-            Err(why) => Security::Missing(format!("MeshIdentity {} gives it no name: {why}", issuer.resource.display_name())),
-        }
+        named(issuer)
     }
 }
 

@@ -5,8 +5,13 @@ use std::{collections::BTreeMap, time::Duration};
 use envoy_types::pb::{
     envoy::{
         config::core::v3::{
-            Address, AggregatedConfigSource, ApiVersion, CidrRange, ConfigSource, DataSource, Metadata, Pipe, RuntimeFractionalPercent,
-            SocketAddress, address, config_source::ConfigSourceSpecifier, data_source, socket_address,
+            Address, AggregatedConfigSource, ApiConfigSource, ApiVersion, CidrRange, ConfigSource, DataSource, GrpcService, Metadata, Pipe,
+            RuntimeFractionalPercent, SocketAddress, address,
+            api_config_source::ApiType,
+            config_source::ConfigSourceSpecifier,
+            data_source,
+            grpc_service::{EnvoyGrpc, TargetSpecifier},
+            socket_address,
         },
         extensions::transport_sockets::tls::v3::{
             CertificateValidationContext, CommonTlsContext, SdsSecretConfig, SubjectAltNameMatcher, TlsParameters,
@@ -24,13 +29,33 @@ use envoy_types::pb::{
 use ursa_model::kind::mesh_external_service::TlsVersion;
 use ursa_zone_world::addresses::Socket;
 
-use crate::{plan::TextMatch, policy::mesh_tls::TlsTerms};
+use crate::{names, plan::TextMatch, policy::mesh_tls::TlsTerms};
 
-/// Everything comes over the one ADS stream.
+/// Everything from the control plane comes over the one ADS stream.
 pub(super) fn ads() -> ConfigSource {
     ConfigSource {
         resource_api_version: ApiVersion::V3.into(),
         config_source_specifier: Some(ConfigSourceSpecifier::Ads(AggregatedConfigSource {})),
+        ..ConfigSource::default()
+    }
+}
+
+fn spire_agent() -> ConfigSource {
+    let agent = GrpcService {
+        target_specifier: Some(TargetSpecifier::EnvoyGrpc(EnvoyGrpc {
+            cluster_name: names::SPIRE_AGENT.into(),
+            ..EnvoyGrpc::default()
+        })),
+        ..GrpcService::default()
+    };
+    ConfigSource {
+        resource_api_version: ApiVersion::V3.into(),
+        config_source_specifier: Some(ConfigSourceSpecifier::ApiConfigSource(ApiConfigSource {
+            api_type: ApiType::Grpc.into(),
+            transport_api_version: ApiVersion::V3.into(),
+            grpc_services: vec![agent],
+            ..ApiConfigSource::default()
+        })),
         ..ConfigSource::default()
     }
 }
@@ -169,9 +194,10 @@ pub(super) fn mesh_tls(
     accept: impl Iterator<Item = TextMatch>,
     alpn: &[&str],
 ) -> CommonTlsContext {
+    let source = if trust == names::SPIRE_BUNDLES { spire_agent } else { ads };
     let sds = |name: &str| SdsSecretConfig {
         name: name.into(),
-        sds_config: Some(ads()),
+        sds_config: Some(source()),
     };
     CommonTlsContext {
         tls_params: Some(TlsParameters {

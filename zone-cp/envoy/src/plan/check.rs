@@ -8,6 +8,7 @@ use super::{
     metrics::{Tls, Way},
     route::{Action, RouteConfig},
 };
+use crate::names;
 
 /// What is wrong, in words; empty for a whole plan.
 pub fn check(plan: &Plan) -> Vec<String> {
@@ -66,7 +67,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
         let secrets = match tls {
             None => Vec::new(),
             Some(Tls::Own(secret)) => vec![secret],
-            Some(Tls::Mesh(mesh)) => vec![&mesh.identity, &mesh.trust],
+            Some(Tls::Mesh(mesh)) => own_secrets(plan, &mesh.identity, &mesh.trust),
         };
         for secret in secrets.into_iter().filter(|secret| !plan.secrets.contains_key(*secret)) {
             found.push(format!("listener {name} names the secret {secret}, which is absent"));
@@ -78,6 +79,14 @@ pub fn check(plan: &Plan) -> Vec<String> {
     found
 }
 
+/// The secrets of mutual TLS that the plan must hold: none if it has a SPIRE agent for them.
+fn own_secrets<'a>(plan: &Plan, identity: &'a String, trust: &'a String) -> Vec<&'a String> {
+    match trust == names::SPIRE_BUNDLES && plan.clusters.contains_key(names::SPIRE_AGENT) {
+        true => Vec::new(),
+        false => vec![identity, trust],
+    }
+}
+
 fn check_clusters(plan: &Plan, found: &mut Vec<String>) {
     for (name, cluster) in &plan.clusters {
         if cluster.members == Members::Eds && !plan.endpoints.contains_key(name) {
@@ -87,7 +96,7 @@ fn check_clusters(plan: &Plan, found: &mut Vec<String>) {
             found.push(format!("cluster {name} has no connect timeout"));
         }
         if let Some(tls) = &cluster.tls {
-            for secret in [&tls.identity, &tls.trust] {
+            for secret in own_secrets(plan, &tls.identity, &tls.trust) {
                 if !plan.secrets.contains_key(secret) {
                     found.push(format!("cluster {name} names the secret {secret}, which is absent"));
                 }
@@ -115,7 +124,7 @@ fn check_clusters(plan: &Plan, found: &mut Vec<String>) {
 
 fn check_chain(plan: &Plan, name: &str, chain: &FilterChain, found: &mut Vec<String>) {
     if let Some(tls) = &chain.tls {
-        for secret in [&tls.identity, &tls.trust] {
+        for secret in own_secrets(plan, &tls.identity, &tls.trust) {
             if !plan.secrets.contains_key(secret) {
                 found.push(format!("listener {name} names the secret {secret}, which is absent"));
             }

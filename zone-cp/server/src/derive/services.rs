@@ -20,6 +20,7 @@ use ursa_model::{
 use ursa_policy::Parsed;
 use ursa_state::{Expect, Op, Put};
 use ursa_zone_world::{
+    authority::Authority,
     identity,
     services::is_local,
     world::{MeshWorld, World},
@@ -223,7 +224,8 @@ fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Datapla
             if let Ok(id) = identity::spiffe_id(i, world.zone.as_str(), dataplane) {
                 // Whose identity cannot issue, or whose token does not fit, never gets its certificate.
                 let issued = mesh.authority(i).can_issue() && world.is_bound(&i.spec, &dataplane.resource);
-                trusted |= issued && domains.contains_key(id.trust_domain().as_str());
+                // SPIRE checks the workload itself, and has its own trust bundles.
+                trusted |= matches!(mesh.authority(i), Authority::Spire) || (issued && domains.contains_key(id.trust_domain().as_str()));
                 ids.insert(id.to_string());
             }
         }

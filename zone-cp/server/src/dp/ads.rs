@@ -215,6 +215,7 @@ impl AdsServer {
             warm: !first.initial_resource_versions.is_empty(),
             given: meta.dataplane.take().map(|_| GivenSpec::new(&registered.canonical)),
             system_ca: meta.system_ca.clone(),
+            spire_socket: meta.spire_socket.clone(),
             files: meta.files.clone(),
             binds_outbounds: meta.binds_outbounds,
         };

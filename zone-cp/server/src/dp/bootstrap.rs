@@ -83,10 +83,17 @@ struct Request {
     workdir: String,
     metrics_resources: MetricsResources,
     system_ca_path: String,
+    spire_resources: SpireResources,
     #[serde(rename = "ipv6Enabled")]
     ipv6_enabled: bool,
     /// What of the machine's traffic is redirected to the proxy.
     dataplane_config: Option<Redirection>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct SpireResources {
+    socket_path: String,
 }
 
 /// Source: Kuma, `pkg/transparentproxy/config/dataplane/config_dataplane.go`.

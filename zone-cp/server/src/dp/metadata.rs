@@ -36,6 +36,8 @@ pub struct NodeMetadata {
     pub instance: Option<Arc<str>>,
     /// File with the authorities that its machine trusts.
     pub system_ca: Option<Arc<str>>,
+    /// The socket of the SPIRE agent, if the proxy names one.
+    pub spire_socket: Option<Arc<str>>,
     /// Those that it shares with its program.
     pub files: Option<Arc<Files>>,
     /// Its Envoy listens at the virtual IPs of services.
@@ -100,6 +102,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         advertised,
         instance: instance.map(Into::into),
         system_ca: text(fields, "systemCaPath").filter(|path| path.len() <= MAX_PATH).map(Into::into),
+        spire_socket: path("spireAgent.socketPath").map(Into::into),
         files: files.map(Arc::new),
         binds_outbounds,
         version: version.and_then(|v| serde_json::from_value(v).ok()),

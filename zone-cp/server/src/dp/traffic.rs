@@ -47,7 +47,7 @@ impl Reports {
             return Some(NEVER_MIND);
         }
         let served = self.connections.now().get(proxy)?.served()?;
-        let identity = self.worlds.borrow().svids.get(proxy).map(|svid| svid.spiffe_id.clone());
+        let identity = self.worlds.borrow().spiffe_id(proxy);
         let proxies = self.traffic.take(dataplane, identity, &served, report)?;
         Some(
             u64::try_from(proxies / PROXIES_PER_SECOND)

@@ -103,6 +103,7 @@ fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Va
         text("metricsCertPath", request.metrics_resources.cert_path.clone());
         text("metricsKeyPath", request.metrics_resources.key_path.clone());
         text("systemCaPath", request.system_ca_path.clone());
+        text("spireAgent.socketPath", request.spire_resources.socket_path.clone());
     }
     metadata
 }
