@@ -34,6 +34,12 @@ meshes:
 join:
   existingSecret: ""
 
+# Where MeshIdentities get certificates from: docs/identity-providers.md.
+certManager:
+  enabled: false                # the control plane may ask cert-manager for CAs
+spire:
+  enabled: false                # sidecars and ingresses mount the socket of the SPIRE agent; needs the SPIFFE CSI driver
+
 # Metrics for a Prometheus operator, whose kinds the cluster must have: docs/operations.md.
 monitoring:
   podMonitor:

@@ -20,6 +20,8 @@ pub struct Config {
     pub sidecar_image: String,
     /// Names of ContainerPatches for the sidecars of all Pods. Default: none.
     pub container_patches: Vec<String>,
+    /// Whether sidecars get the socket of the SPIRE agent, unless their Pod says otherwise. Default false.
+    pub spire: bool,
     /// Where the API server asks about objects and Pods.
     pub webhooks: Listen,
 }
@@ -34,6 +36,7 @@ impl Default for Config {
             service: "ursa-zone-cp".into(),
             sidecar_image: "localhost/ursa-proxy:".to_owned() + env!("CARGO_PKG_VERSION"),
             container_patches: Vec::new(),
+            spire: false,
             webhooks: Listen::everywhere(5443),
         }
     }

@@ -55,6 +55,10 @@ const WITHOUT_EFFECT: [&str; 1] = ["kuma.io/virtual-probes"];
 const GATEWAY: &str = "kuma.io/gateway";
 /// What it says of them.
 const GATEWAYS: [&str; 3] = ["enabled", "true", "provided"];
+/// Annotation: whether the sidecar gets the socket of the SPIRE agent, from the SPIFFE CSI driver.
+const SPIRE: &str = "k8s.kuma.io/spire-support";
+const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
+const SPIRE_FOLDER: &str = "/run/spire/sockets";
 
 /// What is the same for all Pods.
 #[derive(Clone, Debug)]
@@ -63,6 +67,8 @@ pub(super) struct Sidecar {
     /// URL of this control plane, as its certificate has it.
     pub(super) control_plane: String,
     pub(super) ca_pem: String,
+    /// The default for [`SPIRE`].
+    pub(super) spire: bool,
 }
 
 /// The changes that give a Pod its sidecar, as JSON Patch; `None`: it gets none.
@@ -145,10 +151,11 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     }
     let mut redirect = redirect(pod, sidecar, &not_redirected);
     let mut run = run(mesh, sidecar, probe_port, &probes);
+    let mut volumes = list("/spec/volumes");
+    volumes.extend(spire_volume(pod, sidecar, &mut run)?);
     patches::apply(&mut redirect, &patches.redirect)?;
     patches::apply(&mut run, &patches.sidecar)?;
     before.splice(0..0, [redirect, run]);
-    let mut volumes = list("/spec/volumes");
     volumes.push(json!({"name": "ursa-sidecar", "emptyDir": {"sizeLimit": "100Mi"}}));
     let token = json!({"serviceAccountToken": {"path": "token", "audience": AUDIENCE, "expirationSeconds": 3600}});
     volumes.push(json!({"name": "ursa-token", "projected": {"sources": [token]}}));
@@ -167,6 +174,26 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
         put("/spec/initContainers", before.into()),
         put("/spec/containers", containers.into()),
     ])))
+}
+
+/// If the Pod uses SPIRE: mounts the agent's socket in the sidecar's container, and returns the volume.
+fn spire_volume(pod: &Value, sidecar: &Sidecar, container: &mut Value) -> Result<Option<Value>, String> {
+    match annotation(pod, SPIRE) {
+        None if !sidecar.spire => return Ok(None),
+        Some("disabled" | "false" | "no") => return Ok(None),
+        None | Some("enabled" | "true" | "yes") => {}
+        Some(_) => return Err(format!("annotation {SPIRE} must be enabled or disabled")),
+    }
+    let mount = json!({"name": SPIRE_VOLUME, "mountPath": SPIRE_FOLDER, "readOnly": true});
+    let flag = json!(format!("--spire-socket-path={SPIRE_FOLDER}/socket"));
+    for (list, item) in [("volumeMounts", mount), ("args", flag)] {
+        if let Some(list) = container[list].as_array_mut() {
+            list.push(item);
+        }
+    }
+    Ok(Some(
+        json!({"name": SPIRE_VOLUME, "csi": {"driver": "csi.spiffe.io", "readOnly": true}}),
+    ))
 }
 
 fn put(path: &str, value: Value) -> Value {

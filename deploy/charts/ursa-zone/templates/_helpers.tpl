@@ -26,6 +26,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $_ := set $settings "zone" .Values.controlPlane.zone -}}
 {{- $_ := set $settings "data_dir" "/data" -}}
 {{- $_ := set $settings "kubernetes" (dict "enabled" true "namespace" .Release.Namespace "account" (include "name" .) "service" (include "name" .) "sidecar_image" (printf "%s:%s" .Values.dataPlane.image.repository (default .Chart.AppVersion .Values.dataPlane.image.tag)) "container_patches" (default list .Values.dataPlane.containerPatches)) -}}
+{{- if (.Values.spire).enabled -}}
+{{- $_ := set $settings.kubernetes "spire" true -}}
+{{- end -}}
 {{- if .Values.join.existingSecret -}}
 {{- $_ := set $settings "global" (merge (dict "ca_file" "/join/ca.crt" "token_file" "/join/token") (default dict $settings.global)) -}}
 {{- end -}}

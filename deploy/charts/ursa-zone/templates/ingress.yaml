@@ -72,6 +72,9 @@ spec:
             - --account-token-file=/var/run/ursa/token
             - --work-dir=/tmp/ursa
             - --readiness-address=$(POD_IP)
+            {{- if ($.Values.spire).enabled }}
+            - --spire-socket-path=/run/spire/sockets/socket
+            {{- end }}
             {{- if $.Values.monitoring.podMonitor.enabled }}
             - --diagnostics-address=0.0.0.0:5680
             {{- end }}
@@ -90,9 +93,15 @@ spec:
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
           volumeMounts:
             - { name: tmp, mountPath: /tmp }
+            {{- if ($.Values.spire).enabled }}
+            - { name: spire, mountPath: /run/spire/sockets, readOnly: true }
+            {{- end }}
             - { name: ursa, mountPath: /var/run/ursa, readOnly: true }
       volumes:
         - { name: tmp, emptyDir: { sizeLimit: 100Mi } }
+        {{- if ($.Values.spire).enabled }}
+        - { name: spire, csi: { driver: csi.spiffe.io, readOnly: true } }
+        {{- end }}
         - name: ursa
           projected:
             sources:

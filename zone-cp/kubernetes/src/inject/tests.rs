@@ -5,6 +5,7 @@ fn sidecar() -> Sidecar {
         image: "localhost/ursa-proxy:1".into(),
         control_plane: "https://zone-cp.ursa-system.svc:5678".into(),
         ca_pem: "PEM".into(),
+        spire: false,
     }
 }
 
@@ -173,4 +174,21 @@ fn containers_that_another_webhook_adds_are_probed_through_the_sidecar_too() {
     }
     assert_eq!(pod["spec"]["initContainers"][1]["image"], "mirror.example.com/ursa-proxy:1");
     assert_eq!(again(&pod), None);
+}
+
+#[test]
+fn the_socket_of_spire_is_mounted_by_the_chart_or_by_the_annotation() {
+    let mounts = |spire: bool, annotations: Value| {
+        let pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "web"}]}});
+        let patch = patch(&pod, "default", &Sidecar { spire, ..sidecar() }, &Patches::default())?.unwrap();
+        let has_volume = value(&patch, "/spec/volumes").to_string().contains("csi.spiffe.io");
+        let container = value(&patch, "/spec/initContainers")[1].to_string();
+        assert_eq!(container.contains("--spire-socket-path=/run/spire/sockets/"), has_volume);
+        assert_eq!(container.contains(SPIRE_VOLUME), has_volume);
+        Ok::<_, String>(has_volume)
+    };
+    assert_eq!((mounts(false, json!({})), mounts(true, json!({}))), (Ok(false), Ok(true)));
+    assert_eq!(mounts(false, json!({SPIRE: "enabled"})), Ok(true));
+    assert_eq!(mounts(true, json!({SPIRE: "false"})), Ok(false));
+    assert!(mounts(true, json!({SPIRE: "maybe"})).unwrap_err().contains(SPIRE));
 }
