@@ -144,7 +144,8 @@ fn a_proxy_whose_identity_cannot_issue_is_closed_and_told_why() {
             ),
             "no MeshTrust of trust domain default.west.mesh.local has the root",
         ),
-        (json!({"type": "Spire", "spire": {}}), "the provider Spire does not exist here"),
+        (json!({"type": "Extension", "extension": {"name": "acmpca"}}), "does not exist here"),
+        (json!({"type": "Extension", "extension": {"name": "vault"}}), "not signed yet"),
     ] {
         let (_, mut west) = demo();
         west.put_secret("company-crt", COMPANY.0);
@@ -460,4 +461,32 @@ fn names_stand_for_the_addresses_they_were_resolved_to() {
     };
     assert_eq!(sockets(west.plan("zone-ingress")), ["127.0.2.10:8080"]);
     assert_eq!(sockets(east.plan("frontend-1")), ["127.0.2.2:10001"]);
+}
+
+#[test]
+fn with_spire_a_proxy_asks_the_agent_of_its_machine() {
+    use ursa_zone_envoy::{names::SPIRE_AGENT, plan::cluster::Members};
+
+    let (_, mut west) = demo();
+    west.put_identity_with(json!({"type": "Spire", "spire": {"agent": {"timeout": "3s"}}}), true);
+    let plan = west.plan("backend-1");
+    let tls = plan.listeners[INBOUND].chains[0].tls.as_ref().unwrap();
+    assert_eq!(tls.identity, "spiffe://default.west.mesh.local/workload/backend");
+    assert!(
+        tls.trust == "ALL" && plan.secrets.is_empty(),
+        "the zone's own certificate is not sent"
+    );
+    let agent = &plan.clusters[SPIRE_AGENT];
+    assert_eq!(agent.members, Members::Pipe("/tmp/spire-agent/public/api.sock".into()));
+    assert_eq!(agent.connect_timeout.as_secs(), 3);
+
+    let stream = ursa_zone_world::proxy::NewStream {
+        spire_socket: Some("/run/agent.sock".into()),
+        ..Default::default()
+    };
+    west.connect_as("backend-1", stream);
+    assert_eq!(
+        west.plan("backend-1").clusters[SPIRE_AGENT].members,
+        Members::Pipe("/run/agent.sock".into())
+    );
 }

@@ -22,6 +22,7 @@ use ursa_zone_world::{
 
 mod authorities;
 mod rotation;
+mod signing;
 
 struct Zone {
     state: State,
@@ -29,6 +30,7 @@ struct Zone {
     world: World,
     connections: Connections,
     problems: Vec<String>,
+    unsigned: BTreeMap<ResourceKey, String>,
 }
 
 fn key(kind: Kind, name: &str) -> ResourceKey {
@@ -45,6 +47,7 @@ impl Zone {
             world: World::empty(zone),
             connections: Connections::default(),
             problems: Vec::new(),
+            unsigned: BTreeMap::new(),
         };
         z.run(Command::Init { history: HistoryId(1) });
         z.apply(vec![put(Kind::Mesh, "default", json!({}), &[("kuma.io/origin", "global")])]);
@@ -65,9 +68,11 @@ impl Zone {
     fn settle(&mut self, now: Timestamp) -> usize {
         for round in 0..10 {
             self.problems.clear();
-            self.world = self
-                .world
-                .next(self.state.view(), Inputs::default(), Arc::default(), &mut self.problems);
+            let inputs = Inputs {
+                unsigned: self.unsigned.clone(),
+                ..Inputs::default()
+            };
+            self.world = self.world.next(self.state.view(), inputs, Arc::default(), &mut self.problems);
             let connected: Connected = self.connections.now();
             let ops = derive(&self.world, self.state.view(), &connected, now, &mut self.problems);
             if ops.is_empty() {

@@ -48,6 +48,7 @@ fn start(store: &MemoryStore) -> Plane {
         observed: Observed::default(),
         events: recorder,
         issuer_keys: None,
+        sign: ursa_zone_cp::signing::signers(None, None),
     };
     tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
     Plane {
@@ -373,6 +374,7 @@ async fn what_is_derived_of_many_services_at_once_is_stored_in_parts() {
         observed: Observed::default(),
         events: Default::default(),
         issuer_keys: None,
+        sign: ursa_zone_cp::signing::signers(None, None),
     };
     let tasks = Tasks::new();
     tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));

@@ -149,8 +149,8 @@ fn identities_that_issue_nothing_say_so() {
         ),
         put(
             Kind::MeshIdentity,
-            "spire",
-            json!({"provider": {"type": "Spire", "spire": {}}}),
+            "other",
+            json!({"provider": {"type": "Extension", "extension": {"name": "acmpca"}}}),
             &[],
         ),
         put(
@@ -163,7 +163,7 @@ fn identities_that_issue_nothing_say_so() {
     z.settle(Timestamp(5));
     for (identity, reason) in [
         ("names", "PartiallyReady"),
-        ("spire", "ProviderNotFoundError"),
+        ("other", "ProviderNotFoundError"),
         ("generated", "insecureAllowSelfSigned"),
     ] {
         let (is_ready, status) = ready(&z, identity);

@@ -184,6 +184,7 @@ impl Life {
             observed: self.observed.clone(),
             events: Default::default(),
             issuer_keys: None,
+            sign: ursa_zone_cp::signing::signers(None, None),
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
         let registrar = Registrar::new(zone.clone(), self.store.subscribe(), propose);

@@ -1,0 +1,177 @@
+//! A zone gets its CA signed, renews it, and keeps it while the signer fails. OpenSSL is the signer.
+
+use std::{
+    path::Path,
+    process::Command as Program,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+};
+
+use ursa_zone_cp::{aging::Aging, signing::Signing};
+use ursa_zone_world::authority::Authority;
+
+use super::*;
+
+#[derive(Default)]
+struct Signer {
+    is_sealed: AtomicBool,
+    hides_root: AtomicBool,
+    requests: AtomicUsize,
+}
+
+fn openssl(dir: &Path, arguments: &str) -> String {
+    let output = Program::new("openssl")
+        .args(arguments.split(' '))
+        .current_dir(dir)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+struct Bed {
+    zone: Zone,
+    signing: Signing,
+    signer: Arc<Signer>,
+    root: String,
+}
+
+impl Bed {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let root = openssl(
+            dir.path(),
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 99 -subj /CN=root -keyout root.key",
+        );
+        std::fs::write(dir.path().join("root.crt"), &root).unwrap();
+        std::fs::write(dir.path().join("ca.ext"), "basicConstraints=critical,CA:TRUE\n").unwrap();
+        let signer = Arc::new(Signer::default());
+        let (state, above) = (signer.clone(), root.clone());
+        let signing = Signing::new(Arc::new(move |_, request, lifetime| {
+            state.requests.fetch_add(1, SeqCst);
+            std::fs::write(dir.path().join("ca.csr"), request.csr_pem).unwrap();
+            let days = lifetime.as_secs() / 86_400;
+            let own = openssl(
+                dir.path(),
+                &format!("x509 -req -in ca.csr -CA root.crt -CAkey root.key -extfile ca.ext -days {days}"),
+            );
+            Box::pin(std::future::ready(
+                match (state.is_sealed.load(SeqCst), state.hides_root.load(SeqCst)) {
+                    (true, _) => Err("Vault is sealed".to_owned()),
+                    (false, true) => Ok(own),
+                    (false, false) => Ok(own + &above),
+                },
+            ))
+        }));
+        let mut bed = Self {
+            zone: Zone::new(),
+            signing,
+            signer,
+            root,
+        };
+        bed.configure(json!({}));
+        bed
+    }
+
+    fn configure(&mut self, config: Value) {
+        let provider = json!({"type": "Extension", "extension": {"name": "vault", "config": config}});
+        let spec = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": provider});
+        self.zone.apply(vec![put(Kind::MeshIdentity, "id", spec, &[])]);
+    }
+
+    /// One turn of the reconciler, so many days from now.
+    fn look(&mut self, days: i64) {
+        self.zone.unsigned = self.signing.failures();
+        self.zone.settle(Timestamp(1));
+        let now = OffsetDateTime::now_utc() + Duration::days(days);
+        let ops = self.signing.look(&self.zone.world, self.zone.state.view(), now);
+        self.zone.apply(ops);
+        self.zone.unsigned = self.signing.failures();
+        self.zone.settle(Timestamp(1));
+    }
+
+    /// Turns until the signer was asked once more, and the zone has its answer.
+    async fn ask(&mut self, days: i64) {
+        let before = self.signer.requests.load(SeqCst);
+        while self.signer.requests.load(SeqCst) == before {
+            self.look(days);
+            let changed = tokio::time::timeout(std::time::Duration::from_secs(60), self.signing.changed());
+            changed.await.expect("the signer is asked");
+        }
+        self.look(days);
+    }
+
+    /// The fingerprint of the CA that issues.
+    fn ca(&self) -> Option<String> {
+        let mesh = self.zone.world.mesh("default")?;
+        match mesh.authority(&mesh.identities[0]) {
+            Authority::Ready(ca) => Some(ca.fingerprint().to_string()),
+            _ => None,
+        }
+    }
+
+    fn status(&self) -> String {
+        json!(self.zone.state.view().get(&key(Kind::MeshIdentity, "id")).unwrap().status).to_string()
+    }
+
+    fn warnings(&self, days: i64) -> usize {
+        Aging::default()
+            .look(&self.zone.world, OffsetDateTime::now_utc() + Duration::days(days))
+            .len()
+    }
+}
+
+#[tokio::test]
+async fn a_ca_is_renewed_at_half_of_its_life_and_kept_while_the_signer_fails() {
+    let mut bed = Bed::new();
+    bed.signer.is_sealed.store(true, SeqCst);
+    bed.ask(0).await;
+    assert!(
+        bed.ca().is_none() && bed.status().contains("not signed yet: Vault is sealed"),
+        "{}",
+        bed.status()
+    );
+    assert!(bed.zone.problems[0].contains("its proxies go on as before"));
+
+    bed.signer.is_sealed.store(false, SeqCst);
+    bed.ask(0).await;
+    let first = bed.ca().unwrap();
+    bed.look(14);
+    assert!(futures::poll!(Box::pin(bed.signing.changed())).is_pending(), "nothing is due");
+    assert_eq!((bed.signer.requests.load(SeqCst), bed.warnings(16)), (2, 0));
+
+    bed.signer.is_sealed.store(true, SeqCst);
+    bed.ask(16).await;
+    assert_eq!((bed.ca().as_ref(), bed.warnings(16)), (Some(&first), 1));
+    assert!(bed.status().contains("no new one is signed: Vault is sealed"), "{}", bed.status());
+
+    bed.signer.is_sealed.store(false, SeqCst);
+    bed.ask(16).await;
+    assert!(bed.ca().is_some_and(|second| second != first) && !bed.status().contains("sealed"));
+}
+
+#[tokio::test]
+async fn another_issuer_signs_at_once() {
+    let mut bed = Bed::new();
+    bed.ask(0).await;
+    let first = bed.ca().unwrap();
+    bed.configure(json!({"pki": {"issuer": "next"}}));
+    bed.ask(0).await;
+    assert!(bed.ca().is_some_and(|second| second != first));
+}
+
+#[tokio::test]
+async fn a_ca_without_its_root_waits_for_the_operators_mesh_trust() {
+    let mut bed = Bed::new();
+    bed.signer.hides_root.store(true, SeqCst);
+    bed.ask(0).await;
+    assert!(
+        bed.status().contains("make a MeshTrust of trust domain default.west.mesh.local"),
+        "{}",
+        bed.status()
+    );
+    assert!(bed.zone.state.view().get(&key(Kind::Secret, "id-signed-ca")).is_none());
+    let trust = json!({"trustDomain": "default.west.mesh.local", "caBundles": [{"type": "Pem", "pem": {"value": bed.root}}]});
+    bed.zone.apply(vec![put(Kind::MeshTrust, "company", trust, &[])]);
+    bed.look(0);
+    assert!(bed.ca().is_some() && bed.signer.requests.load(SeqCst) == 1);
+}
