@@ -12,7 +12,7 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 ENVOY_DIR := .env-tools/envoy
 envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 
-.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes demo-kubernetes test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
+.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -182,6 +182,9 @@ endif
 	@exec $(BED)/demo.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/demo-kubernetes
 
 # With METRICS="host:5680 host:5680", the programs of a mesh of yours; docs/operations.md says how to install both.
+test-providers: prerequisites envoy ## get certificates from real programs: vault, spire-server and spire-agent must be on the PATH; ONLY=vault or spire
+	ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --test it -- --ignored providers::$(ONLY)
+
 test-monitoring: prerequisites envoy ## check alerts and dashboards: their queries, in a real Prometheus beside a demo that it starts and ends
 ifeq ($(METRICS),)
 	@$(MAKE) --no-print-directory demo-programs

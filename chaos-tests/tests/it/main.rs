@@ -7,6 +7,7 @@ mod gui;
 mod machines;
 mod no_timer_on_the_path;
 mod orderly_stop;
+mod providers;
 mod released;
 mod rollouts;
 mod scale;

@@ -88,7 +88,7 @@ async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
 }
 
 async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
-    let (api, _loads) = (mesh.global(), mesh.load());
+    let (api, _loads) = (mesh.global(), mesh.load(SOON));
     // A denial and a refusal of Envoy: one gate of the calls, and one of the proxies.
     for (number, reason) in [
         (2, "in west were refused"),

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::client::{Api, Mode, Target};
 use crate::demo::topology::port;
 use crate::demo::{START, describe, said};
 use crate::echo::{Config, Workload};
-use crate::harness::{Poll, wait_through};
+use crate::harness::{Poll, Spec, wait_through};
 use crate::scale::federation::Federation;
 use crate::scale::process::{ControlPlane, put};
 use crate::scale::topology::{dataplane, service_name};
@@ -26,7 +26,7 @@ const RATE: u32 = 20;
 /// Each call takes 100 ms, so that two run at a time.
 const PATH: &str = "/?takes=100";
 /// A call that takes longer is hurt.
-const SLOW: Duration = Duration::from_millis(350);
+pub const SLOW: Duration = Duration::from_millis(350);
 /// A service is well when its calls of this many seconds are.
 const WELL: u32 = 6;
 const LOOK: Duration = Duration::from_millis(250);
@@ -37,6 +37,15 @@ pub struct Mesh {
     federation: Federation,
     zones: Vec<(ControlPlane, Workload)>,
     services: usize,
+}
+
+/// Settings beyond the defaults.
+#[derive(Debug, Default)]
+pub struct Extras {
+    /// For the control planes, in the order of [`ZONES`].
+    pub zones: [Map<String, Value>; 3],
+    /// Flags of every sidecar.
+    pub sidecars: Vec<String>,
 }
 
 fn offset(port: u16, by: usize) -> u16 {
@@ -64,6 +73,14 @@ impl Mesh {
     /// # Errors
     /// If a program does not start.
     pub async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, services: usize) -> anyhow::Result<Self> {
+        Box::pin(Self::start_with(bin, data, envoy, ip, services, Extras::default())).await
+    }
+
+    /// [`Self::start`] with more settings.
+    ///
+    /// # Errors
+    /// If a program does not start.
+    pub async fn start_with(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, services: usize, extras: Extras) -> anyhow::Result<Self> {
         let mut federation = Federation::start(bin, data, ip).await?;
         federation.global.make_mesh().await?;
         let allow = ZONES.map(|zone| json!({"spiffeID": {"type": "Prefix", "value": format!("spiffe://default.{zone}.mesh.local/")}}));
@@ -71,14 +88,13 @@ impl Mesh {
             json!({"type": "MeshTrafficPermission", "mesh": "default", "name": "all", "spec": {"rules": [{"default": {"allow": allow}}]}});
         put(federation.global.api(), "/meshes/default/meshtrafficpermissions/all", &permission).await?;
         let mut zones = Vec::new();
-        for zone in ZONES {
-            let zone_cp = federation.zone(zone, json!({})).await?;
+        for (zone, settings) in ZONES.into_iter().zip(extras.zones) {
+            let zone_cp = federation.zone(zone, settings.into()).await?;
             zone_cp.wait_for_mesh().await?;
             for service in 0..=services {
                 let own = resource(zone, zone_cp.ip, service, services);
-                zone_cp
-                    .fleet()
-                    .start(sidecar(&zone_cp, &own, offset(port::READINESS, service), bin, envoy).await?)?;
+                let spec = sidecar(&zone_cp, &own, offset(port::READINESS, service), bin, envoy).await?;
+                zone_cp.fleet().start(extras.sidecars.iter().fold(spec, Spec::arg))?;
             }
             let listen = (zone_cp.ip, port::APPLICATION).into();
             let application = Workload::start(Config {
@@ -108,6 +124,11 @@ impl Mesh {
         self.federation.global.api()
     }
 
+    /// The zones' control planes, in the order of [`ZONES`].
+    pub fn zones(&self) -> impl Iterator<Item = &ControlPlane> {
+        self.zones.iter().map(|(zone, _)| zone)
+    }
+
     /// A call to each service in each zone, in the order of [`ZONES`].
     pub fn calls(&self) -> impl Iterator<Item = RequestTemplate> {
         let addresses = self
@@ -120,17 +141,17 @@ impl Mesh {
         })
     }
 
-    /// Starts the traffic. A call that is slow counts as failed.
+    /// Starts the traffic. A call that takes longer than `slow` counts as failed.
     #[must_use]
-    pub fn load(&self) -> Vec<Load> {
+    pub fn load(&self, slow: Duration) -> Vec<Load> {
         let start = |template| {
             Load::start(Plan {
                 name: "calls".into(),
                 template,
                 rate: RATE,
                 mode: Mode::KeptAlive,
-                judge: Arc::new(|answer| {
-                    said(answer).and_then(|said| (answer.took() < SLOW).then_some(said.zone).ok_or_else(|| describe(answer)))
+                judge: Arc::new(move |answer| {
+                    said(answer).and_then(|said| (answer.took() < slow).then_some(said.zone).ok_or_else(|| describe(answer)))
                 }),
             })
         };

@@ -87,7 +87,7 @@ async fn roll_out_all(
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
     report.step(&format!("Rollouts in three zones, each wave watched for {} s", options.bake));
     let mesh = Box::pin(Mesh::start(bin, data, &options.envoy, [127, 0, 240, 1].into(), options.services)).await?;
-    let loads = mesh.load();
+    let loads = mesh.load(mesh::SLOW);
     let good = roll_out_all(&mesh, options, options.good, policies::good).await?;
     let bad = roll_out_all(&mesh, options, options.bad, policies::bad).await?;
     let (mut calls, mut hurt) = (0, 0);

@@ -1,0 +1,71 @@
+//! Certificates from a real Vault and a real SPIRE, in three zones with real Envoys. `make test-providers` runs these tests.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use ursa_chaos_tests::client::Api;
+use ursa_chaos_tests::harness::{Poll, wait_through};
+use ursa_chaos_tests::scale::process::put;
+use ursa_chaos_tests::scale::rollouts::mesh::{Extras, Mesh};
+use ursa_chaos_tests::traffic::load::Load;
+
+mod spire;
+mod vault;
+
+const SOON: Duration = Duration::from_secs(120);
+const LOOK: Duration = Duration::from_millis(200);
+
+/// Runs a scenario in a new folder, which stays if it fails.
+async fn in_folder(scenario: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) {
+    let dir = tempfile::tempdir().unwrap();
+    if let Err(error) = Box::pin(scenario(dir.path())).await {
+        panic!("{error:?}\nlogs are kept in {}", dir.keep().display());
+    }
+}
+
+async fn start(dir: &Path, test: u8, extras: Extras) -> anyhow::Result<Mesh> {
+    let envoy = PathBuf::from(std::env::var_os("ENVOY_BIN").context("ENVOY_BIN must name an Envoy")?);
+    let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();
+    Box::pin(Mesh::start_with(bin, dir, &envoy, crate::address(test), 1, extras)).await
+}
+
+/// Runs a command of words without spaces in `dir`, and returns its output.
+fn run(dir: &Path, command: &str) -> anyhow::Result<Vec<u8>> {
+    let (program, arguments) = command.split_once(' ').unwrap();
+    let output = Command::new(program).args(arguments.split(' ')).current_dir(dir).output();
+    let output = output.with_context(|| format!("{program} must be on the PATH"))?;
+    ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(output.stdout)
+}
+
+/// Its name comes before that of the mesh's first identity, so it takes over all proxies.
+async fn put_identity(mesh: &Mesh, mut spec: Value) -> anyhow::Result<()> {
+    spec["selector"] = json!({"dataplane": {"matchLabels": {}}});
+    let identity = json!({"type": "MeshIdentity", "mesh": "default", "name": "company", "spec": spec});
+    put(mesh.global(), "/meshes/default/meshidentities/company", &identity)
+        .await
+        .map(drop)
+}
+
+/// Waits until the call of each zone gets this status.
+async fn calls_get(mesh: &Mesh, status: u16) -> anyhow::Result<()> {
+    for call in mesh.calls() {
+        let look = async || {
+            let answer = Api::new(call.target.clone()).get("/").await?;
+            Ok(Poll::when(answer.status == status, (), || answer.text()))
+        };
+        wait_through(&format!("a call gets {status}"), SOON, LOOK, look).await?;
+    }
+    Ok(())
+}
+
+async fn none_failed(loads: Vec<Load>) -> anyhow::Result<()> {
+    for load in loads {
+        let outcome = load.stop().await;
+        ensure!(outcome.ok > 0 && outcome.failed == 0, "{:?}", outcome.failures);
+    }
+    Ok(())
+}

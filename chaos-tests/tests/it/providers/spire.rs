@@ -1,0 +1,121 @@
+//! Sidecars get their certificates from a SPIRE agent. All run as one user, so each Envoy chooses its certificate by its SPIFFE ID.
+
+use std::os::unix::fs::MetadataExt;
+
+use ursa_chaos_tests::harness::{Fleet, Spec};
+
+use super::*;
+
+const SERVICE: &str = "spiffe://example.org/workload/svc-0";
+const CALLER: &str = "spiffe://example.org/workload/svc-1";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs spire-server and spire-agent on the PATH"]
+async fn spire_issues_and_renews_the_certificates() {
+    in_folder(scenario).await;
+}
+
+async fn scenario(dir: &Path) -> anyhow::Result<()> {
+    let fleet = Fleet::new(dir)?;
+    start_spire(&fleet, dir).await?;
+    let sidecars = vec![format!("--spire-socket-path={}/agent.sock", dir.display())];
+    let mesh = start(
+        dir,
+        5,
+        Extras {
+            sidecars,
+            ..Extras::default()
+        },
+    )
+    .await?;
+    let spire = json!({"spiffeID": {"trustDomain": "example.org"}, "provider": {"type": "Spire", "spire": {}}});
+    put_identity(&mesh, spire).await?;
+    // The mesh's permission names only the trust domains of the zones.
+    calls_get(&mesh, 403).await?;
+    let rules = json!([{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": CALLER}}]}}]);
+    let permission = json!({"type": "MeshTrafficPermission", "mesh": "default", "name": "all", "spec": {"rules": rules}});
+    put(mesh.global(), "/meshes/default/meshtrafficpermissions/all", &permission).await?;
+    calls_get(&mesh, 200).await?;
+
+    let loads = mesh.load(SOON);
+    let zone = mesh.zones().next().unwrap();
+    let serial = async || {
+        let certificates = zone.api().get_json("/meshes/default/dataplanes/svc-0-0/certs").await?;
+        ensure!(certificates.to_string().contains(SERVICE), "{certificates}");
+        Ok(certificates["certificates"][0]["cert_chain"][0]["serial_number"].clone())
+    };
+    let first = serial().await?;
+    let renewed = async || Ok(Poll::when(serial().await? != first, (), || first.to_string()));
+    wait_through("the agent renews the certificate", SOON, LOOK, renewed).await?;
+    none_failed(loads).await?;
+
+    zone.fleet().signal("svc-0-0", nix::sys::signal::Signal::SIGTERM)?;
+    zone.fleet().wait_gone("svc-0-0", SOON).await?;
+    zone.fleet().restart("svc-0-0")?;
+    zone.fleet().wait_ready("svc-0-0", SOON).await?;
+    calls_get(&mesh, 200).await
+}
+
+async fn start_spire(fleet: &Fleet, dir: &Path) -> anyhow::Result<()> {
+    run(dir, "spire-agent --version")?;
+    let (ip, at) = (crate::address(5), dir.display());
+    let server = format!(
+        r#"server {{
+  bind_address = "{ip}"
+  bind_port = 8081
+  socket_path = "{at}/server.sock"
+  trust_domain = "example.org"
+  data_dir = "{at}/server"
+  default_x509_svid_ttl = "30s"
+}}
+plugins {{
+  DataStore "sql" {{ plugin_data {{ database_type = "sqlite3", connection_string = "{at}/spire.sqlite3" }} }}
+  KeyManager "memory" {{ plugin_data {{}} }}
+  NodeAttestor "join_token" {{ plugin_data {{}} }}
+}}"#
+    );
+    let agent = format!(
+        r#"agent {{
+  server_address = "{ip}"
+  server_port = 8081
+  socket_path = "{at}/agent.sock"
+  trust_domain = "example.org"
+  data_dir = "{at}/agent"
+  insecure_bootstrap = true
+}}
+plugins {{
+  KeyManager "memory" {{ plugin_data {{}} }}
+  NodeAttestor "join_token" {{ plugin_data {{}} }}
+  WorkloadAttestor "unix" {{ plugin_data {{}} }}
+}}"#
+    );
+    let program = |name: &str, config: String| {
+        let file = dir.join(format!("{name}.conf"));
+        std::fs::write(&file, config).map(|()| Spec::new(name, name).arg("run").opt("-config", file.display()))
+    };
+    fleet.start(program("spire-server", server)?)?;
+    let socket = format!("-socketPath {at}/server.sock");
+    let generated = async || {
+        Ok(Poll::Ready(run(
+            dir,
+            &format!("spire-server token generate -output json {socket}"),
+        )?))
+    };
+    let token: Value = serde_json::from_slice(&wait_through("SPIRE's server answers", SOON, LOOK, generated).await?.0)?;
+    let (token, user) = (token["value"].as_str().context("no join token")?, dir.metadata()?.uid());
+    for id in [SERVICE, CALLER] {
+        let parent = format!("spiffe://example.org/spire/agent/join_token/{token}");
+        run(
+            dir,
+            &format!("spire-server entry create {socket} -parentID {parent} -spiffeID {id} -selector unix:uid:{user}"),
+        )?;
+    }
+    fleet.start(program("spire-agent", agent)?.opt("-joinToken", token))?;
+    let fetched = async || {
+        Ok(Poll::Ready(run(
+            dir,
+            &format!("spire-agent api fetch x509 -socketPath {at}/agent.sock"),
+        )?))
+    };
+    wait_through("SPIRE's agent has certificates", SOON, LOOK, fetched).await.map(drop)
+}
