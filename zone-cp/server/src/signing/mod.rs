@@ -126,7 +126,7 @@ impl Signing {
                 let key = &need.identity.resource.key;
                 let job = before.remove(key).filter(|job| job.signed_for == need.signed_for);
                 let mut job = job.unwrap_or_else(|| Job::new(&need));
-                ops.extend(job.advance(&need, &self.sign));
+                ops.extend(job.advance(&need, &self.sign, now));
                 if let State::Waiting(due) = &job.state {
                     waits.push(due.remaining());
                 }
@@ -165,11 +165,12 @@ impl Job {
         }
     }
 
-    fn advance(&mut self, need: &Need<'_>, sign: &Sign) -> Option<Op> {
+    fn advance(&mut self, need: &Need<'_>, sign: &Sign, now: OffsetDateTime) -> Option<Op> {
+        let start = || State::Running(Box::pin(request(sign.clone(), need.config.clone(), need.domain.clone())));
         match &self.state {
-            State::Waiting(due) if due.has_passed() => {
-                self.state = State::Running(Box::pin(request(sign.clone(), need.config.clone(), need.domain.clone())));
-            }
+            State::Waiting(due) if due.has_passed() => self.state = start(),
+            // It has waited for its MeshTrust until its end.
+            State::Signed(signed) if signed.ca.not_after() <= now => self.state = start(),
             State::Waiting(_) | State::Running(_) => {}
             State::Signed(signed) => {
                 self.failure = need.why_untrusted(&signed.ca);
