@@ -129,7 +129,7 @@ bench-traffic: prerequisites envoy ## what it costs to count calls, at a real si
 	@ulimit -Sn hard; exec $(TARGET)/release/bench scale traffic --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(SERVICES),--services $(SERVICES)) \
 	  $(if $(PROXIES),--proxies $(PROXIES)) $(if $(COUNTED),--counted $(COUNTED))
 
-bench-rollouts: prerequisites envoy ## roll out 60 bad and 60 good policies to real Envoys in three zones: BAD=n GOOD=n BAKE=seconds; 15 minutes; report in target/bench
+bench-rollouts: prerequisites envoy ## roll out 60 bad and 60 good policies to real Envoys in three zones: BAD=n GOOD=n BAKE=seconds; 11 minutes; report in target/bench
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
 	@exec $(TARGET)/release/bench scale rollouts --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(BAD),--bad $(BAD)) $(if $(GOOD),--good $(GOOD)) \
 	  $(if $(BAKE),--bake $(BAKE))
