@@ -53,6 +53,10 @@ impl Authority {
         matches!(self, Self::Missing(_) | Self::Untrusted(_) | Self::Ready(_) | Self::Spire)
     }
 
+    pub fn is_dormant(&self) -> bool {
+        matches!(self, Self::Failed(failure) if failure.reason == Failure::DORMANT)
+    }
+
     /// The same for a proxy and for who issues.
     pub fn same(&self, other: &Self) -> bool {
         match (self, other) {
@@ -88,6 +92,8 @@ pub enum Step {
 impl Failure {
     /// The reason while Vault or cert-manager has not signed the first CA.
     pub const NOT_SIGNED: &str = "CaNotSigned";
+    /// The reason while an identity waits for its first change since an upgrade: see [`Known::next`].
+    pub const DORMANT: &str = "Dormant";
 
     pub fn provider(message: impl Into<String>) -> Self {
         Self {
@@ -146,8 +152,20 @@ enum Found {
 
 impl Known {
     /// The authority in these surroundings; `old` is what was known before, and stays as long as nothing changed.
+    ///
+    /// An identity whose provider an earlier release did not have stays without effect until its spec changes. Otherwise the upgrade alone
+    /// would close the proxies that it selects, if they have no SPIRE agent.
     pub fn next(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, old: Option<&Self>) -> Self {
-        let found = Found::next(identity, around, old.map(|old| &old.found));
+        let is_unchanged = |old: &Self| old.authority.is_dormant() && old.identity.spec == identity.resource.spec;
+        let found = match old.is_none_or(is_unchanged) && identity::lacked_provider(&identity.resource) {
+            true => Found::Failed(Failure {
+                reason: Failure::DORMANT,
+                ..Failure::provider(
+                    "an earlier Ursa did not have its provider; to use it now, change its spec, or delete and apply it again",
+                )
+            }),
+            false => Found::next(identity, around, old.map(|old| &old.found)),
+        };
         if let Some(old) = old
             && Arc::ptr_eq(&old.identity, &identity.resource)
             && Arc::ptr_eq(&old.trusted, around.trusted)

@@ -76,3 +76,10 @@ pub fn was_ready(identity: &Resource) -> bool {
         .status::<MeshIdentityStatus>()
         .is_ok_and(|status| status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True"))
 }
+
+/// Whether its status is from a release that had only the provider `Bundled`, and says so.
+pub fn lacked_provider(identity: &Resource) -> bool {
+    let status: MeshIdentityStatus = identity.status().unwrap_or_default();
+    let mut messages = status.conditions.iter().map(|condition| &condition.message);
+    messages.any(|message| message.ends_with("does not exist here; the provider Bundled does"))
+}

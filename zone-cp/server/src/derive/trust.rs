@@ -70,7 +70,10 @@ pub fn wanted(
             identity.resource.key
         ));
     }
-    ops.extend(status(identity, &outcome, unsigned));
+    // The stored status is what keeps an identity dormant over a restart.
+    if !mesh.authority(identity).is_dormant() {
+        ops.extend(status(identity, &outcome, unsigned));
+    }
     ops
 }
 

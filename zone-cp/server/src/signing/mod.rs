@@ -227,7 +227,7 @@ struct Need<'a> {
 impl<'a> Need<'a> {
     /// `None` also for an identity with a mistake: its status says which.
     fn of(world: &'a World, mesh: &'a MeshWorld, identity: &'a Parsed<MeshIdentity>) -> Option<Self> {
-        let config = identity.spec.signed_ca()?.ok()?;
+        let config = identity.spec.signed_ca()?.ok().filter(|_| !mesh.authority(identity).is_dormant())?;
         let domain = identity::trust_domain(identity, world.zone.as_str()).ok()?;
         let asked = json!([config.signer, config.lifetime.as_secs(), domain.as_str()]).to_string();
         Some(Self {

@@ -238,3 +238,27 @@ fn a_proxy_changes_over_to_another_ca_when_everybody_knows_it_and_keeps_its_cert
     assert_ne!(first.serial, second.serial);
     assert_eq!(second.chain_pem.matches("BEGIN CERTIFICATE").count(), 1);
 }
+
+#[test]
+fn an_upgrade_alone_does_not_put_spire_in_force() {
+    let stored = |timeout: &str| {
+        let spec = json!({"provider": {"type": "Spire", "spire": {"agent": {"timeout": timeout}}}});
+        let Op::Put(mut stored) = put(Kind::MeshIdentity, "spire", spec, &[]) else {
+            unreachable!()
+        };
+        let message = "the provider Spire does not exist here; the provider Bundled does";
+        stored.status = Some(json!({"conditions": [{"type": "Ready", "status": "False", "reason": "Failure", "message": message}]}));
+        vec![Op::Put(stored)]
+    };
+    let mut z = Zone::new();
+    z.apply(stored("1s"));
+    assert_eq!(z.settle(Timestamp(1)), 0);
+    assert!(
+        z.problems[0].contains("go on as before") && z.problems[0].contains("change its spec"),
+        "{:?}",
+        z.problems
+    );
+    z.apply(stored("2s"));
+    z.settle(Timestamp(2));
+    assert_eq!((ready(&z, "spire").0.as_str(), z.problems.len()), (Some("True"), 0));
+}
