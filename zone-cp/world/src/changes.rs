@@ -44,3 +44,10 @@ impl Changes {
         })
     }
 }
+
+impl Topic {
+    /// Whether it is about single proxies of this zone: their Dataplanes, the endpoints that they are, or their policies.
+    pub fn is_of_proxies(&self) -> bool {
+        matches!(self, Self::Dataplane(_) | Self::Behind(_) | Self::AnyEndpoint | Self::Policies(_))
+    }
+}

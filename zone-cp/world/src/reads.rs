@@ -30,6 +30,14 @@ impl Reads {
         self.0.extend(other.0.iter().cloned());
     }
 
+    /// Adds a topic, unless a wider one covers it.
+    pub fn add(&mut self, topic: &Topic) {
+        let is_covered = matches!(topic, Topic::Destination(_)) && self.0.contains(&Topic::AnyDestination);
+        if !is_covered {
+            self.0.insert(topic.clone());
+        }
+    }
+
     pub fn destination(&mut self, resource: &Resource) {
         if !self.0.contains(&Topic::AnyDestination) {
             self.0.insert(Topic::Destination(resource.display_name().into()));

@@ -29,12 +29,14 @@ mod in_force;
 mod material;
 mod mesh;
 mod selection;
+mod stamps;
 
 pub use egress::{Egresses, egress_zone, ids_of_other_zone, is_egress};
 pub use material::{Material, Materials};
 pub use mesh::{ByName, List, MeshWorld};
 use mesh::{NOTHING, Touched};
 pub use selection::Selection;
+pub use stamps::{Stamp, Stamps};
 
 /// What a world is made from beside the store.
 #[derive(Clone, Debug, Default)]

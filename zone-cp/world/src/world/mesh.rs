@@ -20,7 +20,7 @@ use ursa_model::{
 use ursa_policy::{Destinations, Parsed, Policies, Policy, SharedRules};
 use ursa_state::View;
 
-use super::{Egresses, Inputs, Materials, Selection, egress_zone, ids_of_other_zone, material};
+use super::{Egresses, Inputs, Materials, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material};
 use crate::{
     addresses::{Names, Silent, Socket},
     authority::{Authority, Known, Surroundings},
@@ -89,6 +89,8 @@ pub struct MeshWorld {
     pub as_of: Arc<()>,
     /// The same, but for the proxies of this zone, and for policies, which are compared themselves.
     pub surroundings_as_of: Arc<()>,
+    /// The same for each topic.
+    pub stamps: Stamps,
     /// What cannot be read, of the kinds that are read as a whole.
     pub unread: BTreeMap<Kind, Vec<String>>,
     /// The same of the others.
@@ -228,18 +230,18 @@ impl MeshWorld {
 
     /// Takes in that it differs from the mesh before it.
     pub(super) fn differs(&mut self, changes: &Changes) {
-        let of_proxies = |topic: &Topic| {
-            matches!(
-                topic,
-                Topic::Dataplane(_) | Topic::Behind(_) | Topic::AnyEndpoint | Topic::Policies(_)
-            )
-        };
+        self.stamps.follow(changes);
         if !changes.topics.is_empty() {
             self.as_of = Arc::default();
         }
-        if !changes.topics.iter().all(of_proxies) {
+        if !changes.topics.iter().all(Topic::is_of_proxies) {
             self.surroundings_as_of = Arc::default();
         }
+    }
+
+    /// The state of a topic.
+    pub fn stamp(&self, topic: &Topic) -> Stamp {
+        self.stamps.get(topic)
     }
 
     /// What differs once the mesh is deleted: everything that was in it.
