@@ -31,6 +31,7 @@ pub mod plan;
 mod policy;
 mod routes;
 mod shared_outbounds;
+mod shared_ports;
 mod tls;
 mod transparent;
 mod zone_egress;
@@ -39,6 +40,7 @@ mod zone_ingress;
 pub use encode::{Encoder, tell_program};
 pub use plan::Plan;
 pub use shared_outbounds::Outbounds;
+pub use shared_ports::CalledPort;
 pub use ursa_zone_xds::snapshot;
 
 use encode::ForAll;
@@ -123,6 +125,7 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
         reads: Reads::of(&dataplane.resource),
         used: BTreeMap::new(),
         eds_clusters: Vec::new(),
+        ports: None,
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
         redirected,
         tracer,
@@ -155,7 +158,9 @@ struct Builder<'a> {
     /// Where listeners already are, by port: Envoy refuses a second one at the same place.
     used: BTreeMap<u16, Vec<IpAddr>>,
     /// Clusters of outbounds, and which of their destinations' services are their endpoints.
-    eds_clusters: Vec<outbound::EdsCluster>,
+    eds_clusters: Vec<Arc<outbound::EdsCluster>>,
+    /// Outbounds that other proxies have too. `None`: its outbounds go into its own plan.
+    ports: Option<Arc<shared_ports::Ports>>,
     redirected: Redirected,
     /// Where calls to virtual IPs come from; `None`: nobody calls them.
     outbounds: Option<Source>,

@@ -22,12 +22,13 @@ use super::{
     endpoints::{Reach, SharedEndpoints},
     names,
     plan::{
-        Cluster, Listener, Shared, Socket,
+        Cluster, Listener, RouteConfig, Shared, Socket,
         cluster::{HttpVersion, Members, UpstreamHttp},
         listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
     },
     policy::{self, failover, load_balancing::locality::Order, tcp_route::Split},
     routes,
+    shared_ports::CalledPort,
     tls::{self, Upstream},
     transparent,
 };
@@ -44,6 +45,10 @@ pub(super) fn build(builder: &mut Builder<'_>) {
             .plan
             .warn("its outbounds are left out: a zone ingress or egress has none".into());
         return;
+    }
+    // What a MeshProxyPatch changes is no other proxy's.
+    if !builder.matched.proxy.contains_key(&Kind::MeshProxyPatch) {
+        builder.ports = Some(builder.for_all.ports.of(builder));
     }
     for outbound in &networking.outbound {
         build_one(builder, outbound);
@@ -84,13 +89,39 @@ fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
 
 /// A listener for one port of a destination, and what its routes lead to.
 pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, source: Source) {
-    let destinations = builder.destinations;
-    let kri = backend.kri();
-    let name = kri.to_string();
-    let matched = builder.matched;
+    let port = match &builder.ports {
+        Some(ports) => ports.get(builder, backend),
+        None => Arc::new(CalledPort::new(builder, backend, &backend.kri())),
+    };
+    port.topics().for_each(|topic| builder.reads.add(topic));
+    let listener = Listener {
+        socket,
+        source,
+        direction: Direction::Outbound,
+        tls_inspector: false,
+        first_bytes: None,
+        chains: vec![FilterChain::new(port.handler.clone())],
+        tags: names::unified(&port.name),
+    };
+    let is_second = builder.plan.listeners.contains_key(&port.name);
+    let name = names::outbound(&port.name, is_second.then_some(&listener.socket));
+    if !builder.listen(&name, listener) {
+        return;
+    }
+    port.warnings.iter().for_each(|warning| builder.plan.warn(warning.clone()));
+    builder.eds_clusters.extend(port.eds_clusters.iter().cloned());
+    match builder.ports {
+        Some(_) => builder.plan.ports.push(port),
+        None => builder.plan.include(&port),
+    }
+}
+
+/// What the listener for one port of a destination does, and its routes if it speaks HTTP. The clusters go into the plan.
+pub(super) fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name: &str) -> (Handler, Option<RouteConfig>) {
+    let (destinations, matched) = (builder.destinations, builder.matched);
     let rules = |kind| matched.outbound.get(&kind).map(Arc::as_ref);
     for kind in [Kind::MeshHTTPRoute, Kind::MeshTCPRoute] {
-        for looked_for in policy::http_route::names_of_backends(rules(kind), &kri) {
+        for looked_for in policy::http_route::names_of_backends(rules(kind), kri) {
             builder.reads.looked_for(looked_for);
         }
     }
@@ -99,39 +130,23 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         Some(_) => Vec::new(),
         None => policy::http_route::routes(rules(Kind::MeshHTTPRoute), backend, destinations),
     };
-    let handler = if http.is_empty() {
-        Handler::Tcp(tcp_proxy(builder, backend, &name, split))
+    let (mut handler, routes) = if http.is_empty() {
+        (Handler::Tcp(tcp_proxy(builder, backend, name, split)), None)
     } else {
-        Handler::Http(HttpManager {
+        for used in policy::http_route::clusters(&http) {
+            if let Some(backend) = destinations.port(&used) {
+                build_cluster(builder, &backend);
+            }
+        }
+        let manager = HttpManager {
             normalize_path: true,
             grpc_stats: backend.port.app_protocol == "grpc",
-            ..HttpManager::new(&name)
-        })
+            ..HttpManager::new(name)
+        };
+        (Handler::Http(manager), Some(routes::build(builder, backend, &http)))
     };
-    let mut listener = Listener {
-        socket,
-        source,
-        direction: Direction::Outbound,
-        tls_inspector: false,
-        first_bytes: None,
-        chains: vec![FilterChain::new(handler)],
-        tags: names::unified(&name),
-    };
-    policy::outbound(builder.matched, &kri, &mut listener);
-    let listener_name = names::outbound(&name, builder.plan.listeners.contains_key(&name).then_some(&listener.socket));
-    if !builder.listen(&listener_name, listener) {
-        return;
-    }
-    if http.is_empty() {
-        return;
-    }
-    for used in policy::http_route::clusters(&http) {
-        if let Some(backend) = destinations.port(&used) {
-            build_cluster(builder, &backend);
-        }
-    }
-    let config = routes::build(builder, backend, &http);
-    builder.plan.routes.insert(name, config);
+    policy::outbound(matched, kri, &mut handler);
+    (handler, routes)
 }
 
 /// What passes connections on to a destination, or to where a policy splits them to. The clusters go into the plan.
@@ -204,13 +219,13 @@ fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
     policy::cluster(builder.matched, backend, &mut cluster);
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
     builder.plan.clusters.insert(name.clone(), cluster);
-    builder.eds_clusters.push(EdsCluster {
+    builder.eds_clusters.push(Arc::new(EdsCluster {
         name,
         destination: backend.destination.clone(),
         port: backend.port.clone(),
         reach,
         order,
-    });
+    }));
 }
 
 /// A cluster, and what its endpoints are made from.
@@ -225,8 +240,12 @@ pub(super) struct EdsCluster {
 }
 
 /// Adds the endpoints of clusters to a plan.
-pub(super) fn add_endpoints(mesh: &MeshWorld, known: &SharedEndpoints, clusters: &[EdsCluster], plan: &mut Plan, reads: &mut Reads) {
+pub(super) fn add_endpoints(mesh: &MeshWorld, known: &SharedEndpoints, clusters: &[Arc<EdsCluster>], plan: &mut Plan, reads: &mut Reads) {
     for cluster in clusters {
+        // The routes of several outbounds may lead to it.
+        if plan.endpoints.contains_key(&cluster.name) {
+            continue;
+        }
         let backend = Backend {
             destination: &cluster.destination,
             port: &cluster.port,

@@ -22,7 +22,7 @@ use super::{
 use crate::snapshot::{Common, Fallbacks, XdsType};
 
 /// Sets that are kept. Where proxies have more different policies, those of the others are made anew each time.
-const KEPT: usize = 16;
+pub(super) const KEPT: usize = 16;
 
 /// The sets of one mesh, the one that was used last at the end.
 #[derive(Debug, Default)]
@@ -44,13 +44,19 @@ pub struct Outbounds {
 /// What everything but the endpoints is made from.
 #[derive(Clone, Debug)]
 struct Basis {
+    caller: Caller,
+    tracer: Option<Tracer>,
+    /// What is not an endpoint of this zone.
+    surroundings: Arc<()>,
+}
+
+/// What the clusters and routes of a proxy's outbounds take from the proxy itself.
+#[derive(Clone, Debug)]
+pub(super) struct Caller {
     rules: BTreeMap<Kind, Arc<ResourceRules>>,
     security: Security,
     /// Those of the proxy's labels by which it prefers endpoints.
     compared: Labels,
-    tracer: Option<Tracer>,
-    /// What is not an endpoint of this zone.
-    surroundings: Arc<()>,
 }
 
 /// A part of a configuration, encoded once.
@@ -60,29 +66,39 @@ struct Part {
     encoded: OnceLock<BTreeMap<XdsType, Arc<Common>>>,
     fallbacks: OnceLock<Fallbacks>,
     /// Clusters with endpoints.
-    eds_clusters: Vec<EdsCluster>,
+    eds_clusters: Vec<Arc<EdsCluster>>,
     reads: Reads,
+}
+
+impl Caller {
+    pub(super) fn of(builder: &Builder<'_>) -> Self {
+        Self {
+            rules: builder.matched.outbound.clone(),
+            security: builder.security.clone(),
+            compared: locality::compared(builder.matched, &builder.dataplane.resource),
+        }
+    }
+
+    pub(super) fn same(&self, other: &Self) -> bool {
+        let same_rules = |(a, b): (&Arc<ResourceRules>, &Arc<ResourceRules>)| Arc::ptr_eq(a, b) || a == b;
+        self.security == other.security
+            && self.compared == other.compared
+            && self.rules.len() == other.rules.len()
+            && self.rules.values().zip(other.rules.values()).all(same_rules)
+    }
 }
 
 impl Basis {
     fn of(builder: &Builder<'_>) -> Self {
         Self {
-            rules: builder.matched.outbound.clone(),
-            security: builder.security.clone(),
-            compared: locality::compared(builder.matched, &builder.dataplane.resource),
+            caller: Caller::of(builder),
             tracer: builder.tracer.clone(),
             surroundings: builder.mesh.surroundings_as_of.clone(),
         }
     }
 
     fn same(&self, other: &Self) -> bool {
-        let same_rules = |(a, b): (&Arc<ResourceRules>, &Arc<ResourceRules>)| Arc::ptr_eq(a, b) || a == b;
-        Arc::ptr_eq(&self.surroundings, &other.surroundings)
-            && self.security == other.security
-            && self.compared == other.compared
-            && self.tracer == other.tracer
-            && self.rules.len() == other.rules.len()
-            && self.rules.values().zip(other.rules.values()).all(same_rules)
+        Arc::ptr_eq(&self.surroundings, &other.surroundings) && self.tracer == other.tracer && self.caller.same(&other.caller)
     }
 }
 
@@ -175,6 +191,7 @@ fn make(proxy: &Builder<'_>) -> Part {
         security: proxy.security.clone(),
         tracer: proxy.tracer.clone(),
         reads,
+        ports: None,
         system_ca: None,
         files: None,
         ..*proxy

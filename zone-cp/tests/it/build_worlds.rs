@@ -357,3 +357,29 @@ fn ingresses_that_do_not_answer_are_called_last() {
     zone.silent = [west, north].into();
     assert_eq!(has(&zone.next_world(&world), "all-1"), all_answer, "none is better than the other");
 }
+
+#[test]
+fn an_outbound_is_made_again_only_when_what_it_was_made_from_changes() {
+    let mut zone = crate::support::east(&crate::support::Addresses::default());
+    let outbound =
+        json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}, "port": 8080}}]);
+    zone.put_dataplane("caller-1", "caller", json!({"address": "10.0.0.2", "outbound": outbound}));
+    let (encoder, caller) = (Encoder::default(), ProxyId::new(MESH, "caller-1"));
+    let port = |world: &World| plan_tracked(world, &caller, &encoder).unwrap().0.ports[0].clone();
+    let first = zone.world();
+    let made = port(&first);
+
+    let stranger = json!({"ports": [{"port": 80, "appProtocol": "http"}], "selector": {}});
+    let labels = label_map([
+        (labels::DISPLAY_NAME, "stranger"),
+        (labels::ORIGIN, "global"),
+        (labels::ZONE, "west"),
+    ]);
+    zone.put_raw(Kind::MeshService, MESH, "stranger", labels, stranger, None);
+    let second = zone.next_world(&first);
+    assert!(Arc::ptr_eq(&made, &port(&second)), "another service came");
+
+    let timeout = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "77s"}}]});
+    zone.put_policy(Kind::MeshTimeout, "a-slower-one", timeout);
+    assert!(made != port(&zone.next_world(&second)));
+}

@@ -14,7 +14,13 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 use ursa_zone_world::world::World;
 
-use super::{endpoints::SharedEndpoints, plan::Plan, policy::proxy_patch, shared_outbounds::SharedOutbounds};
+use super::{
+    endpoints::SharedEndpoints,
+    plan::Plan,
+    policy::proxy_patch,
+    shared_outbounds::SharedOutbounds,
+    shared_ports::{CalledPort, SharedPorts},
+};
 use crate::snapshot::{Fallbacks, Name, ProxySnapshot, Resources, XdsResource, XdsType};
 
 mod balancer;
@@ -70,6 +76,7 @@ pub struct Encoder {
 pub(super) struct ForAll {
     pub(super) endpoints: SharedEndpoints,
     pub(super) outbounds: SharedOutbounds,
+    pub(super) ports: SharedPorts,
 }
 
 /// Two generations: when the young one is full it becomes the old one, and what is used of that moves over.
@@ -151,11 +158,27 @@ impl Encoder {
         self.resources_after(plan, None)
     }
 
+    /// The clusters and routes of an outbound.
+    pub(super) fn port(&self, port: &CalledPort) -> Vec<(XdsType, XdsResource)> {
+        let clusters = port.clusters.iter().map(|(name, cluster)| {
+            let resource = self.shared(None, XdsType::Cluster, name, cluster, || cluster::encode(name, cluster));
+            (XdsType::Cluster, resource)
+        });
+        let routes = port.routes.iter().map(|routes| {
+            let resource = self.shared(None, XdsType::Route, &port.name, routes, || route::encode(&port.name, routes));
+            (XdsType::Route, resource)
+        });
+        clusters.chain(routes).collect()
+    }
+
     fn resources_after(&self, plan: &Plan, before: Option<&ProxySnapshot>) -> ByType {
         let mut resources = ByType::new();
         let mut put = |kind: XdsType, resource: XdsResource| {
             resources.entry(kind).or_default().insert(resource.name.clone(), resource);
         };
+        for (kind, resource) in plan.ports.iter().flat_map(|port| port.encoded(self)) {
+            put(*kind, resource.clone());
+        }
         for (name, secret) in &plan.secrets {
             let resource = if secret.is_private() {
                 let hash = digest(XdsType::Secret, name, secret);

@@ -8,7 +8,7 @@ use serde::Serialize;
 use ursa_model::kind::mesh_proxy_patch::Modification;
 use ursa_zone_world::directory::Records;
 
-use super::Outbounds;
+use super::{CalledPort, Outbounds};
 
 pub mod check;
 pub mod cluster;
@@ -49,6 +49,9 @@ pub struct Plan {
     /// Those to all destinations, if the application may call everything: a part of the plan that other proxies have too.
     #[serde(skip)]
     pub outbounds: Option<Arc<Outbounds>>,
+    /// Clusters and routes of its own outbounds, which other proxies have too.
+    #[serde(skip)]
+    pub ports: Vec<Arc<CalledPort>>,
     /// What was asked for and could not be built, in words, in a stable order.
     pub warnings: Vec<String>,
 }
@@ -77,6 +80,9 @@ impl Plan {
     /// The plan with what it has in common with others in it.
     #[must_use]
     pub fn whole(mut self) -> Self {
+        for port in std::mem::take(&mut self.ports) {
+            self.include(&port);
+        }
         let Some(outbounds) = self.outbounds.take() else { return self };
         for part in outbounds.parts().cloned() {
             self.clusters.extend(part.clusters);
@@ -86,6 +92,12 @@ impl Plan {
             part.warnings.into_iter().for_each(|warning| self.warn(warning));
         }
         self
+    }
+
+    /// Adds a copy of the clusters and routes of an outbound.
+    pub(crate) fn include(&mut self, port: &CalledPort) {
+        self.clusters.extend(port.clusters.iter().cloned());
+        self.routes.extend(port.routes.clone().map(|routes| (port.name.clone(), routes)));
     }
 
     /// Notes a warning once.

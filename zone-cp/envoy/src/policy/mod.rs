@@ -15,7 +15,7 @@ use ursa_policy::{Backend, InboundRules, Matched, ResourceRules};
 use super::{
     inbound::HttpProtocol,
     plan::{
-        Cluster, Extension, Listener, RouteConfig,
+        Cluster, Extension, RouteConfig,
         listener::{FilterChain, Handler},
         route::{Action, Forward, Route},
     },
@@ -163,18 +163,16 @@ fn each(matched: &Matched, mut change: impl FnMut(&dyn Effect, &ResourceRules)) 
     }
 }
 
-pub(super) fn outbound(matched: &Matched, destination: &Kri, listener: &mut Listener) {
+pub(super) fn outbound(matched: &Matched, destination: &Kri, handler: &mut Handler) {
     let routes = matched
         .outbound
         .get(&Kind::MeshHTTPRoute)
         .and_then(|rules| rules.exactly(destination));
     let routes: BTreeSet<&Kri> = routes.iter().flat_map(|rule| &rule.of_rules).map(|origin| &origin.policy).collect();
-    for chain in &mut listener.chains {
-        each(matched, |effect, rules| {
-            effect.outbound(rules, destination, &mut chain.handler);
-            effect.outbound_with_routes(rules, destination, &routes, &mut chain.handler);
-        });
-    }
+    each(matched, |effect, rules| {
+        effect.outbound(rules, destination, handler);
+        effect.outbound_with_routes(rules, destination, &routes, handler);
+    });
 }
 
 pub(super) fn passthrough(matched: &Matched, chain: &mut FilterChain) {

@@ -2,7 +2,6 @@
 
 use serde_json::{Value as Json, json};
 use ursa_policy::Policies;
-use ursa_zone_world::addresses::Socket;
 
 use super::{
     super::{
@@ -11,13 +10,7 @@ use super::{
     },
     *,
 };
-use crate::{
-    inbound::HttpProtocol,
-    plan::{
-        Listener,
-        listener::{Direction, HttpManager, Source},
-    },
-};
+use crate::{inbound::HttpProtocol, plan::listener::HttpManager};
 
 fn file(plain: &str) -> Json {
     json!({"backends": [{"type": "File", "file": {"path": "/tmp/log", "format": {"type": "Plain", "plain": plain}}}]})
@@ -34,20 +27,9 @@ fn logs(handler: &Handler) -> Vec<(String, String)> {
 }
 
 fn to_backend(policies: &Policies) -> Vec<(String, String)> {
-    let mut listener = Listener {
-        socket: Socket {
-            ip: [127, 0, 0, 1].into(),
-            port: 1,
-        },
-        source: Source::OwnSocket,
-        direction: Direction::Outbound,
-        tls_inspector: false,
-        first_bytes: None,
-        chains: vec![FilterChain::new(Handler::Http(HttpManager::new("a")))],
-        tags: BTreeMap::new(),
-    };
-    outbound(&matched(policies), &west(), &mut listener);
-    logs(&listener.chains[0].handler)
+    let mut handler = Handler::Http(HttpManager::new("a"));
+    outbound(&matched(policies), &west(), &mut handler);
+    logs(&handler)
 }
 
 #[test]

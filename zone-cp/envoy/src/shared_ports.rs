@@ -1,0 +1,154 @@
+//! An outbound to one port of a destination, without its socket. Proxies with the same policies and identity that call the same port get the same
+//! clusters and routes. These are worked out and encoded once, and stay until something changes that they were made from.
+//! Invariant: a proxy gets from here what it would get if it were alone (`zone-cp/tests/it/build_worlds.rs`).
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Arc, OnceLock},
+};
+
+use parking_lot::Mutex;
+use ursa_model::{Kri, ResourceKey, kind::mesh_service::Port};
+use ursa_policy::Backend;
+use ursa_zone_world::{changes::Topic, world::Stamp};
+
+use super::{
+    Builder, Encoder, Plan, Reads,
+    outbound::{self, EdsCluster},
+    plan::{Cluster, RouteConfig, listener::Handler},
+    shared_outbounds::{Caller, KEPT},
+};
+use crate::snapshot::{XdsResource, XdsType};
+
+/// The sets of one mesh, the one that was used last at the end.
+#[derive(Debug, Default)]
+pub(super) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
+
+/// The ports that proxies with the same policies and identity call.
+#[derive(Debug)]
+pub(super) struct Ports {
+    /// Of [`Topic::Everything`]. A set ends with it.
+    stamp: Stamp,
+    known: Mutex<HashMap<Kri, Arc<CalledPort>>>,
+}
+
+/// An outbound to one port, without its socket. It has lists instead of maps, whose nodes have room for eleven clusters each.
+#[derive(Debug)]
+pub struct CalledPort {
+    /// The name of its routes, and of the first listener for it.
+    pub(super) name: String,
+    /// What its listener does with connections.
+    pub(super) handler: Handler,
+    pub(super) clusters: Vec<(String, Cluster)>,
+    pub(super) routes: Option<RouteConfig>,
+    pub(super) warnings: Vec<String>,
+    pub(super) eds_clusters: Vec<Arc<EdsCluster>>,
+    /// The destination and its port. Two of them can have the same KRI.
+    to: (ResourceKey, Port),
+    /// What it was made from.
+    read: Vec<(Topic, Stamp)>,
+    encoded: OnceLock<Vec<(XdsType, XdsResource)>>,
+}
+
+impl SharedPorts {
+    /// The set for the proxy that is being built.
+    pub(super) fn of(&self, builder: &Builder<'_>) -> Arc<Ports> {
+        let (caller, stamp) = (Caller::of(builder), builder.mesh.stamp(&Topic::Everything));
+        let mut kept = self.0.lock();
+        let at = kept.iter().rposition(|(known, ports)| ports.stamp == stamp && known.same(&caller));
+        let ports = match at {
+            Some(at) => kept.remove(at).1,
+            None => {
+                kept.retain(|(_, ports)| ports.stamp == stamp);
+                if kept.len() >= KEPT {
+                    kept.remove(0);
+                }
+                let known = Mutex::default();
+                Arc::new(Ports { stamp, known })
+            }
+        };
+        // The newest caller stays: the next one then has the same rules, which are compared by address first.
+        kept.push((caller, ports.clone()));
+        ports
+    }
+}
+
+impl Ports {
+    pub(super) fn get(&self, proxy: &Builder<'_>, backend: &Backend<'_>) -> Arc<CalledPort> {
+        let kri = backend.kri();
+        let known = self.known.lock().get(&kri).cloned();
+        if let Some(known) = known.filter(|known| known.is_for(backend) && known.is_current(proxy)) {
+            return known;
+        }
+        // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
+        let made = Arc::new(CalledPort::new(proxy, backend, &kri));
+        let mut known = self.known.lock();
+        // Before the map grows, drop the ports of destinations that changed or are gone.
+        if known.len() == known.capacity() {
+            known.retain(|_, port| port.is_current(proxy));
+            let left = known.len();
+            known.reserve(left);
+        }
+        known.insert(kri, made.clone());
+        made
+    }
+}
+
+impl CalledPort {
+    pub(super) fn new(proxy: &Builder<'_>, backend: &Backend<'_>, kri: &Kri) -> Self {
+        let mut builder = Builder {
+            plan: Plan::default(),
+            used: BTreeMap::new(),
+            eds_clusters: Vec::new(),
+            security: proxy.security.clone(),
+            reads: Reads::default(),
+            ports: None,
+            tracer: None,
+            system_ca: None,
+            files: None,
+            ..*proxy
+        };
+        let name = kri.to_string();
+        builder.reads.destination(backend.destination.resource());
+        let (handler, routes) = outbound::handler_to(&mut builder, backend, kri, &name);
+        let stamped = |topic: Topic| {
+            let stamp = proxy.mesh.stamp(&topic);
+            (topic, stamp)
+        };
+        Self {
+            name,
+            handler,
+            clusters: builder.plan.clusters.into_iter().collect(),
+            routes,
+            warnings: builder.plan.warnings,
+            eds_clusters: builder.eds_clusters,
+            to: (backend.destination.resource().key.clone(), backend.port.clone()),
+            read: builder.reads.into_topics().into_iter().map(stamped).collect(),
+            encoded: OnceLock::new(),
+        }
+    }
+
+    fn is_for(&self, backend: &Backend<'_>) -> bool {
+        self.to.0 == backend.destination.resource().key && self.to.1 == *backend.port
+    }
+
+    fn is_current(&self, proxy: &Builder<'_>) -> bool {
+        self.read.iter().all(|(topic, stamp)| proxy.mesh.stamp(topic) == *stamp)
+    }
+
+    /// What it was made from.
+    pub(super) fn topics(&self) -> impl Iterator<Item = &Topic> {
+        self.read.iter().map(|(topic, _)| topic)
+    }
+
+    /// Its clusters and routes, as Envoy gets them.
+    pub(super) fn encoded(&self, encoder: &Encoder) -> &[(XdsType, XdsResource)] {
+        self.encoded.get_or_init(|| encoder.port(self))
+    }
+}
+
+impl PartialEq for CalledPort {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.name, &self.clusters, &self.routes) == (&other.name, &other.clusters, &other.routes)
+    }
+}
