@@ -12,9 +12,9 @@
 //! It acknowledges the marker when everything before it is stored. At most [`MAX_ROUNDS`] markers are unanswered; changes in the meantime are
 //! coalesced. If configured, a marker is also sent for a revision of which nothing passed the filters, so that the peer's applied revision advances.
 //!
-//! **Digests.** Each marker also states the digest of every kind that the peer should have ([`crate::digest`]); a heartbeat repeats them. If a kind
-//! differs, the peer subscribes to it again and gets the complete set. A peer that proves that it has what it was shown at a revision resumes from
-//! there ([`Sender::resume`]).
+//! **Digests.** Each marker also states the digests that the peer should have of the kinds in its round ([`crate::digest`]). The first marker, and the
+//! next one after a heartbeat, state those of all kinds. If a kind differs, the peer subscribes to it again and gets the complete set. A peer that
+//! proves that it has what it was shown at a revision resumes from there ([`Sender::resume`]).
 //!
 //! **Refusals.** As in Kuma, a resource counts as delivered once it is sent. Refused resources are remembered. Which ones they are follows from the
 //! text of the NACK, or from the response if it held nothing else; otherwise the response is retried in halves until the refused resource is alone.
@@ -64,7 +64,7 @@ pub enum Event {
     Content(Distribution),
     /// Time to send refused resources again.
     Retry,
-    /// Time to repeat the digests. Does nothing while answers are outstanding.
+    /// Time to repeat all digests. While answers are outstanding, they go with the next marker.
     Heartbeat,
     /// The transport has taken all responses. Needed only after [`Sender::pace`].
     Room,
@@ -127,6 +127,10 @@ pub struct Sender {
     takes_chunks: bool,
     /// Something was sent after the last marker.
     dirty: bool,
+    /// The kinds whose digests the next marker states. `None`: all.
+    digests_due: Option<BTreeSet<Kind>>,
+    /// The last [`Sender::flush`] left nothing to send.
+    flushed: bool,
     sent_up_to: Option<GlobalRevision>,
     stored_up_to: Option<GlobalRevision>,
     unknown: BTreeSet<String>,
@@ -163,6 +167,8 @@ impl Sender {
             last_nonce: 0,
             progress: None,
             dirty: false,
+            digests_due: None,
+            flushed: false,
             sent_up_to: None,
             stored_up_to: None,
             unknown: BTreeSet::new(),
@@ -211,6 +217,7 @@ impl Sender {
             }
             Event::Room => {}
             Event::Heartbeat => {
+                self.digests_due = None;
                 if self.progress.as_ref().is_some_and(|p| p.last.is_some() && p.in_flight.is_empty()) {
                     self.dirty = true;
                     self.flush(&mut out);
@@ -289,6 +296,10 @@ impl Sender {
                 progress.stored = Some(revision);
                 self.stored_up_to = Some(revision);
                 out.push(Action::Report(Report::StoredUpTo(revision)));
+            }
+            // The usual case, for each of a thousand zones: no type needs a look.
+            if let Some(content) = self.content.clone().filter(|_| self.flushed) {
+                return self.close_round(&content, out);
             }
         }
         self.flush(out);
@@ -374,6 +385,7 @@ impl Sender {
     }
 
     fn flush(&mut self, out: &mut Vec<Action>) {
+        self.flushed = false;
         let Some(content) = self.content.clone() else { return };
         let rounds = self.progress.as_ref().map(|p| p.in_flight.len());
         if rounds.is_some_and(|r| r >= MAX_ROUNDS) || self.wants_room() {
@@ -426,6 +438,7 @@ impl Sender {
             }
         }
         if complete {
+            self.flushed = pipelined;
             self.close_round(&content, out);
         }
     }
@@ -446,11 +459,13 @@ impl Sender {
 
     /// The digests that the peer should have: each kind's name, with the digest in place of a version. Kinds of which the peer refuses something are
     /// left out.
-    fn digests(&self, content: &Distribution) -> Vec<Resource> {
-        let whole = self
+    fn digests(&mut self, content: &Distribution) -> Vec<Resource> {
+        let due = self.digests_due.replace(BTreeSet::new());
+        let due = self
             .types
             .iter()
-            .filter(|(kind, state)| digest::is_covered(**kind) && state.refused.is_empty());
+            .filter(|(kind, _)| due.as_ref().is_none_or(|due| due.contains(kind)));
+        let whole = due.filter(|(kind, state)| digest::is_covered(**kind) && state.refused.is_empty());
         let sums = whole.filter_map(|(kind, _)| Some((kind, content.sum(*kind, &self.config.recipient)?)));
         let entry = |(kind, sum): (&Kind, _)| Resource {
             name: kind.name().to_owned(),
@@ -471,6 +486,9 @@ impl Sender {
         self.last_nonce += 1;
         let nonce = self.last_nonce;
         self.dirty = true;
+        if let Some(due) = &mut self.digests_due {
+            due.insert(kind);
+        }
         out.push(Action::Report(Report::Sent {
             kind,
             resources: upserts.len() + removals.len(),

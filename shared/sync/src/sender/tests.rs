@@ -461,3 +461,21 @@ fn a_paced_sender_hands_out_one_part_at_a_time_and_the_marker_last() {
     assert_eq!(types, ["Mesh", "MeshTimeout", PROGRESS_TYPE_URL]);
     assert!(!bench.sender.wants_room());
 }
+
+#[test]
+fn a_marker_has_the_digests_of_its_round_and_after_a_heartbeat_all() {
+    let mut bench = Bench::new();
+    for type_url in [PROGRESS_TYPE_URL, "Mesh", "MeshTimeout"] {
+        bench.ask(type_url);
+    }
+    let marker = |bench: &mut Bench| bench.content().pop().unwrap();
+    assert_eq!(names(&marker(&mut bench)), ["Mesh", "MeshTimeout"]);
+    bench.mesh("second");
+    assert_eq!(names(&marker(&mut bench)), ["Mesh"]);
+    assert!(bench.sender.handle(Event::Heartbeat).is_empty(), "answers are outstanding");
+    bench.mesh("third");
+    let last = marker(&mut bench);
+    assert_eq!(names(&last), ["Mesh", "MeshTimeout"]);
+    assert!(sent(bench.answer(&last, None)).is_empty());
+    assert_eq!(names(&sent(bench.sender.handle(Event::Heartbeat))[0]), ["Mesh", "MeshTimeout"]);
+}
