@@ -1,4 +1,5 @@
 //! `dataplane transparent-proxy`: flags, and what is printed.
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -158,6 +159,10 @@ pub struct InstallArgs {
     /// Its port for DNS [default: 15053]
     #[arg(long, value_name = "PORT", help_heading = SIDECAR)]
     redirect_dns_port: Option<u16>,
+
+    /// The nameservers of a Pod, instead of those of resolv.conf: for the agent of the CNI plugin
+    #[arg(long, value_name = "ADDRESS", hide = true, conflicts_with = "persist")]
+    nameserver: Vec<IpAddr>,
 
     #[command(flatten)]
     kuma: KumaArgs,
@@ -341,7 +346,8 @@ impl InstallArgs {
         let file = self.config.as_deref();
         let file = file.map(|file| if file == Path::new("-") { Path::new("/dev/stdin") } else { file });
         let config: Config = ursa_runtime::config::load_with_env(file, [], self.overrides())?;
-        let host = host(&self.root);
+        let mut host = host(&self.root);
+        host.machine = host.machine.with_nameservers(self.nameserver.clone());
         let program = self.persist.then(std::env::current_exe).transpose().map_err(Failure::Program)?;
         if self.dry_run {
             let (_, steps) = host.plan(&config, program.as_deref())?;

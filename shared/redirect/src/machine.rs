@@ -24,6 +24,8 @@ pub const PASSTHROUGH6: &str = "::6";
 #[derive(Clone, Debug)]
 pub struct Machine {
     root: PathBuf,
+    /// Used instead of those of resolv.conf, unless it is empty.
+    nameservers: Vec<IpAddr>,
 }
 
 impl Default for Machine {
@@ -35,7 +37,16 @@ impl Default for Machine {
 impl Machine {
     /// The machine whose files are below `root`.
     pub fn at(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into() }
+        Self {
+            root: root.into(),
+            nameservers: Vec::new(),
+        }
+    }
+
+    /// The machine with other nameservers than its resolv.conf names: the agent of the CNI plugin works in a Pod's network, but with its own files.
+    #[must_use]
+    pub fn with_nameservers(self, nameservers: Vec<IpAddr>) -> Self {
+        Self { nameservers, ..self }
     }
 
     /// The text of a file, empty if it cannot be read.
@@ -76,6 +87,9 @@ impl Machine {
 
     /// The nameservers of resolv.conf; without any, the resolver library asks this machine.
     pub fn nameservers(&self) -> Vec<IpAddr> {
+        if !self.nameservers.is_empty() {
+            return self.nameservers.clone();
+        }
         let text = self.read("etc/resolv.conf");
         let servers = text.lines().filter_map(|line| {
             let mut words = line.split_whitespace();
