@@ -35,6 +35,8 @@ pub struct Config {
     pub transparent_proxy: bool,
     /// The same, with other settings than Kuma's defaults: files, `-` (standard input) or YAML, of which later ones win.
     pub transparent_proxy_config: Vec<String>,
+    /// In a Pod that the CNI plugin redirects: its annotation `ursa.io/redirect`. The proxy is not ready before the Pod is redirected.
+    pub cni_flags: Option<String>,
     /// Resolve the names of the mesh. Unset: if traffic is redirected, or outbounds are bound.
     pub dns_enabled: Option<bool>,
     /// Port of that resolver. Unset: as in `transparent_proxy_config`, or 15053.
@@ -72,6 +74,7 @@ impl Default for Config {
             dataplane_vars: BTreeMap::new(),
             transparent_proxy: false,
             transparent_proxy_config: Vec::new(),
+            cni_flags: None,
             dns_enabled: None,
             dns_proxy_port: None,
             resolv_conf: RESOLV_CONF.into(),
@@ -193,6 +196,10 @@ pub struct RunArgs {
     )]
     dns_proxy_port: Option<u16>,
 
+    /// For Pods of the CNI plugin: the annotation ursa.io/redirect. The proxy is not ready before the Pod is redirected
+    #[arg(long, value_name = "JSON", hide_short_help = true, help_heading = "Transparent proxy")]
+    cni_flags: Option<String>,
+
     /// Bind outbound listeners to real addresses
     #[arg(long, value_name = "BOOL", env = "KUMA_DATAPLANE_RUNTIME_BIND_OUTBOUNDS", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, hide_short_help = true, help_heading = "Envoy")]
     bind_outbounds: Option<bool>,
@@ -266,6 +273,7 @@ impl RunArgs {
             "dataplane_vars": variables,
             "transparent_proxy": self.transparent_proxy,
             "transparent_proxy_config": Some(&self.transparent_proxy_config).filter(|values| !values.is_empty()),
+            "cni_flags": self.cni_flags,
             "dns_enabled": self.dns_enabled,
             "dns_proxy_port": self.dns_proxy_port,
             "bind_outbounds": self.bind_outbounds,

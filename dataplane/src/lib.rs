@@ -17,11 +17,13 @@ use ursa_proxy::program::Companion;
 use ursa_proxy::{ProxySpec, program};
 use ursa_runtime::{ExitStatus, version};
 
+mod cni;
 mod config;
 mod names;
 mod resource;
 mod transparent;
 
+pub use cni::{AgentArgs, AgentError};
 pub use config::{Config, RunArgs};
 pub use resource::Dataplane;
 pub use transparent::Redirection;
@@ -44,6 +46,8 @@ pub enum Command {
     /// Send this machine's traffic through its sidecar (Linux, root), or stop doing so
     #[command(subcommand)]
     TransparentProxy(ursa_redirect::Command),
+    /// Redirect the Pods of a Kubernetes node, for the CNI plugin; the chart ursa-zone runs it
+    CniAgent(AgentArgs),
     /// Print the version
     Version,
     /// Become Envoy, tied to the life of the process that asked for it
@@ -98,13 +102,22 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
                 .is_none_or(|proxy| proxy.ip_family_mode != IpFamilyMode::Ipv4),
         resolv_conf: config.resolv_conf.clone(),
     });
-    let companion = resolver.map(|settings| -> Companion { Box::new(|beside| names::start(settings, beside)) });
+    let awaited = config.cni_flags.clone().map(|flags| (spec.name.clone(), flags));
+    let companion: Companion = Box::new(|beside| {
+        if let Some((pod, flags)) = awaited {
+            cni::wait_for_redirection(&beside, pod, flags);
+        }
+        match resolver {
+            Some(settings) => names::start(settings, beside),
+            None => Box::pin(std::future::ready(Ok(()))),
+        }
+    });
     Ok(program::start_with(
         &config,
         config.proxy.clone(),
         spec,
         args.proxy.host(),
-        companion,
+        Some(companion),
     )?)
 }
 

@@ -13,6 +13,10 @@ fn main() -> ExitCode {
             Err(error) => error.into(),
         },
         Command::TransparentProxy(command) => return command.run(),
+        Command::CniAgent(args) => match args.run() {
+            Ok(status) => status.exit(),
+            Err(error) => error.into(),
+        },
         Command::Version => {
             println!("dataplane {}", ursa_runtime::version::TEXT);
             return ExitCode::SUCCESS;

@@ -1,0 +1,99 @@
+//! Keeps a sidecar unready until its Pod is redirected, and meanwhile tells the agent of the node how to redirect it.
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, SocketAddr};
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpStream, UnixListener};
+use tracing::{info, warn};
+use ursa_proxy::program::Beside;
+use ursa_redirect::Machine;
+use ursa_runtime::lease::{Deadline, within};
+use ursa_runtime::{CancellationToken, OnExit, heartbeat};
+
+use super::{Request, SIDECAR_SOCKET};
+
+/// The rules redirect the sidecar's connections to this address to its own resolver (`shared/redirect/src/ursa.nft`).
+const PROBE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(243, 255, 255, 254), 53);
+/// How often the sidecar probes while it waits, and how long each probe may take. It may not watch the rules, so it gets no event.
+const PROBE_EVERY: Duration = Duration::from_millis(200);
+/// When the sidecar warns that it still waits.
+const WARN_AFTER: Duration = Duration::from_secs(15);
+
+/// Keeps the proxy unready until its Pod is redirected. `flags` is the annotation `ursa.io/redirect`.
+pub(crate) fn wait_for_redirection(beside: &Beside, pod: String, flags: String) {
+    let not_ready = beside.not_ready("the agent of ursa-cni to redirect this Pod");
+    let request = Request {
+        pod,
+        flags,
+        nameservers: Machine::default().nameservers(),
+    };
+    beside.tasks.spawn("redirection", OnExit::Ignore, |cancel| async move {
+        if is_redirected().await || wait(&request, &cancel).await {
+            drop(not_ready);
+        }
+    });
+}
+
+/// Returns `true` when the Pod is redirected, and `false` if it is cancelled before.
+async fn wait(request: &Request, cancel: &CancellationToken) -> bool {
+    info!("this Pod started without the CNI plugin: waiting for the agent of its node");
+    let probing = async {
+        let mut ticker = heartbeat::every(PROBE_EVERY, cancel);
+        while ticker.tick().await {
+            if is_redirected().await {
+                info!("the agent has redirected this Pod");
+                return true;
+            }
+        }
+        false
+    };
+    let asking = async {
+        let warning = async {
+            Deadline::after(WARN_AFTER).passed().await;
+            warn!(
+                "this Pod is still not redirected. Read the log of the agent on its node: \
+                 kubectl get pods -A -o wide -l app.kubernetes.io/name=ursa-cni. If the CNI plugin was switched off, delete this Pod"
+            );
+        };
+        let answering = async {
+            if let Err(error) = answer_agent(request).await {
+                warn!(%error, "cannot tell the agent of ursa-cni how to redirect this Pod: delete the Pod");
+            }
+        };
+        tokio::join!(warning, answering);
+        std::future::pending().await
+    };
+    tokio::select! {
+        redirected = probing => redirected,
+        never = asking => never,
+    }
+}
+
+/// Gives the request to everybody who connects. It holds no secret.
+async fn answer_agent(request: &Request) -> io::Result<()> {
+    let text = serde_json::to_vec(request)?;
+    let listener = net::UnixListener::bind_addr(&SocketAddr::from_abstract_name(SIDECAR_SOCKET)?)?;
+    listener.set_nonblocking(true)?;
+    let listener = UnixListener::from_std(listener)?;
+    loop {
+        let (mut agent, _) = listener.accept().await?;
+        // The agent connects again if this fails.
+        let _ = within(WARN_AFTER, agent.write_all(&text)).await;
+    }
+}
+
+async fn is_redirected() -> bool {
+    // Without the route over loopback, the probe would leave the Pod.
+    if !Machine::default().routed().iter().any(|range| range.starts_with("243.")) {
+        return false;
+    }
+    match within(PROBE_EVERY, TcpStream::connect(PROBE)).await {
+        Ok(Ok(_)) => true,
+        // The rules have sent it to the resolver's port, and the resolver is switched off.
+        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
+}
