@@ -68,6 +68,7 @@ pub(super) async fn serve(client: &Client, config: &Config, address: String, pla
             image: config.sidecar_image.clone(),
             control_plane: address,
             spire: config.spire,
+            cni: config.cni,
             ca_pem: host.tls.ca_pem().to_owned(),
         },
         namespaces: Api::all(client.clone()),

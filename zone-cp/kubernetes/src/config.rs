@@ -22,6 +22,8 @@ pub struct Config {
     pub container_patches: Vec<String>,
     /// Whether sidecars get the socket of the SPIRE agent, unless their Pod says otherwise. Default false.
     pub spire: bool,
+    /// Whether the CNI plugin redirects Pods, instead of an init container. Default false.
+    pub cni: bool,
     /// Where the API server asks about objects and Pods.
     pub webhooks: Listen,
 }
@@ -37,6 +39,7 @@ impl Default for Config {
             sidecar_image: "localhost/ursa-proxy:".to_owned() + env!("CARGO_PKG_VERSION"),
             container_patches: Vec::new(),
             spire: false,
+            cni: false,
             webhooks: Listen::everywhere(5443),
         }
     }

@@ -59,6 +59,10 @@ const GATEWAYS: [&str; 3] = ["enabled", "true", "provided"];
 const SPIRE: &str = "k8s.kuma.io/spire-support";
 const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
 const SPIRE_FOLDER: &str = "/run/spire/sockets";
+/// Annotation for the CNI plugin: the flags that [`INIT`] would have, as a JSON list.
+const REDIRECT: &str = "ursa.io/redirect";
+/// The arguments of [`INIT`] before its flags.
+const INSTALL: [&str; 2] = ["transparent-proxy", "install"];
 
 /// What is the same for all Pods.
 #[derive(Clone, Debug)]
@@ -69,6 +73,8 @@ pub(super) struct Sidecar {
     pub(super) ca_pem: String,
     /// The default for [`SPIRE`].
     pub(super) spire: bool,
+    /// The CNI plugin redirects Pods, so they get no [`INIT`].
+    pub(super) cni: bool,
 }
 
 /// The changes that give a Pod its sidecar, as JSON Patch; `None`: it gets none.
@@ -153,9 +159,13 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     let mut run = run(mesh, sidecar, probe_port, &probes);
     let mut volumes = list("/spec/volumes");
     volumes.extend(spire_volume(pod, sidecar, &mut run)?);
+    if sidecar.cni {
+        wait_for_cni(pod, &mut run);
+    }
     patches::apply(&mut redirect, &patches.redirect)?;
     patches::apply(&mut run, &patches.sidecar)?;
-    before.splice(0..0, [redirect, run]);
+    let cni_flags = sidecar.cni.then(|| flags_of(&redirect));
+    before.splice(0..0, (!sidecar.cni).then_some(redirect).into_iter().chain([run]));
     volumes.push(json!({"name": "ursa-sidecar", "emptyDir": {"sizeLimit": "100Mi"}}));
     let token = json!({"serviceAccountToken": {"path": "token", "audience": AUDIENCE, "expirationSeconds": 3600}});
     volumes.push(json!({"name": "ursa-token", "projected": {"sources": [token]}}));
@@ -166,6 +176,9 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     };
     let first = containers.first().map(name).unwrap_or_default();
     let mut annotations = with("/metadata/annotations", &[(INJECTED, "true")]);
+    // A copy of another Pod's annotation must not make the plugin redirect this one.
+    annotations.remove(REDIRECT);
+    annotations.extend(cni_flags.map(|flags| (REDIRECT.to_owned(), flags)));
     annotations.entry("kubectl.kubernetes.io/default-container").or_insert(first.into());
     Ok(Some(json!([
         put("/metadata/annotations", annotations.into()),
@@ -174,6 +187,27 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
         put("/spec/initContainers", before.into()),
         put("/spec/containers", containers.into()),
     ])))
+}
+
+/// Makes the sidecar wait until the Pod is redirected, and fit for the Pod security level `restricted`.
+/// Source: <https://kubernetes.io/docs/concepts/security/pod-security-standards/#restricted>.
+fn wait_for_cni(pod: &Value, container: &mut Value) {
+    let field = format!("metadata.annotations['{REDIRECT}']");
+    let variable = json!({"name": "CNI_FLAGS", "valueFrom": {"fieldRef": {"fieldPath": field}}});
+    for (list, item) in [("env", variable), ("args", json!("--cni-flags=$(CNI_FLAGS)"))] {
+        if let Some(list) = container[list].as_array_mut() {
+            list.push(item);
+        }
+    }
+    if pod.pointer("/spec/securityContext/seccompProfile").is_none() {
+        container["securityContext"]["seccompProfile"] = json!({"type": "RuntimeDefault"});
+    }
+}
+
+/// The value of [`REDIRECT`] that does what this init container would do.
+fn flags_of(init: &Value) -> Value {
+    let flags: Value = init["args"].as_array().into_iter().flatten().skip(INSTALL.len()).cloned().collect();
+    flags.to_string().into()
 }
 
 /// If the Pod uses SPIRE: mounts the agent's socket in the sidecar's container, and returns the volume.
@@ -234,10 +268,17 @@ fn later(pod: &Value, mut containers: Vec<Value>, mut before: Vec<Value>) -> Res
         more.retain(|arg| !args.iter().any(|known| known == arg));
         args.extend(more.into_iter().map(Value::from));
     }
-    Ok(Some(json!([
+    let mut changes = vec![
         put("/spec/initContainers", before.into()),
-        put("/spec/containers", containers.into())
-    ])))
+        put("/spec/containers", containers.into()),
+    ];
+    let cni_flags = annotation(pod, REDIRECT).and_then(|flags| serde_json::from_str::<Vec<String>>(flags).ok());
+    if let Some(mut flags) = cni_flags.filter(|flags| !flags.contains(&excluded(port))) {
+        flags.push(excluded(port));
+        let path = format!("/metadata/annotations/{}", REDIRECT.replace('/', "~1"));
+        changes.push(put(&path, json!(flags).to_string().into()));
+    }
+    Ok(Some(changes.into()))
 }
 
 /// Arguments of the sidecar: the probes that it passes on.
@@ -301,9 +342,8 @@ pub(super) fn warnings(pod: &Value) -> Vec<String> {
 
 /// Redirects the Pod's connections, and ends.
 fn redirect(pod: &Value, sidecar: &Sidecar, not_redirected: &BTreeSet<u16>) -> Value {
-    let mut args: Vec<String> = ["transparent-proxy", "install", "--capture-all", "--redirect-ssh", "--redirect-dns"]
-        .map(String::from)
-        .into();
+    let always = INSTALL.into_iter().chain(["--capture-all", "--redirect-ssh", "--redirect-dns"]);
+    let mut args: Vec<String> = always.map(String::from).collect();
     args.push(format!("--kuma-dp-user={USER}"));
     args.extend(not_redirected.iter().copied().map(excluded));
     if annotation(pod, GATEWAY).is_some() {

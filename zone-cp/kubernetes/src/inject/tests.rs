@@ -6,6 +6,7 @@ fn sidecar() -> Sidecar {
         control_plane: "https://zone-cp.ursa-system.svc:5678".into(),
         ca_pem: "PEM".into(),
         spire: false,
+        cni: false,
     }
 }
 
@@ -191,4 +192,35 @@ fn the_socket_of_spire_is_mounted_by_the_chart_or_by_the_annotation() {
     assert_eq!(mounts(false, json!({SPIRE: "enabled"})), Ok(true));
     assert_eq!(mounts(true, json!({SPIRE: "false"})), Ok(false));
     assert!(mounts(true, json!({SPIRE: "maybe"})).unwrap_err().contains(SPIRE));
+}
+
+#[test]
+fn with_the_cni_plugin_the_flags_of_the_init_container_are_an_annotation() {
+    let annotations = json!({"traffic.kuma.io/exclude-outbound-ports": "443", REDIRECT: "[]"});
+    let pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": [{"name": "web"}]}});
+    let with_cni = Sidecar { cni: true, ..sidecar() };
+    let [with_init, with_plugin] =
+        [&sidecar(), &with_cni].map(|sidecar| patch(&pod, "default", sidecar, &Patches::default()).unwrap().unwrap());
+    assert_eq!(value(&with_init, "/metadata/annotations").get(REDIRECT), None);
+    let flags = value(&with_plugin, "/metadata/annotations")[REDIRECT].as_str().unwrap();
+    let flags: Vec<Value> = serde_json::from_str(flags).unwrap();
+    assert_eq!(flags, value(&with_init, "/spec/initContainers")[0]["args"].as_array().unwrap()[2..]);
+    let [only] = value(&with_plugin, "/spec/initContainers").as_array().unwrap().as_slice() else {
+        panic!("{with_plugin}")
+    };
+    assert!(only["args"].to_string().contains("--cni-flags=$(CNI_FLAGS)"));
+    assert_eq!(only["securityContext"]["seccompProfile"]["type"], "RuntimeDefault");
+
+    // Another webhook adds a container with a probe.
+    let added = json!({"name": "agent", "livenessProbe": {"tcpSocket": {"port": 81}}});
+    let pod = json!({
+        "metadata": {"annotations": value(&with_plugin, "/metadata/annotations")},
+        "spec": {"initContainers": [only], "containers": [added]},
+    });
+    let again = patch(&pod, "default", &with_cni, &Patches::default()).unwrap().unwrap();
+    let flags = value(&again, "/metadata/annotations/ursa.io~1redirect").as_str().unwrap();
+    assert!(
+        flags.ends_with(r#""--exclude-outbound-ports=443","--exclude-inbound-ports=9001"]"#),
+        "{flags}"
+    );
 }
