@@ -12,6 +12,10 @@ TARGET := $(or $(CARGO_TARGET_DIR),target)
 ENVOY_DIR := .env-tools/envoy
 envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 
+# The CNI plugin runs on the nodes of a cluster, whose C library is not known, so it is linked statically. Run it after other builds, which link
+# it dynamically.
+static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
+
 .PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
 
 help: ## this list
@@ -143,6 +147,7 @@ bench-start: prerequisites envoy ## how long an Envoy takes to start with 20, 20
 images vm-bundle: export URSA_COMMIT = $(if $(filter debug,$(PROFILE)),,$(shell git rev-parse --short=12 HEAD 2>/dev/null))
 images: envoy ## make container images without a container engine, in target/images: PREFIX=registry.example.com/ TAG=0.1.0 PROFILE=debug
 	$(CARGO) build --locked $(if $(filter debug,$(PROFILE)),,--release) --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
+	$(call static_plugin,$(if $(filter debug,$(PROFILE)),,--release))
 	@deploy/images/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/images "$(envoy_bin)"
 
 # IMAGE=registry.example.com/ursa:0.1.0 VALUES="--set storage.class=fast" KEEP=1
@@ -166,10 +171,11 @@ clusters: ## start two real Kubernetes clusters on this machine, without a conta
 clusters-down: ## end the clusters of make clusters
 	@$(BED)/down.sh 1 2
 
-test-kubernetes: envoy ## check both charts in the clusters of make clusters, which it starts and ends: CHECKS="global docs zone zones"
+test-kubernetes: envoy ## check both charts in the clusters of make clusters, which it starts and ends: CHECKS="global docs cni zone zones"
 	@.ci/prerequisites clusters
 	@$(BED)/build.sh
 	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin chaos
+	$(call static_plugin)
 	@$(if $(CHECKS),CHECKS="$(CHECKS)") $(BED)/test.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/test-kubernetes
 
 # KUBECONFIGS="one two" IMAGE=registry.example.com/ursa:0.1.0 SIDECAR=registry.example.com/ursa-proxy:0.1.0 SHELL_IMAGE=busybox:1
@@ -179,6 +185,7 @@ ifeq ($(KUBECONFIGS),)
 	@$(BED)/build.sh
 endif
 	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin echo-workload
+	$(call static_plugin)
 	@exec $(BED)/demo.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/demo-kubernetes
 
 # With METRICS="host:5680 host:5680", the programs of a mesh of yours; docs/operations.md says how to install both.

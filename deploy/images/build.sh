@@ -3,8 +3,10 @@
 #
 #   build.sh PROGRAMS OUT [ENVOY]
 #
-# In:    PROGRAMS, the folder with global-cp, zone-cp, dataplane and zone-ingress; ENVOY, its binary. nft and ip are taken from this machine.
-# Out:   OUT/ursa.tar: global-cp and zone-cp.  OUT/ursa-proxy.tar, if ENVOY is given: dataplane, zone-ingress, Envoy, and nft and ip, with which a Pod is redirected.
+# In:    PROGRAMS, the folder with global-cp, zone-cp, dataplane, zone-ingress and a static ursa-cni; ENVOY, its binary. nft and ip are taken from this
+#        machine.
+# Out:   OUT/ursa.tar: global-cp and zone-cp.  OUT/ursa-proxy.tar, if ENVOY is given: dataplane, zone-ingress, Envoy; and nft, ip and ursa-cni,
+#        with which a Pod is redirected.
 # Note:  PREFIX=registry.example.com/mesh/ is put in front of the names, TAG=0.1.0 behind them. Without a registry in front, a
 #        cluster would look for them on Docker Hub, so the default is localhost/. An image runs on machines with this one's
 #        architecture, and holds no shell: glibc, and what the programs need of it.
@@ -29,7 +31,8 @@ image() {
     [ -x "$program" ] || { echo "build.sh: there is no program $program" >&2; exit 1; }
     install -m 755 "$program" "$root/usr/bin/"
     strip --strip-debug "$root/usr/bin/$(basename "$program")" 2>/dev/null || true
-    { ldd "$program" || true; } | grep -o '/[^ :]* ' | while read -r library; do
+    # A static program has none.
+    { ldd "$program" | grep -o '/[^ :]* ' || true; } | while read -r library; do
       install -D -m 755 "$(readlink -f "$library")" "$root$library"
     done
   done
@@ -39,7 +42,11 @@ image() {
 
 image ursa 5679 "$programs"/{global-cp,zone-cp}
 if [ -n "$envoy" ]; then
+  if ldd "$programs/ursa-cni" 2>/dev/null | grep -q '=>'; then
+    echo "build.sh: $programs/ursa-cni is linked dynamically, and would not run on every node: use \`make images\`" >&2
+    exit 1
+  fi
   # Under its usual name, whatever the file is called here.
   ln -s "$(readlink -f "$envoy")" "$work/envoy"
-  image ursa-proxy 5678 "$programs"/{dataplane,zone-ingress} "$work/envoy" "$(command -v nft || echo /usr/sbin/nft)" "$(command -v ip || echo /usr/sbin/ip)"
+  image ursa-proxy 5678 "$programs"/{dataplane,zone-ingress,ursa-cni} "$work/envoy" "$(command -v nft || echo /usr/sbin/nft)" "$(command -v ip || echo /usr/sbin/ip)"
 fi

@@ -16,6 +16,20 @@ dataPlane:
     tag: ""                     # the chart's appVersion
   containerPatches: []          # names of ContainerPatches for all sidecars
 
+# The CNI plugin redirects Pods instead of an init container, so that they need no NET_ADMIN: docs/cni.md.
+cni:
+  enabled: false
+  platform: ""                  # gke, k3s or openshift: sets the next three values for that platform
+  # binDir: /opt/cni/bin        # the nodes' folder of CNI plugins
+  # netDir: /etc/cni/net.d      # the nodes' folder of network configurations
+  # chained: true               # false: no file of the nodes changes, and a Pod is redirected when its sidecar starts
+  confName: ""                  # the file in netDir that gets the plugin; by default the first one
+  namespace: kube-system        # where the agents run; it must allow the Pod security level `privileged`
+  nodeSelector: { kubernetes.io/os: linux }
+  resources:
+    requests: { cpu: 10m, memory: 32Mi }
+    limits: { memory: 256Mi }
+
 # The way into this cluster for other zones, and out of it to servers that are not in the mesh.
 ingress:
   enabled: true

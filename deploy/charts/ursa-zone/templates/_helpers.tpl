@@ -29,6 +29,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if (.Values.spire).enabled -}}
 {{- $_ := set $settings.kubernetes "spire" true -}}
 {{- end -}}
+{{- if (.Values.cni).enabled -}}
+{{- $_ := set $settings.kubernetes "cni" true -}}
+{{- end -}}
 {{- if .Values.join.existingSecret -}}
 {{- $_ := set $settings "global" (merge (dict "ca_file" "/join/ca.crt" "token_file" "/join/token") (default dict $settings.global)) -}}
 {{- end -}}
