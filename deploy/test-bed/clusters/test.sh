@@ -4,7 +4,7 @@
 #
 #   test.sh PROGRAMS ENVOY [OUT]        `make test-kubernetes` calls it
 #
-# In:    PROGRAMS, the folder with the programs of Ursa, chaos among them; what build.sh made. CHECKS="zone zones" leaves out global and docs.
+# In:    PROGRAMS, the folder with the programs of Ursa, chaos among them; what build.sh made. CHECKS="zone zones" leaves out the others.
 #        The check cert-manager runs only if CHECKS names it.
 # Out:   a line for each check; last line `N passed, N failed`. Exit 0 if nothing failed.
 # Note:  clusters that ran before go on, the others are taken down again. KEEP=1 leaves them, and what was installed.
@@ -14,7 +14,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 as_root "$@"
 programs=$1 envoy=$2 out=${3:-target/test-kubernetes}
 charts=$HERE/../../kubernetes
-: "${CHECKS:=global docs zone zones}"
+: "${CHECKS:=global docs cni zone zones}"
 mkdir -p "$out"
 
 started=() imports=()
@@ -52,6 +52,7 @@ export VALUES="--set storage.initOwner=true"
 global() { "$HERE/in.sh" 2 "$charts/check.sh" "$programs/chaos" "$out/global"; }
 docs() { "$HERE/in.sh" 2 "$charts/check-docs.sh" "$out/docs"; }
 zone() { STOP_API="pkill -STOP -f kube-apiserver" START_API="pkill -CONT -f kube-apiserver" "$HERE/in.sh" 1 "$charts/check-zone.sh" "$out/zone"; }
+cni() { KILL_AGENT="pkill -KILL -f ^dataplane.cni-agent" KILL_PODS="pkill -KILL -x pause|dataplane|zone-cp" "$HERE/in.sh" 2 "$charts/check-cni.sh" "$out/cni"; }
 cert-manager() { "$HERE/in.sh" 1 "$charts/check-cert-manager.sh" "$out/cert-manager"; }
 # The last one need not clean up in clusters that end with it.
 zones() { KEEP=${KEEP:-$([ ${#started[@]} != 2 ] || echo 1)} KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig" "$HERE/in.sh" lan "$charts/check-zones.sh" "$out/zones"; }
@@ -70,7 +71,7 @@ chosen() {
   local check
   for check; do [[ " $CHECKS " != *" $check "* ]] || run "$check" </dev/null; done
 }
-chosen global docs &
+chosen global docs cni &
 chosen zone cert-manager &
 wait
 chosen zones &
