@@ -66,10 +66,10 @@ phase() { [ "$(s get pod "$1" -o 'jsonpath={.status.phase}')" = "$2" ]; }
 all_succeeded() { s get pods -l group=many && [ "$(s get pods -l group=many --field-selector status.phase=Succeeded -o name | wc -l)" = "$PODS" ]; }
 never_restarted() { [ "$(s get pod "$1" -o 'jsonpath={.status.initContainerStatuses[*].restartCount}')" = 0 ]; }
 calls() { s exec client -- $call; }
-# manual N: runs the Nth `sh` block of the manual.
 manual() {
-  awk -v n="$1" '/^```/ { inside = $0 == "```sh" && ++block == n; next } inside' "$here/../../docs/cni.md" >"$out/block.sh"
-  [ -s "$out/block.sh" ] && (cd "$here/../.." && bash -e) <"$out/block.sh"
+  local commands
+  commands=$(cd "$here/../.." && sed -n '/^```sh/,/^```/{/^```/!p}' docs/cni.md)
+  [ "$commands" ] && (cd "$here/../.." && bash -ec "$commands")
 }
 
 helm install east "$here/../charts/ursa-zone" -n "$NAMESPACE" --create-namespace --wait \
@@ -97,7 +97,7 @@ spec: { selector: { meshService: { matchLabels: { k8s.kuma.io/namespace: shop } 
 YAML
 pod probe true >"$out/probe.yaml"
 check "without the plugin, a Pod gets kuma-init" has kuma-init s apply -f "$out/probe.yaml" --dry-run=server -o yaml
-check "the commands of the manual switch the plugin on" manual 1
+check "the commands of the manual switch the plugin on" manual
 check "  which is in the node's configuration" chained
 check "  and needs no library of the node" sh -c '! ldd /opt/cni/bin/ursa-cni | grep "=>" && /opt/cni/bin/ursa-cni'
 check "the level restricted takes a Pod with its sidecar" has ursa.io/redirect s apply -f "$out/probe.yaml" --dry-run=server -o yaml

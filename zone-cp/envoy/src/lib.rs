@@ -31,16 +31,15 @@ pub mod plan;
 mod policy;
 mod routes;
 mod shared_outbounds;
-mod shared_ports;
 mod tls;
 mod transparent;
 mod zone_egress;
 mod zone_ingress;
 
 pub use encode::{Encoder, tell_program};
+pub use outbound::CalledPort;
 pub use plan::Plan;
 pub use shared_outbounds::Outbounds;
-pub use shared_ports::CalledPort;
 pub use ursa_zone_xds::snapshot;
 
 use encode::ForAll;
@@ -160,7 +159,7 @@ struct Builder<'a> {
     /// Clusters of outbounds, and which of their destinations' services are their endpoints.
     eds_clusters: Vec<Arc<outbound::EdsCluster>>,
     /// Outbounds that other proxies have too. `None`: its outbounds go into its own plan.
-    ports: Option<Arc<shared_ports::Ports>>,
+    ports: Option<Arc<outbound::Ports>>,
     redirected: Redirected,
     /// Where calls to virtual IPs come from; `None`: nobody calls them.
     outbounds: Option<Source>,

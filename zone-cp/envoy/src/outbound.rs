@@ -28,10 +28,14 @@ use super::{
     },
     policy::{self, failover, load_balancing::locality::Order, tcp_route::Split},
     routes,
-    shared_ports::CalledPort,
     tls::{self, Upstream},
     transparent,
 };
+
+mod ports;
+
+pub use ports::CalledPort;
+pub(super) use ports::{Ports, SharedPorts};
 
 pub(super) fn build(builder: &mut Builder<'_>) {
     let networking = &builder.dataplane.spec.networking;
@@ -117,7 +121,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
 }
 
 /// What the listener for one port of a destination does, and its routes if it speaks HTTP. The clusters go into the plan.
-pub(super) fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name: &str) -> (Handler, Option<RouteConfig>) {
+fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name: &str) -> (Handler, Option<RouteConfig>) {
     let (destinations, matched) = (builder.destinations, builder.matched);
     let rules = |kind| matched.outbound.get(&kind).map(Arc::as_ref);
     for kind in [Kind::MeshHTTPRoute, Kind::MeshTCPRoute] {

@@ -16,10 +16,10 @@ use ursa_zone_world::world::World;
 
 use super::{
     endpoints::SharedEndpoints,
+    outbound::{CalledPort, SharedPorts},
     plan::Plan,
     policy::proxy_patch,
     shared_outbounds::SharedOutbounds,
-    shared_ports::{CalledPort, SharedPorts},
 };
 use crate::snapshot::{Fallbacks, Name, ProxySnapshot, Resources, XdsResource, XdsType};
 

@@ -12,21 +12,21 @@ use ursa_model::{Kri, ResourceKey, kind::mesh_service::Port};
 use ursa_policy::Backend;
 use ursa_zone_world::{changes::Topic, world::Stamp};
 
-use super::{
+use super::{EdsCluster, handler_to};
+use crate::{
     Builder, Encoder, Plan, Reads,
-    outbound::{self, EdsCluster},
     plan::{Cluster, RouteConfig, listener::Handler},
     shared_outbounds::{Caller, KEPT},
+    snapshot::{XdsResource, XdsType},
 };
-use crate::snapshot::{XdsResource, XdsType};
 
 /// The sets of one mesh, the one that was used last at the end.
 #[derive(Debug, Default)]
-pub(super) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
+pub(crate) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
 
 /// The ports that proxies with the same policies and identity call.
 #[derive(Debug)]
-pub(super) struct Ports {
+pub(crate) struct Ports {
     /// Of [`Topic::Everything`]. A set ends with it.
     stamp: Stamp,
     known: Mutex<HashMap<Kri, Arc<CalledPort>>>,
@@ -36,11 +36,11 @@ pub(super) struct Ports {
 #[derive(Debug)]
 pub struct CalledPort {
     /// The name of its routes, and of the first listener for it.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// What its listener does with connections.
     pub(super) handler: Handler,
-    pub(super) clusters: Vec<(String, Cluster)>,
-    pub(super) routes: Option<RouteConfig>,
+    pub(crate) clusters: Vec<(String, Cluster)>,
+    pub(crate) routes: Option<RouteConfig>,
     pub(super) warnings: Vec<String>,
     pub(super) eds_clusters: Vec<Arc<EdsCluster>>,
     /// The destination and its port. Two of them can have the same KRI.
@@ -110,7 +110,7 @@ impl CalledPort {
         };
         let name = kri.to_string();
         builder.reads.destination(backend.destination.resource());
-        let (handler, routes) = outbound::handler_to(&mut builder, backend, kri, &name);
+        let (handler, routes) = handler_to(&mut builder, backend, kri, &name);
         let stamped = |topic: Topic| {
             let stamp = proxy.mesh.stamp(&topic);
             (topic, stamp)
@@ -142,7 +142,7 @@ impl CalledPort {
     }
 
     /// Its clusters and routes, as Envoy gets them.
-    pub(super) fn encoded(&self, encoder: &Encoder) -> &[(XdsType, XdsResource)] {
+    pub(crate) fn encoded(&self, encoder: &Encoder) -> &[(XdsType, XdsResource)] {
         self.encoded.get_or_init(|| encoder.port(self))
     }
 }
