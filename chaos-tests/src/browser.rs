@@ -120,7 +120,9 @@ impl Tab {
     /// Replaces the text of the field at an XPath.
     pub async fn write(&self, path: &str, text: &str) -> anyhow::Result<()> {
         let element = self.element(path).await?;
-        self.call(&format!("element/{element}/clear"), json!({})).await?;
+        // Control-A, as a user would. WebDriver's `clear` sends no input event, so a page that renders before the first key gets its old text back.
+        // https://www.w3.org/TR/webdriver2/#element-clear
+        let text = format!("\u{E009}a\u{E000}\u{E017}{text}");
         self.call(&format!("element/{element}/value"), json!({"text": text}))
             .await
             .map(|_| ())
