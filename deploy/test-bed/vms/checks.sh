@@ -75,6 +75,8 @@ beside_apt() {
   local command
   on "$1" systemd-run -q --unit locker python3 -c "import fcntl, signal; f = open('$2', 'w'); fcntl.lockf(f, fcntl.LOCK_EX); signal.pause()"
   comes on "$1" sh -c "! python3 -c \"import fcntl; fcntl.lockf(open('$2', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)\" 2>/dev/null" >/dev/null
+  # The output of an earlier call must be gone before it is searched.
+  : >"$out/locked"
   "${@:3}" >"$out/locked" 2>&1 &
   command=$!
   comes grep -q "Waiting until another program" "$out/locked"
