@@ -61,10 +61,7 @@ s run client --image "$SHELL_IMAGE" --overrides '{"spec": {"terminationGracePeri
 check "Pods call each other" calls
 
 k apply -f - >/dev/null <<YAML
-apiVersion: kuma.io/v1alpha1
-kind: MeshTrafficPermission
-metadata: { name: all, labels: { kuma.io/mesh: default } }
-spec: { rules: [{ default: { allow: [{ spiffeID: { type: Prefix, value: "spiffe://default.east.mesh.local/" } }] } }] }
+$(allow_east)
 ---
 apiVersion: kuma.io/v1alpha1
 kind: MeshIdentity

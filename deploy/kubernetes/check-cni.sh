@@ -78,10 +78,7 @@ helm install east "$here/../charts/ursa-zone" -n "$NAMESPACE" --create-namespace
 kubectl create namespace shop >/dev/null
 kubectl label namespace shop kuma.io/sidecar-injection=enabled >/dev/null
 k apply -f - >/dev/null <<YAML
-apiVersion: kuma.io/v1alpha1
-kind: MeshTrafficPermission
-metadata: { name: all, labels: { kuma.io/mesh: default } }
-spec: { rules: [{ default: { allow: [{ spiffeID: { type: Prefix, value: "spiffe://default.east.mesh.local/" } }] } }] }
+$(allow_east)
 ---
 apiVersion: kuma.io/v1alpha1
 kind: MeshIdentity

@@ -52,6 +52,16 @@ spec:
 YAML
 }
 
+# allow_east: a permission for every caller in the zone east; for kubectl apply.
+allow_east() {
+  cat <<YAML
+apiVersion: kuma.io/v1alpha1
+kind: MeshTrafficPermission
+metadata: { name: all, labels: { kuma.io/mesh: default } }
+spec: { rules: [{ default: { allow: [{ spiffeID: { type: Prefix, value: "spiffe://default.east.mesh.local/" } }] } }] }
+YAML
+}
+
 result() {
   echo "$passed passed, $failed failed"
   [ "$failed" = 0 ]
