@@ -120,6 +120,7 @@ fn ask_until_answered(socket: &str, request: &Value, netns: &File, seconds: u64)
             Err(error) if retries > 0 && error.kind() != ErrorKind::WouldBlock => retries -= 1,
             answer => return answer,
         }
+        // Only after a failed attempt: a Unix socket gives no event when a listener appears.
         std::thread::sleep(Duration::from_secs(1) / ATTEMPTS_A_SECOND);
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! container runtime ──▶ ursa-cni ── socket of the node: the Pod's network namespace, a request ──▶ agent
-//! agent ── enters each Pod that it does not know, connects to @ursa-redirect ──▶ sidecar that waits ── the same request ──▶ agent
+//! agent ── enters each Pod once a second, connects to @ursa-redirect ──▶ sidecar that waits ── the same request ──▶ agent
 //! ```
 //! The first way is the usual one. The second repairs Pods that started without the plugin, and serves nodes where it cannot be chained.
 //!
-//! Invariants, which `deploy/kubernetes/check-cni.sh` shows:
+//! Invariants (`deploy/kubernetes/check-cni.sh` shows the first):
 //! - A sidecar is not ready before its Pod is redirected, so the application does not start before that either.
 //! - The agent never changes the network of its node, and never replaces the rules of a Pod.
 //! - The agent has no access to the API server.
