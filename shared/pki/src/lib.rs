@@ -11,6 +11,7 @@
 pub mod age;
 pub mod ca;
 pub mod node;
+pub mod server;
 pub mod spiffe;
 pub mod token;
 pub mod trust;
