@@ -21,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Largest document. Key sets have some KiB.
 const MAX_BYTES: usize = 1024 * 1024;
 const JSON: header::HeaderValue = header::HeaderValue::from_static("application/json");
+const FORM: header::HeaderValue = header::HeaderValue::from_static("application/x-www-form-urlencoded");
 
 /// Why there is no document.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,6 +70,15 @@ impl Web {
     pub async fn post(&self, address: &str, mut headers: HeaderMap, json: String) -> Result<(StatusCode, Bytes), Error> {
         headers.insert(header::CONTENT_TYPE, JSON);
         self.exchange(Method::POST, address, headers, json.into()).await
+    }
+
+    /// Sends a form that is URL-encoded already, and returns the answer whatever its status is.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub async fn post_form(&self, address: &str, form: String) -> Result<(StatusCode, Bytes), Error> {
+        let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, FORM)]);
+        self.exchange(Method::POST, address, headers, form.into()).await
     }
 
     async fn exchange(&self, method: Method, address: &str, mut headers: HeaderMap, body: Bytes) -> Result<(StatusCode, Bytes), Error> {
