@@ -1,0 +1,340 @@
+//! MeshGateway: the ports at which proxies take requests from outside of the mesh. MeshHTTPRoutes and MeshTCPRoutes say where the requests go.
+//!
+//! A kind of our own: Kuma 3 has none, and that of Kuma 2 selects by tags. Listeners follow the Gateway API (`apis/v1/gateway_types.go`).
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    Kind, Spec,
+    common::{SecureDataSource, TargetKind, TargetRef, validate_len, validate_port, validate_target_ref},
+};
+use crate::{hostname, labels, name::is_address, name::is_dns1123_subdomain, validate::Violations};
+
+/// Twice the Gateway API's limit.
+pub const MAX_LISTENERS: usize = 128;
+/// Most certificates of a listener; the Gateway API's limit.
+const MAX_CERTIFICATES: usize = 64;
+/// Most backends, and most endpoints of one.
+const MAX_BACKENDS: usize = 4096;
+const MAX_TRUSTED_HOPS: u32 = 16;
+
+/// Label of a route: of routes that match a request equally well, the one with the smallest value counts. A zone writes the age of a route of the
+/// Gateway API there.
+pub const ROUTE_ORDER: &str = "ursa.io/route-order";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MeshGateway {
+    /// The proxies of one workload. Their Dataplanes have `networking.gateway`.
+    pub target_ref: TargetRef,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_address: Option<ClientAddress>,
+    /// Listen at every address of the machine, instead of the Dataplane's address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_addresses: bool,
+    #[serde(default)]
+    pub listeners: Vec<Listener>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<GatewayBackend>,
+}
+
+/// How the gateway learns the address of a client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ClientAddress {
+    pub from: AddressSource,
+    /// With `XForwardedFor`: the number of proxies in front of the gateway that append to that header. Default 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trusted_hops: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AddressSource {
+    #[default]
+    Connection,
+    ProxyProtocol,
+    XForwardedFor,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listener {
+    /// Routes and policies select the listener by this name, as `sectionName`.
+    pub name: String,
+    pub port: u32,
+    pub protocol: Protocol,
+    /// A host name, or `*.` and a domain. Absent: every host that no other listener of the port has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Tls>,
+    /// Also take HTTP/3, at the same port of UDP.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub http3: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Protocol {
+    Http,
+    Https,
+    /// Connections are routed by their server name. With certificates TLS ends at the gateway; without them it passes through.
+    Tls,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tls {
+    /// Each Secret has a certificate, the chain above it and its key, in PEM.
+    #[serde(default)]
+    pub certificates: Vec<SecureDataSource>,
+}
+
+/// Servers without a sidecar, which the gateway calls directly and without TLS. A route names one by `kind: GatewayBackend` and `sectionName`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatewayBackend {
+    pub name: String,
+    /// The servers speak HTTP/2, as those of gRPC do. Default: HTTP/1.1.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub http2: bool,
+    #[serde(default)]
+    pub endpoints: Vec<Endpoint>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Endpoint {
+    /// IP address or DNS name.
+    pub address: String,
+    pub port: u32,
+}
+
+impl MeshGateway {
+    /// The workload whose proxies are this gateway.
+    pub fn workload(&self) -> Option<&str> {
+        self.target_ref.labels.as_ref()?.get(labels::WORKLOAD).map(String::as_str)
+    }
+}
+
+impl ClientAddress {
+    /// How many entries at the end of `x-forwarded-for` come from trusted proxies.
+    pub fn hops(self) -> u32 {
+        match self.from {
+            AddressSource::XForwardedFor => self.trusted_hops.unwrap_or(1),
+            AddressSource::Connection | AddressSource::ProxyProtocol => 0,
+        }
+    }
+
+    pub fn validate(self, at: &str, out: &mut Violations) {
+        match self.trusted_hops {
+            Some(_) if self.from != AddressSource::XForwardedFor => {
+                out.add(format!("{at}.trustedHops"), "is only for from: XForwardedFor");
+            }
+            Some(hops) if !(1..=MAX_TRUSTED_HOPS).contains(&hops) => {
+                out.add(format!("{at}.trustedHops"), format!("must be in the range [1, {MAX_TRUSTED_HOPS}]"));
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Listener {
+    /// Its host name as a pattern of [`hostname`].
+    pub fn host(&self) -> &str {
+        self.hostname.as_deref().unwrap_or(hostname::ANY)
+    }
+
+    /// Names of the Secrets with its certificates.
+    pub fn secrets(&self) -> impl Iterator<Item = &str> {
+        let sources = self.tls.iter().flat_map(|tls| &tls.certificates);
+        sources.filter_map(SecureDataSource::secret_name)
+    }
+
+    fn validate(&self, at: &str, out: &mut Violations) {
+        if !is_dns1123_subdomain(&self.name) {
+            out.add(
+                format!("{at}.name"),
+                "must be lower case letters, digits, '-' and '.', such as https",
+            );
+        }
+        validate_port(&format!("{at}.port"), self.port, out);
+        if let Some(name) = &self.hostname {
+            hostname::validate(&format!("{at}.hostname"), name, out);
+        }
+        let certificates = self.tls.as_ref().map_or(&[][..], |tls| &tls.certificates);
+        let list = format!("{at}.tls.certificates");
+        match self.protocol {
+            Protocol::Http if self.tls.is_some() => out.add(format!("{at}.tls"), "is not for protocol HTTP: write protocol HTTPS"),
+            Protocol::Https if certificates.is_empty() => out.add(&list, "must name a Secret with the certificate and its key"),
+            _ => {}
+        }
+        validate_len(&list, certificates, MAX_CERTIFICATES, out);
+        for (i, certificate) in certificates.iter().enumerate() {
+            certificate.validate_secret(&format!("{list}[{i}]"), out);
+        }
+        if self.http3 && self.protocol != Protocol::Https {
+            out.add(format!("{at}.http3"), "is only for protocol HTTPS");
+        }
+    }
+
+    /// Why it cannot share its port with another listener.
+    pub fn conflict(&self, other: &Self) -> Option<Conflict> {
+        if self.port != other.port {
+            None
+        } else if (self.protocol == Protocol::Http) != (other.protocol == Protocol::Http) {
+            Some(Conflict::Protocol)
+        } else {
+            (self.hostname == other.hostname).then_some(Conflict::Hostname)
+        }
+    }
+}
+
+/// Why a connection to a port could be for either of two listeners.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// One expects TLS, and the other does not.
+    Protocol,
+    Hostname,
+}
+
+impl GatewayBackend {
+    fn validate(&self, at: &str, out: &mut Violations) {
+        // A dot would end the name in the proxy's statistics.
+        if !is_dns1123_subdomain(&self.name) || self.name.contains('.') {
+            out.add(format!("{at}.name"), "must be lower case letters, digits and '-'");
+        }
+        validate_len(&format!("{at}.endpoints"), &self.endpoints, MAX_BACKENDS, out);
+        for (i, endpoint) in self.endpoints.iter().enumerate() {
+            validate_port(&format!("{at}.endpoints[{i}].port"), endpoint.port, out);
+            if !is_address(&endpoint.address) || endpoint.address.parse::<IpAddr>().is_ok_and(|ip| ip.is_multicast()) {
+                out.add(
+                    format!("{at}.endpoints[{i}].address"),
+                    "must be the IP address or DNS name of a server",
+                );
+            }
+        }
+    }
+}
+
+impl Spec for MeshGateway {
+    fn validate(&self, out: &mut Violations) {
+        validate_target_ref("targetRef", &self.target_ref, &[TargetKind::Dataplane], false, out);
+        if self.target_ref.kind == TargetKind::Dataplane && self.workload().is_none_or(str::is_empty) {
+            let why = "must have kuma.io/workload: only proxies with a token for that workload get the private keys";
+            out.add("targetRef.labels", why);
+        }
+        if let Some(address) = self.client_address {
+            address.validate("clientAddress", out);
+        }
+        validate_len("listeners", &self.listeners, MAX_LISTENERS, out);
+        for (i, listener) in self.listeners.iter().enumerate().take(MAX_LISTENERS) {
+            let at = format!("listeners[{i}]");
+            listener.validate(&at, out);
+            let earlier = || self.listeners.iter().take(i);
+            if earlier().any(|other| other.name == listener.name) {
+                out.add(format!("{at}.name"), "is the name of another listener");
+            }
+            match earlier().find_map(|other| Some((listener.conflict(other)?, &other.name))) {
+                Some((Conflict::Protocol, other)) => {
+                    out.add(
+                        format!("{at}.port"),
+                        format!("is the port of listener {other}: HTTP and TLS need different ports"),
+                    );
+                }
+                Some((Conflict::Hostname, other)) => {
+                    out.add(
+                        format!("{at}.hostname"),
+                        format!("must differ from that of listener {other}, which has the same port"),
+                    );
+                }
+                None => {}
+            }
+        }
+        validate_len("backends", &self.backends, MAX_BACKENDS, out);
+        let mut names = BTreeSet::new();
+        for (i, backend) in self.backends.iter().enumerate() {
+            backend.validate(&format!("backends[{i}]"), out);
+            if !names.insert(&backend.name) {
+                out.add(format!("backends[{i}].name"), "is the name of another backend");
+            }
+        }
+    }
+}
+
+/// Whether a resource is a route for a gateway. Kuma and earlier versions of Ursa cannot read it.
+pub fn is_gateway_route(kind: Kind, spec: &Value) -> bool {
+    let items = spec.get("to").and_then(Value::as_array).into_iter().flatten();
+    let mut targets = items.filter_map(|item| item.pointer("/targetRef/kind"));
+    matches!(kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute) && targets.any(|target| target == TargetKind::MeshGateway.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn gateway() -> Value {
+        let tls = json!({"certificates": [{"type": "Secret", "secretRef": {"kind": "Secret", "name": "shop"}}]});
+        json!({
+            "targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "edge"}},
+            "clientAddress": {"from": "XForwardedFor", "trustedHops": 2},
+            "allAddresses": true,
+            "listeners": [
+                {"name": "http", "port": 80, "protocol": "HTTP"},
+                {"name": "shop", "port": 443, "protocol": "HTTPS", "hostname": "*.shop.test", "tls": tls, "http3": true},
+                {"name": "db", "port": 443, "protocol": "TLS", "hostname": "db.test"},
+            ],
+            "backends": [{"name": "old", "http2": true, "endpoints": [{"address": "old.test", "port": 80}]}],
+        })
+    }
+
+    #[test]
+    fn every_field_survives() {
+        assert_eq!(Kind::MeshGateway.written(&gateway()).unwrap().spec, gateway());
+    }
+
+    #[test]
+    fn bad_ones_name_their_field() {
+        let inline = json!({"type": "InsecureInline", "insecureInline": {"value": "key"}});
+        for (pointer, value, field) in [
+            ("/targetRef/labels", json!({"app": "edge"}), "targetRef.labels"),
+            ("/clientAddress/from", json!("ProxyProtocol"), "clientAddress.trustedHops"),
+            ("/clientAddress/trustedHops", json!(0), "clientAddress.trustedHops"),
+            ("/listeners/1/name", json!("http"), "listeners[1].name"),
+            ("/listeners/1/port", json!(80), "listeners[1].port"),
+            ("/listeners/1/hostname", json!("shop.*"), "listeners[1].hostname"),
+            ("/listeners/1/protocol", json!("TLS"), "listeners[1].http3"),
+            ("/listeners/1/tls", json!({}), "listeners[1].tls.certificates"),
+            ("/listeners/1/tls/certificates/0", inline, "listeners[1].tls.certificates[0].type"),
+            ("/listeners/2/hostname", json!("*.shop.test"), "listeners[2].hostname"),
+            ("/backends/0/name", json!("a.b"), "backends[0].name"),
+            (
+                "/backends/0/endpoints/0/address",
+                json!("0.0.0.0"),
+                "backends[0].endpoints[0].address",
+            ),
+        ] {
+            let mut spec = gateway();
+            *spec.pointer_mut(pointer).unwrap() = value;
+            let found = Kind::MeshGateway.written(&spec).unwrap_err();
+            assert_eq!(found.0.iter().map(|v| v.field.as_str()).collect::<Vec<_>>(), [field], "{pointer}");
+        }
+    }
+
+    #[test]
+    fn what_only_a_gateway_does_is_refused_in_routes_to_services() {
+        let route = |kind: &str| {
+            let cors = json!({"type": "CORS", "cors": {"allowOrigins": ["https://*.shop.test"]}});
+            let backend = json!({"kind": "GatewayBackend", "sectionName": "old"});
+            let conf = json!({"filters": [cors], "backendRefs": [backend], "maxRequestBytes": 10, "requestTimeout": "1s"});
+            json!({"to": [{"targetRef": {"kind": kind, "labels": {"a": "b"}}, "hostnames": ["*.test"], "rules": [{"matches": [{}], "default": conf}]}]})
+        };
+        assert!(Kind::MeshHTTPRoute.written(&route("MeshGateway")).is_ok());
+        assert!(is_gateway_route(Kind::MeshHTTPRoute, &route("MeshGateway")));
+        assert!(!is_gateway_route(Kind::MeshHTTPRoute, &route("MeshService")));
+        let found = Kind::MeshHTTPRoute.written(&route("MeshService")).unwrap_err();
+        let fields: Vec<&str> = found.0.iter().filter_map(|v| v.field.rsplit('.').next()).collect();
+        assert_eq!(fields, ["hostnames", "maxRequestBytes", "requestTimeout", "type", "kind"]);
+    }
+}
