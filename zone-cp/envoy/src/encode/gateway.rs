@@ -1,0 +1,138 @@
+//! What a gateway's listeners have beyond those of a sidecar.
+//! Source: Envoy, "Configuring Envoy as an edge proxy", <https://www.envoyproxy.io/docs/envoy/latest/configuration/best_practices/edge>.
+
+use std::time::Duration;
+
+use envoy_types::{
+    pb::envoy::{
+        config::{
+            core::v3::{
+                Http2ProtocolOptions, Http3ProtocolOptions, HttpProtocolOptions, TransportSocket, address::Address,
+                http_protocol_options::HeadersWithUnderscoresAction, socket_address::Protocol, transport_socket,
+            },
+            listener::v3::{Listener, ListenerFilter, QuicProtocolOptions, UdpListenerConfig, listener_filter},
+        },
+        extensions::{
+            filters::{
+                listener::proxy_protocol::v3::ProxyProtocol,
+                network::http_connection_manager::v3::{
+                    HttpConnectionManager,
+                    http_connection_manager::{CodecType, PathWithEscapedSlashesAction, ServerHeaderTransformation},
+                },
+            },
+            transport_sockets::{
+                quic::v3::QuicDownstreamTransport,
+                tls::v3::{CommonTlsContext, DownstreamTlsContext},
+            },
+        },
+    },
+    util::pack_any,
+};
+
+use super::common::{boolean, duration, sds, uint};
+use crate::plan::gateway::{Carried, PublicHttp, PublicTls, Transport};
+
+/// What one connection may make Envoy hold, in bytes.
+const CONNECTION_BUFFER: u32 = 32 * 1024;
+const STREAM_WINDOW: u32 = 64 * 1024;
+const CONNECTION_WINDOW: u32 = 1024 * 1024;
+const MAX_STREAMS: u32 = 100;
+/// For the handshake of TLS, and for the headers of a request unless a MeshTimeout says otherwise.
+const SLOW_CLIENT: Duration = Duration::from_secs(10);
+const IDLE_CONNECTION: Duration = Duration::from_secs(3600);
+
+pub(super) fn listener(mut message: Listener, transport: Transport) -> Listener {
+    message.per_connection_buffer_limit_bytes = Some(uint(CONNECTION_BUFFER));
+    if transport == Transport::Quic {
+        if let Some(Address::SocketAddress(socket)) = message.address.as_mut().and_then(|address| address.address.as_mut()) {
+            socket.protocol = Protocol::Udp.into();
+        }
+        // Each of Envoy's workers needs a socket of its own for UDP.
+        message.enable_reuse_port = Some(boolean(true));
+        message.udp_listener_config = Some(UdpListenerConfig {
+            quic_options: Some(QuicProtocolOptions::default()),
+            ..UdpListenerConfig::default()
+        });
+        for matching in message
+            .filter_chains
+            .iter_mut()
+            .filter_map(|chain| chain.filter_chain_match.as_mut())
+        {
+            matching.transport_protocol.clear();
+        }
+        return message;
+    }
+    for chain in message.filter_chains.iter_mut().filter(|chain| chain.transport_socket.is_some()) {
+        chain.transport_socket_connect_timeout = Some(duration(SLOW_CLIENT));
+    }
+    if transport == Transport::ProxyProtocol {
+        let filter = ListenerFilter {
+            name: "envoy.filters.listener.proxy_protocol".into(),
+            config_type: Some(listener_filter::ConfigType::TypedConfig(pack_any(ProxyProtocol::default()))),
+            ..ListenerFilter::default()
+        };
+        message.listener_filters.insert(0, filter);
+    }
+    message
+}
+
+pub(super) fn tls(plan: &PublicTls) -> TransportSocket {
+    let offered: &[&str] = if plan.carries == Carried::Http { &["h2", "http/1.1"] } else { &[] };
+    let context = DownstreamTlsContext {
+        common_tls_context: Some(CommonTlsContext {
+            tls_certificate_sds_secret_configs: plan.certificates.iter().map(|name| sds(name)).collect(),
+            alpn_protocols: offered.iter().map(|protocol| (*protocol).to_owned()).collect(),
+            ..CommonTlsContext::default()
+        }),
+        ..DownstreamTlsContext::default()
+    };
+    let (name, config) = match plan.carries {
+        Carried::Bytes | Carried::Http => ("envoy.transport_sockets.tls", pack_any(context)),
+        Carried::Http3 => {
+            let quic = QuicDownstreamTransport {
+                downstream_tls_context: Some(context),
+                // An attacker can send early data a second time.
+                enable_early_data: Some(boolean(false)),
+                ..QuicDownstreamTransport::default()
+            };
+            ("envoy.transport_sockets.quic", pack_any(quic))
+        }
+    };
+    TransportSocket {
+        name: name.into(),
+        config_type: Some(transport_socket::ConfigType::TypedConfig(config)),
+    }
+}
+
+pub(super) fn manager(message: HttpConnectionManager, plan: &PublicHttp) -> HttpConnectionManager {
+    let escaped_slashes = match message.path_with_escaped_slashes_action() {
+        PathWithEscapedSlashesAction::RejectRequest => PathWithEscapedSlashesAction::RejectRequest,
+        _ => PathWithEscapedSlashesAction::UnescapeAndRedirect,
+    };
+    HttpConnectionManager {
+        codec_type: if plan.http3 { CodecType::Http3 } else { CodecType::Auto }.into(),
+        http3_protocol_options: plan.http3.then(Http3ProtocolOptions::default),
+        use_remote_address: Some(boolean(true)),
+        xff_num_trusted_hops: plan.trusted_hops,
+        normalize_path: Some(boolean(true)),
+        merge_slashes: true,
+        path_with_escaped_slashes_action: escaped_slashes.into(),
+        strip_trailing_host_dot: true,
+        server_header_transformation: ServerHeaderTransformation::PassThrough.into(),
+        request_headers_timeout: message.request_headers_timeout.or(Some(duration(SLOW_CLIENT))),
+        common_http_protocol_options: Some(HttpProtocolOptions {
+            idle_timeout: Some(duration(IDLE_CONNECTION)),
+            // CGI, WSGI and PHP read `x_user` as `x-user`.
+            headers_with_underscores_action: HeadersWithUnderscoresAction::DropHeader.into(),
+            ..HttpProtocolOptions::default()
+        }),
+        // Without `allow_connect`, browsers open WebSockets by HTTP/1.1. By HTTP/2 they send no `sec-websocket-key`, which services need.
+        http2_protocol_options: Some(Http2ProtocolOptions {
+            max_concurrent_streams: Some(uint(MAX_STREAMS)),
+            initial_stream_window_size: Some(uint(STREAM_WINDOW)),
+            initial_connection_window_size: Some(uint(CONNECTION_WINDOW)),
+            ..Http2ProtocolOptions::default()
+        }),
+        ..message
+    }
+}

@@ -1,0 +1,93 @@
+//! Filters that only the routes of a gateway have: CORS, and the limit of a body's size.
+//! Source: Envoy, `extensions/filters/http/{cors,filter_chain,body_size_limit}/v3`.
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::core::v3::TypedExtensionConfig,
+            extensions::filters::http::{
+                body_size_limit::v3::BodySizeLimit,
+                cors::v3::{Cors as CorsFilter, CorsPolicy},
+                filter_chain::v3::{FilterChain, FilterChainConfig, FilterChainConfigPerRoute},
+            },
+        },
+        google::protobuf::{Any, UInt64Value},
+    },
+    util::pack_any,
+};
+use ursa_model::kind::mesh_http_route::{
+    FilterType, RuleConf,
+    cors::{ALL, Cors, Origin},
+};
+
+use crate::{
+    encode::{boolean, text},
+    plan::{Extension, TextMatch},
+};
+
+const CORS: &str = "envoy.filters.http.cors";
+/// A route cannot configure `body_size_limit` itself, but can bring it along inside of this filter.
+const CHAIN: &str = "envoy.filters.http.filter_chain";
+/// Seconds; the Gateway API's default.
+const MAX_AGE: u32 = 5;
+
+/// They are switched off until a route configures them. CORS comes first, so that browsers can read a refusal by another filter.
+pub(super) fn of_listener() -> [Extension; 2] {
+    [
+        Extension::new(CORS, (), |()| pack_any(CorsFilter {})),
+        Extension::new(CHAIN, (), |()| pack_any(FilterChainConfig::default())),
+    ]
+}
+
+pub(super) fn of_rule(conf: &RuleConf) -> Vec<Extension> {
+    let filters = conf.filters.iter().flatten().filter(|filter| filter.kind == FilterType::Cors);
+    let cors = filters.filter_map(|filter| filter.cors.clone()).take(1);
+    let size = conf.max_request_bytes.map(|bytes| Extension::new(CHAIN, bytes, body_limit));
+    cors.map(|conf| Extension::new(CORS, conf, cors_policy)).chain(size).collect()
+}
+
+fn body_limit(bytes: &u64) -> Any {
+    let limit = TypedExtensionConfig {
+        name: "envoy.filters.http.body_size_limit".into(),
+        typed_config: Some(pack_any(BodySizeLimit {
+            max_request_bytes: Some(UInt64Value { value: *bytes }),
+        })),
+    };
+    pack_any(FilterChainConfigPerRoute {
+        filter_chain: Some(FilterChain { filters: vec![limit] }),
+    })
+}
+
+fn cors_policy(conf: &Cors) -> Any {
+    // For a `*` alone, Envoy repeats the method or headers that the browser asks for.
+    let list = |items: &[String]| {
+        if items.iter().any(|item| item == ALL) {
+            ALL.to_owned()
+        } else {
+            items.join(", ")
+        }
+    };
+    let origins = conf.allow_origins.iter().filter_map(|origin| origin_pattern(origin));
+    pack_any(CorsPolicy {
+        allow_origin_string_match: origins.map(|pattern| text(&TextMatch::Regex(pattern))).collect(),
+        allow_methods: list(&conf.allow_methods),
+        allow_headers: list(&conf.allow_headers),
+        expose_headers: list(&conf.expose_headers),
+        max_age: conf.max_age.unwrap_or(MAX_AGE).to_string(),
+        allow_credentials: Some(boolean(conf.allow_credentials)),
+        forward_not_matching_preflights: Some(boolean(false)),
+        ..CorsPolicy::default()
+    })
+}
+
+fn origin_pattern(origin: &str) -> Option<String> {
+    if origin == ALL {
+        return Some(".*".into());
+    }
+    let Origin { scheme, host, port } = Origin::parse(origin)?;
+    let host = host.replace('.', r"\.").replace('*', "[a-z0-9.-]+");
+    Some(format!(
+        "(?i){scheme}://{host}{}",
+        port.map(|port| format!(":{port}")).unwrap_or_default()
+    ))
+}

@@ -1,0 +1,72 @@
+//! The filter chains of a gateway's listener of protocol TLS: one for each server name that a MeshTCPRoute has.
+
+use std::collections::BTreeMap;
+
+use ursa_model::{
+    Kind, hostname,
+    kind::{mesh_gateway::Listener, mesh_tcp_route::Rule},
+};
+
+use super::{Port, backends::Backends, for_host, routes::rules, with_policies};
+use crate::{
+    Builder, outbound,
+    plan::listener::{FilterChain, Handler, TcpProxy},
+    policy::{jwt, tcp_route::Split},
+};
+
+pub(super) fn chains(
+    builder: &mut Builder<'_>,
+    backends: &mut Backends<'_>,
+    port: &Port<'_>,
+    listener: &Listener,
+    name: &str,
+) -> Vec<FilterChain> {
+    let mut inbound = with_policies(builder, listener, name);
+    for problem in jwt::require(builder.matched, &builder.mesh.key_sets, &listener.name, &mut inbound) {
+        builder.plan.warn(problem);
+    }
+    let Handler::Tcp(template) = &inbound.chain.handler else {
+        return Vec::new();
+    };
+    let rules = rules::<Rule>(builder.matched, Kind::MeshTCPRoute, port, listener);
+    let mut named = Vec::new();
+    for (rule, origin) in &rules {
+        named.extend(
+            rule.hosts(port, listener)
+                .into_iter()
+                .map(|(own, host)| (own, host, &rule.rule, *origin)),
+        );
+    }
+    // The rule with the more specific host name counts, and then the more important one.
+    named.sort_by_key(|(own, ..)| hostname::precedence(own));
+    let mut splits = BTreeMap::new();
+    for (_, host, rule, origin) in named {
+        let wanted = rule.default.backend_refs.as_deref().unwrap_or_default();
+        splits
+            .entry(host)
+            .or_insert_with(|| Split::of(wanted, |backend| backends.cluster(builder, backend, &origin.policy)));
+    }
+    // Without this, a less specific listener of the port would get the connections that no route takes.
+    if port
+        .listeners
+        .iter()
+        .any(|other| other.name != listener.name && hostname::covers(other.host(), listener.host()))
+    {
+        splits.entry(listener.host()).or_insert_with(|| Split::of(&[], |_| None));
+    }
+    let chain = |(host, split): (&str, Split)| {
+        let handler = Handler::Tcp(TcpProxy {
+            targets: outbound::tcp_targets(&mut builder.plan, &split),
+            ..template.clone()
+        });
+        for_host(
+            FilterChain {
+                handler,
+                ..inbound.chain.clone()
+            },
+            &format!("{name}_{host}"),
+            host,
+        )
+    };
+    splits.into_iter().map(chain).collect()
+}

@@ -1,0 +1,56 @@
+//! What the listeners and routes of a gateway have beyond those of a sidecar. Their clients are not of the mesh, and are not trusted.
+
+use serde::Serialize;
+
+use super::{
+    Extension,
+    route::{HeaderEdits, Route},
+};
+
+/// How a listener takes connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Transport {
+    Tcp,
+    /// Each connection begins with the client's address.
+    ProxyProtocol,
+    /// Over UDP, for HTTP/3.
+    Quic,
+}
+
+/// TLS that asks for no client certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PublicTls {
+    /// Names of secrets; never empty.
+    pub certificates: Vec<String>,
+    pub carries: Carried,
+}
+
+/// What is spoken inside of TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Carried {
+    Bytes,
+    Http,
+    Http3,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct PublicHttp {
+    /// Entries at the end of `x-forwarded-for` that trusted proxies wrote.
+    pub trusted_hops: u32,
+    pub http3: bool,
+    /// Filters by their own names, switched off. Listeners of HTTP share a port, so each has its own, which its hosts switch on.
+    pub guards: Vec<(String, Extension)>,
+}
+
+/// The routes for one host name or wildcard.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct VirtualHost {
+    pub domain: String,
+    pub routes: Vec<Route>,
+    /// Configurations of filters for all of its routes together.
+    pub filters: Vec<Extension>,
+    /// Names of the [`PublicHttp::guards`] that its requests pass.
+    pub guards: Vec<String>,
+    pub request_headers: HeaderEdits,
+    pub response_headers: HeaderEdits,
+}
