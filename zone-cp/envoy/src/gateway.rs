@@ -1,0 +1,231 @@
+//! Listeners of a gateway, which take connections from outside of the mesh. A MeshGateway's listeners with one port become one listener of Envoy.
+//! Each listener with TLS is a filter chain of its own, so a new host name closes no connection of another.
+//! Invariant: private keys and client secrets go only to a proxy whose token is bound to the gateway's workload.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+use ursa_model::{
+    hostname,
+    kind::mesh_gateway::{AddressSource, Listener as ModelListener, MeshGateway, Protocol},
+};
+use ursa_policy::Parsed;
+use ursa_zone_world::phase;
+
+use self::backends::Backends;
+use super::{
+    Builder, CONNECT_TIMEOUT, endpoints,
+    inbound::{self, HttpProtocol, Way},
+    names, outbound,
+    plan::{
+        Cluster, Listener, Secret, Socket,
+        cluster::Members,
+        gateway::{Carried, PublicTls, Transport},
+        listener::{Direction, FilterChain, Handler, Source},
+    },
+    policy,
+};
+
+mod backends;
+mod filters;
+mod http;
+mod login;
+mod routes;
+mod tls;
+
+/// The listeners of one port, the most specific host name first.
+struct Port<'a> {
+    gateway: &'a Parsed<MeshGateway>,
+    number: u16,
+    listeners: Vec<&'a ModelListener>,
+}
+
+impl Port<'_> {
+    /// Whether requests for a host belong to this listener, and not to a more specific one.
+    fn belongs_to(&self, host: &str, listener: &ModelListener) -> bool {
+        let first = self.listeners.iter().find(|other| hostname::covers(other.host(), host));
+        first.is_some_and(|first| first.name == listener.name)
+    }
+}
+
+pub(super) fn build(builder: &mut Builder<'_>) {
+    let Some(gateway) = &builder.matched.gateway else { return };
+    let Some(own) = builder.mesh.ip(&builder.dataplane.spec.networking.address) else {
+        let why = endpoints::unresolved(builder.dataplane);
+        builder.plan.warn(format!("its gateway does not listen: {why}"));
+        return;
+    };
+    let ip = match own {
+        IpAddr::V4(_) if gateway.spec.all_addresses => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) if gateway.spec.all_addresses => Ipv6Addr::UNSPECIFIED.into(),
+        own => own,
+    };
+    let mut ports: BTreeMap<u16, Vec<&ModelListener>> = BTreeMap::new();
+    for listener in &gateway.spec.listeners {
+        if let Ok(number) = u16::try_from(listener.port) {
+            ports.entry(number).or_default().push(listener);
+        }
+    }
+    let mut backends = Backends::of(gateway);
+    for (number, mut listeners) in ports {
+        listeners.sort_by_key(|listener| hostname::precedence(listener.host()));
+        listen(
+            builder,
+            &mut backends,
+            &Port {
+                gateway,
+                number,
+                listeners,
+            },
+            ip,
+        );
+    }
+    let clusters = std::mem::take(&mut builder.eds_clusters);
+    outbound::add_endpoints(
+        builder.mesh,
+        &builder.for_all.endpoints,
+        &clusters,
+        &mut builder.plan,
+        &mut builder.reads,
+    );
+}
+
+fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_>, ip: IpAddr) {
+    let name = names::gateway(port.number);
+    let is_plain = port.listeners.iter().any(|listener| listener.protocol == Protocol::Http);
+    let (mut chains, mut of_quic) = (Vec::new(), Vec::new());
+    if is_plain {
+        chains.extend(http::chain(builder, backends, port, &port.listeners, &name));
+    }
+    for listener in port.listeners.iter().filter(|_| !is_plain) {
+        match encrypted(builder, backends, port, listener) {
+            Ok(made) => {
+                of_quic.extend(made.iter().filter(|_| listener.http3).cloned().map(for_http3));
+                chains.extend(made);
+            }
+            // Envoy would hold up the whole port while it waits for a certificate.
+            Err(why) => builder.plan.warn(format!("listener {} is left out: {why}", listener.name)),
+        }
+    }
+    if chains.is_empty() {
+        return;
+    }
+    let has_header = port
+        .gateway
+        .spec
+        .client_address
+        .is_some_and(|address| address.from == AddressSource::ProxyProtocol);
+    let listener = Listener {
+        socket: Socket { ip, port: port.number },
+        source: Source::OwnSocket,
+        direction: Direction::Inbound,
+        tls_inspector: !is_plain,
+        first_bytes: None,
+        public: Some(if has_header { Transport::ProxyProtocol } else { Transport::Tcp }),
+        chains,
+        tags: phase::shown(&builder.dataplane.resource),
+    };
+    let quic = (!of_quic.is_empty()).then(|| Listener {
+        tls_inspector: false,
+        public: Some(Transport::Quic),
+        chains: of_quic,
+        ..listener.clone()
+    });
+    if builder.listen(&name, listener) {
+        builder.plan.listeners.extend(quic.map(|quic| (format!("{name}_http3"), quic)));
+    }
+}
+
+/// The chains of a listener of protocol HTTPS or TLS.
+fn encrypted(
+    builder: &mut Builder<'_>,
+    backends: &mut Backends<'_>,
+    port: &Port<'_>,
+    listener: &ModelListener,
+) -> Result<Vec<FilterChain>, String> {
+    let certificates = certificates(builder, port.gateway, listener)?;
+    let name = format!("{}_{}", names::gateway(port.number), listener.name.replace('.', "_"));
+    let (carries, mut chains) = match listener.protocol {
+        Protocol::Tls => (Carried::Bytes, tls::chains(builder, backends, port, listener, &name)),
+        Protocol::Http | Protocol::Https => {
+            let chain = http::chain(builder, backends, port, &[listener], &name);
+            (
+                Carried::Http,
+                chain.map(|chain| for_host(chain, &name, listener.host())).into_iter().collect(),
+            )
+        }
+    };
+    let tls = (!certificates.is_empty()).then_some(PublicTls { certificates, carries });
+    chains.iter_mut().for_each(|chain| chain.public_tls.clone_from(&tls));
+    Ok(chains)
+}
+
+/// The chain for connections that ask for a host.
+fn for_host(chain: FilterChain, name: &str, host: &str) -> FilterChain {
+    FilterChain {
+        name: Some(name.to_owned()),
+        server_names: (host != hostname::ANY).then(|| host.to_owned()).into_iter().collect(),
+        ..chain
+    }
+}
+
+fn for_http3(mut chain: FilterChain) -> FilterChain {
+    // Envoy takes no other network filter in front of HTTP/3.
+    chain.filters.clear();
+    chain.public_tls.iter_mut().for_each(|tls| tls.carries = Carried::Http3);
+    if let Handler::Http(http) = &mut chain.handler {
+        http.public.iter_mut().for_each(|public| public.http3 = true);
+    }
+    chain
+}
+
+/// Puts a listener's certificates into the plan, and returns their names there. One that cannot be used is left out if there are others.
+fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &ModelListener) -> Result<Vec<String>, String> {
+    let (mut names, mut problems) = (Vec::new(), Vec::new());
+    for secret in listener.secrets() {
+        check_token(builder, gateway)?;
+        match builder.mesh.gateway_secrets.certificate(secret) {
+            Ok(certificate) => {
+                let (chain_pem, key_pem) = (certificate.chain_pem.clone(), certificate.key_pem.clone());
+                let name = names::gateway_certificate(secret);
+                builder.plan.secrets.insert(name.clone(), Secret::Identity { chain_pem, key_pem });
+                if !names.contains(&name) {
+                    names.push(name);
+                }
+            }
+            Err(why) => problems.push(why),
+        }
+    }
+    if names.is_empty() && !problems.is_empty() {
+        return Err(problems.join("; "));
+    }
+    for why in problems {
+        builder.plan.warn(format!("listener {} lacks a certificate: {why}", listener.name));
+    }
+    Ok(names)
+}
+
+/// A proxy brings its own labels, so only its token shows that it may have the gateway's secrets.
+fn check_token(builder: &Builder<'_>, gateway: &Parsed<MeshGateway>) -> Result<(), String> {
+    let workload = gateway.spec.workload().unwrap_or_default();
+    match builder.token_workload == Some(workload) {
+        true => Ok(()),
+        false => Err(format!(
+            "the proxy is not connected with a token for workload {workload}: make its token with --workload {workload}"
+        )),
+    }
+}
+
+/// A listener as the `rules` of policies make it. It leads nowhere yet.
+fn with_policies(builder: &Builder<'_>, listener: &ModelListener, name: &str) -> policy::Inbound {
+    let way = Way {
+        name: name.to_owned(),
+        protocol: (listener.protocol != Protocol::Tls).then_some(HttpProtocol::Http1),
+        tls: None,
+        sni: None,
+        cluster: Cluster::new(Members::Nobody, CONNECT_TIMEOUT),
+    };
+    inbound::made_for(builder.matched, &listener.name, way)
+}

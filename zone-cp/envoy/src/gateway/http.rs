@@ -1,0 +1,145 @@
+//! The filter chain for a gateway's listeners of HTTP or HTTPS, and its virtual hosts.
+
+use ursa_model::kind::mesh_gateway::{AddressSource, Listener};
+
+use super::{Port, backends::Backends, filters, login, routes, with_policies};
+use crate::{
+    Builder,
+    inbound::TAGS_HEADER,
+    plan::{
+        RouteConfig,
+        gateway::{PublicHttp, VirtualHost},
+        listener::{FilterChain, Handler},
+        route::{Action, HeaderEdits, PathMatch, Route, RouteMatch},
+    },
+};
+
+/// The client's address, as Envoy has worked it out from what it trusts.
+const CLIENT: &str = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%";
+/// What proxies tell a service of the original request. Only a trusted proxy may have written them.
+const FORWARDED: [&str; 5] = [
+    "forwarded",
+    "x-forwarded-host",
+    "x-forwarded-port",
+    "x-forwarded-prefix",
+    "x-forwarded-server",
+];
+/// Seconds for which a browser remembers that the host speaks HTTP/3.
+const HTTP3_KNOWN_FOR: u32 = 86_400;
+
+/// One chain for `listeners`, which are one of HTTPS, or all of a port of HTTP. Access logs and limits of connections are those of the first.
+/// The routes go into the plan under `name`.
+pub(super) fn chain(
+    builder: &mut Builder<'_>,
+    backends: &mut Backends<'_>,
+    port: &Port<'_>,
+    listeners: &[&Listener],
+    name: &str,
+) -> Option<FilterChain> {
+    let address = port.gateway.spec.client_address.unwrap_or_default();
+    let (mut hosts, mut guards, mut clear_paths_only) = (Vec::new(), Vec::new(), false);
+    let mut first = None;
+    for listener in listeners {
+        let mut inbound = with_policies(builder, listener, name);
+        login::require(builder, port.gateway, listener, &mut inbound);
+        let Handler::Http(http) = &mut inbound.chain.handler else {
+            continue;
+        };
+        clear_paths_only |= http.clear_paths_only;
+        let own: Vec<_> = http
+            .guards
+            .drain(..)
+            .map(|guard| (format!("{}.{}", guard.name, listener.name), guard))
+            .collect();
+        let template = VirtualHost {
+            filters: inbound
+                .routes
+                .and_then(|mut config| config.routes.pop())
+                .map(|route| route.filters)
+                .unwrap_or_default(),
+            guards: own.iter().map(|(name, _)| name.clone()).collect(),
+            request_headers: request_headers(address.from),
+            response_headers: response_headers(listener),
+            ..answering("", Vec::new())
+        };
+        for (domain, mut routes) in routes::by_host(builder, backends, port, listener) {
+            // With a route, limits and log-in apply to these requests too.
+            routes.push(respond(404));
+            hosts.push(VirtualHost {
+                domain,
+                routes,
+                ..template.clone()
+            });
+        }
+        guards.extend(own);
+        first.get_or_insert(inbound.chain);
+    }
+    // Browsers use a connection for every host that its certificate has. 421 makes them open another one (RFC 9110, 15.5.20).
+    let others = port
+        .listeners
+        .iter()
+        .filter(|other| listeners.iter().all(|own| own.name != other.name));
+    hosts.extend(others.map(|other| answering(other.host(), vec![respond(421)])));
+    builder.plan.routes.insert(
+        name.to_owned(),
+        RouteConfig {
+            hosts,
+            ..RouteConfig::default()
+        },
+    );
+    let mut chain = first?;
+    if let Handler::Http(http) = &mut chain.handler {
+        http.forward_client_cert = false;
+        http.clear_paths_only = clear_paths_only;
+        http.filters.splice(0..0, filters::of_listener());
+        http.public = Some(PublicHttp {
+            trusted_hops: address.hops(),
+            http3: false,
+            guards,
+        });
+    }
+    Some(chain)
+}
+
+fn answering(domain: &str, routes: Vec<Route>) -> VirtualHost {
+    VirtualHost {
+        domain: domain.to_owned(),
+        routes,
+        filters: Vec::new(),
+        guards: Vec::new(),
+        request_headers: HeaderEdits::default(),
+        response_headers: HeaderEdits::default(),
+    }
+}
+
+fn respond(status: u32) -> Route {
+    Route {
+        name: "no_route".into(),
+        matcher: RouteMatch::all(PathMatch::Prefix("/".into())),
+        action: Action::Respond { status, body: "" },
+        request_headers: HeaderEdits::default(),
+        response_headers: HeaderEdits::default(),
+        permissions: None,
+        filters: Vec::new(),
+    }
+}
+
+/// A service gets one address, which no client has written.
+fn request_headers(source: AddressSource) -> HeaderEdits {
+    let untrusted = FORWARDED.into_iter().filter(|_| source != AddressSource::XForwardedFor);
+    HeaderEdits {
+        set: ["x-forwarded-for", "x-real-ip"]
+            .map(|name| (name.to_owned(), CLIENT.to_owned()))
+            .into(),
+        add: Vec::new(),
+        remove: untrusted.chain([TAGS_HEADER]).map(str::to_owned).collect(),
+    }
+}
+
+fn response_headers(listener: &Listener) -> HeaderEdits {
+    let offer = || ("alt-svc".to_owned(), format!("h3=\":{}\"; ma={HTTP3_KNOWN_FOR}", listener.port));
+    HeaderEdits {
+        set: listener.http3.then(offer).into_iter().collect(),
+        ..HeaderEdits::default()
+    }
+}
