@@ -1,0 +1,141 @@
+//! Clusters of a gateway: services of the mesh, as a sidecar has them, and the MeshGateway's own backends, which have no sidecar.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde_json::Value;
+use ursa_model::{
+    Kind, Kri, Resource, ResourceKey,
+    kind::{
+        common::TargetKind,
+        mesh_external_service::{Endpoint, Match, MeshExternalService},
+        mesh_gateway::{GatewayBackend, MeshGateway},
+        mesh_http_route::{BackendRef, UNRESOLVED},
+    },
+    labels,
+};
+use ursa_policy::{Backend, Destination, Destinations, Parsed, resolve_backend};
+
+use crate::{
+    Builder, CONNECT_TIMEOUT,
+    inbound::HttpProtocol,
+    outbound, outside,
+    plan::{
+        Cluster,
+        cluster::{HttpVersion, Members},
+        listener::{FilterChain, Handler, TcpProxy},
+    },
+    policy,
+};
+
+pub(super) struct Backends<'a> {
+    gateway: Kri,
+    own: BTreeMap<&'a str, &'a GatewayBackend>,
+    /// Own backends that have a cluster, as the external services that policies take them for.
+    built: BTreeMap<Kri, Destination>,
+}
+
+impl<'a> Backends<'a> {
+    pub(super) fn of(gateway: &'a Parsed<MeshGateway>) -> Self {
+        Self {
+            gateway: gateway.kri(),
+            own: gateway
+                .spec
+                .backends
+                .iter()
+                .map(|backend| (backend.name.as_str(), backend))
+                .collect(),
+            built: BTreeMap::new(),
+        }
+    }
+
+    /// Puts the cluster of a backend into the plan, and returns its name. `None`: there is no such backend.
+    pub(super) fn cluster(&mut self, builder: &mut Builder<'_>, backend: &BackendRef, route: &Kri) -> Option<Kri> {
+        let label = |name: &str| backend.labels.as_ref()?.get(name).map(String::as_str);
+        if label(UNRESOLVED).is_some() {
+            return None;
+        }
+        if backend.kind == TargetKind::GatewayBackend {
+            let name = backend.section_name.as_deref().unwrap_or_default();
+            let found = self.own_cluster(builder, name);
+            if found.is_none() {
+                builder.plan.warn(format!(
+                    "route {} names the backend {name}, which its MeshGateway does not have",
+                    route.name
+                ));
+            }
+            return found;
+        }
+        builder.reads.looked_for(label(labels::DISPLAY_NAME));
+        let found = resolve_backend(backend, &route.namespace, builder.destinations)?;
+        outbound::build_cluster(builder, &found);
+        let kri = found.kri();
+        // The sidecar of such a port passes bytes on, so the application gets what the gateway speaks.
+        if !found.port.is_http_like()
+            && let Some(http) = builder
+                .plan
+                .clusters
+                .get_mut(&kri.to_string())
+                .and_then(|cluster| cluster.http.as_mut())
+        {
+            (http.version, http.pings) = (HttpVersion::Http1, None);
+        }
+        Some(kri)
+    }
+
+    /// The destination behind a cluster, for the policies that are about it.
+    pub(super) fn destination<'s>(&'s self, destinations: &'s Destinations, cluster: &Kri) -> Option<Backend<'s>> {
+        match self.built.get(cluster) {
+            Some(destination) => only_port(destination),
+            None => destinations.port(cluster),
+        }
+    }
+
+    fn own_cluster(&mut self, builder: &mut Builder<'_>, name: &str) -> Option<Kri> {
+        let kri = self.gateway.clone().with_section(name);
+        if self.built.contains_key(&kri) {
+            return Some(kri);
+        }
+        let service = Arc::new(as_external(&builder.mesh.mesh, self.own.get(name)?)?);
+        let destination = Destinations::default().with_external([service.clone()]).iter().next()?.clone();
+        let name = kri.to_string();
+        let mut way = policy::Inbound {
+            protocol: HttpProtocol::parse(&service.spec.matching.protocol),
+            chain: FilterChain::new(Handler::Tcp(TcpProxy::to(&name))),
+            // Without endpoints, requests get 503.
+            cluster: outside::cluster(builder, &service, &name).unwrap_or_else(|_| Cluster::new(Members::Nobody, CONNECT_TIMEOUT)),
+            routes: None,
+            sni: None,
+            is_open: false,
+            at_gateway: true,
+        };
+        policy::outside(builder.matched, &only_port(&destination)?, &mut way);
+        builder.plan.clusters.insert(name, way.cluster);
+        self.built.insert(kri.clone(), destination);
+        Some(kri)
+    }
+}
+
+fn only_port(destination: &Destination) -> Option<Backend<'_>> {
+    destination.ports().first().map(|port| Backend { destination, port })
+}
+
+/// An external service that no policy names, so only what policies say of the whole mesh applies to it.
+fn as_external(mesh: &str, backend: &GatewayBackend) -> Option<Parsed<MeshExternalService>> {
+    let key = ResourceKey::new(Kind::MeshExternalService, mesh, "gateway.backend").ok()?;
+    let endpoints = backend.endpoints.iter().map(|endpoint| Endpoint {
+        address: endpoint.address.clone(),
+        port: endpoint.port,
+        priority: None,
+    });
+    Some(Parsed {
+        resource: Arc::new(Resource::unstored(key, BTreeMap::new(), Value::Null)),
+        spec: MeshExternalService {
+            matching: Match {
+                protocol: if backend.http2 { "http2" } else { "http" }.into(),
+                ..Match::default()
+            },
+            endpoints: endpoints.collect(),
+            ..MeshExternalService::default()
+        },
+    })
+}

@@ -1,0 +1,147 @@
+//! The HTTP routes of one of a gateway's listeners, by host name.
+//! Source: Gateway API, `HTTPRouteSpec.hostnames`, `HTTPRouteRule.matches` and `HTTPRequestRedirectFilter` in `apis/v1/httproute_types.go`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, de::DeserializeOwned};
+use ursa_model::{
+    Kind, hostname,
+    kind::{
+        mesh_gateway::{Listener, Protocol},
+        mesh_http_route::Rule,
+    },
+};
+use ursa_policy::{Matched, RuleOrigin};
+
+use super::{Port, backends::Backends, filters};
+use crate::{
+    Builder,
+    plan::route::{Action, Redirect, Route},
+    policy::http_route::{self, Precedence},
+    routes,
+};
+
+/// A rule of a route, with the host names of its item.
+#[derive(Clone, Deserialize)]
+pub(super) struct HostRule<R> {
+    #[serde(default)]
+    hostnames: Vec<String>,
+    #[serde(flatten)]
+    pub(super) rule: R,
+}
+
+#[derive(Clone, Deserialize)]
+struct Rules<R> {
+    rules: Vec<HostRule<R>>,
+}
+
+impl<R> HostRule<R> {
+    /// Its host names, each with the hosts that it has in common with a listener. Those of a more specific listener are left out.
+    pub(super) fn hosts<'a>(&'a self, port: &Port<'_>, listener: &'a Listener) -> Vec<(&'a str, &'a str)> {
+        let any = self.hostnames.is_empty().then_some(hostname::ANY);
+        let own = self.hostnames.iter().map(String::as_str).chain(any);
+        let common = own.filter_map(|own| Some((own, hostname::intersection(own, listener.host())?)));
+        common.filter(|(_, host)| port.belongs_to(host, listener)).collect()
+    }
+}
+
+/// The rules of one kind of route for a listener, the most important first.
+pub(super) fn rules<'a, R>(matched: &'a Matched, kind: Kind, port: &Port<'_>, listener: &Listener) -> Vec<(HostRule<R>, &'a RuleOrigin)>
+where
+    R: Clone + DeserializeOwned + Send + Sync + 'static,
+{
+    let section = port.gateway.kri().with_section(&listener.name);
+    let Some(merged) = matched.outbound.get(&kind).and_then(|rules| rules.exactly(&section)) else {
+        return Vec::new();
+    };
+    let rules = merged.conf::<Rules<R>>().map(|conf| conf.rules).unwrap_or_default();
+    rules.into_iter().zip(&merged.of_rules).collect()
+}
+
+/// By host name, the routes in the order in which they are tried: those for the more specific host name first, then by their matches, then by
+/// their policies. The listener's own host name is always there, so that its requests never take the routes of another listener.
+pub(super) fn by_host(
+    builder: &mut Builder<'_>,
+    backends: &mut Backends<'_>,
+    port: &Port<'_>,
+    listener: &Listener,
+) -> BTreeMap<String, Vec<Route>> {
+    let rules = rules::<Rule>(builder.matched, Kind::MeshHTTPRoute, port, listener);
+    let mut hosts = BTreeSet::from([listener.host()]);
+    let mut all: Vec<Vec<Route>> = Vec::new();
+    // By the host name of the route: places in `all`.
+    let mut named: BTreeMap<&str, Vec<(Precedence, usize)>> = BTreeMap::new();
+    for (rule, origin) in &rules {
+        let own = rule.hosts(port, listener);
+        if own.is_empty() {
+            continue;
+        }
+        hosts.extend(own.iter().map(|(_, host)| host));
+        for (precedence, routes) in of_rule(builder, backends, listener, &rule.rule, origin) {
+            own.iter()
+                .for_each(|(name, _)| named.entry(name).or_default().push((precedence, all.len())));
+            all.push(routes);
+        }
+    }
+    named.values_mut().for_each(|places| places.sort_unstable());
+    let of_host = |host: &str| {
+        let mut seen = BTreeSet::new();
+        let places = hostname::covering(host)
+            .into_iter()
+            .filter_map(|name| named.get(name.as_str()))
+            .flatten();
+        let routes = places
+            .filter(|(_, place)| seen.insert(*place))
+            .filter_map(|(_, place)| all.get(*place));
+        (host.to_owned(), routes.flatten().cloned().collect())
+    };
+    hosts.into_iter().map(of_host).collect()
+}
+
+/// Envoy's routes for each match of a rule. Their clusters go into the plan.
+fn of_rule(
+    builder: &mut Builder<'_>,
+    backends: &mut Backends<'_>,
+    listener: &Listener,
+    rule: &Rule,
+    origin: &RuleOrigin,
+) -> Vec<(Precedence, Vec<Route>)> {
+    let conf = &rule.default;
+    let matches = http_route::routes_of(rule, origin, |backend| backends.cluster(builder, backend, &origin.policy));
+    let of_match = |mut route: http_route::Route| {
+        // A gateway has no destination of its own for a rule without backends.
+        if conf.backend_refs.as_ref().is_none_or(Vec::is_empty) {
+            route.error_status = 500;
+        }
+        let first = route.backends.first();
+        let to = first.and_then(|first| backends.destination(builder.destinations, &first.destination));
+        let mut routes = routes::of_policy(builder, to.as_ref(), &route);
+        for route in &mut routes {
+            route.filters = filters::of_rule(conf);
+            match &mut route.action {
+                Action::Forward(forward) => forward.timeout = conf.request_timeout.map(|timeout| timeout.0).or(forward.timeout),
+                Action::Redirect(redirect) => redirect.port = redirect_port(redirect, listener),
+                Action::Respond { .. } => {}
+            }
+        }
+        (http_route::precedence(&route.matching), routes)
+    };
+    matches.into_iter().map(of_match).collect()
+}
+
+/// The port that Envoy must write into `location`. Without one it writes none after a new host name, and otherwise keeps that of the request.
+fn redirect_port(redirect: &Redirect, listener: &Listener) -> Option<u32> {
+    let is_https = redirect
+        .scheme
+        .as_deref()
+        .map_or(listener.protocol == Protocol::Https, |scheme| scheme == "https");
+    let usual = if is_https { 443 } else { 80 };
+    let port = match (redirect.port, &redirect.scheme, &redirect.host) {
+        (Some(port), ..) => port,
+        (None, Some(_), _) => usual,
+        (None, None, Some(_)) => listener.port,
+        (None, None, None) => return None,
+    };
+    let is_left_out = redirect.host.is_some() || matches!(listener.port, 80 | 443);
+    (port != usual || !is_left_out).then_some(port)
+}
