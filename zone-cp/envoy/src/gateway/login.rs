@@ -1,0 +1,267 @@
+//! Tokens at a gateway's listener, and the log-in of browsers by OpenID Connect. Envoy's `oauth2` keeps the tokens in encrypted cookies, and does
+//! not check the ID token; the filter of MeshJWT after it does. So a log-in that cannot be set up lets nobody in.
+//! Source: Envoy, `extensions/filters/http/oauth2/v3`.
+
+use std::time::Duration;
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
+            extensions::filters::http::{
+                lua::v3::Lua,
+                oauth2::v3::{
+                    CookieConfig, CookieConfigs, OAuth2, OAuth2Config, OAuth2Credentials,
+                    cookie_config::SameSite,
+                    o_auth2_credentials::{CookieNames, TokenFormation},
+                },
+            },
+            r#type::matcher::v3::{PathMatcher, path_matcher},
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+use serde::Serialize;
+use ursa_model::{
+    hostname,
+    kind::{
+        mesh_gateway::{Listener, MeshGateway},
+        mesh_http_route::{PathMatch, PathMatchType},
+        mesh_jwt::{Conf, Login, LoginEndpoints, Provider, Sources, TokenNeed},
+    },
+};
+use ursa_policy::Parsed;
+
+use super::check_token;
+use crate::{
+    Builder,
+    encode::{boolean, duration, inline_text, sds, text},
+    outside::TokenServer,
+    plan::{Extension, Secret, TextMatch, listener::Handler},
+    policy::{Inbound, jwt},
+};
+
+const CALLBACK: &str = "/oauth2/callback";
+const LOGOUT: &str = "/oauth2/logout";
+/// Browsers take cookies with `__Host-` only by HTTPS, and only from the host itself.
+const COOKIES: &str = "__Host-login-";
+/// For a provider that does not say when its token ends.
+const TOKEN_LIFE: Duration = Duration::from_secs(300);
+
+/// `oauth2` hands the decrypted tokens on as cookies. This takes them away, and leaves those of the service.
+const HIDE_COOKIES: &str = r#"function envoy_on_request(request)
+  local headers, kept = request:headers(), {}
+  for cookie in (headers:get("cookie") or ""):gmatch("[^;%s][^;]*") do
+    if cookie:sub(1, #PREFIX) ~= PREFIX then kept[#kept + 1] = cookie end
+  end
+  headers:remove("cookie")
+  if #kept > 0 then headers:add("cookie", table.concat(kept, "; ")) end
+end
+function envoy_on_response(response) end
+"#;
+
+/// Adds the guards that MeshJWT policies ask for at a listener.
+pub(super) fn require(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &Listener, inbound: &mut Inbound) {
+    let Some(mut conf) = jwt::conf(builder.matched, &listener.name) else {
+        return;
+    };
+    let login = conf.logins().next().map(|(provider, login)| (provider.clone(), login.clone()));
+    let mut filter = None;
+    if let Some((provider, login)) = login {
+        match Client::new(builder, gateway, listener, &provider, &login, open_paths(&conf)) {
+            Ok(client) => filter = Some(Extension::new("envoy.filters.http.oauth2", client, Client::encode)),
+            Err(why) => builder.plan.warn(format!("nobody can log in at listener {}: {why}", listener.name)),
+        }
+        accept_cookie(&mut conf, provider, &login);
+    }
+    for problem in jwt::require_by(conf, &builder.mesh.key_sets, &listener.name, inbound) {
+        builder.plan.warn(problem);
+    }
+    if let (Some(filter), Handler::Http(http)) = (filter, &mut inbound.chain.handler) {
+        http.guards.insert(0, filter);
+        http.guards.push(Extension::new("envoy.filters.http.lua", (), hide_cookies));
+    }
+}
+
+/// Adds a provider for the ID token in the cookie. Its audience is the client, whatever that of programs' tokens is.
+fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
+    let name = format!("{} (login)", provider.name);
+    for requirement in conf
+        .requirements
+        .iter_mut()
+        .flatten()
+        .filter(|requirement| requirement.providers.contains(&provider.name))
+    {
+        requirement.providers.push(name.clone());
+    }
+    conf.providers.get_or_insert_default().push(Provider {
+        name,
+        audiences: vec![login.client_id.clone()],
+        from: Some(Sources {
+            cookies: vec![format!("{COOKIES}id")],
+            ..Sources::default()
+        }),
+        ..provider
+    });
+}
+
+/// Patterns of `:path` for which a browser is not sent to log in. They may be too wide: such a request then gets 401.
+fn open_paths(conf: &Conf) -> Vec<String> {
+    let open = conf
+        .requirements
+        .iter()
+        .flatten()
+        .filter(|requirement| requirement.token != TokenNeed::Required);
+    let paths = open
+        .flat_map(|requirement| &requirement.matches)
+        .filter_map(|matching| matching.path.as_ref());
+    let pattern = |PathMatch { kind, value }: &PathMatch| {
+        let quoted = |c: char| {
+            if c.is_ascii_punctuation() {
+                format!("\\{c}")
+            } else {
+                c.to_string()
+            }
+        };
+        let literal = |path: &str| path.chars().map(quoted).collect::<String>();
+        match kind {
+            PathMatchType::Exact => format!(r"{}(\?.*)?", literal(value)),
+            PathMatchType::PathPrefix => format!("{}([/?].*)?", literal(value.trim_end_matches('/'))),
+            PathMatchType::RegularExpression => format!(r"(?:{value})(\?.*)?"),
+        }
+    };
+    paths.map(pattern).collect()
+}
+
+fn hide_cookies((): &()) -> Any {
+    pack_any(Lua {
+        default_source_code: Some(inline_text(&format!("local PREFIX = {COOKIES:?}\n{HIDE_COOKIES}"))),
+        clear_route_cache: Some(boolean(false)),
+        ..Lua::default()
+    })
+}
+
+/// The gateway as the client of a provider.
+#[derive(Debug, Serialize)]
+struct Client {
+    id: String,
+    scopes: Vec<String>,
+    endpoints: LoginEndpoints,
+    server: TokenServer,
+    /// The listener's host name.
+    host: String,
+    open_paths: Vec<String>,
+    /// Names of secrets.
+    secret: String,
+    cookie_key: String,
+}
+
+impl Client {
+    /// Puts its secrets and the provider's cluster into the plan.
+    fn new(
+        builder: &mut Builder<'_>,
+        gateway: &Parsed<MeshGateway>,
+        listener: &Listener,
+        provider: &Provider,
+        login: &Login,
+        open_paths: Vec<String>,
+    ) -> Result<Self, String> {
+        check_token(builder, gateway)?;
+        let mesh = builder.mesh;
+        let password = mesh
+            .gateway_secrets
+            .client_secret(login.client_secret.secret_name().unwrap_or_default())?;
+        let discovered = || LoginEndpoints::discovered(mesh.key_sets.get(&provider.discovery()?)?);
+        let endpoints = login.endpoints.clone().or_else(discovered);
+        let endpoints = endpoints.ok_or_else(|| format!("the discovery document of {} could not be fetched", provider.issuer))?;
+        let client = Self {
+            id: login.client_id.clone(),
+            scopes: ["openid".to_owned()]
+                .into_iter()
+                .chain(login.scopes.iter().filter(|scope| *scope != "openid").cloned())
+                .collect(),
+            server: TokenServer::connect(builder, &endpoints.token)?,
+            endpoints,
+            host: listener.host().to_owned(),
+            open_paths,
+            secret: format!("system_login_secret_{}", listener.name),
+            cookie_key: format!("system_login_cookies_{}", listener.name),
+        };
+        // All replicas and zones derive the same key, so nothing is stored. Hosts with one key would accept each other's sessions.
+        let cookie_key = password.derive(&format!("cookies of {}", client.host));
+        builder.plan.secrets.insert(client.secret.clone(), Secret::Text(password.clone()));
+        builder.plan.secrets.insert(client.cookie_key.clone(), Secret::Text(cookie_key));
+        Ok(client)
+    }
+
+    fn encode(&self) -> Any {
+        let path = |path: &str| PathMatcher {
+            rule: Some(path_matcher::Rule::Path(text(&TextMatch::Exact(path.into())))),
+        };
+        let header = |name: &str, pattern: &str| HeaderMatcher {
+            name: name.into(),
+            header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(text(&TextMatch::Regex(pattern.into())))),
+            ..HeaderMatcher::default()
+        };
+        let config = OAuth2Config {
+            token_endpoint: Some(self.server.encode()),
+            authorization_endpoint: self.endpoints.authorization.clone(),
+            end_session_endpoint: self.endpoints.end_session.clone().unwrap_or_default(),
+            credentials: Some(self.credentials()),
+            redirect_uri: format!("https://%REQ(:authority)%{CALLBACK}"),
+            redirect_path_matcher: Some(path(CALLBACK)),
+            signout_path: Some(path(LOGOUT)),
+            allowed_redirect_domains: (self.host != hostname::ANY).then(|| self.host.clone()).into_iter().collect(),
+            auth_scopes: self.scopes.clone(),
+            disable_access_token_set_cookie: true,
+            use_refresh_token: Some(boolean(true)),
+            default_expires_in: Some(duration(TOKEN_LIFE)),
+            // Programs bring their token, and a script in a page cannot follow to the provider.
+            pass_through_matcher: vec![header("authorization", "(?i)bearer .*")],
+            deny_redirect_matcher: vec![header("sec-fetch-mode", "cors|websocket")],
+            allow_failed_matcher: self.open_paths.iter().map(|pattern| header(":path", pattern)).collect(),
+            cookie_configs: Some(lax_cookies()),
+            ..OAuth2Config::default()
+        };
+        pack_any(OAuth2 { config: Some(config) })
+    }
+
+    fn credentials(&self) -> OAuth2Credentials {
+        let cookie = |name: &str| format!("{COOKIES}{name}");
+        OAuth2Credentials {
+            client_id: self.id.clone(),
+            token_secret: Some(sds(&self.secret)),
+            token_formation: Some(TokenFormation::HmacSecret(sds(&self.cookie_key))),
+            cookie_names: Some(CookieNames {
+                bearer_token: cookie("access"),
+                oauth_hmac: cookie("mac"),
+                oauth_expires: cookie("expires"),
+                id_token: cookie("id"),
+                refresh_token: cookie("refresh"),
+                oauth_nonce: cookie("nonce"),
+                code_verifier: cookie("verifier"),
+            }),
+            ..OAuth2Credentials::default()
+        }
+    }
+}
+
+/// Other sites cannot make a browser send these with a form or a script.
+fn lax_cookies() -> CookieConfigs {
+    let lax = || {
+        Some(CookieConfig {
+            same_site: SameSite::Lax.into(),
+            ..CookieConfig::default()
+        })
+    };
+    CookieConfigs {
+        bearer_token_cookie_config: lax(),
+        oauth_hmac_cookie_config: lax(),
+        oauth_expires_cookie_config: lax(),
+        id_token_cookie_config: lax(),
+        refresh_token_cookie_config: lax(),
+        oauth_nonce_cookie_config: lax(),
+        code_verifier_cookie_config: lax(),
+    }
+}

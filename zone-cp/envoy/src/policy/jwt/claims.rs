@@ -1,0 +1,113 @@
+//! The `claims` of a MeshJWT's providers: a valid token without the wanted claims gets 403. The filter that checks tokens leaves their claims in
+//! metadata, under the provider's name.
+
+use std::collections::BTreeMap;
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::rbac::v3::{
+                Permission, Policy, Principal, Rbac as Rules, SourcedMetadata,
+                permission::Rule,
+                principal::{Identifier, Set},
+                rbac::Action,
+            },
+            extensions::filters::http::rbac::v3::Rbac,
+            r#type::matcher::v3::{
+                ListMatcher, MetadataMatcher, OrMatcher, ValueMatcher, list_matcher,
+                metadata_matcher::{PathSegment, path_segment::Segment},
+                value_matcher::MatchPattern,
+            },
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+use ursa_model::kind::mesh_jwt::{Provider, claim_path};
+
+use crate::{
+    encode::text,
+    plan::{Extension, TextMatch},
+};
+
+/// Not the name of the filter for permissions, whose routes would replace these rules.
+const FILTER: &str = "ursa.jwt_claims";
+
+/// By provider and claim, the values that count.
+type Claims = BTreeMap<String, BTreeMap<String, Vec<String>>>;
+
+pub(super) fn guard<'a>(providers: impl Iterator<Item = &'a Provider>) -> Option<Extension> {
+    let asking = providers.filter(|provider| !provider.claims.is_empty());
+    let claims: Claims = asking.map(|provider| (provider.name.clone(), provider.claims.clone())).collect();
+    (!claims.is_empty()).then(|| Extension::new(FILTER, claims, encode))
+}
+
+fn encode(claims: &Claims) -> Any {
+    let refused = |(provider, wanted): (&String, &BTreeMap<String, Vec<String>>)| {
+        // Every checked token has `iss`. Envoy does not see an object as present, only a value in it.
+        let has_token = claim(provider, "iss", MatchPattern::PresentMatch(true));
+        let fits = all(wanted.iter().map(|(name, values)| claim(provider, name, one_of(values))).collect());
+        let policy = Policy {
+            permissions: vec![Permission {
+                rule: Some(Rule::Any(true)),
+            }],
+            principals: vec![all(vec![has_token, principal(Identifier::NotId(Box::new(fits)))])],
+            ..Policy::default()
+        };
+        (provider.clone(), policy)
+    };
+    pack_any(Rbac {
+        rules: Some(Rules {
+            action: Action::Deny.into(),
+            policies: claims.iter().map(refused).collect(),
+            ..Rules::default()
+        }),
+        rules_stat_prefix: "jwt_claims".into(),
+        ..Rbac::default()
+    })
+}
+
+fn principal(identifier: Identifier) -> Principal {
+    Principal {
+        identifier: Some(identifier),
+    }
+}
+
+fn all(ids: Vec<Principal>) -> Principal {
+    principal(Identifier::AndIds(Set { ids }))
+}
+
+fn value(pattern: MatchPattern) -> ValueMatcher {
+    ValueMatcher {
+        match_pattern: Some(pattern),
+    }
+}
+
+/// The claim is one of the values, or a list with one of them. `true` and `false` also mean the booleans, as in `email_verified`.
+fn one_of(values: &[String]) -> MatchPattern {
+    let ways = |wanted: &String| {
+        let same = MatchPattern::StringMatch(text(&TextMatch::Exact(wanted.clone())));
+        let in_list = MatchPattern::ListMatch(Box::new(ListMatcher {
+            match_pattern: Some(list_matcher::MatchPattern::OneOf(Box::new(value(same.clone())))),
+        }));
+        [same, in_list].into_iter().chain(wanted.parse().ok().map(MatchPattern::BoolMatch))
+    };
+    MatchPattern::OrMatch(OrMatcher {
+        value_matchers: values.iter().flat_map(ways).map(value).collect(),
+    })
+}
+
+fn claim(provider: &str, name: &str, pattern: MatchPattern) -> Principal {
+    let segment = |key: &str| PathSegment {
+        segment: Some(Segment::Key(key.to_owned())),
+    };
+    principal(Identifier::SourcedMetadata(SourcedMetadata {
+        metadata_matcher: Some(MetadataMatcher {
+            filter: super::FILTER.into(),
+            path: [provider].into_iter().chain(claim_path(name)).map(segment).collect(),
+            value: Some(value(pattern)),
+            invert: false,
+        }),
+        ..SourcedMetadata::default()
+    }))
+}
