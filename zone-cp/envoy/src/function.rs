@@ -1,0 +1,242 @@
+//! How a zone egress proves to a cloud who calls a function: it signs requests for AWS, and adds a token for Google and Azure.
+//! Invariant: a changed key changes no listener, because calls would go by the old filter until their connections end.
+//! Source: Envoy, `extensions/filters/http/{aws_request_signing,credential_injector}/v3`.
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::core::v3::TypedExtensionConfig,
+            extensions::{
+                common::aws::v3::{AwsCredentialProvider, InlineCredentialProvider},
+                filters::http::{
+                    aws_request_signing::v3::{AwsRequestSigning, AwsRequestSigningPerRoute},
+                    credential_injector::v3::CredentialInjector,
+                },
+                http::injected_credentials::{
+                    generic::v3::Generic,
+                    oauth2::v3::{
+                        OAuth2,
+                        o_auth2::{AuthType, ClientCredentials, FlowType},
+                    },
+                },
+            },
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+use serde::Serialize;
+use ursa_model::kind::{function::Cloud, mesh_external_service::MeshExternalService};
+use ursa_policy::Parsed;
+use ursa_zone_world::{changes::Topic, given::SecretText, world::Credentials};
+
+use super::{
+    Builder,
+    encode::{sds, text},
+    outside::TokenServer,
+    plan::{Extension, Secret, TextMatch, listener::Handler, route::Action},
+    policy::Inbound,
+};
+
+const SIGNING: &str = "envoy.filters.http.aws_request_signing";
+const INJECTOR: &str = "envoy.filters.http.credential_injector";
+/// The signature covers the body, so Envoy holds all of it. API Gateway takes 10 MB, and Lambda 6.
+const MAX_SIGNED_BODY: u64 = 10 * 1024 * 1024;
+
+/// Adds credentials to the requests of an egress' way, if it leads to a function.
+///
+/// # Errors
+/// Why there are none. Nothing may be sent then.
+pub(super) fn authenticate(
+    builder: &mut Builder<'_>,
+    service: &Parsed<MeshExternalService>,
+    name: &str,
+    way: &mut Inbound,
+) -> Result<(), String> {
+    let Some(function) = service.spec.function() else { return Ok(()) };
+    let function = function.map_err(|found| found.to_string())?;
+    let Handler::Http(http) = &mut way.chain.handler else {
+        return Err("match.protocol must be http, http2 or grpc".into());
+    };
+    let material = builder.mesh.materials.get(service.resource.name()).cloned().transpose();
+    let credentials = material.map(|material| material.and_then(|material| material.credentials));
+    let secret = format!("system_function_credentials_{name}");
+    let mut of_routes = None;
+    match (&function.cloud, credentials) {
+        (Cloud::Aws { region, service }, credentials) => {
+            let signer = |key| Signer {
+                region: region.clone(),
+                service: service.clone(),
+                host: function.url.authority(),
+                key,
+            };
+            if function.secret.is_none() {
+                http.guards.push(Extension::new(SIGNING, signer(None), Signer::filter));
+            } else {
+                // A filter without a key would ask the metadata address for one, even while it is switched off.
+                http.filters
+                    .push(Extension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
+                let key = credentials?.and_then(Key::of).ok_or("its Secret has no key for AWS")?;
+                of_routes = Some(Extension::new(SIGNING, signer(Some(key)), Signer::route));
+            }
+        }
+        (_, Err(why)) => return Err(why),
+        (Cloud::Google { .. }, Ok(_)) => {
+            builder.reads.add(&Topic::IdTokens);
+            // Just after a start of the control plane there is none yet. Envoy then keeps the token that it has.
+            if let Some(token) = builder.mesh.id_tokens.get(&service.resource.key).cloned().transpose()? {
+                builder.plan.secrets.insert(secret.clone(), Secret::Text(token));
+            }
+            http.guards.push(Extension::new(INJECTOR, secret, |secret| bearer(secret)));
+        }
+        (Cloud::Azure { scope, login }, Ok(credentials)) => {
+            let Some(Credentials::Azure {
+                tenant,
+                client_id,
+                client_secret,
+            }) = credentials
+            else {
+                return Err("its Secret has no client for Azure".into());
+            };
+            let server = TokenServer::connect(builder, &format!("https://{}/{tenant}/oauth2/v2.0/token", login.authority()))?;
+            builder.plan.secrets.insert(secret.clone(), Secret::Text(client_secret));
+            let client = Client {
+                server,
+                scope: scope.clone(),
+                id: client_id,
+                secret,
+            };
+            http.guards.push(Extension::new(INJECTOR, client, Client::filter));
+        }
+    }
+    for route in way.routes.iter_mut().flat_map(|config| &mut config.routes) {
+        route.filters.extend(of_routes.clone());
+        if let Action::Forward(forward) = &mut route.action {
+            forward.host_rewrite = Some(function.url.authority());
+            forward.buffer_limit = matches!(function.cloud, Cloud::Aws { .. }).then_some(MAX_SIGNED_BODY);
+        }
+    }
+    Ok(())
+}
+
+#[derive(Debug, Serialize)]
+struct Key {
+    id: String,
+    secret: SecretText,
+    session_token: Option<SecretText>,
+}
+
+impl Key {
+    fn of(credentials: Credentials) -> Option<Self> {
+        let Credentials::Aws {
+            key_id,
+            key,
+            session_token,
+        } = credentials
+        else {
+            return None;
+        };
+        Some(Self {
+            id: key_id,
+            secret: key,
+            session_token,
+        })
+    }
+
+    fn unused() -> Self {
+        Self {
+            id: "unused".into(),
+            secret: SecretText::new("unused"),
+            session_token: None,
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Signer {
+    region: String,
+    service: String,
+    host: String,
+    /// Absent: Envoy looks for one as the tools of AWS do, last at the metadata address.
+    key: Option<Key>,
+}
+
+impl Signer {
+    fn message(&self) -> AwsRequestSigning {
+        let provider = |key: &Key| AwsCredentialProvider {
+            inline_credential: Some(InlineCredentialProvider {
+                access_key_id: key.id.clone(),
+                secret_access_key: key.secret.expose().into(),
+                session_token: key.session_token.as_ref().map(SecretText::expose).unwrap_or_default().into(),
+            }),
+            ..AwsCredentialProvider::default()
+        };
+        AwsRequestSigning {
+            service_name: self.service.clone(),
+            region: self.region.clone(),
+            host_rewrite: self.host.clone(),
+            // With those that AWS requires. Envoy changes others after it has signed, such as those of traces.
+            match_included_headers: vec![text(&TextMatch::Exact("content-type".into()))],
+            credential_provider: self.key.as_ref().map(provider),
+            ..AwsRequestSigning::default()
+        }
+    }
+
+    fn filter(&self) -> Any {
+        pack_any(self.message())
+    }
+
+    fn route(&self) -> Any {
+        pack_any(AwsRequestSigningPerRoute {
+            aws_request_signing: Some(self.message()),
+            stat_prefix: "function".into(),
+        })
+    }
+}
+
+/// Replaces the header `authorization`. Without a credential, Envoy answers 401 and sends nothing.
+fn injector(name: &str, credential: Any) -> Any {
+    pack_any(CredentialInjector {
+        overwrite: true,
+        allow_request_without_credential: false,
+        credential: Some(TypedExtensionConfig {
+            name: name.into(),
+            typed_config: Some(credential),
+        }),
+    })
+}
+
+fn bearer(secret: &str) -> Any {
+    let token = Generic {
+        credential: Some(sds(secret)),
+        header_value_prefix: "Bearer ".into(),
+        ..Generic::default()
+    };
+    injector("envoy.http.injected_credentials.generic", pack_any(token))
+}
+
+/// A client that gets and renews its tokens itself.
+#[derive(Debug, Serialize)]
+struct Client {
+    server: TokenServer,
+    scope: String,
+    id: String,
+    /// The name of a secret.
+    secret: String,
+}
+
+impl Client {
+    fn filter(&self) -> Any {
+        let client = OAuth2 {
+            token_endpoint: Some(self.server.encode()),
+            scopes: vec![self.scope.clone()],
+            flow_type: Some(FlowType::ClientCredentials(ClientCredentials {
+                client_id: self.id.clone(),
+                client_secret: Some(sds(&self.secret)),
+                auth_type: AuthType::UrlEncodedBody.into(),
+            })),
+            ..OAuth2::default()
+        };
+        injector("envoy.http.injected_credentials.oauth2", pack_any(client))
+    }
+}
