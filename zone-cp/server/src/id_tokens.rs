@@ -1,0 +1,288 @@
+//! ID tokens for functions of Google Cloud Run. This control plane signs with the service account's key and exchanges that for a token, which
+//! egresses get as a secret. Envoy cannot do this itself.
+//!
+//! Invariant: a token stays until there is a newer one or it has ended, also when its key changes.
+//! Source: <https://cloud.google.com/iam/docs/create-short-lived-credentials-direct>, and `IDTokenCredentials` in Google's `google-auth` library.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::{
+    StreamExt,
+    future::{self, BoxFuture},
+    stream::FuturesUnordered,
+};
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use serde_json::{Value, json};
+use time::OffsetDateTime;
+use ursa_model::{
+    ResourceKey,
+    kind::function::{Cloud, Function},
+};
+use ursa_runtime::{Backoff, error::Chain, lease::Deadline, tls, web::Web};
+use ursa_zone_world::{
+    given::{IdTokens, SecretText},
+    world::{Credentials, ServiceAccount, World},
+};
+
+/// Google's ID tokens last an hour.
+const LIFE: Duration = Duration::from_secs(3600);
+/// So calls go on for at least 45 minutes without this control plane, or without Google.
+const RENEWAL: Duration = Duration::from_secs(15 * 60);
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// Longest reason that is kept of a refusal, in characters.
+const MAX_REASON: usize = 200;
+
+/// Sends a form to an address, and gives the answer whatever its status is.
+pub type Post = Arc<dyn Fn(String, String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
+
+/// Over HTTPS, to servers whose certificates this machine trusts.
+pub fn by_https() -> Post {
+    Arc::new(|address, form| {
+        Box::pin(async move {
+            let web = Web::new(tls::public_client_config(None).map_err(|error| Chain(&error).to_string())?);
+            let (_, answer) = web.post_form(&address, form).await.map_err(|error| error.to_string())?;
+            Ok(String::from_utf8_lossy(&answer).into_owned())
+        })
+    })
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Request {
+    account: ServiceAccount,
+    audience: String,
+}
+
+struct Service {
+    request: Request,
+    /// When to ask; `None` while Google is being asked.
+    due: Option<Deadline>,
+    backoff: Backoff,
+    /// The end of the token.
+    ends: Option<Deadline>,
+    failure: Option<String>,
+}
+
+type Answer = (ResourceKey, Request, Result<SecretText, String>);
+
+/// Keeps a token for each MeshExternalService that is such a function.
+pub struct Renewer {
+    post: Post,
+    services: BTreeMap<ResourceKey, Service>,
+    tokens: Arc<IdTokens>,
+    running: FuturesUnordered<BoxFuture<'static, Answer>>,
+}
+
+impl Renewer {
+    pub fn new(post: Post) -> Self {
+        Self {
+            post,
+            services: BTreeMap::new(),
+            tokens: Arc::default(),
+            running: FuturesUnordered::new(),
+        }
+    }
+
+    pub fn tokens(&self) -> Arc<IdTokens> {
+        self.tokens.clone()
+    }
+
+    /// Why tokens are not renewed, in words.
+    pub fn problems(&self) -> impl Iterator<Item = String> {
+        self.services
+            .iter()
+            .filter_map(|(key, service)| Some(format!("{key} gets no new token: {}", service.failure.as_ref()?)))
+    }
+
+    /// Takes note of a world's functions. A zone without an egress needs no tokens.
+    pub fn want(&mut self, world: &World) {
+        let mut wanted = BTreeMap::new();
+        for mesh in world.meshes.values().filter(|mesh| !mesh.egresses.proxies.is_empty()) {
+            for (name, material) in mesh.materials.iter() {
+                if let Some(Credentials::Google(account)) = material.as_ref().ok().and_then(|material| material.credentials.as_ref())
+                    && let Some(service) = mesh.external_services.get(name)
+                    && let Some(Ok(Function {
+                        cloud: Cloud::Google { audience },
+                        ..
+                    })) = service.spec.function()
+                {
+                    let account = account.clone();
+                    wanted.insert(service.resource.key.clone(), Request { account, audience });
+                }
+            }
+        }
+        self.follow(wanted);
+    }
+
+    fn follow(&mut self, wanted: BTreeMap<ResourceKey, Request>) {
+        self.services.retain(|key, _| wanted.contains_key(key));
+        if self.tokens.keys().any(|key| !wanted.contains_key(key)) {
+            Arc::make_mut(&mut self.tokens).retain(|key, _| wanted.contains_key(key));
+        }
+        for (key, request) in wanted {
+            if self.services.get(&key).is_some_and(|known| known.request == request) {
+                continue;
+            }
+            let service = Service {
+                request,
+                due: Some(Deadline::after(Duration::ZERO)),
+                backoff: Backoff::new(RETRY.0, RETRY.1),
+                ends: self.services.remove(&key).and_then(|known| known.ends),
+                failure: None,
+            };
+            self.services.insert(key, service);
+        }
+    }
+
+    /// Returns when Google has answered for a service; never when there is none. Cancel-safe.
+    pub async fn changed(&mut self) {
+        loop {
+            for (key, service) in &mut self.services {
+                if service.due.take_if(|due| due.has_passed()).is_some() {
+                    let (post, key, request) = (self.post.clone(), key.clone(), service.request.clone());
+                    self.running.push(Box::pin(async move {
+                        let token = exchange(&post, &request).await;
+                        (key, request, token)
+                    }));
+                }
+            }
+            let waiting = self.services.values().filter_map(|service| service.due.as_ref());
+            let mut due: FuturesUnordered<_> = waiting.map(Deadline::passed).collect();
+            let answer = tokio::select! {
+                biased;
+                Some(answer) = self.running.next() => Some(answer),
+                Some(()) = due.next() => None,
+                else => future::pending().await,
+            };
+            drop(due);
+            if let Some(answer) = answer {
+                return self.take(answer);
+            }
+        }
+    }
+
+    fn take(&mut self, (key, request, token): Answer) {
+        let Some(service) = self.services.get_mut(&key).filter(|service| service.request == request) else {
+            return;
+        };
+        service.failure = token.as_ref().err().cloned();
+        if token.is_ok() {
+            service.backoff.reset();
+            (service.due, service.ends) = (Some(Deadline::after(RENEWAL)), Some(Deadline::after(LIFE)));
+        } else {
+            service.due = Some(Deadline::after(service.backoff.next_delay()));
+            if service.ends.as_ref().is_some_and(|ends| !ends.has_passed()) {
+                return;
+            }
+        }
+        if self.tokens.get(&key) != Some(&token) {
+            Arc::make_mut(&mut self.tokens).insert(key, token);
+        }
+    }
+}
+
+async fn exchange(post: &Post, request: &Request) -> Result<SecretText, String> {
+    let form = form_urlencoded::Serializer::new(String::new())
+        .append_pair("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer")
+        .append_pair("assertion", &assertion(request)?)
+        .finish();
+    let address = &request.account.token_url;
+    let answer: Value = serde_json::from_str(&post(address.clone(), form).await?).unwrap_or_default();
+    let text = |field: &str| answer.get(field).and_then(Value::as_str);
+    if let Some(token) = text("id_token").filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic())) {
+        return Ok(SecretText::new(token));
+    }
+    let reason: String = text("error_description")
+        .or(text("error"))
+        .unwrap_or("no reason")
+        .chars()
+        .take(MAX_REASON)
+        .collect();
+    Err(format!("{address} gives no token to {}: {reason}", request.account.email))
+}
+
+fn assertion(Request { account, audience }: &Request) -> Result<String, String> {
+    let unusable = |_| format!("the private_key of {} is no RSA key in PEM", account.email);
+    let key = EncodingKey::from_rsa_pem(account.key_pem.expose().as_bytes()).map_err(unusable)?;
+    let header = Header {
+        kid: account.key_id.clone(),
+        ..Header::new(Algorithm::RS256)
+    };
+    let now = OffsetDateTime::now_utc();
+    let (begins, ends) = (now.unix_timestamp(), (now + LIFE).unix_timestamp());
+    let claims = json!({"iss": account.email, "aud": account.token_url, "target_audience": audience, "iat": begins, "exp": ends});
+    jsonwebtoken::encode(&header, &claims, &key).map_err(unusable)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+    use jsonwebtoken::{DecodingKey, Validation};
+    use tokio::time::Instant;
+    use ursa_model::Kind;
+    use ursa_pki::token::SigningKey;
+
+    use super::*;
+
+    const URL: &str = "https://oauth2.test/token";
+
+    /// Checks the assertion by the account's public key, and numbers its tokens.
+    fn google(key: &SigningKey, is_away: Arc<AtomicBool>) -> Post {
+        let (public, count) = (DecodingKey::from_rsa_pem(key.public_pem().as_bytes()).unwrap(), AtomicU32::new(0));
+        Arc::new(move |_, form| {
+            let form: BTreeMap<_, _> = form_urlencoded::parse(form.as_bytes()).into_owned().collect();
+            assert_eq!(form["grant_type"], "urn:ietf:params:oauth:grant-type:jwt-bearer");
+            let mut validation = Validation::new(Algorithm::RS256);
+            validation.set_audience(&[URL]);
+            let answer = match jsonwebtoken::decode::<Value>(&form["assertion"], &public, &validation) {
+                _ if is_away.load(Ordering::Relaxed) => Err("away".to_owned()),
+                Ok(checked) => {
+                    let audience = checked.claims["target_audience"].as_str().unwrap();
+                    Ok(json!({"id_token": format!("{audience}#{}", count.fetch_add(1, Ordering::Relaxed))}))
+                }
+                Err(_) => Ok(json!({"error": "invalid_grant", "error_description": "Invalid JWT Signature."})),
+            };
+            Box::pin(future::ready(answer.map(|answer| answer.to_string())))
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_token_is_renewed_early_and_kept_until_it_ends() {
+        let (key, is_away) = (SigningKey::generate().unwrap(), Arc::new(AtomicBool::new(false)));
+        let service = ResourceKey::new(Kind::MeshExternalService, "default", "run").unwrap();
+        let wanted = |key: &SigningKey| {
+            let account = ServiceAccount {
+                email: "egress@shop.test".into(),
+                key_id: None,
+                key_pem: SecretText::new(&key.private_pem()),
+                token_url: URL.into(),
+            };
+            let audience = "https://run.test".into();
+            BTreeMap::from([(service.clone(), Request { account, audience })])
+        };
+        let token = |renewer: &Renewer| renewer.tokens()[&service].clone().map(|token| token.expose().to_owned());
+        let mut renewer = Renewer::new(google(&key, is_away.clone()));
+        renewer.follow(wanted(&key));
+        renewer.changed().await;
+        assert_eq!(token(&renewer), Ok("https://run.test#0".into()));
+        let begun = Instant::now();
+        renewer.changed().await;
+        assert_eq!(token(&renewer), Ok("https://run.test#1".into()));
+        assert!(begun.elapsed() < LIFE / 2);
+
+        renewer.follow(wanted(&SigningKey::generate().unwrap()));
+        renewer.changed().await;
+        assert_eq!(token(&renewer), Ok("https://run.test#1".into()), "a wrong key takes no token away");
+        assert!(renewer.problems().any(|problem| problem.ends_with("Invalid JWT Signature.")));
+
+        is_away.store(true, Ordering::Relaxed);
+        while token(&renewer).is_ok() {
+            renewer.changed().await;
+        }
+        assert!(begun.elapsed() >= RENEWAL + LIFE);
+        is_away.store(false, Ordering::Relaxed);
+        renewer.follow(wanted(&key));
+        renewer.changed().await;
+        assert_eq!((token(&renewer), renewer.problems().count()), (Ok("https://run.test#2".into()), 0));
+    }
+}
