@@ -20,12 +20,14 @@ pub mod config;
 pub mod dataplane;
 pub mod dataplane_insight;
 pub mod enrolment;
+pub mod function;
 pub mod hostname_generator;
 pub mod mesh;
 pub mod mesh_access_log;
 pub mod mesh_circuit_breaker;
 pub mod mesh_external_service;
 pub mod mesh_fault_injection;
+pub mod mesh_gateway;
 pub mod mesh_global_rate_limit;
 pub mod mesh_health_check;
 pub mod mesh_http_route;
@@ -153,6 +155,7 @@ pub struct PolicyInfo {
 }
 
 impl PolicyInfo {
+    /// It only selects proxies.
     const NONE: Self = Self {
         to: false,
         rules: false,
@@ -392,6 +395,8 @@ kinds! {
         flags: OWN, hashed: false, is_ours: true, has_status: true, read_only: true };
     CaRotation(ca_rotation::CaRotation), "carotations", ["CA Rotation", "CA Rotations"], {
         flags: G2Z, hashed: false, is_ours: true, read_only: true };
+    MeshGateway(mesh_gateway::MeshGateway), "meshgateways", ["Mesh Gateway", "Mesh Gateways"], {
+        short: "mgw", flags: POLICY, is_ours: true, policy: Some(PolicyInfo::NONE) };
 }
 
 impl Kind {

@@ -10,6 +10,7 @@ pub mod duration;
 pub mod envoy;
 pub mod hash;
 pub mod header_format;
+pub mod hostname;
 pub mod json_patches;
 pub mod kind;
 pub mod kri;
@@ -24,6 +25,7 @@ mod schema;
 pub mod share;
 pub mod sni;
 pub mod template;
+pub mod url;
 pub mod validate;
 pub mod wire;
 

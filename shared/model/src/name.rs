@@ -49,6 +49,14 @@ pub fn is_dns1123_subdomain(s: &str) -> bool {
         })
 }
 
+/// An IP address or a DNS name, and no wildcard address.
+pub fn is_address(text: &str) -> bool {
+    match text.parse::<std::net::IpAddr>() {
+        Ok(ip) => !ip.is_unspecified(),
+        Err(_) => is_dns1123_subdomain(&text.to_ascii_lowercase()),
+    }
+}
+
 /// The rule for the name of any resource on a write: non-empty, at most 253 bytes, an RFC 1123 subdomain.
 pub fn check_resource_name(s: &str) -> Result<(), InvalidName> {
     if s.is_empty() {

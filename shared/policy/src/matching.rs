@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::Serialize;
 use ursa_model::{
     Kind,
-    kind::{ALL, dataplane::Dataplane},
+    kind::{ALL, dataplane::Dataplane, mesh_gateway::MeshGateway},
 };
 
 use crate::{
@@ -29,6 +29,9 @@ pub struct Matched {
     pub outbound: BTreeMap<Kind, Arc<ResourceRules>>,
     /// By kind of policy, what is said of the proxy as a whole, if anything is.
     pub proxy: BTreeMap<Kind, ProxyRule>,
+    /// The gateway that the proxy is. Its listeners are sections of `inbound`.
+    #[serde(skip)]
+    pub gateway: Option<Parsed<MeshGateway>>,
     /// Policies that could not be used, and why; to be shown to the operator.
     pub warnings: Vec<String>,
 }
@@ -77,12 +80,16 @@ impl Mesh<'_> {
     pub fn matched(&self, dataplane: &Parsed<Dataplane>, shadow: Shadow) -> Matched {
         let net = &dataplane.spec.networking;
         let inbounds = net.inbound.iter().map(|i| i.section());
-        let sections = inbounds.chain(net.listeners.iter().map(|l| l.section()));
+        let mut warnings = Vec::new();
+        let gateway = self.gateway(dataplane, shadow, &mut warnings);
+        let of_gateway = gateway.iter().flat_map(|gateway| &gateway.spec.listeners).map(|l| l.name.clone());
+        let sections = inbounds.chain(net.listeners.iter().map(|l| l.section())).chain(of_gateway);
         let mut matched = Matched {
             inbound: sections.map(|section| (section, BTreeMap::new())).collect(),
             outbound: BTreeMap::new(),
             proxy: BTreeMap::new(),
-            warnings: Vec::new(),
+            gateway,
+            warnings,
         };
         let resolver = Resolver {
             mesh: self.name,
@@ -93,7 +100,9 @@ impl Mesh<'_> {
             let selected = self.selected(kind, dataplane, shadow, &mut matched.warnings);
             if info.rules {
                 for (section, rules) in &mut matched.inbound {
-                    let about = selected.iter().filter(|(_, s)| s.sections.contains(section));
+                    // A gateway is selected as a whole, because its Dataplane does not list its listeners.
+                    let is_about = |policy: &Policy, s: &Selected| s.sections.contains(section) || (s.whole && policy.includes(section));
+                    let about = selected.iter().filter(|((_, policy), s)| is_about(policy, s));
                     let about: Vec<_> = about.map(|(policy, _)| *policy).collect();
                     rules.insert(kind, self.shared.inbound(kind, &about));
                 }
@@ -109,6 +118,26 @@ impl Mesh<'_> {
             }
         }
         matched
+    }
+
+    /// The most important MeshGateway that selects a proxy.
+    fn gateway(&self, dataplane: &Parsed<Dataplane>, shadow: Shadow, warnings: &mut Vec<String>) -> Option<Parsed<MeshGateway>> {
+        let mut all = self.selected(Kind::MeshGateway, dataplane, shadow, warnings);
+        let ((_, chosen), _) = all.pop()?;
+        let name = chosen.resource.display_name();
+        if dataplane.spec.networking.gateway.is_none() {
+            warnings.push(format!(
+                "MeshGateway {name} has no effect on it: its Dataplane needs networking.gateway"
+            ));
+            return None;
+        }
+        for ((_, other), _) in all {
+            let other = other.resource.display_name();
+            warnings.push(format!(
+                "MeshGateway {other} has no effect on it: MeshGateway {name} selects it too"
+            ));
+        }
+        Parsed::parse(chosen.resource.clone()).ok()
     }
 
     /// What policies of one kind say of a proxy as a whole, merged.

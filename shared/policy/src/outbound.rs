@@ -13,7 +13,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Kri,
-    kind::common::{TargetKind, TargetRef},
+    kind::{
+        common::{TargetKind, TargetRef},
+        mesh_gateway::ROUTE_ORDER,
+    },
 };
 
 use crate::{
@@ -119,13 +122,13 @@ impl Resolver<'_> {
         let (Some(kind), Some(wanted)) = (target.kind.kind(), target.labels.as_ref()) else {
             return BTreeSet::new();
         };
+        let section = target.section_name.as_deref().unwrap_or_default();
         let policies = self
             .policies
             .of(kind)
             .iter()
             .filter(|p| p.resource.matches_labels(wanted))
-            .map(|p| p.kri());
-        let section = target.section_name.as_deref().unwrap_or_default();
+            .map(|p| p.kri().with_section(if kind == Kind::MeshGateway { section } else { "" }));
         let destinations = self
             .destinations
             .with_labels(kind, wanted)
@@ -180,7 +183,11 @@ pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Polic
             relevant.extend(of(&(*kri).clone().with_section("")));
         }
         let relevant: Vec<&Item<'_>> = relevant.into_iter().filter_map(|i| items.get(i)).collect();
-        let merged = if is_routes { routes(&relevant) } else { fields(&relevant) };
+        let merged = match is_routes {
+            true if kri.short == Kind::MeshGateway.descriptor().short => Some(gateway_routes(relevant)),
+            true => routes(&relevant),
+            false => fields(&relevant),
+        };
         rules.extend(merged.map(|rule| ((*kri).clone(), rule)));
     }
     ResourceRules { mesh, rules }
@@ -210,6 +217,31 @@ fn routes(items: &[&Item<'_>]) -> Option<ResourceRule> {
         of_rules,
         typed: Typed::default(),
     })
+}
+
+/// Items in rising precedence, as one list of rules with the most important first. Each rule gets the `hostnames` of its item. Nothing is merged:
+/// equal matches may be for different hosts.
+fn gateway_routes(mut items: Vec<&Item<'_>>) -> ResourceRule {
+    let origins = items.iter().map(|i| i.origin()).collect();
+    items.reverse();
+    items.sort_by_key(|i| i.policy.resource.label(ROUTE_ORDER));
+    let (mut rules, mut of_rules) = (Vec::new(), Vec::new());
+    for item in items {
+        let conf = &item.item.conf;
+        for mut rule in conf.get("rules").and_then(Value::as_array).into_iter().flatten().cloned() {
+            if let (Some(fields), Some(hostnames)) = (rule.as_object_mut(), conf.get("hostnames")) {
+                fields.insert("hostnames".into(), hostnames.clone());
+            }
+            rules.push(rule);
+            of_rules.push(item.origin());
+        }
+    }
+    ResourceRule {
+        conf: Arc::new(json!({ "rules": rules })),
+        origins,
+        of_rules,
+        typed: Typed::default(),
+    }
 }
 
 #[cfg(test)]

@@ -67,6 +67,12 @@ impl Policy {
         self.resource.kind()
     }
 
+    /// Whether its target names this section of a proxy, or none.
+    pub fn includes(&self, section: &str) -> bool {
+        let named = self.target.as_ref().and_then(|target| target.section_name.as_deref());
+        named.is_none_or(|named| named.is_empty() || named == section)
+    }
+
     /// The policy's KRI, without section.
     pub fn kri(&self) -> Kri {
         Kri::of(&self.resource).unwrap_or_default()

@@ -7,13 +7,12 @@ use crate::error::Error;
 
 /// Kinds of Kuma 2 that Kuma 3.0 has removed, by path, and what replaced them. Source: the descriptors of Kuma 2.14 in
 /// `pkg/core/resources/apis/mesh`.
-const KUMA_2: [(&str, &str, &str); 19] = [
+const KUMA_2: [(&str, &str, &str); 18] = [
     ("circuit-breakers", "CircuitBreaker", "MeshCircuitBreaker"),
     ("external-services", "ExternalService", "MeshExternalService"),
     ("fault-injections", "FaultInjection", "MeshFaultInjection"),
     ("health-checks", "HealthCheck", "MeshHealthCheck"),
     ("meshgatewayroutes", "MeshGatewayRoute", "MeshHTTPRoute"),
-    ("meshgateways", "MeshGateway", "a delegated gateway"),
     ("proxytemplates", "ProxyTemplate", "MeshProxyPatch"),
     ("rate-limits", "RateLimit", "MeshRateLimit"),
     ("retries", "Retry", "MeshRetry"),

@@ -103,8 +103,10 @@ impl Features {
     pub const PROGRESS: Self = Self(1 << 6);
     /// Applies a policy to a share of its proxies: [`ursa_model::share`].
     pub const ROLLOUT_SHARES: Self = Self(1 << 7);
+    /// Reads routes whose target is a MeshGateway.
+    pub const GATEWAY_ROUTES: Self = Self(1 << 8);
 
-    const NAMES: [(Self, &'static str); 8] = [
+    const NAMES: [(Self, &'static str); 9] = [
         (Self::HASH_SUFFIX, "hash-suffix"),
         (Self::HG_MZ_SELECTOR, "hg-mz-selector"),
         (Self::PRODUCER_POLICY_FLOW, "producer-policy-flow"),
@@ -113,12 +115,14 @@ impl Features {
         (Self::ZONE_PING_HEALTH, "zone-ping-health"),
         (Self::PROGRESS, "ursa-progress"),
         (Self::ROLLOUT_SHARES, "ursa-rollout-shares"),
+        (Self::GATEWAY_ROUTES, "ursa-gateway-routes"),
     ];
 
     /// What our own node metadata announces, zone and global alike.
     pub const OURS_IN_NODE: Self =
         Self(Self::HASH_SUFFIX.0 | Self::HG_MZ_SELECTOR.0 | Self::PRODUCER_POLICY_FLOW.0 | Self::ZONE_TOKEN.0 | Self::PROGRESS.0)
-            .with(Self::ROLLOUT_SHARES);
+            .with(Self::ROLLOUT_SHARES)
+            .with(Self::GATEWAY_ROUTES);
     /// What our zone's gRPC metadata announces.
     pub const OURS_IN_METADATA: Self = Self(Self::ZONE_PING_HEALTH.0 | Self::HASH_SUFFIX.0 | Self::PROGRESS.0);
 

@@ -28,7 +28,7 @@ use super::{
 };
 
 /// Kuma's header with the labels of the caller; it never reaches an application.
-const TAGS_HEADER: &str = "x-kuma-tags";
+pub(super) const TAGS_HEADER: &str = "x-kuma-tags";
 
 /// Name of the route that takes every request.
 const ROUTE: &str = "inbound";
@@ -84,6 +84,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
         direction: Direction::Inbound,
         tls_inspector: made.is_open || asks_for_sni(&made),
         first_bytes: None,
+        public: None,
         chains: chains(made.chain, made.is_open),
         tags: tags(dataplane, &name),
     };
@@ -163,6 +164,7 @@ pub(super) fn made_for(matched: &Matched, section: &str, way: Way) -> policy::In
         routes: protocol.map(|_| routes(&name, &callers)),
         sni,
         is_open: false,
+        at_gateway: matched.gateway.is_some(),
     };
     policy::inbound(kinds.as_deref(), &mut made);
     made
@@ -281,6 +283,7 @@ fn routes(name: &str, callers: &[&Match]) -> RouteConfig {
     RouteConfig {
         routes: of_callers.chain([route(None)]).collect(),
         strip_request_headers: vec![TAGS_HEADER.into()],
+        hosts: Vec::new(),
     }
 }
 

@@ -23,6 +23,8 @@ use ursa_zone_xds::{Generator, quotas};
 
 mod encode;
 mod endpoints;
+mod function;
+mod gateway;
 mod inbound;
 pub mod names;
 mod outbound;
@@ -128,6 +130,7 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
         redirected,
         tracer,
+        token_workload: stream.and_then(|stream| stream.workload.as_deref()),
         system_ca: stream.and_then(|stream| stream.system_ca.clone()),
         files: stream.and_then(|stream| stream.files.clone()),
     };
@@ -135,6 +138,7 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
     inbound::build(&mut builder);
     zone_ingress::build(&mut builder);
     zone_egress::build(&mut builder);
+    gateway::build(&mut builder);
     outbound::build(&mut builder);
     builder.observe();
     builder.plan.patches = policy::proxy_patch::of(&matched);
@@ -165,6 +169,8 @@ struct Builder<'a> {
     outbounds: Option<Source>,
     /// Of its requests, if they are traced.
     tracer: Option<Tracer>,
+    /// The workload that the proxy's token is bound to.
+    token_workload: Option<&'a str>,
     /// File with the authorities that the proxy's machine trusts.
     system_ca: Option<Arc<str>>,
     /// Those that its Envoy shares with its program.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ursa_model::url::HttpsUrl;
 pub use ursa_zone_xds::names::{INBOUND, inbound};
 
 use super::plan::{Socket, listener::Direction};
@@ -33,6 +34,21 @@ pub fn zone_ingress(section: &str) -> String {
 /// Listener of a zone egress.
 pub fn zone_egress(section: &str) -> String {
     format!("self_zoneegress_dp_{section}")
+}
+
+/// Listener of a gateway for one port, and its routes if it speaks plain HTTP.
+pub fn gateway(port: u16) -> String {
+    format!("self_gateway_dp_{port}")
+}
+
+/// The secret with one of a gateway's certificates, by the name of its Secret.
+pub fn gateway_certificate(secret: &str) -> String {
+    format!("system_gateway_certificate_{secret}")
+}
+
+/// Cluster of a server that gives out tokens.
+pub fn token_server(url: &HttpsUrl) -> String {
+    format!("system_tokens_{}_{}", url.host.replace(['.', ':'], "_"), url.port)
 }
 
 /// The secret with the authorities by which the servers of a cluster are believed.

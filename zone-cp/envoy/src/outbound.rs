@@ -22,7 +22,7 @@ use super::{
     endpoints::{Reach, SharedEndpoints},
     names,
     plan::{
-        Cluster, Listener, RouteConfig, Shared, Socket,
+        Cluster, Listener, RouteConfig, Shared, Socket, Target,
         cluster::{HttpVersion, Members, UpstreamHttp},
         listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
     },
@@ -48,6 +48,13 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         builder
             .plan
             .warn("its outbounds are left out: a zone ingress or egress has none".into());
+        return;
+    }
+    // A gateway's clusters have the same names, and may speak another version of HTTP.
+    if builder.matched.gateway.is_some() {
+        builder
+            .plan
+            .warn("its outbounds are left out: the proxy of a MeshGateway has none".into());
         return;
     }
     // What a MeshProxyPatch changes is no other proxy's.
@@ -104,6 +111,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         direction: Direction::Outbound,
         tls_inspector: false,
         first_bytes: None,
+        public: None,
         chains: vec![FilterChain::new(port.handler.clone())],
         tags: names::unified(&port.name),
     };
@@ -155,22 +163,27 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
 
 /// What passes connections on to a destination, or to where a policy splits them to. The clusters go into the plan.
 fn tcp_proxy(builder: &mut Builder<'_>, to: &Backend<'_>, name: &str, split: Option<Split>) -> TcpProxy {
-    let Some(Split { backends, nowhere }) = split else {
+    let Some(split) = split else {
         build_cluster(builder, to);
         return TcpProxy::to(name);
     };
     let destinations = builder.destinations;
-    for backend in backends.iter().filter_map(|backend| destinations.port(&backend.destination)) {
+    for backend in split.backends.iter().filter_map(|backend| destinations.port(&backend.destination)) {
         build_cluster(builder, &backend);
     }
-    if nowhere > 0 {
-        let nobody = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
-        builder.plan.clusters.entry(names::NO_DESTINATION.into()).or_insert(nobody);
-    }
     TcpProxy {
-        targets: routes::targets(&backends, nowhere, &builder.plan.clusters),
+        targets: tcp_targets(&mut builder.plan, &split),
         ..TcpProxy::to(name)
     }
+}
+
+/// The shares of a split, whose backends' clusters are in the plan.
+pub(super) fn tcp_targets(plan: &mut Plan, split: &Split) -> Vec<Target> {
+    if split.nowhere > 0 {
+        let nobody = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+        plan.clusters.entry(names::NO_DESTINATION.into()).or_insert(nobody);
+    }
+    routes::targets(&split.backends, split.nowhere, &plan.clusters)
 }
 
 /// An outbound's own address; 127.0.0.1 by default.
@@ -186,7 +199,7 @@ fn socket(outbound: &Outbound) -> Option<Socket> {
 }
 
 /// Cluster and endpoints of a destination; nothing when they are there already.
-fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
+pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
     let kri: Kri = backend.kri();
     let name = kri.to_string();
     if builder.plan.clusters.contains_key(&name) {

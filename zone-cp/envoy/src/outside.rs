@@ -2,27 +2,49 @@
 //! Fail closed: a server whose certificate should be checked and cannot be is not spoken to.
 //! Source: Kuma, `pkg/xds/topology/outbound.go` and `pkg/xds/envoy/tls/v3/tls.go`.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
-use ursa_model::kind::mesh_external_service::{MeshExternalService, SanMatchType, Tls, TlsVersion, VerificationMode};
+use envoy_types::pb::envoy::config::core::v3::{HttpUri, http_uri::HttpUpstreamType};
+use serde::Serialize;
+use ursa_model::{
+    kind::mesh_external_service::{Endpoint, Match, MeshExternalService, SanMatchType, Tls, TlsVersion, VerificationMode},
+    url::HttpsUrl,
+};
 use ursa_policy::Parsed;
 
 use super::{
     Builder, CONNECT_TIMEOUT,
+    encode::duration,
     inbound::HttpProtocol,
     names,
     plan::{
         Cluster, Secret, TextMatch,
-        cluster::{Authorities, Members, Server, ServerTls, UpstreamHttp},
+        cluster::{Authorities, HttpVersion, Members, Server, ServerTls, UpstreamHttp},
     },
     policy::failover,
 };
+
+/// For the answer of a [`TokenServer`].
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The cluster of an external service, as the egress has it. Its secrets go into the plan.
 ///
 /// # Errors
 /// Why it has no server.
 pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, name: &str) -> Result<Cluster, String> {
+    if let Some(function) = service.spec.function() {
+        let url = function.map_err(|found| found.to_string())?.url;
+        let mut spec = at_url(&url, &service.spec.matching.protocol);
+        spec.tls = Some(Tls {
+            enabled: true,
+            ..service.spec.tls.clone().unwrap_or_default()
+        });
+        let resource = service.resource.clone();
+        let mut cluster = cluster(builder, &Parsed { resource, spec }, name)?;
+        let speaks_http2 = cluster.http.as_ref().is_some_and(|http| http.version == HttpVersion::Http2);
+        cluster.server_tls.iter_mut().for_each(|tls| tls.offers_http2 = speaks_http2);
+        return Ok(cluster);
+    }
     if let Some(extension) = &service.spec.extension {
         return Err(format!("the extension {} does not exist here", extension.kind));
     }
@@ -52,6 +74,69 @@ pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalSe
     Ok(cluster)
 }
 
+/// An external service with one server.
+fn at_url(url: &HttpsUrl, protocol: &str) -> MeshExternalService {
+    MeshExternalService {
+        matching: Match {
+            protocol: protocol.into(),
+            ..Match::default()
+        },
+        endpoints: vec![Endpoint {
+            address: url.host.clone(),
+            port: url.port.into(),
+            priority: None,
+        }],
+        ..MeshExternalService::default()
+    }
+}
+
+/// A server at which a filter of Envoy asks for tokens.
+#[derive(Debug, Serialize)]
+pub(super) struct TokenServer {
+    cluster: String,
+    url: String,
+}
+
+impl TokenServer {
+    /// Puts its cluster into the plan. Its certificate is checked by the authorities of the proxy's machine.
+    pub(super) fn connect(builder: &mut Builder<'_>, address: &str) -> Result<Self, String> {
+        let url = HttpsUrl::parse(address).ok_or_else(|| format!("{address} is no address that begins with https://"))?;
+        let authorities = builder
+            .system_ca
+            .as_deref()
+            .ok_or("the proxy's machine trusts no authorities: install ca-certificates there")?;
+        let tls = ServerTls {
+            sni: dns_name(&url.host).unwrap_or_default().to_owned(),
+            oldest: TlsVersion::V12,
+            newest: TlsVersion::V13,
+            authorities: Some(Authorities::File(authorities.to_owned())),
+            accepted: vec![TextMatch::Exact(url.host.clone())],
+            certificate: None,
+            renegotiates: false,
+            offers_http2: false,
+        };
+        let members = Members::Outside(servers(&at_url(&url, "http"), Some(&tls)));
+        let cluster = Cluster {
+            server_tls: Some(tls),
+            ..Cluster::new(members, CONNECT_TIMEOUT)
+        };
+        let name = names::token_server(&url);
+        builder.plan.clusters.insert(name.clone(), cluster);
+        Ok(Self {
+            cluster: name,
+            url: address.to_owned(),
+        })
+    }
+
+    pub(super) fn encode(&self) -> HttpUri {
+        HttpUri {
+            uri: self.url.clone(),
+            http_upstream_type: Some(HttpUpstreamType::Cluster(self.cluster.clone())),
+            timeout: Some(duration(TOKEN_TIMEOUT)),
+        }
+    }
+}
+
 /// A DNS name without the dot that may stand at its end; `None` for an IP address.
 fn dns_name(address: &str) -> Option<&str> {
     address.parse::<IpAddr>().is_err().then(|| address.trim_end_matches('.'))
@@ -63,7 +148,7 @@ fn servers(service: &MeshExternalService, tls: Option<&ServerTls>) -> Vec<Server
     let rank = |priority: u32| (0..).zip(&priorities).find(|(_, p)| **p == priority).map_or(0, |(rank, _)| rank);
     let known_as = tls.map(|tls| tls.sni.as_str()).filter(|name| !name.is_empty());
     let default_port = if tls.is_some() { 443 } else { 80 };
-    let server = |endpoint: &ursa_model::kind::mesh_external_service::Endpoint| {
+    let server = |endpoint: &Endpoint| {
         let port = u16::try_from(endpoint.port).ok().filter(|port| *port != 0)?;
         let is_nowhere = endpoint
             .address
@@ -147,5 +232,6 @@ fn server_tls(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, 
         accepted: accepted.into_iter().chain(others).collect(),
         certificate,
         renegotiates: tls.allow_renegotiation,
+        offers_http2: false,
     })
 }

@@ -26,55 +26,60 @@ const WHOLE: u32 = 1_000_000;
 
 /// The route configuration of a destination. Every cluster that the routes name is in the plan already.
 pub(super) fn build(builder: &Builder<'_>, to: &Backend<'_>, routes: &[PolicyRoute]) -> RouteConfig {
+    RouteConfig {
+        routes: routes.iter().flat_map(|route| of_policy(builder, Some(to), route)).collect(),
+        ..RouteConfig::default()
+    }
+}
+
+/// Envoy's routes for one route of a policy. `to`: the destination whose timeouts and retries apply; a route that forwards nothing has none.
+pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: &PolicyRoute) -> Vec<Route> {
     let mut out = Vec::new();
-    for route in routes {
-        let edits = Edits::of(route, &builder.plan.clusters);
-        let targets = targets(&route.backends, 0, &builder.plan.clusters);
-        let failing = failing_share(route, targets.is_empty());
-        for (path, prefix) in paths(&route.matching) {
-            let matcher = matcher(&route.matching, path);
-            let make = |share, action, edits: &Edits| Route {
-                name: route.name.clone(),
-                matcher: RouteMatch { share, ..matcher.clone() },
-                action,
-                request_headers: edits.request.clone(),
-                response_headers: edits.response.clone(),
-                permissions: None,
-                filters: Vec::new(),
-            };
-            if let Some(redirect) = &edits.redirect {
-                out.push(make(None, Action::Redirect(to_redirect(redirect, prefix)), &edits));
+    let edits = Edits::of(route, &builder.plan.clusters);
+    let targets = targets(&route.backends, 0, &builder.plan.clusters);
+    let failing = failing_share(route, targets.is_empty());
+    for (path, prefix) in paths(&route.matching) {
+        let matcher = matcher(&route.matching, path);
+        let make = |share, action, edits: &Edits| Route {
+            name: route.name.clone(),
+            matcher: RouteMatch { share, ..matcher.clone() },
+            action,
+            request_headers: edits.request.clone(),
+            response_headers: edits.response.clone(),
+            permissions: None,
+            filters: Vec::new(),
+        };
+        if let Some(redirect) = &edits.redirect {
+            out.push(make(None, Action::Redirect(to_redirect(redirect, prefix)), &edits));
+            continue;
+        }
+        if let Some(share) = failing {
+            let share = (share < WHOLE).then_some(share);
+            out.push(make(
+                share,
+                Action::Respond {
+                    status: route.error_status,
+                    body: "",
+                },
+                &Edits::default(),
+            ));
+            if share.is_none() {
                 continue;
             }
-            if let Some(share) = failing {
-                let share = (share < WHOLE).then_some(share);
-                out.push(make(
-                    share,
-                    Action::Respond {
-                        status: route.error_status,
-                        body: "",
-                    },
-                    &Edits::default(),
-                ));
-                if share.is_none() {
-                    continue;
-                }
-            }
-            let mut forward = Forward {
-                targets: targets.clone(),
-                host_rewrite: edits.host.clone(),
-                path_rewrite: edits.path.as_ref().and_then(|p| to_rewrite(p, prefix)),
-                mirrors: edits.mirrors.clone(),
-                ..Forward::default()
-            };
-            policy::route(builder.matched, to, route.policy.as_ref(), &mut forward);
-            out.push(make(None, Action::Forward(Box::new(forward)), &edits));
         }
+        let mut forward = Forward {
+            targets: targets.clone(),
+            host_rewrite: edits.host.clone(),
+            path_rewrite: edits.path.as_ref().and_then(|p| to_rewrite(p, prefix)),
+            mirrors: edits.mirrors.clone(),
+            ..Forward::default()
+        };
+        if let Some(to) = to {
+            policy::route(builder.matched, to, route.policy.as_ref(), &mut forward);
+        }
+        out.push(make(None, Action::Forward(Box::new(forward)), &edits));
     }
-    RouteConfig {
-        routes: out,
-        strip_request_headers: Vec::new(),
-    }
+    out
 }
 
 /// Backends as clusters, each once; weights are scaled down when their sum exceeds what Envoy counts with. `nowhere`: weight of the cluster that

@@ -172,6 +172,7 @@ fn redirected(
             direction,
             tls_inspector: false,
             first_bytes,
+            public: None,
             chains,
             tags: names::unified(&name),
         };

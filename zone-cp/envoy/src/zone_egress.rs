@@ -19,7 +19,7 @@ use ursa_zone_world::{
 };
 
 use super::{
-    Builder, CONNECT_TIMEOUT,
+    Builder, CONNECT_TIMEOUT, function,
     inbound::{self, HttpProtocol, Way},
     names, outside,
     plan::{
@@ -101,6 +101,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         direction: Direction::Unspecified,
         tls_inspector: true,
         first_bytes: None,
+        public: None,
         chains: chains.into_values().collect(),
         tags: phase::shown(&builder.dataplane.resource),
     };
@@ -136,6 +137,10 @@ fn chain(
     };
     let mut made = inbound::made_for(builder.matched, section, way);
     policy::outside(builder.matched, to, &mut made);
+    if let Err(reason) = function::authenticate(builder, service, name, &mut made) {
+        builder.plan.warn(format!("{name} leads nowhere: {reason}"));
+        made.cluster = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+    }
     for route in made.routes.iter_mut().flat_map(|config| &mut config.routes) {
         if let Action::Forward(forward) = &mut route.action {
             forward.host_of_server = true;

@@ -136,6 +136,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
         direction: Direction::Unspecified,
         tls_inspector: true,
         first_bytes: None,
+        public: None,
         chains: chains.into_values().collect(),
         tags: phase::shown(&builder.dataplane.resource),
     };

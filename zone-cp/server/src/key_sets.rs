@@ -1,5 +1,5 @@
 //! Keys of the issuers whose tokens MeshJWT policies ask for, where a policy names their address. This control plane fetches them, so that a proxy
-//! depends neither on the issuer nor on a way to it.
+//! depends neither on the issuer nor on a way to it. It also fetches the discovery documents of issuers at which browsers log in.
 //!
 //! In: the addresses that a world's policies name. Out: the set of keys at each, and a wake-up when one changed. Invariant: a set that was fetched once
 //! stays until there is a newer one, also over a restart (`file`): an issuer that is away locks nobody out. The same keys are always the same text, for
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tracing::warn;
 use ursa_model::{
     Kind,
-    kind::mesh_jwt::{self, Conf},
+    kind::mesh_jwt::{self, Conf, DISCOVERY, LoginEndpoints},
 };
 use ursa_runtime::{error::Chain, fs, lease::Deadline, tls, web::Web};
 use ursa_zone_world::{given::KeySets, world::World};
@@ -108,7 +108,7 @@ impl Fetcher {
             let conf = serde_json::from_value::<Conf>(rule.conf.as_ref().clone());
             conf.ok()
         });
-        let wanted = confs.flat_map(|conf| conf.uris().map(str::to_owned).collect::<Vec<_>>());
+        let wanted = confs.flat_map(|conf| conf.uris().collect::<Vec<_>>());
         self.wanted = wanted.collect::<BTreeSet<_>>().into_iter().take(MAX_ADDRESSES).collect();
         self.tried.retain(|address| self.wanted.contains(address));
         self.failures.retain(|address, _| self.wanted.contains(address));
@@ -138,7 +138,8 @@ impl Fetcher {
                     let fetch = self.fetch.clone();
                     let one = move |address: String| {
                         let document = fetch(address.clone());
-                        async move { (address, document.await.and_then(checked)) }
+                        let check = if address.ends_with(DISCOVERY) { endpoints } else { checked };
+                        async move { (address, document.await.and_then(check)) }
                     };
                     self.running
                         .insert(Box::pin(stream::iter(new).map(one).buffer_unordered(AT_ONCE).collect()))
@@ -189,6 +190,14 @@ impl Fetcher {
             warn!(file = %file.display(), %error, "cannot keep the keys of issuers: they are fetched again after a restart");
         }
     }
+}
+
+/// A discovery document with nothing but the endpoints for a log-in.
+fn endpoints(document: String) -> Result<String, String> {
+    let found = LoginEndpoints::discovered(&document).ok_or("the issuer's discovery document has no endpoints that begin with https://")?;
+    let read =
+        json!({"authorization_endpoint": found.authorization, "token_endpoint": found.token, "end_session_endpoint": found.end_session});
+    Ok(read.to_string())
 }
 
 /// The keys of a set, in a fixed order and with nothing but what Envoy reads. Source: Envoy, `source/common/jwt/jwks.cc`.

@@ -13,6 +13,7 @@ pub mod config;
 pub mod connections;
 pub mod derive;
 pub mod dp;
+pub mod id_tokens;
 pub mod ingresses;
 pub mod inspection;
 pub mod issuer;

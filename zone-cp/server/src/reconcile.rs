@@ -21,6 +21,7 @@ use crate::{
     aging::Aging,
     connections::{Connected, Connections},
     derive::{given, pending::Pending},
+    id_tokens::{self, Renewer},
     ingresses::Reachability,
     issuer::Issuer,
     key_sets::{Fetcher, by_https},
@@ -82,6 +83,7 @@ impl Reconciler {
             let mut resolver = Resolver::default();
             let mut given = given::Reader::default();
             let mut key_sets = Fetcher::new(by_https(), self.issuer_keys.clone());
+            let mut id_tokens = Renewer::new(id_tokens::by_https());
             let mut signing = Signing::new(self.sign.clone());
             let mut all_due = Deadline::after(GRACE_CHECK);
             loop {
@@ -96,6 +98,7 @@ impl Reconciler {
                     silent: silent.borrow_and_update().clone(),
                     given: found,
                     key_sets: key_sets.sets(),
+                    id_tokens: id_tokens.tokens(),
                     unsigned: signing.failures(),
                 };
                 let before = self.worlds.borrow().clone();
@@ -103,9 +106,11 @@ impl Reconciler {
                 if !world.changes.is_empty() {
                     resolver.want(&world);
                     key_sets.want(&world);
+                    id_tokens.want(&world);
                 }
                 problems.extend(resolver.problems());
                 problems.extend(key_sets.problems());
+                problems.extend(id_tokens.problems());
                 let moved = touched.clone();
                 touched.extend(concerned(&world, &now_connected));
                 if all_due.has_passed() {
@@ -150,6 +155,7 @@ impl Reconciler {
                     () = resolver.changed() => {}
                     () = given.changed() => {}
                     () = key_sets.changed() => {}
+                    () = id_tokens.changed() => {}
                     () = signing.changed() => {}
                     () = self.connections.served() => {}
                 }

@@ -290,15 +290,7 @@ pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &View, given:
             let inline = source.insecure_inline.as_ref().ok_or("it is empty")?;
             Ok(inline.value.clone().into_bytes())
         }
-        DataSourceKind::Secret => {
-            let name = source.secret_ref.as_ref().map_or("", |r| r.name.as_str());
-            let key = ResourceKey::new(Kind::Secret, mesh, name).map_err(|why| format!("Secret {name:?}: {why}"))?;
-            let secret = view.get(&key);
-            let secret =
-                secret.ok_or_else(|| format!("there is no Secret {name} in mesh {mesh}; make it, at the global or in this zone"))?;
-            let data = secret.spec::<Secret>().ok().and_then(|secret| secret.bytes());
-            data.ok_or_else(|| format!("Secret {name} has no data"))
-        }
+        DataSourceKind::Secret => secret(source.secret_name().unwrap_or_default(), mesh, view),
         DataSourceKind::File | DataSourceKind::EnvVar => {
             let place = Place::of(source).ok_or("it is empty")?;
             match given.get(&place) {
@@ -308,6 +300,21 @@ pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &View, given:
             }
         }
     }
+}
+
+/// The content of a mesh's Secret.
+pub(crate) fn secret(name: &str, mesh: &str, view: &View) -> Result<Vec<u8>, String> {
+    let key = ResourceKey::new(Kind::Secret, mesh, name).map_err(|why| format!("Secret {name:?}: {why}"))?;
+    let secret = view.get(&key);
+    let secret = secret.ok_or_else(|| format!("there is no Secret {name} in mesh {mesh}; make it, at the global or in this zone"))?;
+    let data = secret.spec::<Secret>().ok().and_then(|secret| secret.bytes());
+    data.ok_or_else(|| format!("Secret {name} has no data"))
+}
+
+/// The content of a mesh's Secret as text, without a byte-order mark and without white space around it.
+pub(crate) fn secret_text(name: &str, mesh: &str, view: &View) -> Result<String, String> {
+    let text = String::from_utf8(secret(name, mesh, view)?).map_err(|_| format!("Secret {name} is not UTF-8: save its file as UTF-8"))?;
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
 fn authority(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, found: &Found) -> Result<Authority, Failure> {

@@ -23,6 +23,8 @@ pub enum Topic {
     Egresses,
     /// Which ingresses of this other zone answer.
     Ingresses(Arc<str>),
+    /// The tokens with which egresses call functions.
+    IdTokens,
 }
 
 /// What differs in one mesh.
@@ -46,8 +48,11 @@ impl Changes {
 }
 
 impl Topic {
-    /// Whether it is about single proxies of this zone: their Dataplanes, the endpoints that they are, or their policies.
+    /// Whether it is about single proxies of this zone: their Dataplanes, the endpoints that they are, or their policies and tokens.
     pub fn is_of_proxies(&self) -> bool {
-        matches!(self, Self::Dataplane(_) | Self::Behind(_) | Self::AnyEndpoint | Self::Policies(_))
+        matches!(
+            self,
+            Self::Dataplane(_) | Self::Behind(_) | Self::AnyEndpoint | Self::Policies(_) | Self::IdTokens
+        )
     }
 }

@@ -3,6 +3,9 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use serde::{Serialize, Serializer};
+use sha2::{Digest, Sha256};
+use ursa_model::ResourceKey;
 use ursa_model::kind::common::{DataSourceKind, SecureDataSource};
 
 /// Where something stands.
@@ -35,5 +38,47 @@ impl fmt::Display for Place {
 /// What stands at each place, or why it cannot be read.
 pub type Given = BTreeMap<Place, Result<Arc<[u8]>, String>>;
 
-/// JSON Web Key Sets by address.
+/// JSON Web Key Sets, and discovery documents of issuers, by address.
 pub type KeySets = BTreeMap<String, Arc<str>>;
+
+/// By MeshExternalService, the token for a function of Google Cloud Run, or why there is none. A service is absent until Google was asked.
+pub type IdTokens = BTreeMap<ResourceKey, Result<SecretText, String>>;
+
+/// A key or a token. It is not printed, and it is serialised as its hash, so that the version of a configuration changes with it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SecretText(Arc<str>);
+
+impl SecretText {
+    pub fn new(text: &str) -> Self {
+        Self(text.into())
+    }
+
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// Another secret, which is the same for the same `purpose` and tells nothing of this one.
+    #[must_use]
+    pub fn derive(&self, purpose: &str) -> Self {
+        let hash = Sha256::digest(
+            Sha256::new()
+                .chain_update(purpose)
+                .chain_update([0])
+                .chain_update(self.expose())
+                .finalize(),
+        );
+        Self(hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into())
+    }
+}
+
+impl fmt::Debug for SecretText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("***")
+    }
+}
+
+impl Serialize for SecretText {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.derive("version").expose())
+    }
+}

@@ -19,19 +19,23 @@ use crate::{
     addresses::{Names, Silent},
     changes::{Changes, Topic},
     directory::{self, Generators},
-    given::{Given, KeySets},
+    given::{Given, IdTokens, KeySets},
     identity,
     proxy::{ProxyId, Stream, Streams, Svids},
 };
 
+mod credentials;
 mod egress;
+mod gateway_secrets;
 mod in_force;
 mod material;
 mod mesh;
 mod selection;
 mod stamps;
 
+pub use credentials::{Credentials, ServiceAccount};
 pub use egress::{Egresses, egress_zone, ids_of_other_zone, is_egress};
+pub use gateway_secrets::GatewaySecrets;
 pub use material::{Material, Materials};
 pub use mesh::{ByName, List, MeshWorld};
 use mesh::{NOTHING, Touched};
@@ -52,6 +56,7 @@ pub struct Inputs {
     pub given: Arc<Given>,
     /// Keys of the issuers that MeshJWT policies name.
     pub key_sets: Arc<KeySets>,
+    pub id_tokens: Arc<IdTokens>,
     /// By MeshIdentity, why Vault or cert-manager has not signed a new CA.
     pub unsigned: BTreeMap<ResourceKey, String>,
 }

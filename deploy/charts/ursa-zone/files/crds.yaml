@@ -776,7 +776,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -841,7 +841,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -874,7 +874,7 @@ spec:
                                     kind:
                                       description: >-
                                         One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                                        MeshHTTPRoute
+                                        MeshHTTPRoute, MeshGateway, GatewayBackend
                                       type: string
                                     labels:
                                       additionalProperties:
@@ -892,6 +892,30 @@ spec:
                               filters:
                                 items:
                                   properties:
+                                    cors:
+                                      properties:
+                                        allowCredentials:
+                                          type: boolean
+                                        allowHeaders:
+                                          items:
+                                            type: string
+                                          type: array
+                                        allowMethods:
+                                          items:
+                                            type: string
+                                          type: array
+                                        allowOrigins:
+                                          items:
+                                            type: string
+                                          type: array
+                                        exposeHeaders:
+                                          items:
+                                            type: string
+                                          type: array
+                                        maxAge:
+                                          type: integer
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                     requestHeaderModifier:
                                       properties:
                                         add:
@@ -927,7 +951,7 @@ spec:
                                             kind:
                                               description: >-
                                                 One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                                                MeshHTTPRoute
+                                                MeshHTTPRoute, MeshGateway, GatewayBackend
                                               type: string
                                             labels:
                                               additionalProperties:
@@ -1000,7 +1024,7 @@ spec:
                                     type:
                                       description: >-
                                         One of RequestHeaderModifier, ResponseHeaderModifier, RequestRedirect,
-                                        URLRewrite, RequestMirror
+                                        URLRewrite, RequestMirror, CORS
                                       type: string
                                     urlRewrite:
                                       properties:
@@ -1024,6 +1048,11 @@ spec:
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
                                 type: array
+                              maxRequestBytes:
+                                type: integer
+                              requestTimeout:
+                                description: A duration such as 15s
+                                type: string
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           matches:
@@ -1078,7 +1107,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -1178,7 +1207,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -1260,7 +1289,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -1312,7 +1341,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -1380,7 +1409,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -1538,7 +1567,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -1687,7 +1716,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -1794,7 +1823,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -1895,7 +1924,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -1999,6 +2028,8 @@ spec:
                                       type: integer
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
+                                perClient:
+                                  type: boolean
                                 requestRate:
                                   properties:
                                     interval:
@@ -2061,7 +2092,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -2117,6 +2148,8 @@ spec:
                                       type: integer
                                   type: object
                                   x-kubernetes-preserve-unknown-fields: true
+                                perClient:
+                                  type: boolean
                                 requestRate:
                                   properties:
                                     interval:
@@ -2152,7 +2185,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -2605,7 +2638,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -2735,7 +2768,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -2793,7 +2826,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -2861,7 +2894,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -2975,7 +3008,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -3043,7 +3076,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -3211,7 +3244,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -3310,7 +3343,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -3498,7 +3531,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -3614,7 +3647,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -3685,7 +3718,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -3703,6 +3736,10 @@ spec:
               to:
                 items:
                   properties:
+                    hostnames:
+                      items:
+                        type: string
+                      type: array
                     rules:
                       items:
                         properties:
@@ -3714,7 +3751,7 @@ spec:
                                     kind:
                                       description: >-
                                         One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                                        MeshHTTPRoute
+                                        MeshHTTPRoute, MeshGateway, GatewayBackend
                                       type: string
                                     labels:
                                       additionalProperties:
@@ -3739,7 +3776,7 @@ spec:
                         kind:
                           description: >-
                             One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                            MeshHTTPRoute
+                            MeshHTTPRoute, MeshGateway, GatewayBackend
                           type: string
                         labels:
                           additionalProperties:
@@ -3995,7 +4032,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -4206,7 +4243,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -4376,7 +4413,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -4477,7 +4514,7 @@ spec:
                               kind:
                                 description: >-
                                   One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                                  MeshHTTPRoute
+                                  MeshHTTPRoute, MeshGateway, GatewayBackend
                                 type: string
                               labels:
                                 additionalProperties:
@@ -4499,7 +4536,7 @@ spec:
                                   kind:
                                     description: >-
                                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                                      MeshHTTPRoute
+                                      MeshHTTPRoute, MeshGateway, GatewayBackend
                                     type: string
                                   labels:
                                     additionalProperties:
@@ -4634,6 +4671,12 @@ spec:
                                 items:
                                   type: string
                                 type: array
+                              claims:
+                                additionalProperties:
+                                  items:
+                                    type: string
+                                  type: array
+                                type: object
                               claimsToHeaders:
                                 items:
                                   properties:
@@ -4676,6 +4719,59 @@ spec:
                                     type: string
                                   uri:
                                     type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              login:
+                                properties:
+                                  clientId:
+                                    type: string
+                                  clientSecret:
+                                    properties:
+                                      envVar:
+                                        properties:
+                                          name:
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      file:
+                                        properties:
+                                          path:
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      insecureInline:
+                                        properties:
+                                          value:
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      secretRef:
+                                        properties:
+                                          kind:
+                                            type: string
+                                          name:
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      type:
+                                        description: One of File, Secret, EnvVar, InsecureInline
+                                        type: string
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  endpoints:
+                                    properties:
+                                      authorization:
+                                        type: string
+                                      endSession:
+                                        type: string
+                                      token:
+                                        type: string
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  scopes:
+                                    items:
+                                      type: string
+                                    type: array
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                               name:
@@ -4774,7 +4870,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -4921,7 +5017,7 @@ spec:
                   kind:
                     description: >-
                       One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
-                      MeshHTTPRoute
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
                     type: string
                   labels:
                     additionalProperties:
@@ -4991,6 +5087,158 @@ spec:
                 items:
                   type: string
                 type: array
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+        type: object
+    served: true
+    storage: true
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  name: meshgateways.kuma.io
+spec:
+  group: kuma.io
+  names:
+    categories:
+    - kuma
+    kind: MeshGateway
+    listKind: MeshGatewayList
+    plural: meshgateways
+    shortNames:
+    - mgw
+    singular: meshgateway
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .metadata.labels.kuma\.io/mesh
+      name: Mesh
+      type: string
+    - jsonPath: .metadata.labels.kuma\.io/origin
+      name: Origin
+      type: string
+    - jsonPath: .spec.targetRef.kind
+      name: Target
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: Mesh Gateway
+        properties:
+          spec:
+            properties:
+              allAddresses:
+                type: boolean
+              backends:
+                items:
+                  properties:
+                    endpoints:
+                      items:
+                        properties:
+                          address:
+                            type: string
+                          port:
+                            type: integer
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      type: array
+                    http2:
+                      type: boolean
+                    name:
+                      type: string
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              clientAddress:
+                properties:
+                  from:
+                    description: One of Connection, ProxyProtocol, XForwardedFor
+                    type: string
+                  trustedHops:
+                    type: integer
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              listeners:
+                items:
+                  properties:
+                    hostname:
+                      type: string
+                    http3:
+                      type: boolean
+                    name:
+                      type: string
+                    port:
+                      type: integer
+                    protocol:
+                      description: One of HTTP, HTTPS, TLS
+                      type: string
+                    tls:
+                      properties:
+                        certificates:
+                          items:
+                            properties:
+                              envVar:
+                                properties:
+                                  name:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              file:
+                                properties:
+                                  path:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              insecureInline:
+                                properties:
+                                  value:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              secretRef:
+                                properties:
+                                  kind:
+                                    type: string
+                                  name:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              type:
+                                description: One of File, Secret, EnvVar, InsecureInline
+                                type: string
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                          type: array
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              targetRef:
+                properties:
+                  kind:
+                    description: >-
+                      One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
+                      MeshHTTPRoute, MeshGateway, GatewayBackend
+                    type: string
+                  labels:
+                    additionalProperties:
+                      type: string
+                    type: object
+                  proxyTypes:
+                    items:
+                      description: One of Sidecar, Gateway
+                      type: string
+                    type: array
+                  sectionName:
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
             type: object
             x-kubernetes-preserve-unknown-fields: true
         type: object

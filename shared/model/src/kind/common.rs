@@ -29,6 +29,9 @@ pub enum TargetKind {
     MeshExternalService,
     MeshMultiZoneService,
     MeshHTTPRoute,
+    MeshGateway,
+    /// One of a MeshGateway's `backends`.
+    GatewayBackend,
 }
 
 impl TargetKind {
@@ -40,6 +43,8 @@ impl TargetKind {
             Self::MeshExternalService => "MeshExternalService",
             Self::MeshMultiZoneService => "MeshMultiZoneService",
             Self::MeshHTTPRoute => "MeshHTTPRoute",
+            Self::MeshGateway => "MeshGateway",
+            Self::GatewayBackend => "GatewayBackend",
         }
     }
 
@@ -139,7 +144,16 @@ pub fn validate_target_ref(at: &str, target: &TargetRef, allowed: &[TargetKind],
                 out.add(format!("{at}.sectionName"), "must not be set here");
             }
         }
-        TargetKind::MeshService | TargetKind::MeshMultiZoneService | TargetKind::MeshExternalService | TargetKind::MeshHTTPRoute => {
+        TargetKind::GatewayBackend => {
+            if !has_section {
+                out.add(format!("{at}.sectionName"), "must be the name of one of the MeshGateway's backends");
+            }
+        }
+        TargetKind::MeshService
+        | TargetKind::MeshMultiZoneService
+        | TargetKind::MeshExternalService
+        | TargetKind::MeshHTTPRoute
+        | TargetKind::MeshGateway => {
             if target.labels.as_ref().is_none_or(Labels::is_empty) {
                 out.add(format!("{at}.labels"), format!("must be set with kind {}", target.kind.as_str()));
             }
@@ -190,14 +204,6 @@ pub fn validate_len<T>(at: &str, list: &[T], max: usize, out: &mut Violations) {
     }
 }
 
-/// An IP address or a DNS name, and no wildcard address.
-pub fn is_address(text: &str) -> bool {
-    match text.parse::<std::net::IpAddr>() {
-        Ok(ip) => !ip.is_unspecified(),
-        Err(_) => crate::name::is_dns1123_subdomain(&text.to_ascii_lowercase()),
-    }
-}
-
 /// A secret value and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -244,6 +250,23 @@ pub struct InlineSource {
 }
 
 impl SecureDataSource {
+    /// The name of its Secret, if it is one.
+    pub fn secret_name(&self) -> Option<&str> {
+        let reference = self.secret_ref.as_ref().filter(|_| self.kind == DataSourceKind::Secret);
+        reference.map(|reference| reference.name.as_str())
+    }
+
+    /// For keys: a value in the resource itself would be shown to everybody who reads it.
+    pub fn validate_secret(&self, at: &str, out: &mut Violations) {
+        match self.kind {
+            DataSourceKind::Secret => self.validate(at, out),
+            _ => out.add(
+                format!("{at}.type"),
+                "must be Secret: store the value in a Secret, and name it in secretRef",
+            ),
+        }
+    }
+
     pub fn validate(&self, at: &str, out: &mut Violations) {
         match self.kind {
             DataSourceKind::File => match &self.file {

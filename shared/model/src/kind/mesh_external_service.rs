@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::{
     Spec,
     common::{DataSourceKind, Extension, SecureDataSource, validate_len, validate_port},
+    function::Function,
     mesh_service::Port,
 };
 use crate::validate::{Violations, one_of};
@@ -174,6 +175,25 @@ impl MeshExternalService {
         }
     }
 
+    /// The function that it stands for, or what is wrong with that. `None`: it is no function.
+    pub fn function(&self) -> Option<Result<Function, Violations>> {
+        Function::of(self.extension.as_ref()?)
+    }
+
+    fn validate_function(&self, out: &mut Violations) {
+        let Some(function) = self.function() else { return };
+        out.0.extend(function.err().into_iter().flat_map(|found| found.0));
+        if self.matching.protocol == "tcp" {
+            out.add(
+                "match.protocol",
+                "must be http, http2 or grpc: the egress adds credentials to each request",
+            );
+        }
+        if !self.endpoints.is_empty() {
+            out.add("endpoints", "must be left out: extension.config.url says where the function is");
+        }
+    }
+
     /// What of TLS is asked for, if the egress begins it.
     pub fn enabled_tls(&self) -> Option<&Tls> {
         self.tls.as_ref().filter(|tls| tls.enabled)
@@ -250,6 +270,7 @@ impl Spec for MeshExternalService {
     }
 
     fn validate_written(&self, _: &Value, out: &mut Violations) {
+        self.validate_function(out);
         for (i, endpoint) in self.endpoints.iter().enumerate() {
             if endpoint.address.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
                 out.add(format!("endpoints[{i}].address"), "must not be 0.0.0.0 or ::");

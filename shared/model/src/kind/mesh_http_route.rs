@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::common::{TargetKind, TargetRef};
-use crate::{labels::Labels, validate::Violations};
+use crate::{duration::GoDuration, labels::Labels, validate::Violations};
 
+pub mod cors;
 pub mod validate;
 
 #[cfg(test)]
@@ -34,9 +35,9 @@ pub struct MeshHTTPRoute {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct To {
-    /// Services that the requests are for.
+    /// Services that the requests are for, or the gateway at which they arrive.
     pub target_ref: TargetRef,
-    /// Must be empty; Kuma keeps the field without supporting it.
+    /// At a gateway: the hosts that the rules are for. Empty: all hosts of its listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostnames: Vec<String>,
     #[serde(default)]
@@ -175,6 +176,12 @@ pub struct RuleConf {
     /// Absent or empty: the service that the request was for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_refs: Option<Vec<BackendRef>>,
+    /// At a gateway: a request with a larger body gets 413.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_request_bytes: Option<u64>,
+    /// At a gateway: the time for the whole answer, instead of that of a MeshTimeout. Zero means no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_timeout: Option<GoDuration>,
 }
 
 /// One of the fields after `kind` is set, the one that `kind` names.
@@ -193,6 +200,8 @@ pub struct Filter {
     pub url_rewrite: Option<UrlRewrite>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_mirror: Option<RequestMirror>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cors: Option<cors::Cors>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,6 +212,9 @@ pub enum FilterType {
     #[serde(rename = "URLRewrite")]
     UrlRewrite,
     RequestMirror,
+    /// Only at a gateway.
+    #[serde(rename = "CORS")]
+    Cors,
 }
 
 /// Each header name appears once over the three lists.

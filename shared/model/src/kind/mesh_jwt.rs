@@ -2,19 +2,25 @@
 //!
 //! A kind of our own. The terms are those of Envoy and the Envoy Gateway: `providers` issue tokens, and `requirements` say which requests need one.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
     Spec,
     caller::{Rule, validate_rules},
-    common::{TargetKind, TargetRef, validate_len, validate_target_ref},
+    common::{SecureDataSource, TargetKind, TargetRef, validate_len, validate_target_ref},
     mesh_http_route::{Match, validate::validate_header_name},
 };
-use crate::validate::Violations;
+use crate::{url::HttpsUrl, validate::Violations};
 
 /// Most providers, and most requirements.
 pub const MAX_ITEMS: usize = 32;
+/// Most values of one claim.
+const MAX_VALUES: usize = 1024;
+/// Below the issuer: the document with its endpoints. Source: OpenID Connect Discovery 1.0, section 4.
+pub const DISCOVERY: &str = "/.well-known/openid-configuration";
 /// Longest set of keys that is written into a policy.
 const MAX_KEYS: usize = 64 * 1024;
 
@@ -58,6 +64,78 @@ pub struct Provider {
     /// The application gets the token as well.
     #[serde(default)]
     pub forward: bool,
+    /// A token must have each of these claims, with one of the listed values. Others get 403.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub claims: BTreeMap<String, Vec<String>>,
+    /// At a gateway: a browser without a token is sent to this provider to log in, by OpenID Connect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login: Option<Login>,
+}
+
+/// The gateway as a client of a provider.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Login {
+    pub client_id: String,
+    pub client_secret: SecureDataSource,
+    /// Asked for beside `openid`, such as `email`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scopes: Vec<String>,
+    /// Absent: the zone control plane reads them from the issuer's discovery document.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoints: Option<LoginEndpoints>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LoginEndpoints {
+    pub authorization: String,
+    pub token: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_session: Option<String>,
+}
+
+impl LoginEndpoints {
+    /// Reads a discovery document. `None`: it lacks an endpoint, or one is not HTTPS.
+    pub fn discovered(document: &str) -> Option<Self> {
+        let document: Value = serde_json::from_str(document).ok()?;
+        let url = |field: &str| {
+            document
+                .get(field)?
+                .as_str()
+                .filter(|url| HttpsUrl::parse(url).is_some())
+                .map(str::to_owned)
+        };
+        Some(Self {
+            authorization: url("authorization_endpoint")?,
+            token: url("token_endpoint")?,
+            end_session: url("end_session_endpoint"),
+        })
+    }
+}
+
+impl Login {
+    fn validate(&self, at: &str, out: &mut Violations) {
+        let is_word = |text: &str| (1..=512).contains(&text.len()) && text.bytes().all(|c| c.is_ascii_graphic());
+        if !is_word(&self.client_id) {
+            out.add(format!("{at}.clientId"), "must be the id that the provider gave the client");
+        }
+        self.client_secret.validate_secret(&format!("{at}.clientSecret"), out);
+        validate_len(&format!("{at}.scopes"), &self.scopes, MAX_ITEMS, out);
+        for (i, _) in self.scopes.iter().enumerate().filter(|(_, scope)| !is_word(scope)) {
+            out.add(format!("{at}.scopes[{i}]"), "must be one word, such as email");
+        }
+        let Some(endpoints) = &self.endpoints else { return };
+        let end = endpoints.end_session.iter().map(|url| ("endSession", url));
+        for (field, url) in [("authorization", &endpoints.authorization), ("token", &endpoints.token)]
+            .into_iter()
+            .chain(end)
+        {
+            if HttpsUrl::parse(url).is_none() {
+                out.add(format!("{at}.endpoints.{field}"), "must be an address that begins with https://");
+            }
+        }
+    }
 }
 
 /// Either of them.
@@ -121,9 +199,16 @@ pub enum TokenNeed {
 }
 
 impl Conf {
-    /// Addresses of the sets of keys.
-    pub fn uris(&self) -> impl Iterator<Item = &str> {
-        self.providers.iter().flatten().filter_map(|provider| provider.jwks.uri.as_deref())
+    /// Addresses of the documents that the zone fetches: sets of keys, and discovery documents.
+    pub fn uris(&self) -> impl Iterator<Item = String> {
+        let providers = self.providers.iter().flatten();
+        providers.flat_map(|provider| provider.jwks.uri.clone().into_iter().chain(provider.discovery()))
+    }
+
+    /// The providers at which browsers log in. A valid policy has at most one.
+    pub fn logins(&self) -> impl Iterator<Item = (&Provider, &Login)> {
+        let providers = self.providers.iter().flatten();
+        providers.filter_map(|provider| Some((provider, provider.login.as_ref()?)))
     }
 
     fn validate(&self, at: &str, out: &mut Violations) {
@@ -134,6 +219,9 @@ impl Conf {
             if providers.iter().take(i).any(|other| other.name == provider.name) {
                 out.add(format!("{at}.providers[{i}].name"), "is the name of another one");
             }
+        }
+        if self.logins().count() > 1 {
+            out.add(format!("{at}.providers"), "only one of them may have login");
         }
         let requirements = self.requirements.as_deref().unwrap_or_default();
         validate_len(&format!("{at}.requirements"), requirements, MAX_ITEMS, out);
@@ -151,7 +239,31 @@ impl Conf {
 }
 
 impl Provider {
+    /// The address of its discovery document, if a log-in needs it.
+    pub fn discovery(&self) -> Option<String> {
+        let login = self.login.as_ref().filter(|login| login.endpoints.is_none());
+        login.map(|_| format!("{}{DISCOVERY}", self.issuer.trim_end_matches('/')))
+    }
+
     fn validate(&self, at: &str, out: &mut Violations) {
+        if let Some(login) = &self.login {
+            login.validate(&format!("{at}.login"), out);
+        }
+        if self.discovery().is_some_and(|url| HttpsUrl::parse(&url).is_none()) {
+            out.add(format!("{at}.issuer"), "must begin with https://, unless login.endpoints is given");
+        }
+        if self.claims.len() > MAX_ITEMS {
+            out.add(format!("{at}.claims"), format!("must have at most {MAX_ITEMS} items"));
+        }
+        for (claim, values) in &self.claims {
+            validate_len(&format!("{at}.claims.{claim}"), values, MAX_VALUES, out);
+            if values.is_empty() || claim_path(claim).contains(&"") {
+                out.add(
+                    format!("{at}.claims.{claim}"),
+                    "must be the name of a claim, with at least one value",
+                );
+            }
+        }
         if self.name.is_empty() {
             out.add(format!("{at}.name"), "cannot be empty");
         }
@@ -192,6 +304,15 @@ impl Provider {
             }
             validate_header_name(&format!("{at}.header"), &claim.header.to_ascii_lowercase(), out);
         }
+    }
+}
+
+/// The keys that lead to a claim. A dot leads into a claim, but not in a URL: Auth0 and others name their own claims by URLs.
+pub fn claim_path(claim: &str) -> Vec<&str> {
+    if claim.contains(['/', ':']) {
+        vec![claim]
+    } else {
+        claim.split('.').collect()
     }
 }
 
@@ -279,6 +400,15 @@ mod tests {
             ("providers[0].jwks.inline", &|conf| {
                 conf["providers"][0]["jwks"] = json!({"inline": "{\"keys\": []}"})
             }),
+            ("providers[0].claims.sub", &|conf| {
+                conf["providers"][0]["claims"] = json!({"sub": []})
+            }),
+            (
+                "providers[0].login.clientSecret.type",
+                &|conf| {
+                    conf["providers"][0]["login"] = json!({"clientId": "a", "clientSecret": {"type": "EnvVar", "envVar": {"name": "A"}}})
+                },
+            ),
             ("providers[0].jwks", &|conf| conf["providers"][0]["jwks"] = json!({})),
             ("requirements[0].matches[0].path.value", &|conf| {
                 conf["requirements"][0]["matches"][0]["path"]["value"] = json!("public")

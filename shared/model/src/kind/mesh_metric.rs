@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use super::{
     Spec,
-    common::{TargetKind, TargetRef, is_address, validate_len, validate_target_ref},
+    common::{TargetKind, TargetRef, validate_len, validate_target_ref},
     telemetry::BackendRef,
 };
-use crate::{duration::GoDuration, re2, validate::Violations};
+use crate::{duration::GoDuration, name::is_address, re2, validate::Violations};
 
 /// Most applications that one proxy asks.
 const MAX_APPLICATIONS: usize = 64;

@@ -3,11 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Spec,
-    common::{is_address, validate_port},
-};
-use crate::validate::Violations;
+use super::{Spec, common::validate_port};
+use crate::{name::is_address, validate::Violations};
 
 /// Port for gRPC, if none is said.
 pub const PORT: u32 = 4317;

@@ -52,6 +52,9 @@ pub struct LocalHttp {
     pub request_rate: Option<Rate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_rate_limit: Option<OnRateLimit>,
+    /// At a gateway: count for each client address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub per_client: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -145,7 +148,7 @@ pub fn is_status(code: u32) -> bool {
 
 impl LocalHttp {
     fn validate(&self, at: &str, out: &mut Violations) {
-        if self.disabled.is_none() && self.request_rate.is_none() && self.on_rate_limit.is_none() {
+        if self.disabled.is_none() && self.request_rate.is_none() && self.on_rate_limit.is_none() && self.per_client.is_none() {
             out.add(at, "must have at least one defined: disabled, requestRate, onRateLimit");
         }
         if let Some(rate) = self.request_rate {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Spec,
     common::{MAX_ITEMS, TargetKind, TargetRef, validate_len, validate_target_ref},
-    mesh_http_route::BackendRef,
+    mesh_http_route::{BackendRef, validate::validate_route_target},
 };
 use crate::validate::Violations;
 
@@ -26,8 +26,11 @@ pub struct MeshTCPRoute {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct To {
-    /// Services that the connections are for.
+    /// Services that the connections are for, or the gateway at which they arrive.
     pub target_ref: TargetRef,
+    /// At a gateway: the server names of TLS that the rule is for. Empty: all names of its listeners.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hostnames: Vec<String>,
     /// At most one: there is nothing in a connection that could tell several apart.
     pub rules: Vec<Rule>,
 }
@@ -47,11 +50,6 @@ pub struct RuleConf {
 
 impl Spec for MeshTCPRoute {
     fn validate(&self, out: &mut Violations) {
-        let services = [
-            TargetKind::MeshService,
-            TargetKind::MeshExternalService,
-            TargetKind::MeshMultiZoneService,
-        ];
         if let Some(target) = &self.target_ref {
             validate_target_ref("targetRef", target, &[TargetKind::Mesh, TargetKind::Dataplane], false, out);
         }
@@ -60,7 +58,7 @@ impl Spec for MeshTCPRoute {
         }
         validate_len("to", &self.to, MAX_ITEMS, out);
         for (i, to) in self.to.iter().enumerate() {
-            validate_target_ref(&format!("to[{i}].targetRef"), &to.target_ref, &services, false, out);
+            let at_gateway = validate_route_target(&format!("to[{i}]"), &to.target_ref, &to.hostnames, out);
             validate_len(&format!("to[{i}].rules"), &to.rules, 1, out);
             for (j, rule) in to.rules.iter().enumerate() {
                 let at = format!("to[{i}].rules[{j}].default.backendRefs");
@@ -70,7 +68,7 @@ impl Spec for MeshTCPRoute {
                 }
                 validate_len(&at, backends, MAX_BACKENDS, out);
                 for (k, backend) in backends.iter().enumerate() {
-                    backend.validate(&format!("{at}[{k}]"), out);
+                    backend.validate(&format!("{at}[{k}]"), at_gateway, out);
                 }
             }
         }

@@ -2,11 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Spec,
-    common::{is_address, validate_port},
-};
-use crate::validate::Violations;
+use super::{Spec, common::validate_port};
+use crate::{name::is_address, validate::Violations};
 
 /// Label with the workloads of the zone's egresses, separated by dots: how other zones know them.
 pub const EGRESS_WORKLOADS: &str = "ursa.io/egress-workloads";

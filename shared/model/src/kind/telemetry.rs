@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::common::is_address;
+use crate::name::is_address;
 use crate::{labels::Labels, validate::Violations};
 
 /// The only kind that a reference may name.

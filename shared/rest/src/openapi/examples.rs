@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 use ursa_model::Kind;
 
-const PAGES: [&str; 5] = [
+const PAGES: [&str; 6] = [
     include_str!("../../../../docs/policies.md"),
     include_str!("../../../../docs/services.md"),
     include_str!("../../../../docs/identity.md"),
     include_str!("../../../../docs/names.md"),
     include_str!("../../../../docs/access.md"),
+    include_str!("../../../../docs/gateway.md"),
 ];
 
 pub(super) fn of(kind: Kind) -> Option<Value> {

@@ -290,6 +290,12 @@ fn of_all_kinds() -> Vec<(Kind, Value)> {
             json!({"default": {"backends": [{"type": "Zipkin", "zipkin": {"url": "http://jaeger:9411/api/v2/spans"}}], "sampling": {"random": 10}}}),
         ),
         (
+            Kind::MeshGateway,
+            json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "edge"}}, "clientAddress": {"from": "ProxyProtocol"},
+                "listeners": [{"name": "https", "port": 443, "protocol": "HTTPS", "hostname": "shop.test", "http3": true,
+                    "tls": {"certificates": [{"type": "Secret", "secretRef": {"kind": "Secret", "name": "shop"}}]}}]}),
+        ),
+        (
             Kind::MeshJWT,
             json!({"rules": [{"default": {"providers": [{"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}}]}}]}),
         ),

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use ursa_model::{
     Kind, Resource, Spec,
     kind::{
-        common::selected,
+        common::{TargetKind, selected},
         mesh_external_service::MeshExternalService,
         mesh_http_route::{BackendRef, FilterType, MeshHTTPRoute, RuleConf},
         mesh_multi_zone_service::MeshMultiZoneService,
@@ -34,7 +34,7 @@ pub(super) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     // A backend that is selected by other labels than the display name may be any service.
     let name = |backend: &BackendRef| backend.labels.as_ref()?.get(labels::DISPLAY_NAME).cloned();
     let names: Option<BTreeSet<String>> = backends().map(name).collect();
-    let services = Services {
+    let mut services = Services {
         destinations: Destinations::new(
             called::<MeshService>(catalog, Kind::MeshService, resource.mesh(), names.as_ref()),
             called::<MeshMultiZoneService>(catalog, Kind::MeshMultiZoneService, resource.mesh(), names.as_ref()),
@@ -46,10 +46,12 @@ pub(super) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
             names.as_ref(),
         )),
         namespace: resource.label(labels::K8S_NAMESPACE).unwrap_or_default(),
+        at_gateway: false,
     };
-    let found = rules
-        .iter()
-        .flat_map(|(i, j, conf)| services.about_rule(&format!("spec.to[{i}].rules[{j}].default"), conf));
+    let found = rules.iter().flat_map(|(i, j, conf)| {
+        services.at_gateway = route.to.get(*i).is_some_and(|to| to.target_ref.kind == TargetKind::MeshGateway);
+        services.about_rule(&format!("spec.to[{i}].rules[{j}].default"), conf)
+    });
     found.take(MAX_VIOLATIONS).collect()
 }
 
@@ -71,6 +73,8 @@ struct Services<'a> {
     destinations: Destinations,
     /// Of the route.
     namespace: &'a str,
+    /// The route is a gateway's, which speaks HTTP to a port of any protocol.
+    at_gateway: bool,
 }
 
 impl Services<'_> {
@@ -110,6 +114,10 @@ impl Services<'_> {
 
     /// Why no request reaches a backend; `None` if it does.
     fn unreachable(&self, backend: &BackendRef) -> Option<Unreachable> {
+        // The gateway's proxies warn of one that is missing.
+        if backend.kind == TargetKind::GatewayBackend {
+            return None;
+        }
         let wanted = backend.labels.clone().unwrap_or_default();
         let service = selected(backend.kind.as_str(), &wanted);
         let Some(kind) = backend.kind.kind() else {
@@ -123,7 +131,7 @@ impl Services<'_> {
         if let Some(found) = resolve_backend(backend, self.namespace, &self.destinations) {
             let Port { app_protocol, .. } = found.port;
             let reason = format!("port {} of {service} speaks {app_protocol}, not HTTP", found.port.section());
-            return (!found.port.is_http_like()).then_some(Unreachable { field: port_field, reason });
+            return (!found.port.is_http_like() && !self.at_gateway).then_some(Unreachable { field: port_field, reason });
         }
         let Some(destination) = self.destinations.with_labels(kind, &wanted).next().filter(|_| !wanted.is_empty()) else {
             let reason = format!("there is no {service}");

@@ -233,7 +233,10 @@ impl Draft<'_> {
             version: version.into(),
             bytes,
             from: self.from,
-            needs: self.needs,
+            needs: match kinds::mesh_gateway::is_gateway_route(key.kind(), self.spec) {
+                true => self.needs.with(Features::GATEWAY_ROUTES),
+                false => self.needs,
+            },
             hash,
         }))
     }

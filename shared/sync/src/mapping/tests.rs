@@ -412,3 +412,20 @@ fn two_resources_of_one_wire_name_take_turns() {
     memory.delete(Kind::MeshService, "default", "a");
     assert!(holder(&distributor.update(memory.catalog())).is_empty());
 }
+
+#[test]
+fn a_route_for_a_gateway_goes_only_to_peers_that_can_read_it() {
+    let memory = global();
+    for (name, kind) in [("edge", "MeshGateway"), ("inner", "MeshService")] {
+        let spec = json!({"to": [{"targetRef": {"kind": kind, "labels": {"a": "b"}}, "rules": []}]});
+        memory.put(Site::Global, Kind::MeshHTTPRoute, "default", name, spec);
+    }
+    assert_eq!(seen(&memory, &TO_V3, "east", Kind::MeshHTTPRoute).len(), 2);
+    let kuma = Recipient {
+        zone: Some("east".into()),
+        features: Features::HASH_SUFFIX,
+    };
+    let distribution = Distributor::new(TO_V3).update(memory.catalog());
+    let sent = distribution.of_kind(Kind::MeshHTTPRoute).filter(|(_, entry)| kuma.sees(entry));
+    assert_eq!(sent.map(|(_, entry)| entry.source.name().to_owned()).collect::<Vec<_>>(), ["inner"]);
+}

@@ -40,6 +40,14 @@ pub(super) fn ads() -> ConfigSource {
     }
 }
 
+/// A secret of the plan.
+pub(crate) fn sds(name: &str) -> SdsSecretConfig {
+    SdsSecretConfig {
+        name: name.into(),
+        sds_config: Some(ads()),
+    }
+}
+
 fn spire_agent() -> ConfigSource {
     let agent = GrpcService {
         target_specifier: Some(TargetSpecifier::EnvoyGrpc(EnvoyGrpc {
@@ -143,7 +151,7 @@ pub(super) fn regex(pattern: &str) -> RegexMatcher {
     }
 }
 
-pub(super) fn text(test: &TextMatch) -> StringMatcher {
+pub(crate) fn text(test: &TextMatch) -> StringMatcher {
     StringMatcher {
         match_pattern: Some(match test {
             TextMatch::Exact(t) => MatchPattern::Exact(t.clone()),

@@ -56,7 +56,7 @@ use super::{
     caller, choice,
     cluster::ALPN,
     common::{address, ads, boolean, duration, mesh_tls, metadata, range, text, uint},
-    rbac,
+    gateway, rbac,
 };
 use crate::plan::{
     Listener, Target, TextMatch,
@@ -81,7 +81,7 @@ const FIRST_BYTES: Duration = Duration::from_secs(1);
 pub(super) fn encode(name: &str, listener: &Listener) -> Message {
     // A server that speaks first waits for its caller's first byte in vain.
     let may_stay_silent = listener.first_bytes.is_some() || listener.chains.iter().any(|chain| chain.of_mesh);
-    Message {
+    let message = Message {
         name: name.into(),
         address: Some(address(&listener.socket)),
         traffic_direction: match listener.direction {
@@ -109,6 +109,10 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
         filter_chains: listener.chains.iter().map(chain).collect(),
         metadata: (!listener.tags.is_empty()).then(|| metadata(&["io.kuma.tags"], &listener.tags)),
         ..Message::default()
+    };
+    match listener.public {
+        Some(transport) => gateway::listener(message, transport),
+        None => message,
     }
 }
 
@@ -116,7 +120,7 @@ fn chain(chain: &FilterChain) -> ChainMessage {
     ChainMessage {
         name: chain.name.clone().unwrap_or_default(),
         filter_chain_match: matching(chain),
-        transport_socket: chain.tls.as_ref().map(tls),
+        transport_socket: chain.tls.as_ref().map(tls).or_else(|| chain.public_tls.as_ref().map(gateway::tls)),
         filters: chain
             .filters
             .iter()
@@ -197,6 +201,15 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
         disabled: true,
         ..http_filter(of_policy.name, of_policy.message())
     }));
+    filters.extend(
+        http.public
+            .iter()
+            .flat_map(|public| &public.guards)
+            .map(|(name, guard)| HttpFilter {
+                disabled: true,
+                ..http_filter(name, guard.message())
+            }),
+    );
     if http.grpc_stats {
         let stats = GrpcStats {
             emit_filter_state: true,
@@ -205,7 +218,7 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
         filters.push(http_filter("envoy.filters.http.grpc_stats", pack_any(stats)));
     }
     filters.push(http_filter("envoy.filters.http.router", pack_any(Router::default())));
-    HttpConnectionManager {
+    let manager = HttpConnectionManager {
         codec_type: CodecType::Auto.into(),
         stat_prefix: http.stat_prefix.clone(),
         route_specifier: Some(RouteSpecifier::Rds(Rds {
@@ -260,6 +273,10 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
         access_log: http.logs.iter().map(log).collect(),
         tracing: http.tracing.as_ref().map(tracing),
         ..HttpConnectionManager::default()
+    };
+    match &http.public {
+        Some(public) => gateway::manager(manager, public),
+        None => manager,
     }
 }
 

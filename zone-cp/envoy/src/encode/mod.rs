@@ -29,6 +29,7 @@ mod choice;
 mod cluster;
 mod common;
 mod endpoint;
+mod gateway;
 mod health_check;
 mod listener;
 mod metrics;
@@ -39,7 +40,7 @@ mod rbac;
 mod route;
 mod secret;
 
-pub(super) use common::{boolean, duration, fraction, inline_text, uint};
+pub(super) use common::{boolean, duration, fraction, inline_text, sds, text, uint};
 pub use names::tell_program;
 pub(super) use route::{header_options, matcher as route_matcher};
 

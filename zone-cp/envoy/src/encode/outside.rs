@@ -12,7 +12,7 @@ use envoy_types::{
             },
         },
         extensions::transport_sockets::tls::v3::{
-            CertificateValidationContext, CommonTlsContext, SdsSecretConfig, SubjectAltNameMatcher, TlsParameters, UpstreamTlsContext,
+            CertificateValidationContext, CommonTlsContext, SubjectAltNameMatcher, TlsParameters, UpstreamTlsContext,
             common_tls_context::{CombinedCertificateValidationContext, ValidationContextType},
             subject_alt_name_matcher::SanType,
         },
@@ -20,7 +20,7 @@ use envoy_types::{
     util::pack_any,
 };
 
-use super::common::{ads, text, tls_version, uint};
+use super::common::{sds, text, tls_version, uint};
 use crate::plan::cluster::{Authorities, Server, ServerTls};
 
 /// `servers`: sorted by priority. `is_checked`: they are asked whether they are well, by the host that requests to them name.
@@ -64,13 +64,6 @@ fn server(plan: &Server, is_checked: bool) -> LbEndpoint {
             ..Endpoint::default()
         })),
         ..LbEndpoint::default()
-    }
-}
-
-fn sds(name: &str) -> SdsSecretConfig {
-    SdsSecretConfig {
-        name: name.into(),
-        sds_config: Some(ads()),
     }
 }
 
@@ -118,6 +111,7 @@ pub(super) fn tls(plan: &ServerTls) -> TransportSocket {
             }),
             tls_certificate_sds_secret_configs: plan.certificate.iter().map(|name| sds(name)).collect(),
             validation_context_type: validation(plan),
+            alpn_protocols: plan.offers_http2.then(|| "h2".to_owned()).into_iter().collect(),
             ..CommonTlsContext::default()
         }),
         ..UpstreamTlsContext::default()

@@ -8,7 +8,7 @@ use envoy_types::{
             config::{
                 core::v3::{HeaderValue, HeaderValueOption, header_value_option::HeaderAppendAction},
                 route::v3::{
-                    DirectResponseAction, HeaderMatcher, QueryParameterMatcher, RedirectAction, RetryPolicy as RetryMessage,
+                    DirectResponseAction, FilterConfig, HeaderMatcher, QueryParameterMatcher, RedirectAction, RetryPolicy as RetryMessage,
                     Route as RouteMessage, RouteAction, RouteConfiguration, RouteMatch as MatchMessage, VirtualHost, WeightedCluster,
                     header_matcher::HeaderMatchSpecifier,
                     query_parameter_matcher::QueryParameterMatchSpecifier,
@@ -29,7 +29,7 @@ use envoy_types::{
             },
             r#type::matcher::v3::RegexMatchAndSubstitute,
         },
-        google::protobuf::Any,
+        google::protobuf::{Any, UInt64Value},
     },
     util::pack_any,
 };
@@ -48,7 +48,7 @@ use super::{
 };
 use crate::{
     plan::{
-        RouteConfig, Target, TextMatch,
+        RouteConfig, Target, TextMatch, gateway,
         route::{Action, Forward, HeaderEdits, PathMatch, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
     },
     policy::retry::{HostPredicate, RetryPolicy},
@@ -60,13 +60,36 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
         // A cluster may arrive a moment later; refusing the routes for that would hold up every other change in them.
         validate_clusters: Some(boolean(false)),
         request_headers_to_remove: config.strip_request_headers.clone(),
-        virtual_hosts: vec![VirtualHost {
-            name: name.into(),
-            domains: vec!["*".into()],
-            routes: config.routes.iter().map(route).collect(),
-            ..VirtualHost::default()
-        }],
+        virtual_hosts: match config.hosts.as_slice() {
+            [] => vec![VirtualHost {
+                name: name.into(),
+                domains: vec!["*".into()],
+                routes: config.routes.iter().map(route).collect(),
+                ..VirtualHost::default()
+            }],
+            hosts => hosts.iter().map(host).collect(),
+        },
+        ignore_port_in_host_matching: !config.hosts.is_empty(),
         ..RouteConfiguration::default()
+    }
+}
+
+fn host(plan: &gateway::VirtualHost) -> VirtualHost {
+    // An empty configuration switches a filter on. Source: Envoy, `FilterConfig` in `config/route/v3/route_components.proto`.
+    let on = pack_any(FilterConfig {
+        config: Some(Any::default()),
+        ..FilterConfig::default()
+    });
+    let filters = plan.filters.iter().map(|filter| (filter.name.to_owned(), filter.message()));
+    VirtualHost {
+        name: plan.domain.clone(),
+        domains: vec![plan.domain.clone()],
+        routes: plan.routes.iter().map(route).collect(),
+        typed_per_filter_config: filters.chain(plan.guards.iter().map(|name| (name.clone(), on.clone()))).collect(),
+        request_headers_to_add: header_options(&plan.request_headers),
+        request_headers_to_remove: plan.request_headers.remove.clone(),
+        response_headers_to_add: header_options(&plan.response_headers),
+        ..VirtualHost::default()
     }
 }
 
@@ -83,6 +106,10 @@ fn route(plan: &Route) -> RouteMessage {
                 ..DirectResponseAction::default()
             }),
         }),
+        request_body_buffer_limit: match &plan.action {
+            Action::Forward(forward) => forward.buffer_limit.map(|value| UInt64Value { value }),
+            Action::Redirect(_) | Action::Respond { .. } => None,
+        },
         typed_per_filter_config: filters(plan),
         request_headers_to_add: header_options(&plan.request_headers),
         request_headers_to_remove: plan.request_headers.remove.clone(),

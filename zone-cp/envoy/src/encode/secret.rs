@@ -4,7 +4,7 @@ use envoy_types::{
     pb::envoy::{
         config::core::v3::TypedExtensionConfig,
         extensions::transport_sockets::tls::v3::{
-            CertificateValidationContext, Secret as Message, SpiffeCertValidatorConfig, TlsCertificate, secret::Type,
+            CertificateValidationContext, GenericSecret, Secret as Message, SpiffeCertValidatorConfig, TlsCertificate, secret::Type,
             spiffe_cert_validator_config::TrustDomain,
         },
     },
@@ -24,6 +24,10 @@ pub(super) fn encode(name: &str, secret: &Secret) -> Message {
         Secret::Authorities { pem } => Type::ValidationContext(CertificateValidationContext {
             trusted_ca: Some(inline_text(pem)),
             ..CertificateValidationContext::default()
+        }),
+        Secret::Text(text) => Type::GenericSecret(GenericSecret {
+            secret: Some(inline_text(text.expose())),
+            ..GenericSecret::default()
         }),
         Secret::Files { chain, key } => Type::TlsCertificate(TlsCertificate {
             certificate_chain: Some(file(chain)),

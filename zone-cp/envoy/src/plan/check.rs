@@ -4,6 +4,7 @@
 use super::{
     Plan,
     cluster::{Authorities, Members},
+    gateway::Transport,
     listener::{FilterChain, Handler},
     metrics::{Tls, Way},
     route::{Action, RouteConfig},
@@ -29,7 +30,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
         if listener.chains.is_empty() {
             found.push(format!("listener {name} has no filter chain"));
         }
-        if !sockets.insert(&listener.socket) {
+        if listener.public != Some(Transport::Quic) && !sockets.insert(&listener.socket) {
             found.push(format!("listener {name} shares {} with another", listener.socket));
         }
         let chosen = listener.chains.iter().filter(|chain| chain.takes.is_some()).count();
@@ -50,7 +51,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
             {
                 found.push(format!("listener {name} has two filter chains for one match"));
             }
-            if !chain.server_names.is_empty() && !listener.tls_inspector {
+            if !chain.server_names.is_empty() && !listener.tls_inspector && listener.public != Some(Transport::Quic) {
                 found.push(format!("listener {name} chooses by SNI without reading it"));
             }
             check_chain(plan, name, chain, &mut found);
@@ -133,6 +134,10 @@ fn check_chain(plan: &Plan, name: &str, chain: &FilterChain, found: &mut Vec<Str
             found.push(format!("listener {name} would accept any trust domain"));
         }
     }
+    let certificates = chain.public_tls.iter().flat_map(|tls| &tls.certificates);
+    for secret in certificates.filter(|secret| !plan.secrets.contains_key(*secret)) {
+        found.push(format!("listener {name} names the secret {secret}, which is absent"));
+    }
     let (protected, targets) = match &chain.handler {
         Handler::Http(http) => {
             match plan.routes.get(&http.routes) {
@@ -163,7 +168,7 @@ fn check_chain(plan: &Plan, name: &str, chain: &FilterChain, found: &mut Vec<Str
 }
 
 fn check_routes(plan: &Plan, name: &str, routes: &RouteConfig, found: &mut Vec<String>) {
-    for route in &routes.routes {
+    for route in routes.routes.iter().chain(routes.hosts.iter().flat_map(|host| &host.routes)) {
         let Action::Forward(forward) = &route.action else { continue };
         if forward.targets.is_empty() {
             found.push(format!("routes {name} have one that sends nowhere"));

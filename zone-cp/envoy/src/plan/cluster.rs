@@ -154,6 +154,9 @@ pub struct ServerTls {
     /// Secret with the certificate that the server is shown.
     pub certificate: Option<String>,
     pub renegotiates: bool,
+    /// By ALPN.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub offers_http2: bool,
 }
 
 /// By whom a server's certificate must be signed.

@@ -11,7 +11,10 @@ use std::{
 use serde::Serialize;
 use ursa_model::kind::mesh_trace::Tag;
 
-use super::{Extension, Socket, Target, Timeout};
+use super::{
+    Extension, Socket, Target, Timeout,
+    gateway::{PublicHttp, PublicTls, Transport},
+};
 use crate::policy::{mesh_tls::TlsTerms, permission::Permissions, retry::BackOff};
 
 /// An Envoy listener; its name is its key in the plan.
@@ -29,6 +32,9 @@ pub struct Listener {
     /// wait for a first byte.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_bytes: Option<Ports>,
+    /// Set for the listener of a gateway.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public: Option<Transport>,
     pub chains: Vec<FilterChain>,
     /// Metadata `io.kuma.tags`.
     pub tags: BTreeMap<String, String>,
@@ -113,6 +119,9 @@ pub struct FilterChain {
     pub of_mesh: bool,
     /// TLS ends here. Absent: bytes pass through.
     pub tls: Option<DownstreamTls>,
+    /// TLS from clients outside of the mesh ends here. Never together with `tls`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public_tls: Option<PublicTls>,
     /// Network filters of policies, in front of the handler.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<Extension>,
@@ -159,6 +168,7 @@ impl FilterChain {
             takes: None,
             of_mesh: false,
             tls: None,
+            public_tls: None,
             filters: Vec::new(),
             handler,
         }
@@ -230,6 +240,7 @@ impl HttpManager {
             request_headers_timeout: Duration::ZERO,
             logs: Vec::new(),
             tracing: None,
+            public: None,
         }
     }
 }
@@ -283,6 +294,9 @@ pub struct HttpManager {
     pub logs: Vec<AccessLog>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<Tracing>,
+    /// Set at a gateway.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub public: Option<PublicHttp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]

@@ -14,6 +14,7 @@ pub mod check;
 pub mod cluster;
 pub mod endpoint;
 pub mod extension;
+pub mod gateway;
 pub mod listener;
 pub mod metrics;
 pub mod route;

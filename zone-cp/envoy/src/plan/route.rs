@@ -7,16 +7,19 @@ use ursa_model::kind::{
     mesh_rate_limit::AddedHeaders,
 };
 
-use super::{Extension, Target, TextMatch, Timeout};
+use super::{Extension, Target, TextMatch, Timeout, gateway::VirtualHost};
 use crate::policy::{load_balancing::HashPolicy, permission::Permissions, retry::RetryPolicy};
 
-/// A route configuration with one virtual host for all domains; its name is its key in the plan.
+/// A route configuration; its name is its key in the plan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RouteConfig {
     /// The first that matches is taken; without a match Envoy answers 404.
     pub routes: Vec<Route>,
     /// Request headers taken away before anything is forwarded.
     pub strip_request_headers: Vec<String>,
+    /// A gateway has these instead of `routes`, which are for all hosts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<VirtualHost>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -129,6 +132,9 @@ pub struct Forward {
     /// For clusters whose [`Balancer`](crate::policy::load_balancing::Balancer) chooses by hash.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hash: Vec<HashPolicy>,
+    /// Largest body that a filter may hold, in bytes. Absent: Envoy's 1 MiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub buffer_limit: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]

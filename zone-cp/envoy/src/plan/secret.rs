@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use serde::Serialize;
+use ursa_zone_world::given::SecretText;
 
 /// An SDS secret; its name is its key in the plan.
 #[derive(Clone, PartialEq, Serialize)]
@@ -20,12 +21,15 @@ pub enum Secret {
     Authorities { pem: String },
     /// A certificate and its key in files of the proxy's machine, which are read again when others take their places.
     Files { chain: String, key: String },
+    /// A password or a token, for a filter.
+    Text(SecretText),
 }
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Identity { .. } => f.write_str("Identity(***)"),
+            Self::Text(_) => f.write_str("Text(***)"),
             Self::Authorities { .. } => f.write_str("Authorities"),
             Self::Files { chain, key } => f.debug_struct("Files").field("chain", chain).field("key", key).finish(),
             Self::Trust { domains } => f.debug_struct("Trust").field("domains", &domains.keys()).finish(),
@@ -36,6 +40,6 @@ impl fmt::Debug for Secret {
 impl Secret {
     /// It holds a private key: never kept in a shared cache.
     pub fn is_private(&self) -> bool {
-        matches!(self, Self::Identity { .. })
+        matches!(self, Self::Identity { .. } | Self::Text(_))
     }
 }

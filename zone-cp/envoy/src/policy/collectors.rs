@@ -83,6 +83,7 @@ impl Collector {
                 accepted: vec![TextMatch::Exact(self.host.clone())],
                 certificate: None,
                 renegotiates: false,
+                offers_http2: false,
             }),
             (true, None) => return Err("the proxy does not say which authorities its machine trusts".into()),
         };

@@ -93,7 +93,12 @@ pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &De
     let mut routes: Vec<Route> = rules
         .iter()
         .zip(origins)
-        .flat_map(|(rule, origin)| routes_of(rule, origin, destinations))
+        .flat_map(|(rule, origin)| {
+            routes_of(rule, origin, |backend| {
+                let found = resolve_backend(backend, &origin.policy.namespace, destinations)?;
+                found.port.is_http_like().then(|| found.kri())
+            })
+        })
         .collect();
     routes.sort_by_key(|r| precedence(&r.matching));
     let catch_all = Match {
@@ -145,12 +150,10 @@ fn root() -> PathMatch {
 }
 
 /// One route per match; backends and mirrors resolved. `origin`: the most important policy that has a rule with these matches.
-fn routes_of(rule: &Rule, origin: &RuleOrigin, destinations: &Destinations) -> impl Iterator<Item = Route> {
+/// `resolve` gives the cluster of a backend.
+pub(crate) fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Vec<Route> {
     let policy = &origin.policy;
-    let cluster = |backend: &BackendRef| {
-        let found = resolve_backend(backend, &policy.namespace, destinations)?;
-        (backend.weight > 0 && found.port.is_http_like()).then(|| found.kri())
-    };
+    let mut cluster = |backend: &BackendRef| if backend.weight > 0 { resolve(backend) } else { None };
     let named = rule.default.backend_refs.as_deref().unwrap_or_default();
     let mut backends = Vec::new();
     let mut unresolved_weight = 0;
@@ -181,10 +184,11 @@ fn routes_of(rule: &Rule, origin: &RuleOrigin, destinations: &Destinations) -> i
         unresolved_weight,
         mirrors,
     };
-    rule.matches.iter().map(move |m| Route {
+    let for_match = |m: &Match| Route {
         matching: m.clone(),
         ..route.clone()
-    })
+    };
+    rule.matches.iter().map(for_match).collect()
 }
 
 /// 404 for requests that no rule of an HTTPRoute is about, 503 if all weights are 0, which switches a route off, and 500 for a backend that does not
@@ -204,9 +208,11 @@ fn error_status(backends: &[BackendRef], unresolved_weight: u64) -> u32 {
     }
 }
 
+pub(crate) type Precedence = (u8, Reverse<usize>, bool, Reverse<usize>, Reverse<usize>);
+
 /// The Gateway API's precedence: a smaller key is tried first. Exact paths, then prefixes, then expressions, the longer first
 /// (but all exact paths are equal), then no path; then those with a method, with more headers, with more query parameters.
-fn precedence(m: &Match) -> (u8, Reverse<usize>, bool, Reverse<usize>, Reverse<usize>) {
+pub(crate) fn precedence(m: &Match) -> Precedence {
     let (kind, len) = match &m.path {
         Some(p) if p.kind == PathMatchType::Exact => (0, 0),
         Some(p) if p.kind == PathMatchType::PathPrefix => (1, p.value.len()),

@@ -40,6 +40,8 @@ use crate::{
     routes::route_matches,
 };
 
+mod claims;
+
 const FILTER: &str = "envoy.filters.http.jwt_authn";
 /// The point of an Ed25519 key that is on no curve, so nothing can be signed for it. It is in every set, since Envoy refuses a listener with a set of
 /// which it can read no key, and leaves out what it cannot read of the others.
@@ -57,10 +59,16 @@ const HEADER_FILTER: &str = "envoy.filters.http.header_mutation";
 
 /// Lets requests to an inbound in only with the tokens that policies ask for. Returns what does not work as asked for.
 pub(crate) fn require(matched: &Matched, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
-    let rules = matched.inbound.get(section).and_then(|kinds| kinds.get(&Kind::MeshJWT));
-    let Some(conf) = rules.and_then(|rules| rules.for_all::<Conf>()) else {
-        return Vec::new();
-    };
+    conf(matched, section).map_or_else(Vec::new, |conf| require_by(conf, sets, section, inbound))
+}
+
+/// What policies say of a section, merged.
+pub(crate) fn conf(matched: &Matched, section: &str) -> Option<Conf> {
+    matched.inbound.get(section)?.get(&Kind::MeshJWT)?.for_all()
+}
+
+/// [`require`] for one configuration.
+pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
     let Handler::Http(http) = &mut inbound.chain.handler else {
         return vec![format!(
             "inbound {section} takes connections without a token: a MeshJWT is about HTTP"
@@ -116,8 +124,10 @@ pub(crate) fn require(matched: &Matched, sets: &KeySets, section: &str, inbound:
     if !written.is_empty() {
         http.guards.push(Extension::new(HEADER_FILTER, written, without));
     }
+    let claims = claims::guard(providers.iter().map(|(provider, _)| provider));
     http.guards
         .push(Extension::new(FILTER, Authentication { providers, rules }, Authentication::encode));
+    http.guards.extend(claims);
     problems
 }
 
@@ -219,16 +229,20 @@ impl Authentication {
 /// The name of an authentication scheme has no letter case (RFC 9110, 11.1), and Envoy compares text.
 const SCHEMES: [&str; 3] = ["Bearer ", "bearer ", "BEARER "];
 
-fn provider(plan: &Provider, keys: &str) -> JwtProvider {
-    // Envoy's own defaults are these, with the first of the schemes alone.
-    let from = plan.from.clone().unwrap_or_else(|| Sources {
+/// Envoy's own defaults are these, with the first of the schemes alone.
+fn usual_sources() -> Sources {
+    Sources {
         headers: vec![HeaderSource {
             name: "authorization".into(),
             value_prefix: SCHEMES[0].into(),
         }],
         params: vec!["access_token".into()],
         cookies: Vec::new(),
-    });
+    }
+}
+
+fn provider(plan: &Provider, keys: &str) -> JwtProvider {
+    let from = plan.from.clone().unwrap_or_else(usual_sources);
     let prefixes = |header: &HeaderSource| match SCHEMES.iter().any(|scheme| scheme.eq_ignore_ascii_case(&header.value_prefix)) {
         true => SCHEMES.map(str::to_owned).into(),
         false => vec![header.value_prefix.clone()],
@@ -241,6 +255,7 @@ fn provider(plan: &Provider, keys: &str) -> JwtProvider {
         issuer: plan.issuer.clone(),
         audiences: plan.audiences.clone(),
         forward: plan.forward,
+        payload_in_metadata: if plan.claims.is_empty() { String::new() } else { plan.name.clone() },
         from_headers: from
             .headers
             .iter()

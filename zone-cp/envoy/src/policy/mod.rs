@@ -81,7 +81,7 @@ pub(super) trait Effect: Sync {
     fn outside(&self, _rules: &ResourceRules, _to: &Backend<'_>, _way: &mut Inbound) {}
 }
 
-/// All of them but seven: MeshHTTPRoute and MeshTCPRoute make the routes that these change ([`http_route`], [`tcp_route`]), MeshPassthrough what a
+/// All of them but eight: MeshGateway makes listeners ([`super::gateway`]), MeshHTTPRoute and MeshTCPRoute make the routes that these change ([`http_route`], [`tcp_route`]), MeshPassthrough what a
 /// machine's other connections meet ([`passthrough`]). MeshTrace changes all listeners ([`trace`]), MeshMetric makes some of its own
 /// ([`metric`]), MeshJWT needs keys that come from elsewhere ([`jwt`]), and MeshProxyPatch changes whatever came out ([`proxy_patch`]).
 pub(super) static EFFECTS: &[&dyn Effect] = &[
@@ -112,6 +112,8 @@ pub(super) struct Inbound {
     pub(super) sni: Option<String>,
     /// Callers without the mesh's TLS are let in too.
     pub(super) is_open: bool,
+    /// It is a listener of a gateway.
+    pub(super) at_gateway: bool,
 }
 
 impl Inbound {
@@ -281,6 +283,7 @@ mod tests {
             Kind::MeshTrace,
             Kind::MeshMetric,
             Kind::MeshJWT,
+            Kind::MeshGateway,
             Kind::MeshProxyPatch,
         ]);
         assert_eq!(effects, kinds);

@@ -226,7 +226,7 @@ impl Ways {
         }
         let config = RouteConfig {
             routes,
-            strip_request_headers: Vec::new(),
+            ..RouteConfig::default()
         };
         self.routes.insert(chain.into(), config);
         self.clusters.extend(to.iter().map(|way| (way.name.clone(), way.cluster())));

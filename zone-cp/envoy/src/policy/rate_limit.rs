@@ -6,6 +6,14 @@ use std::{iter, time::Duration};
 use envoy_types::{
     pb::{
         envoy::{
+            config::route::v3::{
+                RateLimit,
+                rate_limit::{
+                    Action,
+                    action::{ActionSpecifier, RemoteAddress},
+                },
+            },
+            extensions::common::ratelimit::v3::{LocalRateLimitDescriptor, rate_limit_descriptor::Entry},
             extensions::filters::{
                 http::local_ratelimit::v3::LocalRateLimit as HttpLimit, network::local_ratelimit::v3::LocalRateLimit as NetworkLimit,
             },
@@ -33,6 +41,8 @@ const NETWORK: &str = "envoy.filters.network.local_ratelimit";
 /// Statistics of HTTP limits are `rate_limit.http_local_rate_limit.*`, of connections `local_rate_limit.tcp_rate_limit.*`, as Kuma's.
 const HTTP_STATS: &str = "rate_limit";
 const NETWORK_STATS: &str = "tcp_rate_limit";
+/// Most clients that are counted at once; Envoy forgets the one that was silent longest. Its own default is 20.
+const MAX_CLIENTS: u32 = 100_000;
 
 pub(super) struct RateLimits;
 
@@ -56,12 +66,13 @@ impl Effect for RateLimits {
         let common: Option<Local> = rules.for_all::<Conf>().and_then(|conf| conf.local);
         limit_connections(common.as_ref(), &mut inbound.chain);
         let callers = rules.of_callers();
+        let at_gateway = inbound.at_gateway;
         for (caller, route) in inbound.routes() {
             let local = match caller {
                 Some(caller) => callers.get::<Conf>(&caller).and_then(|conf| conf.local),
                 None => common.clone(),
             };
-            let limit = local.and_then(|local| RequestLimit::of(&local.http?));
+            let limit = local.and_then(|local| RequestLimit::of(&local.http?, at_gateway));
             route
                 .filters
                 .extend(limit.map(|limit| Extension::new(HTTP, limit, RequestLimit::encode)));
@@ -121,10 +132,13 @@ struct RequestLimit {
     /// Envoy answers 429 where this is absent or no error.
     status: Option<u32>,
     headers: HeaderEdits,
+    /// Each client address has a bucket of its own.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    per_client: bool,
 }
 
 impl RequestLimit {
-    fn of(http: &LocalHttp) -> Option<Self> {
+    fn of(http: &LocalHttp, at_gateway: bool) -> Option<Self> {
         let rate = http.request_rate.filter(|_| http.disabled != Some(true))?;
         let answer = http.on_rate_limit.clone().unwrap_or_default();
         Some(Self {
@@ -132,12 +146,14 @@ impl RequestLimit {
             // A peer may have taken another one.
             status: answer.status.filter(|code| is_status(*code)),
             headers: answer.headers.unwrap_or_default().into(),
+            // A sidecar sees the addresses of other proxies, not those of clients.
+            per_client: at_gateway && http.per_client == Some(true),
         })
     }
 
     fn encode(&self) -> Any {
         let always = || Some(encode::fraction(1_000_000));
-        pack_any(HttpLimit {
+        let limit = HttpLimit {
             stat_prefix: HTTP_STATS.into(),
             status: self
                 .status
@@ -148,7 +164,33 @@ impl RequestLimit {
             filter_enforced: always(),
             response_headers_to_add: iter::once(&self.headers).flat_map(encode::header_options).collect(),
             ..HttpLimit::default()
-        })
+        };
+        pack_any(if self.per_client { for_each_client(limit) } else { limit })
+    }
+}
+
+/// A descriptor without a value stands for each value, with a bucket for each.
+fn for_each_client(limit: HttpLimit) -> HttpLimit {
+    let address = Action {
+        action_specifier: Some(ActionSpecifier::RemoteAddress(RemoteAddress {})),
+    };
+    let each = LocalRateLimitDescriptor {
+        entries: vec![Entry {
+            key: "remote_address".into(),
+            value: String::new(),
+        }],
+        token_bucket: limit.token_bucket,
+        ..LocalRateLimitDescriptor::default()
+    };
+    HttpLimit {
+        rate_limits: vec![RateLimit {
+            actions: vec![address],
+            ..RateLimit::default()
+        }],
+        descriptors: vec![each],
+        always_consume_default_token_bucket: Some(encode::boolean(false)),
+        max_dynamic_descriptors: Some(uint(MAX_CLIENTS)),
+        ..limit
     }
 }
 

@@ -5,8 +5,11 @@
 
 use serde::Deserialize;
 use ursa_model::{
-    Kind,
-    kind::mesh_tcp_route::{Rule, RuleConf},
+    Kind, Kri,
+    kind::{
+        mesh_http_route::BackendRef,
+        mesh_tcp_route::{Rule, RuleConf},
+    },
 };
 use ursa_policy::{Backend, Destinations, Matched, resolve_backend};
 
@@ -37,23 +40,31 @@ pub(crate) fn split(matched: &Matched, to: &Backend<'_>, destinations: &Destinat
     }
     let said: RuleConf = merged.conf::<Rules>()?.rules.into_iter().next()?.default;
     let namespace = merged.of_rules.first().map(|origin| origin.policy.namespace.as_str());
-    let mut split = Split {
-        backends: Vec::new(),
-        nowhere: 0,
-    };
-    for backend in said.backend_refs?.iter().filter(|backend| backend.weight > 0) {
-        match resolve_backend(backend, namespace.unwrap_or_default(), destinations) {
-            Some(found) => split.backends.push(RouteBackend {
-                destination: found.kri(),
-                weight: backend.weight,
-            }),
-            None => split.nowhere = split.nowhere.saturating_add(backend.weight),
+    let resolve = |backend: &BackendRef| Some(resolve_backend(backend, namespace.unwrap_or_default(), destinations)?.kri());
+    Some(Split::of(&said.backend_refs?, resolve))
+}
+
+impl Split {
+    /// `resolve` gives the cluster of a backend.
+    pub(crate) fn of(backends: &[BackendRef], mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Self {
+        let mut split = Self {
+            backends: Vec::new(),
+            nowhere: 0,
+        };
+        for backend in backends.iter().filter(|backend| backend.weight > 0) {
+            match resolve(backend) {
+                Some(destination) => split.backends.push(RouteBackend {
+                    destination,
+                    weight: backend.weight,
+                }),
+                None => split.nowhere = split.nowhere.saturating_add(backend.weight),
+            }
         }
+        if split.backends.is_empty() {
+            split.nowhere = split.nowhere.max(1);
+        }
+        split
     }
-    if split.backends.is_empty() {
-        split.nowhere = split.nowhere.max(1);
-    }
-    Some(split)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use ursa_state::question::{MAX_ANSWER, NoAnswer, Question};
 use ursa_zone_world::{proxy::ProxyId, world::World};
 use ursa_zone_xds::{
     Generator,
-    snapshot::{ProxySnapshot, XdsType},
+    snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
 const REDACTED: &str = "[redacted]";
@@ -50,20 +50,42 @@ fn config(generator: &dyn Generator, world: &World, proxy: &ProxyId, shadow: Sha
 fn shown(snapshot: &ProxySnapshot) -> Result<Value, String> {
     let mut types = Map::new();
     for kind in XdsType::ALL {
-        let name = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
         let mut resources = Map::new();
         for (key, resource) in snapshot.of(kind).iter() {
-            let mut json = envoy::to_json(&envoy::decode(name, &resource.bytes)?)?;
-            if kind == XdsType::Secret {
-                hide_key(&mut json);
-            }
-            resources.insert(key.to_string(), json);
+            resources.insert(key.to_string(), without_keys(kind, resource)?);
         }
         if !resources.is_empty() {
             types.insert(kind.type_url().to_owned(), Value::Object(resources));
         }
     }
     Ok(Value::Object(types))
+}
+
+/// A resource as JSON that may be shown.
+///
+/// # Errors
+/// It is no message of Envoy.
+pub fn without_keys(kind: XdsType, resource: &XdsResource) -> Result<Value, String> {
+    let message = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
+    let mut json = envoy::to_json(&envoy::decode(message, &resource.bytes)?)?;
+    match kind {
+        XdsType::Secret => hide_key(&mut json),
+        XdsType::Route => hide_credentials(&mut json),
+        _ => {}
+    }
+    Ok(json)
+}
+
+/// The routes to a function of AWS hold its key.
+fn hide_credentials(value: &mut Value) {
+    if let Some(credential) = value.get_mut("inlineCredential") {
+        *credential = REDACTED.into();
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(hide_credentials),
+        Value::Object(fields) => fields.values_mut().for_each(hide_credentials),
+        _ => {}
+    }
 }
 
 /// Of a secret, only certificates are shown.

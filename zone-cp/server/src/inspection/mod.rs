@@ -31,6 +31,8 @@ mod config;
 mod plan;
 mod redact;
 
+pub use config::without_keys;
+
 /// See the module's text. Clones share the limit.
 #[derive(Clone)]
 pub struct Inspection {

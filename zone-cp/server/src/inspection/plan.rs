@@ -13,7 +13,7 @@ use std::{
 use json_patch::PatchOperation;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use ursa_model::{Resource, envoy, labels::DISPLAY_NAME, share::Share};
+use ursa_model::{Resource, labels::DISPLAY_NAME, share::Share};
 use ursa_runtime::lease::Deadline;
 use ursa_state::{
     Expect, Op, Put, View,
@@ -177,11 +177,7 @@ impl Comparer {
 
 fn compare(kind: XdsType, name: &str, resources: [Option<&XdsResource>; 2]) -> Compared {
     let message = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
-    let json = |resource: &XdsResource| {
-        envoy::decode(message, &resource.bytes)
-            .and_then(|decoded| envoy::to_json(&decoded))
-            .unwrap_or_default()
-    };
+    let json = |resource: &XdsResource| super::config::without_keys(kind, resource).unwrap_or_default();
     let (operation, mut fields) = match resources {
         [Some(before), Some(after)] => ("update", fields(&json(before), &json(after))),
         [None, _] => ("create", Vec::new()),

@@ -1,16 +1,17 @@
-//! Certificates and keys for TLS towards servers outside of the mesh, read from the external services and the Secrets that these name.
+//! Certificates, keys and credentials for servers outside of the mesh, read from the external services and the Secrets that these name.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use ursa_model::kind::{
     common::{DataSourceKind, SecureDataSource},
+    function::Function,
     mesh_external_service::MeshExternalService,
 };
 use ursa_pki::Bundle;
 use ursa_policy::Parsed;
 use ursa_state::View;
 
-use super::ByName;
+use super::{ByName, Credentials};
 use crate::{authority, given::Given};
 
 /// What one external service names.
@@ -20,6 +21,8 @@ pub struct Material {
     pub authorities: Option<String>,
     /// Certificate and key that the server is shown, PEM.
     pub client: Option<(String, String)>,
+    /// For a function that names a Secret.
+    pub credentials: Option<Credentials>,
 }
 
 impl fmt::Debug for Material {
@@ -28,17 +31,41 @@ impl fmt::Debug for Material {
     }
 }
 
-/// By the service's name, of those with TLS; or why it cannot be read.
+/// By the service's name, of those with TLS and of functions; or why it cannot be read.
 pub type Materials = BTreeMap<Arc<str>, Result<Material, String>>;
 
 pub(super) fn all(services: &ByName<MeshExternalService>, view: &View) -> Materials {
-    let with_tls = services.iter().filter(|(_, service)| service.spec.enabled_tls().is_some());
-    with_tls.map(|(name, service)| (name.clone(), of(service, view))).collect()
+    let needs_some = |service: &MeshExternalService| service.enabled_tls().is_some() || service.extension.is_some();
+    let chosen = services.iter().filter(|(_, service)| needs_some(&service.spec));
+    chosen.map(|(name, service)| (name.clone(), of(service, view))).collect()
+}
+
+fn credentials(service: &Parsed<MeshExternalService>, view: &View) -> Result<Option<Credentials>, String> {
+    let Some(Ok(Function {
+        cloud, secret: Some(name), ..
+    })) = service.spec.function()
+    else {
+        return Ok(None);
+    };
+    let text = authority::secret_text(&name, service.resource.mesh(), view)?;
+    Credentials::parse(&cloud, &text)
+        .map(Some)
+        .map_err(|form| format!("Secret {name} must hold {form}"))
 }
 
 fn of(service: &Parsed<MeshExternalService>, view: &View) -> Result<Material, String> {
-    let Some(verification) = service.spec.enabled_tls().and_then(|tls| tls.verification.as_ref()) else {
-        return Ok(Material::default());
+    let credentials = credentials(service, view)?;
+    // A function is always called by TLS.
+    let tls = service
+        .spec
+        .tls
+        .as_ref()
+        .filter(|tls| tls.enabled || service.spec.function().is_some());
+    let Some(verification) = tls.and_then(|tls| tls.verification.as_ref()) else {
+        return Ok(Material {
+            credentials,
+            ..Material::default()
+        });
     };
     let read = |field: &str, source: &Option<SecureDataSource>| {
         let text = source.as_ref().map(|source| text(service, source, view)).transpose();
@@ -55,6 +82,7 @@ fn of(service: &Parsed<MeshExternalService>, view: &View) -> Result<Material, St
     let certificate = certificates("clientCert", &verification.client_cert)?;
     Ok(Material {
         authorities,
+        credentials,
         client: certificate.zip(read("clientKey", &verification.client_key)?),
     })
 }

@@ -20,13 +20,13 @@ use ursa_model::{
 use ursa_policy::{Destinations, Parsed, Policies, Policy, SharedRules};
 use ursa_state::View;
 
-use super::{Egresses, Inputs, Materials, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material};
+use super::{Egresses, GatewaySecrets, Inputs, Materials, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material};
 use crate::{
     addresses::{Names, Silent, Socket},
     authority::{Authority, Known, Surroundings},
     changes::{Changes, Topic},
     directory::{Directory, Generators},
-    given::{Given, KeySets},
+    given::{Given, IdTokens, KeySets},
     services::takes_tls,
     trusted::Trusted,
 };
@@ -83,6 +83,8 @@ pub struct MeshWorld {
     pub offline: OfflineZones,
     pub given: Arc<Given>,
     pub key_sets: Arc<KeySets>,
+    pub id_tokens: Arc<IdTokens>,
+    pub gateway_secrets: Arc<GatewaySecrets>,
     /// Rules of these policies and destinations, merged for all proxies.
     pub rules: Arc<SharedRules>,
     /// Another object whenever anything changed that proxies depend on.
@@ -152,6 +154,7 @@ impl MeshWorld {
             && Arc::ptr_eq(&self.silent, &inputs.silent)
             && Arc::ptr_eq(&self.given, &inputs.given)
             && Arc::ptr_eq(&self.key_sets, &inputs.key_sets)
+            && Arc::ptr_eq(&self.id_tokens, &inputs.id_tokens)
             && Arc::ptr_eq(&self.generators, generators)
     }
 
@@ -216,6 +219,21 @@ impl MeshWorld {
             self.key_sets = inputs.key_sets.clone();
             if !self.policies.of(Kind::MeshJWT).is_empty() {
                 changes.topics.insert(Topic::Everything);
+            }
+        }
+        if std::mem::replace(&mut self.id_tokens, inputs.id_tokens.clone()) != inputs.id_tokens {
+            changes.topics.insert(Topic::IdTokens);
+        }
+        if [Kind::MeshGateway, Kind::MeshJWT, Kind::Secret].into_iter().any(is_touched) {
+            let next = self.gateway_secrets.next(&self.mesh, &self.policies, view);
+            if next != *self.gateway_secrets {
+                self.gateway_secrets = Arc::new(next);
+                let workloads = self
+                    .policies
+                    .of(Kind::MeshGateway)
+                    .iter()
+                    .filter_map(|gateway| workload_of(gateway));
+                changes.topics.extend(workloads.map(|workload| Topic::Policies(workload.into())));
             }
         }
         let of_identities = [Kind::MeshIdentity, Kind::MeshTrust, Kind::Secret];

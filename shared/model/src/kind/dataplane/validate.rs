@@ -12,9 +12,10 @@ use super::{Dataplane, Gateway, Inbound, ListenerType, Networking, ServiceProbe,
 use crate::{
     kind::{
         Spec,
-        common::{is_address, validate_len, validate_port},
+        common::{validate_len, validate_port},
     },
     name::check_resource_name,
+    name::is_address,
     validate::{Violations, one_of},
 };
 

@@ -8,10 +8,11 @@ use serde_json::Value;
 
 use super::{
     BackendRef, Filter, FilterType, HeaderMatch, HeaderMatchType, HeaderModifier, Match, MeshHTTPRoute, PathMatchType, PathRewrite,
-    PathRewriteType, QueryParamMatchType,
+    PathRewriteType, QueryParamMatchType, RuleConf,
 };
 use crate::{
     header_format::{self, Reading},
+    hostname,
     kind::{
         Spec,
         common::{TargetKind, TargetRef, validate_len, validate_port, validate_target_ref},
@@ -41,6 +42,25 @@ const BACKEND_KINDS: [TargetKind; 3] = [
     TargetKind::MeshExternalService,
     TargetKind::MeshMultiZoneService,
 ];
+
+/// Said of a field in a route to a service.
+const ONLY_AT_GATEWAYS: &str = "must not be defined unless targetRef is of kind MeshGateway";
+
+/// Checks what an item of a route's `to` is about. Returns whether that is a gateway.
+pub fn validate_route_target(at: &str, target: &TargetRef, hostnames: &[String], out: &mut Violations) -> bool {
+    let kinds = [&BACKEND_KINDS[..], &[TargetKind::MeshGateway]].concat();
+    validate_target_ref(&format!("{at}.targetRef"), target, &kinds, false, out);
+    let is_gateway = target.kind == TargetKind::MeshGateway;
+    if !is_gateway && !hostnames.is_empty() {
+        out.add(format!("{at}.hostnames"), ONLY_AT_GATEWAYS);
+    } else {
+        validate_len(&format!("{at}.hostnames"), hostnames, MAX_BRANCHES, out);
+        for (i, name) in hostnames.iter().enumerate() {
+            hostname::validate(&format!("{at}.hostnames[{i}]"), name, out);
+        }
+    }
+    is_gateway
+}
 
 /// Bounds a text that a user writes.
 pub fn validate_text(at: &str, text: &str, max: usize, out: &mut Violations) {
@@ -93,14 +113,16 @@ impl HeaderMatch {
 }
 
 impl BackendRef {
-    pub fn validate(&self, at: &str, out: &mut Violations) {
+    /// `at_gateway`: it is a backend of a gateway's route.
+    pub fn validate(&self, at: &str, at_gateway: bool, out: &mut Violations) {
         let target = TargetRef {
             kind: self.kind,
             labels: self.labels.clone(),
             section_name: self.section_name.clone(),
             ..TargetRef::default()
         };
-        validate_target_ref(at, &target, &BACKEND_KINDS, true, out);
+        let kinds = BACKEND_KINDS.into_iter().chain(at_gateway.then_some(TargetKind::GatewayBackend));
+        validate_target_ref(at, &target, &kinds.collect::<Vec<_>>(), true, out);
         match self.port {
             None if self.kind == TargetKind::MeshMultiZoneService => {
                 out.add(format!("{at}.port"), "must be defined with kind MeshMultiZoneService");
@@ -229,7 +251,7 @@ fn validate_hostname(at: &str, hostname: Option<&str>, out: &mut Violations) {
 }
 
 impl Filter {
-    fn validate(&self, at: &str, prefixes: bool, out: &mut Violations) {
+    fn validate(&self, at: &str, prefixes: bool, at_gateway: bool, out: &mut Violations) {
         match self.kind {
             FilterType::RequestHeaderModifier => match &self.request_header_modifier {
                 Some(modifier) => modifier.validate(&format!("{at}.requestHeaderModifier"), out),
@@ -279,8 +301,29 @@ impl Filter {
                 if let Some(percentage) = &mirror.percentage {
                     percentage.validate_percentage(&format!("{at}.percentage"), out);
                 }
-                mirror.backend_ref.validate(&format!("{at}.backendRef"), out);
+                mirror.backend_ref.validate(&format!("{at}.backendRef"), at_gateway, out);
             }
+            FilterType::Cors => match &self.cors {
+                _ if !at_gateway => out.add(
+                    format!("{at}.type"),
+                    "CORS is only for routes whose targetRef is of kind MeshGateway",
+                ),
+                Some(cors) => cors.validate(&format!("{at}.cors"), out),
+                None => out.add(format!("{at}.cors"), "must be defined"),
+            },
+        }
+    }
+}
+
+impl RuleConf {
+    fn validate_limits(&self, at: &str, at_gateway: bool, out: &mut Violations) {
+        match self.max_request_bytes {
+            Some(_) if !at_gateway => out.add(format!("{at}.maxRequestBytes"), ONLY_AT_GATEWAYS),
+            Some(0) => out.add(format!("{at}.maxRequestBytes"), "must be greater than 0"),
+            _ => {}
+        }
+        if self.request_timeout.is_some() && !at_gateway {
+            out.add(format!("{at}.requestTimeout"), format!("{ONLY_AT_GATEWAYS}: write a MeshTimeout"));
         }
     }
 }
@@ -298,10 +341,7 @@ impl Spec for MeshHTTPRoute {
         validate_len("to", &self.to, MAX_ITEMS, out);
         for (i, to) in self.to.iter().enumerate() {
             let at = format!("to[{i}]");
-            validate_target_ref(&format!("{at}.targetRef"), &to.target_ref, &BACKEND_KINDS, false, out);
-            if !to.hostnames.is_empty() {
-                out.add(format!("{at}.hostnames"), "must not be defined");
-            }
+            let at_gateway = validate_route_target(&at, &to.target_ref, &to.hostnames, out);
             validate_len(&format!("{at}.rules"), &to.rules, MAX_ITEMS, out);
             for (j, rule) in to.rules.iter().enumerate() {
                 let at = format!("{at}.rules[{j}]");
@@ -312,6 +352,7 @@ impl Spec for MeshHTTPRoute {
                 for (k, m) in rule.matches.iter().enumerate() {
                     m.validate(&format!("{at}.matches[{k}]"), out);
                 }
+                rule.default.validate_limits(&format!("{at}.default"), at_gateway, out);
                 let prefixes = rule
                     .matches
                     .iter()
@@ -319,7 +360,7 @@ impl Spec for MeshHTTPRoute {
                 let filters = rule.default.filters.as_deref().unwrap_or_default();
                 validate_len(&format!("{at}.default.filters"), filters, MAX_PARTS, out);
                 for (k, filter) in filters.iter().enumerate() {
-                    filter.validate(&format!("{at}.default.filters[{k}]"), prefixes, out);
+                    filter.validate(&format!("{at}.default.filters[{k}]"), prefixes, at_gateway, out);
                 }
                 let backends = rule.default.backend_refs.as_deref().unwrap_or_default();
                 validate_len(&format!("{at}.default.backendRefs"), backends, MAX_BRANCHES, out);
@@ -328,7 +369,7 @@ impl Spec for MeshHTTPRoute {
                     out.add(format!("{at}.default.backendRefs"), "sum of weights must not exceed 4294967295");
                 }
                 for (k, backend) in backends.iter().enumerate() {
-                    backend.validate(&format!("{at}.default.backendRefs[{k}]"), out);
+                    backend.validate(&format!("{at}.default.backendRefs[{k}]"), at_gateway, out);
                 }
             }
         }

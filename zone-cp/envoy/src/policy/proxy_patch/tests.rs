@@ -32,6 +32,7 @@ fn plan(modifications: Value) -> Plan {
         direction: Direction::Inbound,
         tls_inspector: false,
         first_bytes: None,
+        public: None,
         chains: vec![inbound.chain],
         tags: BTreeMap::from([("a".into(), "b".into())]),
     };

@@ -39,6 +39,7 @@ fn tracing(tracer: &Tracer, direction: Direction, name: &str) -> Value {
         direction,
         tls_inspector: false,
         first_bytes: None,
+        public: None,
         chains: vec![FilterChain::new(Handler::Http(HttpManager::new("a")))],
         tags: BTreeMap::new(),
     };

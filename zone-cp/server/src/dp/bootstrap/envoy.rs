@@ -162,6 +162,9 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     })
 }
 
+/// The number in Envoy's own example of an edge proxy.
+const MAX_GATEWAY_CONNECTIONS: u32 = 50_000;
+
 /// Envoy's bootstrap. YAML is asked for; JSON is YAML.
 ///
 /// `hosts`: where the control plane is called, the one that was called now first.
@@ -249,6 +252,17 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
             "clusters": [ads, quotas],
         },
     });
+    // Anybody can connect to a gateway. Past this limit Envoy closes new connections, instead of running out of memory or file descriptors.
+    if registered.spec.networking.gateway.is_some() {
+        config["admin"]["ignore_global_conn_limit"] = true.into();
+        config["overload_manager"] = json!({"resource_monitors": [{
+            "name": "envoy.resource_monitors.global_downstream_max_connections",
+            "typed_config": {
+                "@type": "type.googleapis.com/envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
+                "max_active_downstream_connections": MAX_GATEWAY_CONNECTIONS,
+            },
+        }]});
+    }
     match hds {
         Some(stream) => {
             if bootstrap.counts_calls {
