@@ -137,8 +137,8 @@ impl Plan {
                 }
             }
         }
-        // In the order of the table of kinds.
-        all.sort_by_key(|(kind, _)| *kind);
+        // In the order of the table of kinds, and a policy after the destinations that it may name.
+        all.sort_by_key(|(kind, _)| (kind.descriptor().policy.is_some_and(|policy| policy.to), *kind));
         let (mut catalog, mut seen, mut meshes) = (call.catalog.clone(), BTreeSet::new(), 0);
         for (kind, document) in all {
             let (mesh, name) = (document.mesh.clone(), document.name.clone());

@@ -185,3 +185,29 @@ async fn a_write_may_depend_on_what_was_read() {
     let refused = put("if-match", "\"1\"").await.is(412).json();
     assert!(refused["detail"].as_str().unwrap().contains(&tag), "{refused}");
 }
+
+#[tokio::test]
+async fn a_route_finds_the_gateway_of_the_same_step() {
+    let server = Server::global().await;
+    let route = "\
+type: MeshHTTPRoute
+name: shop
+spec:
+  to:
+    - targetRef: {kind: MeshGateway, labels: {kuma.io/display-name: edge}}
+      rules: [{matches: [{path: {type: PathPrefix, value: /}}], default: {backendRefs: [{kind: GatewayBackend, sectionName: old}]}}]
+---
+{type: Mesh, name: default}
+";
+    let gateway = "\
+type: MeshGateway
+name: edge
+spec:
+  targetRef: {kind: Dataplane, labels: {kuma.io/workload: edge}}
+  listeners: [{name: http, port: 80, protocol: HTTP}]
+";
+    let alone = apply(&server, "?dryRun=true", route).await.is(200).json();
+    assert!(alone["warnings"].to_string().contains("there is no MeshGateway edge"), "{alone}");
+    let both = apply(&server, "", &format!("{route}---\n{gateway}")).await.is(200).json();
+    assert!(both["warnings"].is_null(), "{both}");
+}
