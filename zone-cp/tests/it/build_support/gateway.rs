@@ -1,0 +1,169 @@
+//! A gateway `edge` in zone east: its resources, and real Envoys that run it.
+
+use std::{path::Path, sync::Arc};
+
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+use ursa_model::{Kind, labels};
+use ursa_zone_envoy::Encoder;
+use ursa_zone_world::proxy::NewStream;
+
+use crate::{
+    ads::Ads,
+    envoy::{Answer, Connection, Envoy, free_addresses, free_port},
+    envoy_config::echo,
+    https::PublicCa,
+    support::{Addresses, Zone, east, spiffe_id},
+};
+
+pub fn proxies() -> Value {
+    json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "edge"}})
+}
+
+pub fn secret(name: &str) -> Value {
+    json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}})
+}
+
+/// A listener of HTTPS whose Secret has its name.
+pub fn https(name: &str, port: u16, hostname: &str) -> Value {
+    json!({"name": name, "port": port, "protocol": "HTTPS", "hostname": hostname, "tls": {"certificates": [secret(name)]}})
+}
+
+/// An item of a route's `to`. `section` may be empty.
+pub fn to(section: &str, hostnames: &[&str], rules: Value) -> Value {
+    let target = json!({"kind": "MeshGateway", "labels": {labels::DISPLAY_NAME: "edge"}, "sectionName": section});
+    json!({"targetRef": target, "hostnames": hostnames, "rules": rules})
+}
+
+pub fn rule(prefix: &str, conf: Value) -> Value {
+    json!({"matches": [{"path": {"type": "PathPrefix", "value": prefix}}], "default": conf})
+}
+
+/// What sends requests to the backend of east.
+pub fn to_backend() -> Value {
+    json!({"backendRefs": [{"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "sectionName": "http"}]})
+}
+
+impl Zone {
+    pub fn put_gateway_proxy(&mut self, name: &str, address: &str) {
+        self.put_dataplane(name, "edge", json!({"address": address, "gateway": {"type": "DELEGATED"}}));
+        self.issue(name, "edge");
+    }
+
+    pub fn put_gateway(&mut self, mut spec: Value) {
+        spec["targetRef"] = proxies();
+        self.put_policy(Kind::MeshGateway, "edge", spec);
+    }
+
+    pub fn allow_gateway(&mut self) {
+        let allow = json!([{"spiffeID": {"type": "Exact", "value": spiffe_id("east", "edge")}}]);
+        self.put_policy(
+            Kind::MeshTrafficPermission,
+            "edge",
+            json!({"rules": [{"default": {"allow": allow}}]}),
+        );
+    }
+
+    /// Connects a proxy with a token for this workload, on a machine that trusts the authorities in a file.
+    pub fn connect_bound(&mut self, proxy: &str, workload: Option<&str>, authorities: &Path) {
+        let stream = NewStream {
+            workload: workload.map(Arc::from),
+            system_ca: authorities.to_str().map(Arc::from),
+            ..NewStream::default()
+        };
+        self.connect_as(proxy, stream);
+    }
+}
+
+/// The gateway's proxy `edge-1` at the frontend's address, and the backend of east with its sidecar.
+pub struct Edge {
+    pub a: Addresses,
+    pub zone: Zone,
+    pub ca: PublicCa,
+    /// Free at the gateway's address.
+    pub ports: [u16; 2],
+    ads: Ads,
+    encoder: Encoder,
+    envoys: Vec<(&'static str, Envoy)>,
+}
+
+impl Edge {
+    pub async fn start(binary: &Path) -> Self {
+        let a = free_addresses();
+        echo("east", format!("{}:{}", a.backend_east, a.app_port)).await;
+        let mut zone = east(&a);
+        zone.put_gateway_proxy("edge-1", &a.frontend);
+        zone.allow_gateway();
+        let first = free_port(&a.frontend, &[]);
+        let mut edge = Self {
+            ports: [first, free_port(&a.frontend, &[first])],
+            a,
+            zone,
+            ca: PublicCa::new(),
+            ads: Ads::start().await,
+            encoder: Encoder::default(),
+            envoys: Vec::new(),
+        };
+        ["backend-1", "edge-1"].into_iter().for_each(|proxy| edge.run(binary, proxy));
+        edge
+    }
+
+    pub fn run(&mut self, binary: &Path, proxy: &'static str) {
+        self.envoys
+            .push((proxy, Envoy::start(binary, &format!("default.{proxy}"), self.ads.address)));
+    }
+
+    pub fn kill(&mut self, proxy: &str) {
+        self.envoys.retain(|(name, _)| *name != proxy);
+    }
+
+    pub fn envoy(&self, proxy: &str) -> &Envoy {
+        &self.envoys.iter().find(|(name, _)| *name == proxy).unwrap().1
+    }
+
+    /// Gives every Envoy its configuration, and waits until it has accepted all of it. Returns the warnings.
+    pub async fn push(&mut self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (proxy, _) in &self.envoys {
+            self.zone.connect_bound(proxy, Some("edge"), &self.ca.file());
+            self.zone.plan(proxy);
+            let snapshot = self.zone.snapshot(proxy, &self.encoder);
+            warnings.extend(snapshot.warnings.clone());
+            self.ads.serve(&format!("default.{proxy}"), snapshot);
+        }
+        for (proxy, envoy) in &self.envoys {
+            assert_eq!(self.ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
+            let is_active = async || envoy.stat("total_listeners_warming").await == 0 && envoy.stat("workers_started").await == 1;
+            crate::life_support::until("listeners are active", is_active).await;
+        }
+        warnings
+    }
+
+    /// A port of `edge-1`.
+    pub fn at(&self, port: u16) -> String {
+        format!("{}:{port}", self.a.frontend)
+    }
+
+    pub async fn connect(&self, address: &str, name: &str) -> Result<Connection<TlsStream<TcpStream>>, String> {
+        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
+        self.ca.connect(stream, name).await.map(Connection::new)
+    }
+
+    /// A request by HTTPS, over a connection of its own.
+    pub async fn get(&self, address: &str, host: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
+        self.connect(address, host)
+            .await?
+            .get(path, &[&[("host", host)], headers].concat())
+            .await
+    }
+
+    /// Ends the Envoys, and returns the warnings and errors in their logs.
+    pub async fn complaints(self) -> Vec<String> {
+        let mut all = Vec::new();
+        for (_, envoy) in self.envoys {
+            all.extend(envoy.complaints().await);
+        }
+        all
+    }
+}
