@@ -1,0 +1,112 @@
+//! What is built for a gateway, without Envoy: who gets its keys, and which route takes a request.
+
+use std::{path::Path, sync::Arc};
+
+use serde_json::json;
+use ursa_model::Kind;
+use ursa_zone_envoy::{Encoder, Plan, build_tracked, snapshot::XdsType};
+use ursa_zone_world::proxy::ProxyId;
+
+use crate::{
+    demo::{changed, demo},
+    gateway::{https, rule, to, to_backend},
+    https::PublicCa,
+    support::{MESH, Zone},
+};
+
+const CERTIFICATE: &str = "system_gateway_certificate_shop";
+
+fn zone(ca: &PublicCa) -> Zone {
+    let (mut zone, _) = demo();
+    zone.put_gateway_proxy("edge-1", "10.0.0.9");
+    zone.put_secret("shop", &ca.issue(&["shop.test"]));
+    zone.put_gateway(json!({"listeners": [https("shop", 443, "shop.test"), {"name": "http", "port": 80, "protocol": "HTTP"}]}));
+    zone.connect_bound("edge-1", Some("edge"), Path::new("/ca"));
+    zone
+}
+
+#[test]
+fn only_a_proxy_with_a_token_for_the_workload_gets_a_private_key() {
+    let mut zone = zone(&PublicCa::new());
+    assert!(zone.plan("edge-1").secrets.contains_key(CERTIFICATE));
+    for workload in [None, Some("other")] {
+        zone.connect_bound("edge-1", workload, Path::new("/ca"));
+        let plan = zone.plan("edge-1");
+        assert!(!plan.secrets.contains_key(CERTIFICATE));
+        assert_eq!(plan.listeners.keys().collect::<Vec<_>>(), ["self_gateway_dp_80"]);
+        assert!(plan.warnings[0].contains("--workload edge"), "{:?}", plan.warnings);
+    }
+}
+
+#[test]
+fn a_new_certificate_wakes_the_gateway_alone_and_changes_only_its_secret() {
+    let (ca, encoder) = (PublicCa::new(), Encoder::default());
+    let mut zone = zone(&ca);
+    let before = zone.world();
+    zone.put_secret("shop", &ca.issue(&["shop.test"]));
+    let after = before.next(zone.view(), before.inputs.clone(), Arc::clone(&before.svids), &mut Vec::new());
+    let built = |world, proxy| build_tracked(world, &ProxyId::new(MESH, proxy), &encoder).unwrap();
+    let is_woken = |proxy| built(&before, proxy).1.is_concerned(&after.changes[MESH]);
+    assert!(is_woken("edge-1") && !is_woken("frontend-1"));
+    assert_eq!(
+        changed(&built(&before, "edge-1").0, &built(&after, "edge-1").0),
+        [(XdsType::Secret, CERTIFICATE.to_owned())]
+    );
+}
+
+/// The policies whose routes a host tries, in order.
+fn tried(plan: &Plan, host: &str) -> Vec<String> {
+    let host = plan.routes["self_gateway_dp_80"]
+        .hosts
+        .iter()
+        .find(|known| known.domain == host)
+        .unwrap();
+    let mut names: Vec<String> = host
+        .routes
+        .iter()
+        .filter_map(|route| Some(route.name.split('_').nth(5)?.to_owned()))
+        .collect();
+    names.dedup();
+    names
+}
+
+#[test]
+fn the_more_specific_host_name_counts_then_the_longer_path_then_the_policy() {
+    let mut zone = zone(&PublicCa::new());
+    let listener = |name, hostname| json!({"name": name, "port": 80, "protocol": "HTTP", "hostname": hostname});
+    zone.put_gateway(json!({"listeners": [listener("http", None), listener("own", Some("own.shop.test"))]}));
+    for (name, hostnames, prefix) in [
+        ("any", &[][..], "/a/b/c"),
+        ("wide", &["*.test", "*.shop.test", "own.shop.test"], "/a/b"),
+        ("second", &["www.shop.test"], "/"),
+        ("first", &["www.shop.test"], "/"),
+        ("longer", &["www.shop.test"], "/a"),
+    ] {
+        zone.put_policy(
+            Kind::MeshHTTPRoute,
+            name,
+            json!({"to": [to("http", hostnames, json!([rule(prefix, to_backend())]))]}),
+        );
+    }
+    let plan = zone.plan("edge-1");
+    assert_eq!(tried(&plan, "www.shop.test"), ["longer", "first", "second", "wide", "any"]);
+    assert_eq!(tried(&plan, "*"), ["any"]);
+    assert_eq!(tried(&plan, "own.shop.test"), Vec::<String>::new(), "its listener has no routes");
+}
+
+#[test]
+fn ten_times_the_hosts_give_ten_times_the_routes() {
+    let routes = |hosts: usize| {
+        let mut zone = zone(&PublicCa::new());
+        let items: Vec<_> = (0..hosts)
+            .map(|n| to("http", &[&format!("h{n}.test")], json!([rule("/", to_backend())])))
+            .collect();
+        zone.put_policy(Kind::MeshHTTPRoute, "many", json!({"to": items}));
+        zone.plan("edge-1").routes["self_gateway_dp_80"]
+            .hosts
+            .iter()
+            .map(|host| host.routes.len())
+            .sum::<usize>()
+    };
+    assert_eq!((routes(100), routes(1000)), (201, 2001));
+}
