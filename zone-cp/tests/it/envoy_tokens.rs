@@ -14,13 +14,13 @@ use crate::{
 const ISSUER: &str = "https://login.example.com";
 
 /// Somebody who signs, and the set with their public key.
-struct Issuer {
+pub(crate) struct Issuer {
     key: EncodingKey,
-    set: String,
+    pub(crate) set: String,
 }
 
 impl Issuer {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let point = pair.public_key_raw();
         let part = |range: std::ops::Range<usize>| URL_SAFE_NO_PAD.encode(&point[range]);
@@ -33,13 +33,18 @@ impl Issuer {
 
     /// What a request shows: a token for `audience`, valid until `ends` seconds from now.
     fn token(&self, audience: &str, ends: i64) -> String {
+        let claims = json!({"iss": ISSUER, "aud": audience, "sub": "jane", "https://shop.example/plan": "gold"});
+        format!("Bearer {}", self.sign(claims, ends))
+    }
+
+    /// A token with these claims, valid until `ends` seconds from now.
+    pub(crate) fn sign(&self, mut claims: Value, ends: i64) -> String {
         let header = Header {
             kid: Some("1".into()),
             ..Header::new(Algorithm::ES256)
         };
-        let exp = OffsetDateTime::now_utc().unix_timestamp() + ends;
-        let claims = json!({"iss": ISSUER, "aud": audience, "sub": "jane", "exp": exp, "https://shop.example/plan": "gold"});
-        format!("Bearer {}", jsonwebtoken::encode(&header, &claims, &self.key).unwrap())
+        claims["exp"] = json!(OffsetDateTime::now_utc().unix_timestamp() + ends);
+        jsonwebtoken::encode(&header, &claims, &self.key).unwrap()
     }
 }
 

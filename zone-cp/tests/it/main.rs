@@ -12,6 +12,7 @@ mod arb;
 mod build_cost;
 mod build_demo;
 mod build_external;
+mod build_gateway;
 mod build_metrics;
 mod build_security;
 mod build_transparent;
@@ -27,8 +28,11 @@ mod envoy_calls;
 mod envoy_clients;
 mod envoy_config;
 mod envoy_external;
+mod envoy_functions;
+mod envoy_gateway;
 mod envoy_inputs;
 mod envoy_life;
+mod envoy_login;
 mod envoy_metrics;
 mod envoy_names;
 mod envoy_policies;
@@ -38,8 +42,12 @@ mod envoy_services;
 mod envoy_tokens;
 mod envoy_traffic;
 mod events;
+#[path = "build_support/gateway.rs"]
+mod gateway;
 #[path = "build_support/hostile.rs"]
 mod hostile;
+#[path = "build_support/https.rs"]
+mod https;
 mod leases;
 mod life_support;
 mod monitoring;

@@ -159,6 +159,18 @@ pub struct Answer {
     pub body: String,
 }
 
+impl Answer {
+    /// The first value of a header; empty if there is none.
+    pub fn header(&self, name: &str) -> &str {
+        self.headers.iter().find(|(n, _)| n == name).map_or("", |(_, value)| value)
+    }
+
+    /// The body as JSON; null if it is none.
+    pub fn json(&self) -> serde_json::Value {
+        serde_json::from_str(&self.body).unwrap_or_default()
+    }
+}
+
 /// A kept-alive HTTP/1.1 connection.
 pub struct Connection<S> {
     stream: S,
@@ -178,9 +190,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     pub async fn request(&mut self, method: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
-        let extra: String = headers.iter().map(|(n, v)| format!("{n}: {v}\r\n")).collect();
-        let request = format!("{method} {path} HTTP/1.1\r\nhost: test\r\n{extra}\r\n");
-        self.stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
+        self.send(method, path, headers, b"").await
+    }
+
+    pub async fn send(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Result<Answer, String> {
+        let length = body.len().to_string();
+        let host = headers.iter().all(|(name, _)| *name != "host").then_some(("host", "test"));
+        let length = (!body.is_empty()).then_some(("content-length", length.as_str()));
+        let lines: String = host
+            .iter()
+            .chain(headers)
+            .chain(&length)
+            .map(|(n, v)| {
+                format!(
+                    "{n}: {v}
+"
+                )
+            })
+            .collect();
+        let request = [
+            format!(
+                "{method} {path} HTTP/1.1
+{lines}
+"
+            )
+            .as_bytes(),
+            body,
+        ]
+        .concat();
+        self.stream.write_all(&request).await.map_err(|e| e.to_string())?;
+        self.stream.flush().await.map_err(|e| e.to_string())?;
         timeout(Duration::from_secs(20), self.answer())
             .await
             .map_err(|_| "no answer within 5 s".to_owned())?

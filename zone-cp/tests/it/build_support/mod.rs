@@ -16,7 +16,7 @@ use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
 use ursa_zone_envoy::{Encoder, plan::Plan, snapshot::ProxySnapshot};
 use ursa_zone_world::{
     addresses::{Names, Silent},
-    given::KeySets,
+    given::{IdTokens, KeySets},
     proxy::{Files, IssuedSvid, NewStream, ProxyId, Stream, Streams, Svids},
     world::{Inputs, World},
 };
@@ -72,6 +72,7 @@ pub struct Zone {
     pub silent: Silent,
     /// Keys of issuers.
     pub key_sets: KeySets,
+    pub id_tokens: IdTokens,
     /// Proxies that are connected.
     pub seen: Streams,
 }
@@ -102,6 +103,7 @@ impl Zone {
             names: Names::new(),
             silent: Silent::new(),
             key_sets: KeySets::new(),
+            id_tokens: IdTokens::new(),
             seen: Streams::default(),
         };
         zone.put_at(Kind::Mesh, "", MESH, Labels::new(), json!({}), None);
@@ -147,11 +149,16 @@ impl Zone {
         assert_eq!(applied.rejected, None);
     }
 
+    pub fn view(&self) -> &ursa_state::View {
+        self.state.view()
+    }
+
     pub fn world(&mut self) -> World {
         self.problems.clear();
         let inputs = Inputs {
             silent: Arc::new(self.silent.clone()),
             key_sets: Arc::new(self.key_sets.clone()),
+            id_tokens: Arc::new(self.id_tokens.clone()),
             names: Arc::new(self.names.clone()),
             seen: self.seen.clone(),
             ..Inputs::default()
