@@ -1,0 +1,194 @@
+//! The objects of the cluster that Gateways depend on, kept up to date by watches.
+
+use std::collections::BTreeMap;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use kube::{
+    Api, Client, ResourceExt,
+    api::{ApiResource, DynamicObject},
+    core::GroupVersionKind,
+};
+use serde_json::json;
+use tokio::sync::mpsc;
+use ursa_model::kind::secret::Secret;
+use ursa_pki::server::ServerCertificate;
+use ursa_plane::Host;
+use ursa_runtime::tasks::OnExit;
+
+use super::{ALL_NAMESPACES, OWNER};
+use crate::{
+    routes::GATEWAY_API,
+    watch::{Told, Watch},
+};
+
+/// Only headless Services need their EndpointSlices. These are the two sets that can have such slices; the slices of all other Services change with
+/// every Pod.
+const SLICES: [&str; 2] = [
+    "service.kubernetes.io/headless",
+    "!service.kubernetes.io/headless,endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io",
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Type {
+    Class,
+    Gateway,
+    HttpRoute,
+    GrpcRoute,
+    TlsRoute,
+    Grant,
+    Namespace,
+    Service,
+    EndpointSlice,
+    /// Kept as `{"data": ..}`, the spec of a mesh's Secret with certificate and key, or as `{"problem": ..}`.
+    Secret,
+    Deployment,
+    /// Only written.
+    ServiceAccount,
+}
+
+impl Type {
+    pub(super) const ROUTES: [Self; 3] = [Self::HttpRoute, Self::GrpcRoute, Self::TlsRoute];
+
+    fn names(self) -> [&'static str; 4] {
+        match self {
+            Self::Class => [GATEWAY_API, "v1", "GatewayClass", "gatewayclasses"],
+            Self::Gateway => [GATEWAY_API, "v1", "Gateway", "gateways"],
+            Self::HttpRoute => [GATEWAY_API, "v1", "HTTPRoute", "httproutes"],
+            Self::GrpcRoute => [GATEWAY_API, "v1", "GRPCRoute", "grpcroutes"],
+            Self::TlsRoute => [GATEWAY_API, "v1", "TLSRoute", "tlsroutes"],
+            Self::Grant => [GATEWAY_API, "v1beta1", "ReferenceGrant", "referencegrants"],
+            Self::Namespace => ["", "v1", "Namespace", "namespaces"],
+            Self::Service => ["", "v1", "Service", "services"],
+            Self::EndpointSlice => ["discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"],
+            Self::Secret => ["", "v1", "Secret", "secrets"],
+            Self::Deployment => ["apps", "v1", "Deployment", "deployments"],
+            Self::ServiceAccount => ["", "v1", "ServiceAccount", "serviceaccounts"],
+        }
+    }
+
+    pub(super) fn kind(self) -> &'static str {
+        let [_, _, kind, _] = self.names();
+        kind
+    }
+
+    pub(super) fn resource(self) -> ApiResource {
+        let [group, version, kind, plural] = self.names();
+        ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
+    }
+}
+
+/// What the watch with this number tells.
+pub(super) type News = (usize, Told<DynamicObject>);
+
+type Objects = BTreeMap<(String, String), DynamicObject>;
+
+/// For each watch, its type and its objects once they were read.
+#[derive(Default)]
+pub(super) struct Inventory(Vec<(Type, Option<Objects>)>);
+
+impl Inventory {
+    /// Starts the watches. Secrets and Deployments are read only in `namespaces`.
+    pub(super) fn follow(client: &Client, namespaces: &[String], to: &mpsc::Sender<News>, host: &Host) -> Self {
+        let everywhere = [Type::Class, Type::Gateway, Type::Grant, Type::Namespace, Type::Service]
+            .into_iter()
+            .chain(Type::ROUTES);
+        let mut watches: Vec<(Type, Option<&String>, Option<&str>)> = everywhere.map(|kind| (kind, None, None)).collect();
+        watches.extend(SLICES.map(|labels| (Type::EndpointSlice, None, Some(labels))));
+        let namespaces: Vec<Option<&String>> = match namespaces.iter().any(|namespace| namespace == ALL_NAMESPACES) {
+            true => vec![None],
+            false => namespaces.iter().map(Some).collect(),
+        };
+        for namespace in namespaces {
+            watches.extend([(Type::Secret, namespace, None), (Type::Deployment, namespace, Some(OWNER))]);
+        }
+        for (number, (kind, namespace, labels)) in watches.iter().copied().enumerate() {
+            let watch = Watch::<DynamicObject> {
+                what: kind.kind().to_owned(),
+                api: match namespace {
+                    Some(namespace) => Api::namespaced_with(client.clone(), namespace, &kind.resource()),
+                    None => Api::all_with(client.clone(), &kind.resource()),
+                },
+                labels: labels.map(str::to_owned),
+                name: None,
+                may_be_missing: true,
+            };
+            let to = to.clone();
+            host.tasks.spawn("gateways-watch", OnExit::Ignore, move |cancel| {
+                watch.run(to, move |told| (number, told), cancel)
+            });
+        }
+        Self(watches.into_iter().map(|(kind, ..)| (kind, None)).collect())
+    }
+
+    /// Returns whether anything changed that is kept.
+    pub(super) fn take(&mut self, (number, told): News) -> bool {
+        let Some((kind, objects)) = self.0.get_mut(number) else {
+            return false;
+        };
+        let (kind, objects) = (*kind, objects.get_or_insert_default());
+        let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
+        match told {
+            Told::All(all, _) => {
+                *objects = all
+                    .into_iter()
+                    .filter_map(|object| Some((name(&object), kept(kind, object)?)))
+                    .collect();
+                true
+            }
+            Told::There(object) => {
+                let name = name(&object);
+                let was_there = objects.remove(&name).is_some();
+                let is_there = kept(kind, *object).map(|object| objects.insert(name, object)).is_some();
+                was_there || is_there
+            }
+            Told::Gone(object) => objects.remove(&name(&object)).is_some(),
+        }
+    }
+
+    /// Before everything was read, objects would look as if they were gone.
+    pub(super) fn is_complete(&self) -> bool {
+        self.0.iter().all(|(_, objects)| objects.is_some())
+    }
+
+    fn of(&self, kind: Type) -> impl Iterator<Item = &Objects> {
+        self.0
+            .iter()
+            .filter(move |(of, _)| *of == kind)
+            .filter_map(|(_, objects)| objects.as_ref())
+    }
+
+    pub(super) fn all(&self, kind: Type) -> impl Iterator<Item = &DynamicObject> {
+        self.of(kind).flat_map(BTreeMap::values)
+    }
+
+    /// `namespace` is empty for a kind that has none.
+    pub(super) fn get(&self, kind: Type, namespace: &str, name: &str) -> Option<&DynamicObject> {
+        let key = (namespace.to_owned(), name.to_owned());
+        self.of(kind).find_map(|objects| objects.get(&key))
+    }
+
+    #[cfg(test)]
+    pub(super) fn with(objects: Vec<(Type, DynamicObject)>) -> Self {
+        let mut inventory = Self(objects.iter().map(|(kind, _)| (*kind, None)).collect());
+        for (number, (_, object)) in objects.into_iter().enumerate() {
+            inventory.take((number, Told::There(Box::new(object))));
+        }
+        inventory
+    }
+}
+
+/// What is kept of an object. Of a Secret without a certificate nothing is.
+fn kept(kind: Type, mut object: DynamicObject) -> Option<DynamicObject> {
+    object.metadata.managed_fields = None;
+    if kind == Type::Secret {
+        let part = |name: &str| STANDARD.decode(object.data["data"][name].as_str()?).ok();
+        let pem = [part("tls.crt")?, part("tls.key").unwrap_or_default()].join(&b'\n');
+        object.data = match ServerCertificate::parse(&pem) {
+            Ok(read) => json!(Secret::of((read.chain_pem + &read.key_pem).as_bytes())),
+            Err(why) => json!({"problem": why}),
+        };
+        // `kubectl apply` keeps a copy of the key there.
+        object.metadata.annotations = None;
+    }
+    Some(object)
+}

@@ -1,0 +1,118 @@
+//! What a Gateway says of itself as a whole, by its spec, labels and annotations.
+
+use kube::{ResourceExt, api::DynamicObject};
+use ursa_model::{
+    ResourceKey, Violations,
+    kind::mesh_gateway::{AddressSource, ClientAddress},
+};
+use ursa_state::View;
+
+use super::{
+    ALL_NAMESPACES,
+    inventory::{Inventory, Type},
+    translate::Zone,
+};
+use crate::{inject::MESH, routes::Why};
+
+/// `ProxyProtocol`, `XForwardedFor`, or `XForwardedFor:N` for N trusted proxies.
+const CLIENT_ADDRESS: &str = "ursa.io/client-address";
+const SERVICE_TYPE: &str = "ursa.io/service-type";
+const SERVICE_TYPES: [&str; 3] = ["LoadBalancer", "NodePort", "ClusterIP"];
+
+pub(super) struct Settings {
+    pub(super) mesh: String,
+    pub(super) client_address: Option<ClientAddress>,
+    pub(super) service_type: &'static str,
+}
+
+fn invalid<T>(why: String) -> Result<T, Why> {
+    Err(Why("Invalid", why))
+}
+
+impl Settings {
+    /// # Errors
+    /// Why the Gateway is not accepted.
+    pub(super) fn of(gateway: &DynamicObject, inventory: &Inventory, view: &View, zone: &Zone) -> Result<Self, Why> {
+        let namespace = gateway.namespace().unwrap_or_default();
+        // Every Pod there gets a token that makes it an egress.
+        if namespace == zone.place.namespace {
+            return invalid(format!(
+                "namespace {namespace} is the control plane's: make the Gateway in another one"
+            ));
+        }
+        if !zone
+            .namespaces
+            .iter()
+            .any(|allowed| *allowed == namespace || allowed == ALL_NAMESPACES)
+        {
+            return invalid(format!("add namespace {namespace} to gateway.namespaces of the zone's chart"));
+        }
+        unsupported(gateway)?;
+        let of_namespace = inventory.get(Type::Namespace, "", &namespace);
+        let mesh = [Some(gateway), of_namespace]
+            .into_iter()
+            .flatten()
+            .find_map(|object| object.labels().get(MESH));
+        let mesh = mesh.map_or("default", String::as_str);
+        if !ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some()) {
+            return Err(Why(
+                "Pending",
+                format!("there is no mesh {mesh}: make it, or change the label {MESH}"),
+            ));
+        }
+        let annotation = |name: &str| gateway.annotations().get(name).map(|value| value.trim());
+        let wanted = annotation(SERVICE_TYPE).unwrap_or(SERVICE_TYPES[0]);
+        let Some(service_type) = SERVICE_TYPES.into_iter().find(|known| known.eq_ignore_ascii_case(wanted)) else {
+            return invalid(format!("annotation {SERVICE_TYPE} must be one of: {}", SERVICE_TYPES.join(", ")));
+        };
+        Ok(Self {
+            mesh: mesh.to_owned(),
+            client_address: annotation(CLIENT_ADDRESS).map(client_address).transpose()?,
+            service_type,
+        })
+    }
+}
+
+/// Refuses fields that would have no effect.
+fn unsupported(gateway: &DynamicObject) -> Result<(), Why> {
+    let spec = &gateway.data["spec"];
+    let has_address = spec["addresses"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|address| address.get("value").is_some());
+    if has_address {
+        let why = "spec.addresses is not supported: ask your load balancer for the address, by spec.infrastructure.annotations";
+        return Err(Why("UnsupportedAddress", why.into()));
+    }
+    if !spec["infrastructure"]["parametersRef"].is_null() {
+        return Err(Why(
+            "InvalidParameters",
+            "spec.infrastructure.parametersRef is not supported: leave it out".into(),
+        ));
+    }
+    if spec["tls"].as_object().is_some_and(|tls| !tls.is_empty()) {
+        return invalid("spec.tls is not supported: this gateway neither asks for client certificates nor shows one".into());
+    }
+    Ok(())
+}
+
+fn client_address(text: &str) -> Result<ClientAddress, Why> {
+    let read = || {
+        let (source, hops) = match text.split_once(':') {
+            Some((source, hops)) => (source, Some(hops.trim().parse().ok()?)),
+            None => (text, None),
+        };
+        let from = match source.to_ascii_lowercase().as_str() {
+            "connection" => AddressSource::Connection,
+            "proxyprotocol" => AddressSource::ProxyProtocol,
+            "xforwardedfor" => AddressSource::XForwardedFor,
+            _ => return None,
+        };
+        let (address, mut found) = (ClientAddress { from, trusted_hops: hops }, Violations::default());
+        address.validate("", &mut found);
+        found.is_empty().then_some(address)
+    };
+    let why = || format!("annotation {CLIENT_ADDRESS} must be ProxyProtocol, XForwardedFor, or XForwardedFor:2 for two proxies in front");
+    read().ok_or_else(|| Why("Invalid", why()))
+}
