@@ -1,0 +1,135 @@
+//! Where the backends of a Gateway's routes are. A Service whose Pods have sidecars is called through the mesh. Any other is called directly: at its
+//! cluster IP, or at its endpoints if it is headless.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kube::{ResourceExt, api::DynamicObject};
+use serde_json::{Value, json};
+use ursa_model::{
+    hash::hashed,
+    kind::mesh_gateway::{Endpoint, GatewayBackend},
+};
+
+use super::{
+    inventory::{Inventory, Type},
+    translate::Context,
+};
+use crate::routes::{Named, Referrer, Why, rules::Reader};
+
+/// Label of an EndpointSlice.
+const SERVICE_NAME: &str = "kubernetes.io/service-name";
+const MULTI_ZONE: &str = "MeshMultiZoneService";
+
+/// EndpointSlices by the namespace and name of their Service.
+pub(super) struct Slices<'a>(BTreeMap<(String, String), Vec<&'a DynamicObject>>);
+
+impl<'a> Slices<'a> {
+    pub(super) fn of(inventory: &'a Inventory) -> Self {
+        let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for slice in inventory.all(Type::EndpointSlice) {
+            if let Some(service) = slice.namespace().zip(slice.labels().get(SERVICE_NAME).cloned()) {
+                all.entry(service).or_default().push(slice);
+            }
+        }
+        Self(all)
+    }
+
+    /// The ready endpoints of a Service's port, in the Service's first IP family.
+    fn endpoints(&self, service: &DynamicObject, port: &Value) -> Vec<Endpoint> {
+        let key = (service.namespace().unwrap_or_default(), service.name_any());
+        let items = |value: &'a Value| value.as_array().into_iter().flatten();
+        let port_name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
+        let family = service.data["spec"]["ipFamilies"][0].as_str().unwrap_or("IPv4");
+        let mut found = BTreeSet::new();
+        for slice in self
+            .0
+            .get(&key)
+            .into_iter()
+            .flatten()
+            .filter(|slice| slice.data["addressType"] == family)
+        {
+            let same = items(&slice.data["ports"]).find(|other| port_name(other) == port_name(port));
+            let Some(port) = same.and_then(|same| u32::try_from(same["port"].as_u64()?).ok()) else {
+                continue;
+            };
+            let ready = items(&slice.data["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] != false);
+            let addresses = ready.filter_map(|endpoint| endpoint["addresses"][0].as_str());
+            found.extend(addresses.map(|address| Endpoint {
+                address: address.to_owned(),
+                port,
+            }));
+        }
+        found.into_iter().collect()
+    }
+}
+
+/// Finds the backends of one route.
+pub(super) struct Backends<'a> {
+    pub(super) context: &'a Context<'a>,
+    pub(super) route: Referrer<'a>,
+    /// Of the Gateway.
+    pub(super) mesh: &'a str,
+    /// Those that are called directly, by name.
+    pub(super) direct: BTreeMap<String, GatewayBackend>,
+}
+
+impl Backends<'_> {
+    /// A reference as a backend of a MeshHTTPRoute or MeshTCPRoute.
+    pub(super) fn find(&mut self, named: &Named) -> Result<Value, Why> {
+        if named.is(crate::routes::KUMA, MULTI_ZONE) {
+            return self.multi_zone(named);
+        }
+        let (route, services) = (self.route, &self.context.services);
+        let namespace = named.namespace.as_deref().unwrap_or(route.namespace);
+        let not_found = |why: &str| Why("BackendNotFound", format!("Service {namespace}/{} {why}", named.name));
+        let in_mesh = Reader { route, services }.backend(named);
+        match (in_mesh, services.mesh_of(namespace, named)) {
+            (Ok(_), Some(mesh)) if mesh != self.mesh => {
+                Err(not_found(&format!("is in mesh {mesh}, and the Gateway in mesh {}", self.mesh)))
+            }
+            (Err(Why("BackendNotFound", _)), None) if named.is_service() => self.directly(namespace, named).map_err(not_found),
+            (found, _) => found,
+        }
+    }
+
+    /// It belongs to the whole mesh, as does its name that every sidecar calls, so it needs no ReferenceGrant.
+    fn multi_zone(&self, named: &Named) -> Result<Value, Why> {
+        let mut all = self.context.view.list_in(ursa_model::Kind::MeshMultiZoneService, self.mesh);
+        let service = all.find(|service| service.display_name() == named.name);
+        let ports = service.and_then(|service| service.spec["ports"].as_array());
+        let port = named
+            .port
+            .filter(|wanted| ports.into_iter().flatten().any(|port| port["port"] == *wanted));
+        let why = || format!("mesh {} has no {MULTI_ZONE} {} with that port", self.mesh, named.name);
+        let port = port.ok_or_else(|| Why("BackendNotFound", why()))?;
+        Ok(json!({"kind": MULTI_ZONE, "labels": {ursa_model::labels::DISPLAY_NAME: named.name}, "port": port}))
+    }
+
+    fn directly(&mut self, namespace: &str, named: &Named) -> Result<Value, &'static str> {
+        let service = self
+            .context
+            .inventory
+            .get(Type::Service, namespace, &named.name)
+            .ok_or("does not exist")?;
+        let spec = &service.data["spec"];
+        let number = named.port.ok_or("needs a port in the backendRef")?;
+        let mut ports = spec["ports"].as_array().into_iter().flatten();
+        let port = ports.find(|port| port["port"] == number && port["protocol"].as_str().unwrap_or("TCP") == "TCP");
+        let port = port.ok_or("has no such port of TCP")?;
+        let endpoints = match spec["clusterIP"].as_str().unwrap_or_default() {
+            // It could lead into any namespace, or to the proxy itself (CVE-2021-25740).
+            "" => return Err("is of type ExternalName, which is not supported"),
+            "None" => self.context.slices.endpoints(service, port),
+            address => vec![Endpoint {
+                address: address.to_owned(),
+                port: number,
+            }],
+        };
+        let protocol = port["appProtocol"].as_str().unwrap_or_default().to_ascii_lowercase();
+        let http2 = self.route.kind == Type::GrpcRoute.kind() || matches!(protocol.as_str(), "kubernetes.io/h2c" | "http2" | "grpc");
+        let name = hashed("", &named.name, &[&format!("/{namespace}/{number}/{http2}")]);
+        let reference = json!({"kind": "GatewayBackend", "sectionName": name});
+        self.direct.insert(name.clone(), GatewayBackend { name, http2, endpoints });
+        Ok(reference)
+    }
+}

@@ -1,0 +1,230 @@
+//! The listeners of a Gateway: which can be used, with which certificates, and which routes they take.
+//! Source: Gateway API, `Listener` and `ListenerConditionType` in `apis/v1/gateway_types.go`.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::{
+    ResourceExt,
+    api::DynamicObject,
+    core::{Selector, SelectorExt},
+};
+use serde::Deserialize;
+use serde_json::Value;
+use ursa_model::{
+    hash::hashed,
+    kind::{
+        common::{DataSourceKind, SecretRef, SecureDataSource},
+        mesh_gateway::{self, Conflict, Protocol, Tls},
+    },
+};
+
+use super::{
+    inventory::{Inventory, Type},
+    translate::Context,
+};
+use crate::{
+    inject::READINESS,
+    routes::{GATEWAY_API, Named, Referrer, Why},
+};
+
+/// In `tls.options`, with the value `true`.
+const HTTP3: &str = "ursa.io/http3";
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    name: String,
+    hostname: Option<String>,
+    port: u32,
+    protocol: String,
+    tls: TlsSpec,
+    allowed_routes: AllowedRoutes,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct TlsSpec {
+    mode: String,
+    certificate_refs: Vec<Named>,
+    options: BTreeMap<String, String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AllowedRoutes {
+    namespaces: Namespaces,
+    kinds: Vec<Named>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Namespaces {
+    from: String,
+    selector: Option<LabelSelector>,
+}
+
+pub(super) struct Listener {
+    /// As the MeshGateway has it.
+    pub(super) model: mesh_gateway::Listener,
+    /// The kinds of route that it takes.
+    pub(super) kinds: Vec<Type>,
+    namespaces: Namespaces,
+    pub(super) accepted: Result<(), Why>,
+    pub(super) conflict: Option<Why>,
+    pub(super) resolved: Result<(), Why>,
+    /// It needs a certificate, and has none.
+    lacks_certificate: bool,
+    /// Specs of the mesh's Secrets that it names, by name.
+    pub(super) secrets: Vec<(String, Value)>,
+    pub(super) attached_routes: usize,
+}
+
+pub(super) fn of(gateway: &DynamicObject, context: &Context<'_>) -> Vec<Listener> {
+    let specs = gateway.data["spec"]["listeners"].as_array().into_iter().flatten();
+    let specs = specs.filter_map(|spec| Spec::deserialize(spec).ok());
+    let mut all: Vec<Listener> = specs.map(|spec| Listener::new(spec, gateway, context)).collect();
+    let usable = all.iter().filter(|listener| listener.accepted.is_ok());
+    let usable: Vec<mesh_gateway::Listener> = usable.map(|listener| listener.model.clone()).collect();
+    for listener in all.iter_mut().filter(|listener| listener.accepted.is_ok()) {
+        let mut others = usable.iter().filter(|other| other.name != listener.model.name);
+        listener.conflict = others.find_map(|other| {
+            Some(match listener.model.conflict(other)? {
+                Conflict::Protocol => Why(
+                    "ProtocolConflict",
+                    format!("listener {} has the same port: HTTP and TLS need different ports", other.name),
+                ),
+                Conflict::Hostname => Why(
+                    "HostnameConflict",
+                    format!("listener {} has the same port and host name", other.name),
+                ),
+            })
+        });
+        listener.accepted = listener.conflict.clone().map_or(Ok(()), Err);
+    }
+    all
+}
+
+impl Listener {
+    fn new(spec: Spec, gateway: &DynamicObject, context: &Context<'_>) -> Self {
+        let (protocol, possible): (_, &[Type]) = match spec.protocol.as_str() {
+            "HTTP" => (Some(Protocol::Http), &[Type::HttpRoute, Type::GrpcRoute]),
+            "HTTPS" => (Some(Protocol::Https), &[Type::HttpRoute, Type::GrpcRoute]),
+            "TLS" => (Some(Protocol::Tls), &[Type::TlsRoute]),
+            _ => (None, &[]),
+        };
+        let wanted = &spec.allowed_routes.kinds;
+        let means = |named: &Named, kind: &Type| {
+            named.group.as_deref().unwrap_or(GATEWAY_API) == GATEWAY_API && named.kind.as_deref() == Some(kind.kind())
+        };
+        let kinds = possible
+            .iter()
+            .filter(|kind| wanted.is_empty() || wanted.iter().any(|named| means(named, kind)));
+        let unknown = wanted.iter().find(|named| !possible.iter().any(|kind| means(named, kind)));
+        let unknown = unknown.map(|named| format!("protocol {} takes no {}", spec.protocol, named.kind.as_deref().unwrap_or_default()));
+        let mut listener = Self {
+            kinds: kinds.copied().collect(),
+            accepted: match protocol {
+                None => Err(Why(
+                    "UnsupportedProtocol",
+                    format!("protocol {} is not supported: use HTTP, HTTPS or TLS", spec.protocol),
+                )),
+                Some(_) if spec.port == u32::from(READINESS) => Err(Why("PortUnavailable", format!("port {READINESS} is the proxy's own"))),
+                Some(_) => Ok(()),
+            },
+            conflict: None,
+            resolved: unknown.map_or(Ok(()), |why| Err(Why("InvalidRouteKinds", why))),
+            lacks_certificate: false,
+            secrets: Vec::new(),
+            attached_routes: 0,
+            namespaces: spec.allowed_routes.namespaces,
+            model: mesh_gateway::Listener {
+                name: spec.name,
+                port: spec.port,
+                protocol: protocol.unwrap_or(Protocol::Http),
+                hostname: spec.hostname,
+                tls: None,
+                http3: protocol == Some(Protocol::Https) && spec.tls.options.get(HTTP3).is_some_and(|value| value == "true"),
+            },
+        };
+        if protocol == Some(Protocol::Https) || (protocol == Some(Protocol::Tls) && spec.tls.mode != "Passthrough") {
+            listener.terminate_tls(&spec.tls.certificate_refs, gateway, context);
+        }
+        listener
+    }
+
+    fn terminate_tls(&mut self, references: &[Named], gateway: &DynamicObject, context: &Context<'_>) {
+        let mut problem = references
+            .is_empty()
+            .then(|| Why("InvalidCertificateRef", "tls.certificateRefs must name a Secret".into()));
+        for named in references {
+            match certificate(named, gateway, context) {
+                Ok(secret) => self.secrets.push(secret),
+                Err(why) => drop(problem.get_or_insert(why)),
+            }
+        }
+        self.resolved = problem.map_or_else(|| self.resolved.clone(), Err);
+        self.lacks_certificate = self.secrets.is_empty();
+        let source = |(name, _): &(String, Value)| SecureDataSource {
+            kind: DataSourceKind::Secret,
+            secret_ref: Some(SecretRef {
+                kind: "Secret".into(),
+                name: name.clone(),
+            }),
+            file: None,
+            env_var: None,
+            insecure_inline: None,
+        };
+        self.model.tls = Some(Tls {
+            certificates: self.secrets.iter().map(source).collect(),
+        });
+    }
+
+    /// `Ok`: the MeshGateway has it.
+    pub(super) fn usable(&self) -> Result<(), Why> {
+        let needed = [&self.accepted].into_iter().chain(self.lacks_certificate.then_some(&self.resolved));
+        let problem = needed.filter_map(|result| result.as_ref().err()).next();
+        problem.map_or(Ok(()), |Why(_, why)| Err(Why("Invalid", why.clone())))
+    }
+
+    /// Whether it takes a route of this kind and namespace. `own` is the Gateway's namespace.
+    pub(super) fn allows(&self, kind: Type, namespace: &str, own: &str, inventory: &Inventory) -> bool {
+        let is_selected = || {
+            let selector = Selector::try_from(self.namespaces.selector.clone()?).ok()?;
+            Some(selector.matches(inventory.get(Type::Namespace, "", namespace)?.labels()))
+        };
+        self.kinds.contains(&kind)
+            && match self.namespaces.from.as_str() {
+                "All" => true,
+                "Selector" => is_selected().unwrap_or(false),
+                "" | "Same" => namespace == own,
+                _ => false,
+            }
+    }
+}
+
+/// Name and spec of the mesh's Secret that is a copy of this one, for this Gateway.
+fn certificate(named: &Named, gateway: &DynamicObject, context: &Context<'_>) -> Result<(String, Value), Why> {
+    let invalid = |why: String| Why("InvalidCertificateRef", why);
+    let (own, name) = (gateway.namespace().unwrap_or_default(), &named.name);
+    let referrer = Referrer {
+        kind: Type::Gateway.kind(),
+        namespace: &own,
+        grants: &context.grants,
+    };
+    let namespace = referrer.may_refer(named, "Secret")?;
+    if !named.group.as_deref().unwrap_or_default().is_empty() || named.kind.as_deref().is_some_and(|kind| kind != "Secret") {
+        return Err(invalid(format!("{namespace}/{name} must be a Secret")));
+    }
+    let Some(secret) = context.inventory.get(Type::Secret, namespace, name) else {
+        let why = format!(
+            "there is no Secret {namespace}/{name} with tls.crt, or its namespace is not in gateway.namespaces of the zone's chart"
+        );
+        return Err(invalid(why));
+    };
+    if let Some(why) = secret.data["problem"].as_str() {
+        return Err(invalid(format!("Secret {namespace}/{name}: {why}")));
+    }
+    let place = format!("/{own}/{}/{namespace}/{name}", gateway.name_any());
+    Ok((hashed("", "gateway-certificate", &[&place]), secret.data.clone()))
+}
