@@ -1,0 +1,102 @@
+//! The objects that run a Gateway: a ServiceAccount, a Deployment of proxies and a Service. They belong to the Gateway, so Kubernetes deletes them with
+//! it. The Deployment says nothing of replicas: `kubectl scale` and autoscalers decide.
+//! Source: Gateway API, GEP-1762, "In Cluster Gateway Deployments".
+
+use std::collections::BTreeSet;
+
+use kube::ResourceExt;
+use serde_json::{Map, Value, json};
+use ursa_model::hash::hashed;
+
+use super::{OWNER, inventory::Type, settings::Settings, translate::Gateway};
+use crate::{
+    inject::{self, Sidecar},
+    routes::GATEWAY_API,
+};
+
+const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
+/// Longest name of a Service, and longest value of a label.
+const MAX_NAME: usize = 63;
+/// Seconds for which a proxy still takes connections after its Pod has ended, until load balancers know.
+const STOP_DELAY: u64 = 10;
+/// The delay, and then Envoy's drain.
+const GRACE: u64 = 60;
+
+/// The name of a Gateway's objects. It is a DNS label that begins with a letter, as that of a Service must be.
+pub(super) fn name(gateway: &str) -> String {
+    let plain = format!("{gateway}-ursa");
+    if plain.len() <= MAX_NAME && !plain.contains('.') && plain.starts_with(|c: char| c.is_ascii_lowercase()) {
+        return plain;
+    }
+    let short: String = gateway.replace('.', "-").chars().take(40).collect();
+    hashed(gateway, &format!("ursa-{short}"), &[])
+}
+
+fn merged<const N: usize>(given: &Value, own: [(&str, &str); N]) -> Map<String, Value> {
+    let mut all = given.as_object().cloned().unwrap_or_default();
+    all.extend(own.map(|(key, value)| (key.to_owned(), value.into())));
+    all
+}
+
+pub(super) fn objects(gateway: &Gateway<'_>, settings: &Settings, sidecar: &Sidecar) -> Vec<(Type, Value)> {
+    let (namespace, own_name) = gateway.name();
+    let (name, infrastructure) = (name(own_name), &gateway.object.data["spec"]["infrastructure"]);
+    let label = if own_name.len() <= MAX_NAME { own_name } else { &name };
+    let labels = merged(&infrastructure["labels"], [(OWNER, &gateway.owner), (GATEWAY_NAME, label)]);
+    let owner = json!({"apiVersion": format!("{GATEWAY_API}/v1"), "kind": "Gateway", "name": own_name, "uid": gateway.object.uid(), "controller": true});
+    let metadata = json!({
+        "name": name, "namespace": namespace, "labels": labels, "annotations": merged(&infrastructure["annotations"], []), "ownerReferences": [owner],
+    });
+    let of_pod = json!({
+        "labels": merged(&labels.into(), [(inject::MESH, &settings.mesh), (inject::INJECTION, "disabled")]),
+        "annotations": merged(&infrastructure["annotations"], [(inject::INJECTED, "true"), (inject::GATEWAY, "enabled"), (inject::PROXY_ALONE, "true")]),
+    });
+    let selector = json!({OWNER: gateway.owner});
+    let deployment = json!({
+        "selector": {"matchLabels": selector},
+        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0}},
+        "template": {"metadata": of_pod, "spec": pod(&name, &selector, settings, sidecar)},
+    });
+    let mut service = json!({"type": settings.service_type, "selector": selector, "ports": ports(gateway)});
+    if settings.service_type == "LoadBalancer" {
+        // A node that passes a connection on to another hides the client's address.
+        service["externalTrafficPolicy"] = "Local".into();
+    }
+    let object = |kind: Type, field: &str, value: Value| {
+        (
+            kind,
+            json!({"apiVersion": kind.resource().api_version, "kind": kind.kind(), "metadata": metadata, field: value}),
+        )
+    };
+    vec![
+        object(Type::ServiceAccount, "automountServiceAccountToken", false.into()),
+        object(Type::Service, "spec", service),
+        object(Type::Deployment, "spec", deployment),
+    ]
+}
+
+/// It names no ports, so a new listener restarts no Pod. It is fit for the Pod security level `restricted`.
+fn pod(account: &str, selector: &Value, settings: &Settings, sidecar: &Sidecar) -> Value {
+    let (container, volumes) = inject::proxy_alone(&settings.mesh, sidecar, STOP_DELAY);
+    let spread = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": {"matchLabels": selector}});
+    json!({
+        "serviceAccountName": account,
+        "terminationGracePeriodSeconds": GRACE,
+        "securityContext": {"seccompProfile": {"type": "RuntimeDefault"}, "sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
+        "topologySpreadConstraints": [spread],
+        "containers": [container],
+        "volumes": volumes,
+    })
+}
+
+/// A listener that waits for its certificate has its port already.
+fn ports(gateway: &Gateway<'_>) -> Vec<Value> {
+    let mut all = BTreeSet::new();
+    for listener in gateway.listeners.iter().filter(|listener| listener.accepted.is_ok()) {
+        all.insert((listener.model.port, "TCP"));
+        all.extend(listener.model.http3.then_some((listener.model.port, "UDP")));
+    }
+    let port =
+        |(port, protocol): (u32, &str)| json!({"name": format!("{}-{port}", protocol.to_lowercase()), "port": port, "protocol": protocol});
+    all.into_iter().map(port).collect()
+}
