@@ -1,0 +1,186 @@
+//! Runs the Gateways of the Gateway API whose class names this controller. Each becomes a Deployment and a Service in its namespace ([`workload`]), and
+//! a MeshGateway with its routes and Secrets in the zone ([`translate`]). The task here follows the cluster ([`inventory`]), and writes all this and the
+//! status of each object.
+//! Invariant: a Gateway that is not accepted keeps what was made of it before, so that a typo takes no site down.
+
+mod backends;
+mod inventory;
+mod listeners;
+mod routes;
+mod settings;
+mod status;
+#[cfg(test)]
+mod tests;
+mod translate;
+mod workload;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::future::BoxFuture;
+use kube::{
+    Api, Client, ResourceExt,
+    api::{DeleteParams, DynamicObject, Patch, PatchParams},
+};
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tracing::warn;
+use ursa_model::Kind;
+use ursa_plane::{Host, Plane};
+use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
+use ursa_state::{Change, View, events::Recorder};
+
+use self::{
+    inventory::{Inventory, News, Type},
+    translate::{Gateway, Zone},
+};
+use super::{
+    MANAGER,
+    gateway::{self, write_status},
+    inject::Sidecar,
+    made,
+    objects::Place,
+    routes::status::now,
+};
+
+/// `controllerName` of a GatewayClass.
+const CONTROLLER: &str = "ursa.io/gateway-controller";
+/// Label of everything that is made of a Gateway: its namespace and name.
+const OWNER: &str = "ursa.io/gateway";
+/// In the list of namespaces: all.
+const ALL_NAMESPACES: &str = "*";
+
+/// Does nothing if `namespaces` is empty.
+pub(super) fn start(client: &Client, namespaces: &[String], place: Place, sidecar: Sidecar, host: &Host) {
+    if namespaces.is_empty() {
+        return;
+    }
+    let (to, news) = mpsc::channel(256);
+    let inventory = Inventory::follow(client, namespaces, &to, host);
+    let keeper = Keeper {
+        client: client.clone(),
+        plane: host.plane.clone(),
+        events: host.events.clone(),
+        zone: Zone {
+            place,
+            sidecar,
+            namespaces: namespaces.to_vec(),
+        },
+        applied: BTreeMap::new(),
+    };
+    host.tasks
+        .spawn("gateways", OnExit::Shutdown, |cancel| keeper.run(inventory, news, cancel));
+}
+
+struct Keeper {
+    client: Client,
+    plane: Plane,
+    events: Recorder,
+    zone: Zone,
+    /// By the uid of a Gateway, the objects that were last written for it.
+    applied: BTreeMap<String, Vec<(Type, Value)>>,
+}
+
+fn concerns(change: &Change) -> bool {
+    let is_made = change
+        .before
+        .iter()
+        .chain(&change.after)
+        .any(|resource| resource.label(OWNER).is_some());
+    is_made
+        || matches!(change.key.kind(), Kind::Mesh | Kind::MeshMultiZoneService)
+        || (change.key.kind() == Kind::MeshService && gateway::concerns(change))
+}
+
+impl Keeper {
+    fn run(mut self, mut inventory: Inventory, mut news: mpsc::Receiver<News>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut views = self.plane.store.subscribe();
+            let (mut looked, mut is_stale) = (views.borrow().revision(), false);
+            let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+            loop {
+                // What came together is looked at together.
+                while let Ok(more) = news.try_recv() {
+                    is_stale |= inventory.take(more);
+                }
+                let view = views.borrow_and_update().clone();
+                is_stale |= view
+                    .changes_since(looked)
+                    .map_or(true, |mut all| all.any(|set| set.changes.iter().any(concerns)));
+                looked = view.revision();
+                let mut failed = false;
+                if is_stale && inventory.is_complete() {
+                    failed = !self.reconcile(&inventory, &view).await;
+                    is_stale = failed;
+                    if !failed {
+                        backoff.reset();
+                    }
+                }
+                tokio::select! {
+                    biased;
+                    () = cancel.cancelled() => return,
+                    _ = backoff.wait(&cancel), if failed => {}
+                    next = news.recv() => match next {
+                        Some(next) => is_stale |= inventory.take(next),
+                        None => return,
+                    },
+                    changed = views.changed() => if changed.is_err() { return },
+                }
+            }
+        })
+    }
+
+    /// `false`: try again.
+    async fn reconcile(&mut self, inventory: &Inventory, view: &View) -> bool {
+        let mut translated = translate::all(inventory, view, &self.zone);
+        let mut is_done = made::store(&self.plane, &self.events, &translated.ops).await;
+        let mut applied = BTreeMap::new();
+        for gateway in &mut translated.gateways {
+            let uid = gateway.object.uid().unwrap_or_default();
+            let before = self.applied.remove(&uid);
+            let is_there = [Type::Deployment, Type::Service]
+                .iter()
+                .all(|kind| gateway.made(inventory, *kind).is_some());
+            if !is_there || before.as_ref() != Some(&gateway.workload) {
+                gateway.failure = self.apply(gateway).await.err();
+            }
+            match gateway.failure {
+                Some(_) => is_done = false,
+                None => drop(applied.insert(uid, gateway.workload.clone())),
+            }
+        }
+        self.applied = applied;
+        for (kind, object) in &translated.abandoned {
+            let api = self.api(*kind, object);
+            if let Err(error) = api.delete(&object.name_any(), &DeleteParams::default()).await {
+                warn!(name = object.name_any(), error = %Chain(&error), "an object of a Gateway of another class could not be deleted");
+                is_done = false;
+            }
+        }
+        for (kind, object, status) in status::changed(&translated, inventory, &now()) {
+            is_done &= write_status(&self.client, &kind.resource(), object, status).await;
+        }
+        is_done
+    }
+
+    fn api(&self, kind: Type, beside: &DynamicObject) -> Api<DynamicObject> {
+        Api::namespaced_with(self.client.clone(), &beside.namespace().unwrap_or_default(), &kind.resource())
+    }
+
+    /// An object of that name which somebody else made is not taken over.
+    async fn apply(&self, gateway: &Gateway<'_>) -> Result<(), String> {
+        for (kind, object) in &gateway.workload {
+            let name = object["metadata"]["name"].as_str().unwrap_or_default();
+            let api = self.api(*kind, gateway.object);
+            let refused = |why: String| format!("{} {name} cannot be written: {why}", kind.resource().kind);
+            let failed = |error: kube::Error| refused(Chain(&error).to_string());
+            let there = api.get_metadata_opt(name).await.map_err(failed)?;
+            if there.is_some_and(|there| !there.labels().contains_key(OWNER)) {
+                return Err(refused("there is another one of this name; give the Gateway another name".into()));
+            }
+            api.patch(name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(object))
+                .await
+                .map_err(failed)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,265 @@
+//! What the conformance suite does not look at: mistakes, namespaces that the chart does not name, and what is kept.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde_json::{Value, json};
+use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
+use ursa_pki::node::ClusterCa;
+use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State};
+
+use super::{
+    CONTROLLER, OWNER,
+    inventory::{Inventory, Type},
+    status,
+    translate::{self, Zone},
+    workload,
+};
+use crate::{inject::Sidecar, objects::Place};
+
+/// A cluster with the class `ursa`, and a zone that runs the Gateways of namespace `shop`.
+struct Cluster {
+    objects: Vec<(Type, Value)>,
+    state: State,
+    zone: Zone,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut cluster = Self {
+            objects: Vec::new(),
+            state: State::default(),
+            zone: Zone {
+                place: Place {
+                    namespace: "ursa-system".into(),
+                    zone: "east".into(),
+                },
+                sidecar: Sidecar {
+                    image: "proxy".into(),
+                    control_plane: "https://zone".into(),
+                    ca_pem: String::new(),
+                    spire: false,
+                    cni: false,
+                },
+                namespaces: vec!["shop".into()],
+            },
+        };
+        cluster.state.apply(1, &Command::Init { history: HistoryId(1) });
+        let key = ResourceKey::mesh_itself("default").unwrap();
+        cluster.store(vec![Op::Put(Put {
+            key,
+            labels: Labels::new(),
+            spec: json!({}),
+            status: None,
+            owner: None,
+            expect: Expect::Any,
+        })]);
+        cluster.put(Type::Class, "", "ursa", json!({"spec": {"controllerName": CONTROLLER}}));
+        cluster
+    }
+
+    fn store(&mut self, ops: Vec<Op>) {
+        let next = self.state.view().revision() + 2;
+        let set = Changeset::atomic(RequestId(next.into()), Timestamp(1), ops);
+        assert_eq!(self.state.apply(next, &Command::Change(set)).rejected, None);
+    }
+
+    fn put(&mut self, kind: Type, namespace: &str, name: &str, mut object: Value) {
+        (object["metadata"]["namespace"], object["metadata"]["name"]) = (namespace.into(), name.into());
+        self.objects
+            .retain(|(of, known)| (*of, &known["metadata"]["name"]) != (kind, &json!(name)));
+        self.objects.push((kind, object));
+    }
+
+    fn put_gateway(&mut self, annotations: Value, listeners: Value) {
+        let gateway = json!({"metadata": {"annotations": annotations}, "spec": {"gatewayClassName": "ursa", "listeners": listeners}});
+        self.put(Type::Gateway, "shop", "edge", gateway);
+    }
+
+    /// Stores what follows, and writes statuses. Returns how many writes that were.
+    fn reconcile(&mut self) -> usize {
+        let inventory = self.inventory();
+        let translated = translate::all(&inventory, self.state.view(), &self.zone);
+        let statuses = status::changed(&translated, &inventory, "2030-01-01T00:00:00Z");
+        for (kind, object, status) in &statuses {
+            let mut same = self
+                .objects
+                .iter_mut()
+                .filter(|(of, known)| of == kind && known["metadata"]["name"] == json!(object.metadata.name));
+            same.next().unwrap().1["status"] = status.clone();
+        }
+        let writes = statuses.len() + translated.ops.len();
+        if !translated.ops.is_empty() {
+            self.store(translated.ops);
+        }
+        writes
+    }
+
+    fn inventory(&self) -> Inventory {
+        Inventory::with(
+            self.objects
+                .iter()
+                .map(|(kind, object)| (*kind, serde_json::from_value(object.clone()).unwrap()))
+                .collect(),
+        )
+    }
+
+    fn stored(&self, kind: Kind) -> Vec<Value> {
+        self.state.view().list(kind).map(|resource| resource.spec.clone()).collect()
+    }
+
+    /// `reason: message` of a condition of the first object of a type. `part` leads to the conditions within its status.
+    fn condition(&self, kind: Type, part: &str, name: &str) -> String {
+        let (_, object) = self.objects.iter().find(|(of, _)| *of == kind).unwrap();
+        let mut conditions = object
+            .pointer(&format!("/status{part}/conditions"))
+            .unwrap()
+            .as_array()
+            .unwrap()
+            .iter();
+        let found = conditions.find(|condition| condition["type"] == name).unwrap();
+        format!("{}: {}", found["reason"].as_str().unwrap(), found["message"].as_str().unwrap())
+    }
+}
+
+fn http() -> Value {
+    json!([{"name": "http", "port": 80, "protocol": "HTTP"}])
+}
+
+fn route(backend: &str) -> Value {
+    json!({"spec": {"parentRefs": [{"name": "edge"}], "rules": [{"backendRefs": [{"name": backend, "port": 80}]}]}})
+}
+
+#[test]
+fn a_gateway_with_a_mistake_keeps_its_last_configuration() {
+    let mut cluster = Cluster::new();
+    cluster.put_gateway(json!({"ursa.io/client-address": "xforwardedfor: 2"}), http());
+    cluster.put(
+        Type::Service,
+        "shop",
+        "web",
+        json!({"spec": {"clusterIP": "10.0.0.7", "ports": [{"port": 80}]}}),
+    );
+    cluster.put(Type::HttpRoute, "shop", "all", route("web"));
+    assert!(cluster.reconcile() > 0);
+    assert_eq!(cluster.reconcile(), 0, "nothing is written twice");
+    let made = |cluster: &Cluster| [Kind::MeshGateway, Kind::MeshHTTPRoute].map(|kind| cluster.stored(kind));
+    let before = made(&cluster);
+    assert_eq!(before[0][0]["clientAddress"], json!({"from": "XForwardedFor", "trustedHops": 2}));
+    assert_eq!(
+        before[0][0]["backends"][0]["endpoints"],
+        json!([{"address": "10.0.0.7", "port": 80}])
+    );
+    assert_eq!(before[1].len(), 1);
+
+    cluster.put_gateway(json!({"ursa.io/client-address": "Proxy"}), http());
+    cluster.reconcile();
+    assert!(
+        cluster
+            .condition(Type::Gateway, "", "Accepted")
+            .starts_with("Invalid: annotation ursa.io/client-address must be")
+    );
+    assert_eq!(made(&cluster), before);
+    cluster.objects.retain(|(kind, _)| *kind != Type::Class);
+    cluster.reconcile();
+    assert_eq!(made(&cluster), before, "the class is missing while the chart is installed anew");
+    cluster.objects.retain(|(kind, _)| *kind != Type::Gateway);
+    cluster.reconcile();
+    assert!(made(&cluster).iter().all(Vec::is_empty));
+}
+
+#[test]
+fn what_cannot_be_done_is_refused_with_the_way_out() {
+    let mut with_client_certificates = json!({"spec": {"gatewayClassName": "ursa", "listeners": http()}});
+    let plain = with_client_certificates.clone();
+    with_client_certificates["spec"]["tls"] = json!({"frontend": {}});
+    for (namespace, gateway, says) in [
+        ("bank", &plain, "add namespace bank to gateway.namespaces"),
+        ("ursa-system", &plain, "make the Gateway in another one"),
+        ("shop", &with_client_certificates, "spec.tls is not supported"),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.put(Type::Gateway, namespace, "edge", gateway.clone());
+        cluster.reconcile();
+        assert!(cluster.condition(Type::Gateway, "", "Accepted").contains(says), "{says}");
+        assert!(cluster.stored(Kind::MeshGateway).is_empty());
+    }
+    let mut cluster = Cluster::new();
+    cluster.put_gateway(json!({}), http());
+    cluster.put(
+        Type::Service,
+        "shop",
+        "name",
+        json!({"spec": {"type": "ExternalName", "ports": [{"port": 80}]}}),
+    );
+    cluster.put(Type::HttpRoute, "shop", "all", route("name"));
+    cluster.reconcile();
+    assert!(
+        cluster
+            .condition(Type::HttpRoute, "/parents/0", "ResolvedRefs")
+            .contains("ExternalName")
+    );
+}
+
+#[test]
+fn only_the_certificates_of_listeners_are_copied_into_the_zone() {
+    let now = time::OffsetDateTime::now_utc();
+    let ca = ClusterCa::load(&ClusterCa::generate(&"outside".parse().unwrap(), now).unwrap()).unwrap();
+    let issued = ca.issue(1, &["shop.test".into()], time::Duration::HOUR, now).unwrap();
+    let secret = json!({"data": {"tls.crt": STANDARD.encode(&issued.cert_pem), "tls.key": STANDARD.encode(&issued.key_pem)}});
+    let mut cluster = Cluster::new();
+    for (namespace, name) in [("shop", "used"), ("shop", "unused"), ("bank", "foreign")] {
+        cluster.put(Type::Secret, namespace, name, secret.clone());
+    }
+    let listener = |name: &str, namespace: &str| {
+        let tls = json!({"certificateRefs": [{"name": name, "namespace": namespace}], "options": {"ursa.io/http3": "true"}});
+        json!({"name": name, "port": 443, "protocol": "HTTPS", "hostname": format!("{name}.test"), "tls": tls})
+    };
+    cluster.put_gateway(json!({}), json!([listener("used", "shop"), listener("foreign", "bank")]));
+    cluster.reconcile();
+    assert_eq!(cluster.stored(Kind::Secret).len(), 1);
+    assert_eq!(cluster.stored(Kind::MeshGateway)[0]["listeners"].as_array().unwrap().len(), 1);
+    assert!(
+        cluster
+            .condition(Type::Gateway, "/listeners/1", "ResolvedRefs")
+            .starts_with("RefNotPermitted")
+    );
+    let inventory = cluster.inventory();
+    let translated = translate::all(&inventory, cluster.state.view(), &cluster.zone);
+    let (_, service) = &translated.gateways[0].workload[1];
+    assert_eq!(
+        service["spec"]["ports"][1],
+        json!({"name": "udp-443", "port": 443, "protocol": "UDP"})
+    );
+}
+
+#[test]
+fn a_gateway_that_moves_to_another_controller_loses_its_workload() {
+    let mut cluster = Cluster::new();
+    cluster.put_gateway(json!({}), http());
+    cluster.put(
+        Type::Deployment,
+        "shop",
+        "edge-ursa",
+        json!({"metadata": {"labels": {OWNER: "shop.edge"}}}),
+    );
+    cluster.put(Type::Service, "shop", "edge-ursa", json!({}));
+    cluster.put(Type::Class, "", "ursa", json!({"spec": {"controllerName": "example.com/other"}}));
+    let inventory = cluster.inventory();
+    let abandoned = translate::all(&inventory, cluster.state.view(), &cluster.zone).abandoned;
+    assert_eq!(
+        abandoned.iter().map(|(kind, _)| *kind).collect::<Vec<_>>(),
+        [Type::Deployment],
+        "the Service is somebody else's"
+    );
+}
+
+#[test]
+fn every_gateway_has_a_name_that_a_service_can_have() {
+    let names = ["edge", "1st", "a.b", "a-b", &"x".repeat(253), &"x".repeat(252)].map(workload::name);
+    assert_eq!(names[0], "edge-ursa");
+    for (n, name) in names.iter().enumerate() {
+        assert!(
+            ursa_model::name::is_dns1123_label(name) && name.starts_with(char::is_alphabetic) && !names[..n].contains(name),
+            "{name}"
+        );
+    }
+}
