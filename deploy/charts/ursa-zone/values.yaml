@@ -30,6 +30,11 @@ cni:
     requests: { cpu: 10m, memory: 32Mi }
     limits: { memory: 256Mi }
 
+# Gateways of the Gateway API, whose kinds the cluster must have: docs/gateway.md.
+gateway:
+  namespaces: []                # where Gateways may be, or ["*"]. The control plane reads the Secrets of these namespaces, and makes Deployments there
+  className: ursa               # the GatewayClass that the chart makes; "" for none
+
 # The way into this cluster for other zones, and out of it to servers that are not in the mesh.
 ingress:
   enabled: true

@@ -54,23 +54,17 @@ struct Webhooks {
     patches: ContainerPatches,
 }
 
-/// Serves the questions, and has the API server ask them. `address`: where sidecars find this control plane.
+/// Serves the questions, and has the API server ask them.
 ///
 /// # Errors
 /// The port is taken.
-pub(super) async fn serve(client: &Client, config: &Config, address: String, place: Place, is_federated: bool, host: &Host) -> Result<()> {
+pub(super) async fn serve(client: &Client, config: &Config, sidecar: Sidecar, place: Place, is_federated: bool, host: &Host) -> Result<()> {
     let webhooks = Webhooks {
         patches: ContainerPatches::new(client, &config.namespace, &config.container_patches),
         place,
         is_federated,
         views: host.plane.store.subscribe(),
-        sidecar: Sidecar {
-            image: config.sidecar_image.clone(),
-            control_plane: address,
-            spire: config.spire,
-            cni: config.cni,
-            ca_pem: host.tls.ca_pem().to_owned(),
-        },
+        sidecar,
         namespaces: Api::all(client.clone()),
     };
     let router = Router::new()

@@ -24,6 +24,8 @@ pub struct Config {
     pub spire: bool,
     /// Whether the CNI plugin redirects Pods, instead of an init container. Default false.
     pub cni: bool,
+    /// Namespaces whose Gateways this zone runs, and whose Secrets it reads for them; `*` for all. Default: none.
+    pub gateway_namespaces: Vec<String>,
     /// Where the API server asks about objects and Pods.
     pub webhooks: Listen,
 }
@@ -40,6 +42,7 @@ impl Default for Config {
             container_patches: Vec::new(),
             spire: false,
             cni: false,
+            gateway_namespaces: Vec::new(),
             webhooks: Listen::everywhere(5443),
         }
     }

@@ -9,14 +9,13 @@ use kube::{
     api::{ApiResource, DynamicObject, Patch, PatchParams},
     core::GroupVersionKind,
 };
-use serde_json::json;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use tracing::debug;
-use ursa_model::{Kind, Resource, ResourceKey};
+use tracing::warn;
+use ursa_model::{Kind, Resource};
 use ursa_plane::{Host, Plane};
 use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
-use ursa_state::{Change, Op, Put, View, events::Recorder};
+use ursa_state::{Change, Op, View, events::Recorder};
 
 use super::{
     made,
@@ -74,25 +73,9 @@ impl Gateway {
         };
         let mut made: Vec<(&DynamicObject, Made)> = services.iter().flat_map(read).collect();
         routes::settle(&mut made);
-        let wanted: BTreeMap<&ResourceKey, _> = made
-            .iter()
-            .flat_map(|(_, made)| &made.policies)
-            .map(|put| (&put.key, put))
-            .collect();
         let stored = view.list(Kind::MeshHTTPRoute);
         let ours = stored.filter(|stored| stored.label(OWNER).is_some() && stored.zone() == Some(&place.zone));
-        let gone = ours
-            .filter(|stored| !wanted.contains_key(&stored.key))
-            .map(|stored| Op::delete(stored.key.clone()));
-        let differs = |key: &ResourceKey, put: &Put| {
-            view.get(key)
-                .is_none_or(|stored| stored.labels != put.labels || stored.spec != put.spec)
-        };
-        let changed = wanted
-            .iter()
-            .filter(|(key, put)| differs(key, put))
-            .map(|(_, put)| Op::Put((*put).clone()));
-        (gone.chain(changed).collect(), made)
+        (made::changes(view, ours, made.iter().flat_map(|(_, made)| &made.policies)), made)
     }
 }
 
@@ -134,7 +117,7 @@ struct Keeper {
 }
 
 /// A route may refer to it, or it was made of one. Which proxies are behind a service changes often, and says nothing of its ports.
-fn concerns(change: &Change) -> bool {
+pub(super) fn concerns(change: &Change) -> bool {
     match change.key.kind() {
         Kind::MeshHTTPRoute => true,
         Kind::MeshService => {
@@ -198,25 +181,30 @@ impl Keeper {
 
     /// Writes the status of a route, if it says something else. `false`: try again.
     async fn tell(&self, route: &DynamicObject, made: &Made) -> bool {
-        let now = OffsetDateTime::now_utc()
-            .replace_nanosecond(0)
-            .unwrap_or(OffsetDateTime::UNIX_EPOCH);
-        let Some(parents) = made.status(route, &now.format(&Rfc3339).unwrap_or_default()) else {
-            return true;
-        };
-        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &route.namespace().unwrap_or_default(), &self.resource);
-        // With the version that was read, so that entries of others are not lost.
-        let patch = json!({"metadata": {"resourceVersion": route.resource_version()}, "status": {"parents": parents}});
-        match api
-            .patch_status(&route.name_any(), &PatchParams::default(), &Patch::Merge(&patch))
-            .await
-        {
-            Ok(_) => true,
-            Err(Error::Api(status)) if matches!(status.code, CONFLICT | GONE) => true,
-            Err(error) => {
-                debug!(route = route.name_any(), error = %Chain(&error), "the status of an HTTPRoute could not be written");
-                false
-            }
+        match made.status(route, &routes::status::now()) {
+            Some(parents) => write_status(&self.client, &self.resource, route, json!({"parents": parents})).await,
+            None => true,
+        }
+    }
+}
+
+/// Writes these fields of an object's status. `false`: try again.
+pub(super) async fn write_status(client: &Client, resource: &ApiResource, object: &DynamicObject, status: Value) -> bool {
+    let api: Api<DynamicObject> = match object.namespace() {
+        Some(namespace) => Api::namespaced_with(client.clone(), &namespace, resource),
+        None => Api::all_with(client.clone(), resource),
+    };
+    // With the version that was read, so that entries of others are not lost.
+    let patch = json!({"metadata": {"resourceVersion": object.resource_version()}, "status": status});
+    match api
+        .patch_status(&object.name_any(), &PatchParams::default(), &Patch::Merge(&patch))
+        .await
+    {
+        Ok(_) => true,
+        Err(Error::Api(status)) if matches!(status.code, CONFLICT | GONE) => true,
+        Err(error) => {
+            warn!(kind = resource.kind, name = object.name_any(), error = %Chain(&error), "a status could not be written: trying again");
+            false
         }
     }
 }

@@ -22,7 +22,8 @@ pub(super) const MESH: &str = "kuma.io/mesh";
 const USER: u32 = 5678;
 /// Annotation: seconds between the end of a Pod and that of its application; 0 takes the delay away.
 const STOP_DELAY: &str = "ursa.io/stop-delay";
-const READINESS: u16 = 9902;
+pub(super) const READINESS: u16 = 9902;
+const TRANSPARENT: &str = "--transparent-proxy";
 /// `kubectl describe` says why a container ended, by the end of its log.
 const ENDED: &str = "FallbackToLogsOnError";
 const CONTROL_PLANE: &str = "--cp-address=";
@@ -52,7 +53,9 @@ const HOOKS: [&str; 2] = ["/lifecycle/postStart", "/lifecycle/preStop"];
 /// Kuma's annotations that do nothing here.
 const WITHOUT_EFFECT: [&str; 1] = ["kuma.io/virtual-probes"];
 /// Annotation of a Pod that takes calls from outside of the mesh, such as an ingress controller: what comes in does not concern its sidecar.
-const GATEWAY: &str = "kuma.io/gateway";
+pub(super) const GATEWAY: &str = "kuma.io/gateway";
+/// Annotation of a Pod that runs a Gateway of the Gateway API. Nothing in it is redirected.
+pub(super) const PROXY_ALONE: &str = "ursa.io/proxy-alone";
 /// What it says of them.
 const GATEWAYS: [&str; 3] = ["enabled", "true", "provided"];
 /// Annotation: whether the sidecar gets the socket of the SPIRE agent, from the SPIFFE CSI driver.
@@ -166,9 +169,7 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     patches::apply(&mut run, &patches.sidecar)?;
     let cni_flags = sidecar.cni.then(|| flags_of(&redirect));
     before.splice(0..0, (!sidecar.cni).then_some(redirect).into_iter().chain([run]));
-    volumes.push(json!({"name": "ursa-sidecar", "emptyDir": {"sizeLimit": "100Mi"}}));
-    let token = json!({"serviceAccountToken": {"path": "token", "audience": AUDIENCE, "expirationSeconds": 3600}});
-    volumes.push(json!({"name": "ursa-token", "projected": {"sources": [token]}}));
+    volumes.extend(own_volumes());
     let with = |path: &str, more: &[(&str, &str)]| {
         let mut all: Map<String, Value> = pod.pointer(path).and_then(Value::as_object).cloned().unwrap_or_default();
         all.extend(more.iter().map(|(key, value)| ((*key).to_owned(), json!(value))));
@@ -187,6 +188,28 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
         put("/spec/initContainers", before.into()),
         put("/spec/containers", containers.into()),
     ])))
+}
+
+fn own_volumes() -> [Value; 2] {
+    let token = json!({"serviceAccountToken": {"path": "token", "audience": AUDIENCE, "expirationSeconds": 3600}});
+    [
+        json!({"name": "ursa-sidecar", "emptyDir": {"sizeLimit": "100Mi"}}),
+        json!({"name": "ursa-token", "projected": {"sources": [token]}}),
+    ]
+}
+
+/// The container and the volumes of a Pod that has nothing but a proxy, and is not redirected. It ends `stop_delay` seconds after its Pod.
+pub(super) fn proxy_alone(mesh: &str, sidecar: &Sidecar, stop_delay: u64) -> (Value, Vec<Value>) {
+    let mut container = run(mesh, sidecar, 0, &BTreeSet::new());
+    if let Some(args) = container["args"].as_array_mut() {
+        args.retain(|arg| arg != TRANSPARENT);
+    }
+    if let Some(fields) = container.as_object_mut() {
+        fields.remove("restartPolicy");
+    }
+    stop_later(&mut container, stop_delay);
+    let spire = spire_volume(&Value::Null, sidecar, &mut container).ok().flatten();
+    (container, own_volumes().into_iter().chain(spire).collect())
 }
 
 /// Makes the sidecar wait until the Pod is redirected, and fit for the Pod security level `restricted`.
@@ -369,14 +392,9 @@ fn redirect(pod: &Value, sidecar: &Sidecar, not_redirected: &BTreeSet<u16>) -> V
 fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>) -> Value {
     let from = |field: &str| json!({"fieldRef": {"fieldPath": field}});
     let ready = json!({"path": "/ready", "port": READINESS});
-    let mut args: Vec<String> = [
-        "run",
-        "--name=$(POD_NAME).$(POD_NAMESPACE)",
-        "--transparent-proxy",
-        "--work-dir=/tmp/ursa",
-    ]
-    .map(String::from)
-    .into();
+    let mut args: Vec<String> = ["run", "--name=$(POD_NAME).$(POD_NAMESPACE)", TRANSPARENT, "--work-dir=/tmp/ursa"]
+        .map(String::from)
+        .into();
     args.extend([
         format!("--mesh={mesh}"),
         format!("{CONTROL_PLANE}{}", sidecar.control_plane),

@@ -11,7 +11,7 @@
 //! - [`inject`]: gives Pods their sidecars, as [`patches`] want them. - [`identity`]: and these their tokens. - [`pods`] and [`services`]: what those are in the mesh.
 //! - [`cert_manager`]: has the zone's CAs signed.
 //! - [`events`]: tells what went wrong with them.
-//! - [`gateway`] and [`routes`]: what HTTPRoutes of the Gateway API are in the mesh.
+//! - [`gateway`] and [`routes`]: what HTTPRoutes of the Gateway API are in the mesh. - [`gateways`]: runs its Gateways.
 //!
 //! Only this crate talks to Kubernetes.
 #![cfg_attr(
@@ -27,6 +27,7 @@ mod config;
 pub mod crds;
 mod events;
 mod gateway;
+mod gateways;
 mod identity;
 mod inject;
 mod made;
@@ -123,7 +124,15 @@ impl Cluster {
             events::start(&self.client, place.clone(), host);
             gateway::start(&self.client, place.clone(), host);
             let address = own(if self.has_service().await { SERVICE } else { &self.config.service });
-            admission::serve(&self.client, &self.config, address, place, is_federated, host).await
+            let sidecar = inject::Sidecar {
+                image: self.config.sidecar_image.clone(),
+                control_plane: address,
+                spire: self.config.spire,
+                cni: self.config.cni,
+                ca_pem: host.tls.ca_pem().to_owned(),
+            };
+            gateways::start(&self.client, &self.config.gateway_namespaces, place.clone(), sidecar.clone(), host);
+            admission::serve(&self.client, &self.config, sidecar, place, is_federated, host).await
         })
     }
 

@@ -1,6 +1,8 @@
 //! What is made of objects of the cluster: the labels by which it is recognised, and how it is stored. What the zone's store does not take is told, for
 //! it would be tried again without anybody's notice.
 
+use std::{collections::BTreeMap, sync::Arc};
+
 use tracing::warn;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
@@ -8,7 +10,7 @@ use ursa_model::{
 };
 use ursa_plane::Plane;
 use ursa_state::{
-    Changeset, Op, OpResult, RequestId,
+    Changeset, Op, OpResult, Put, RequestId, View,
     events::{Reason, Recorder, Report},
     pieces,
 };
@@ -46,6 +48,20 @@ pub(super) fn labels_of(kind: Kind, mesh: &str, name: &str, namespace: &str, own
 /// It was made of a Pod or Service here.
 pub(super) fn is_ours(resource: &Resource, place: &Place) -> bool {
     resource.label(labels::MANAGED_BY) == Some(OF_CLUSTER) && resource.zone() == Some(&place.zone)
+}
+
+/// What turns the resources that were made into those that are wanted.
+pub(super) fn changes<'a>(view: &View, made: impl Iterator<Item = &'a Arc<Resource>>, wanted: impl Iterator<Item = &'a Put>) -> Vec<Op> {
+    let wanted: BTreeMap<&ResourceKey, &Put> = wanted.map(|put| (&put.key, put)).collect();
+    let gone = made
+        .filter(|stored| !wanted.contains_key(&stored.key))
+        .map(|stored| Op::delete(stored.key.clone()));
+    let differs = |put: &&&Put| {
+        view.get(&put.key)
+            .is_none_or(|stored| stored.labels != put.labels || stored.spec != put.spec)
+    };
+    gone.chain(wanted.values().filter(differs).map(|put| Op::Put((*put).clone())))
+        .collect()
 }
 
 /// `false`: try again.

@@ -16,7 +16,7 @@ use ursa_model::labels::OF_CLUSTER;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Violations,
     hash::hashed,
-    kind::{self, Encoding, Scope, Tier},
+    kind::{self, Encoding, Scope, Tier, mesh_jwt::MeshJwt},
     labels::{self, KUBERNETES, Site, computed, is_label_value},
     name::is_dns1123_subdomain,
     role,
@@ -261,12 +261,19 @@ fn wrong(field: &str, why: &str) -> Violations {
     found
 }
 
-/// Whom the mesh trusts, and what its names mean, is not for everybody to say who may write in some namespace. As in Kuma.
-fn is_of_whole_mesh(kind: Kind) -> bool {
-    matches!(
-        kind,
-        Kind::MeshIdentity | Kind::MeshTrust | Kind::HostnameGenerator | Kind::MeshExternalService | Kind::MeshMultiZoneService
-    )
+/// Whom the mesh trusts, and what its names mean, is not for everybody to say who may write in some namespace. As in Kuma. Nor may everybody have the
+/// mesh's Secrets sent to a proxy, as a gateway and a log-in do.
+fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
+    match kind {
+        Kind::MeshIdentity
+        | Kind::MeshTrust
+        | Kind::HostnameGenerator
+        | Kind::MeshExternalService
+        | Kind::MeshMultiZoneService
+        | Kind::MeshGateway => true,
+        Kind::MeshJWT => MeshJwt::deserialize(spec).is_ok_and(|jwt| jwt.rules.iter().any(|rule| rule.default.logins().next().is_some())),
+        _ => false,
+    }
 }
 
 /// Reads an object. `None`: it is none of ours.
@@ -303,10 +310,13 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Place) -> Result<
                 given.insert(labels::K8S_NAMESPACE.into(), namespace.to_owned());
             }
             let of_users = namespace.filter(|namespace| *namespace != place.namespace);
-            if of_users.is_some() && is_of_whole_mesh(kind) {
+            if of_users.is_some() && is_of_whole_mesh(kind, &written.spec) {
                 return Err(wrong(
                     "metadata.namespace",
-                    &format!("it is about the whole mesh: write it in namespace {}", place.namespace),
+                    &format!(
+                        "it is about the whole mesh, or names its Secrets: write it in namespace {}",
+                        place.namespace
+                    ),
                 ));
             }
             if kind.descriptor().policy.is_some() {
@@ -429,6 +439,30 @@ mod tests {
         let found = read(Kind::MeshTimeout, &object, &place()).unwrap_err().to_string();
         assert!(found.contains("spec.to[0].defaults"), "{found}");
         assert_eq!(key(Kind::MeshTimeout, &object, &place()).unwrap(), Some(seen.put.key));
+    }
+
+    #[test]
+    fn only_the_namespace_of_the_installation_may_name_the_secrets_of_the_mesh() {
+        let secret = json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": "a"}});
+        let jwt = |login: Option<Value>| {
+            let mut provider = json!({"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}});
+            login.into_iter().for_each(|login| provider["login"] = login);
+            (Kind::MeshJWT, json!({"rules": [{"default": {"providers": [provider]}}]}))
+        };
+        let gateway = (
+            Kind::MeshGateway,
+            json!({"targetRef": {"kind": "Dataplane", "labels": {labels::WORKLOAD: "a"}}}),
+        );
+        let is_read = |(kind, spec): &(Kind, Value), namespace: &str| {
+            let object = DynamicObject::new("a", &api_resource(*kind))
+                .within(namespace)
+                .data(json!({"spec": spec}));
+            read(*kind, &object, &place()).is_ok()
+        };
+        for resource in [gateway, jwt(Some(json!({"clientId": "a", "clientSecret": secret})))] {
+            assert!(is_read(&resource, "ursa-system") && !is_read(&resource, "shop"), "{resource:?}");
+        }
+        assert!(is_read(&jwt(None), "shop"));
     }
 
     #[test]

@@ -246,7 +246,9 @@ impl Cluster {
             "address": address,
             "transparentProxying": {"redirectPortOutbound": OUTBOUND, "ipFamilyMode": if address.contains(':') { "DualStack" } else { "IPv4" }},
         });
-        if is_gateway(pod) {
+        if is_gateway(pod) && pod.annotations().contains_key(inject::PROXY_ALONE) {
+            networking = json!({"address": address, "gateway": {"type": "DELEGATED"}});
+        } else if is_gateway(pod) {
             networking["gateway"] = json!({"type": "DELEGATED"});
         } else {
             networking["inbound"] = inbounds.into_values().collect();

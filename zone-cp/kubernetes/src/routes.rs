@@ -4,8 +4,10 @@
 //! Sources: <https://gateway-api.sigs.k8s.io/mesh/>, <https://gateway-api.sigs.k8s.io/reference/spec/>; Kuma,
 //! `pkg/plugins/runtime/k8s/controllers/gatewayapi`.
 
-mod rules;
+mod grants;
+pub(super) mod rules;
 mod services;
+pub(super) mod status;
 #[cfg(test)]
 mod tests;
 mod together;
@@ -24,19 +26,21 @@ use ursa_model::{
 };
 use ursa_state::{Expect, Put};
 
-use self::{
-    rules::{Read, Reader, Rule, without_effect},
-    services::Named,
+use self::rules::{Read, Reader, Rule, without_effect};
+pub(super) use self::{
+    grants::Referrer,
+    services::{Named, Services},
+    status::{Parent, Why},
+    together::settle,
 };
-pub(super) use self::{services::Services, together::settle};
 use super::objects::Place;
 
 /// Label of what is made of a route: its namespace and name. Kuma's.
 pub(super) const OWNER: &str = "gateways.kuma.io/gateway.networking.k8s.io-owner";
 /// Who writes the status of a route for the mesh. Kuma's, so that a cluster that comes from there has one entry.
 const CONTROLLER: &str = "gateways.kuma.io/controller";
-const GATEWAY_API: &str = "gateway.networking.k8s.io";
-const KUMA: &str = "kuma.io";
+pub(super) const GATEWAY_API: &str = "gateway.networking.k8s.io";
+pub(super) const KUMA: &str = "kuma.io";
 /// Longest value of a label.
 const MAX_LABEL: usize = 63;
 /// Longest name of a resource.
@@ -47,20 +51,6 @@ const MAX_NAME: usize = 253;
 struct Route {
     parent_refs: Vec<Value>,
     rules: Vec<Rule>,
-}
-
-/// Why a condition of a route is false: a reason of the Gateway API, and a sentence.
-#[derive(Clone, Debug, PartialEq)]
-struct Why(&'static str, String);
-
-/// A service to which a route is attached, or wants to be.
-#[derive(Debug)]
-struct Parent {
-    /// As the route names it.
-    reference: Value,
-    /// `Ok`: it is; the text says what of the route has no effect.
-    accepted: Result<String, Why>,
-    resolved: Result<(), Why>,
 }
 
 /// What follows from a route.
@@ -77,11 +67,14 @@ pub(super) fn of_route(route: &DynamicObject, services: &Services<'_>, grants: &
         return Made::default();
     };
     let reader = Reader {
-        namespace: &namespace,
+        route: Referrer {
+            kind: "HTTPRoute",
+            namespace: &namespace,
+            grants,
+        },
         services,
-        grants,
     };
-    let rules: Result<Vec<Read>, Why> = read.rules.iter().map(|rule| reader.rule(rule)).collect();
+    let rules: Result<Vec<Read>, Why> = read.rules.iter().map(|rule| rule.read(|backend| reader.backend(backend))).collect();
     let mut found: BTreeMap<String, (ResourceKey, Value)> = BTreeMap::new();
     let mut parents = Vec::new();
     for reference in &read.parent_refs {
@@ -104,7 +97,8 @@ pub(super) fn of_route(route: &DynamicObject, services: &Services<'_>, grants: &
             resolved,
         });
     }
-    let policies = found.into_values().filter_map(|(key, spec)| put(route, key, spec, place));
+    let owner = owner(&namespace, &route.name_any());
+    let policies = found.into_values().map(|(key, spec)| put(key, spec, &[(OWNER, &owner)], place));
     Made {
         policies: policies.collect(),
         parents,
@@ -164,27 +158,29 @@ fn attach(
     Ok(())
 }
 
-fn put(route: &DynamicObject, key: ResourceKey, spec: Value, place: &Place) -> Option<Put> {
+/// A resource of this zone that is made of an object of the Gateway API. `marks` say of which one.
+pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: &Place) -> Put {
     let fixed = [
-        (labels::MESH, key.mesh().to_owned()),
-        (labels::ENV, KUBERNETES.to_owned()),
-        (labels::ZONE, place.zone.clone()),
-        (labels::MANAGED_BY, OF_CLUSTER.to_owned()),
-        (labels::POLICY_ROLE, role::SYSTEM.to_owned()),
-        (OWNER, owner(&route.namespace()?, &route.name_any())),
+        (labels::MESH, key.mesh()),
+        (labels::ENV, KUBERNETES),
+        (labels::ZONE, &place.zone),
+        (labels::MANAGED_BY, OF_CLUSTER),
     ];
-    let given = fixed.into_iter().map(|(label, value)| (label.to_owned(), value)).collect();
-    Some(Put {
+    let role = key.kind().descriptor().policy.map(|_| (labels::POLICY_ROLE, role::SYSTEM));
+    let given = fixed.iter().chain(&role).chain(marks);
+    let given = given.map(|(label, value)| ((*label).to_owned(), (*value).to_owned())).collect();
+    Put {
         labels: computed(Site::Zone(&place.zone), key.kind(), key.mesh(), key.name(), given, None),
         spec,
         status: None,
         owner: ResourceKey::mesh_itself(key.mesh()).ok(),
         expect: Expect::Any,
         key,
-    })
+    }
 }
 
-fn owner(namespace: &str, name: &str) -> String {
+/// An object's namespace and name as the value of a label.
+pub(super) fn owner(namespace: &str, name: &str) -> String {
     let full = format!("{namespace}.{name}");
     if full.len() <= MAX_LABEL {
         return full;
@@ -207,29 +203,6 @@ impl Made {
 
     /// The route's `status.parents` as it ought to be; `None`: it is so. Entries of others stay.
     pub(super) fn status(&self, route: &DynamicObject, now: &str) -> Option<Value> {
-        let before: Vec<Value> = route.data["status"]["parents"].as_array().cloned().unwrap_or_default();
-        let (ours, others): (Vec<Value>, Vec<Value>) = before.iter().cloned().partition(|parent| parent["controllerName"] == CONTROLLER);
-        let generation = route.metadata.generation.unwrap_or_default();
-        let entry = |parent: &Parent| {
-            let known = ours.iter().find(|known| known["parentRef"] == parent.reference);
-            let condition = |kind: &str, good: &str, is: Result<&str, &Why>| {
-                let (status, reason, message) = match is {
-                    Ok(message) => ("True", good, message),
-                    Err(Why(reason, message)) => ("False", *reason, message.as_str()),
-                };
-                let conditions = known.and_then(|known| known["conditions"].as_array()).into_iter().flatten();
-                let same = conditions.clone().find(|old| old["type"] == kind && old["status"] == status);
-                let since = same.and_then(|old| old["lastTransitionTime"].as_str()).unwrap_or(now);
-                json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation, "lastTransitionTime": since})
-            };
-            let accepted = parent.accepted.as_ref().map(String::as_str);
-            let resolved = parent.resolved.as_ref().map(|()| "");
-            json!({"parentRef": parent.reference, "controllerName": CONTROLLER, "conditions": [
-                condition("Accepted", "Accepted", accepted),
-                condition("ResolvedRefs", "ResolvedRefs", resolved),
-            ]})
-        };
-        let after: Vec<Value> = others.into_iter().chain(self.parents.iter().map(entry)).collect();
-        (after != before).then(|| after.into())
+        status::parents(route, CONTROLLER, &self.parents, now)
     }
 }

@@ -32,6 +32,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if (.Values.cni).enabled -}}
 {{- $_ := set $settings.kubernetes "cni" true -}}
 {{- end -}}
+{{- with (.Values.gateway).namespaces -}}
+{{- $_ := set $settings.kubernetes "gateway_namespaces" . -}}
+{{- end -}}
 {{- if .Values.join.existingSecret -}}
 {{- $_ := set $settings "global" (merge (dict "ca_file" "/join/ca.crt" "token_file" "/join/token") (default dict $settings.global)) -}}
 {{- end -}}

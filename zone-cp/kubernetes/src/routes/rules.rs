@@ -1,54 +1,50 @@
 //! What a rule of an HTTPRoute is in a MeshHTTPRoute: most fields have the same names in both.
 
-use kube::{ResourceExt, api::DynamicObject};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_model::kind::mesh_http_route::UNRESOLVED;
 use ursa_model::labels;
 
 use super::{
-    GATEWAY_API, KUMA, Why,
+    KUMA, Referrer, Why,
     services::{Named, Services},
 };
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Rule {
-    matches: Vec<Value>,
+pub(crate) struct Rule {
+    pub(crate) matches: Vec<Value>,
     filters: Vec<Value>,
     backend_refs: Vec<Value>,
-    pub(super) timeouts: Option<Value>,
-    pub(super) retry: Option<Value>,
-    pub(super) session_persistence: Option<Value>,
+    pub(crate) timeouts: Option<Value>,
+    pub(crate) retry: Option<Value>,
+    pub(crate) session_persistence: Option<Value>,
 }
 
 /// A rule in the words of a MeshHTTPRoute, and the first reference in it that leads nowhere.
-pub(super) struct Read {
-    pub(super) rule: Value,
-    pub(super) missing: Option<Why>,
+pub(crate) struct Read {
+    pub(crate) rule: Value,
+    pub(crate) missing: Option<Why>,
 }
 
-pub(super) struct Reader<'a> {
-    /// Of the route.
-    pub(super) namespace: &'a str,
-    pub(super) services: &'a Services<'a>,
-    pub(super) grants: &'a [&'a DynamicObject],
-}
-
-impl Reader<'_> {
-    pub(super) fn rule(&self, rule: &Rule) -> Result<Read, Why> {
+impl Rule {
+    /// `backend` says where a reference leads. One that leads nowhere stays, as the Gateway API wants it: its share of the requests fails.
+    pub(crate) fn read(&self, mut backend: impl FnMut(&Named) -> Result<Value, Why>) -> Result<Read, Why> {
         let mut missing = None;
         let mut refer = |reference: &Value| {
-            let (to, why) = self.backend(reference);
-            missing = missing.take().or(why);
-            to
+            let named = Named::deserialize(reference).unwrap_or_default();
+            backend(&named).unwrap_or_else(|why| {
+                let to = nowhere(why.0, &named.name);
+                missing.get_or_insert(why);
+                to
+            })
         };
         let mut filters = Vec::new();
-        for filter in &rule.filters {
+        for filter in &self.filters {
             filters.push(filter_of(filter, &mut refer)?);
         }
         let mut backends = Vec::new();
-        for reference in &rule.backend_refs {
+        for reference in &self.backend_refs {
             if reference["filters"].as_array().is_some_and(|filters| !filters.is_empty()) {
                 return Err(unsupported("filters of a backendRef are not supported: put them into the rule"));
             }
@@ -56,7 +52,7 @@ impl Reader<'_> {
             to["weight"] = reference.get("weight").cloned().unwrap_or_else(|| json!(1));
             backends.push(to);
         }
-        let mut matches: Vec<Value> = rule.matches.iter().map(match_of).collect();
+        let mut matches: Vec<Value> = self.matches.iter().map(match_of).collect();
         if matches.is_empty() {
             matches.push(match_of(&json!({})));
         }
@@ -72,59 +68,40 @@ impl Reader<'_> {
             missing,
         })
     }
+}
 
-    /// Where a reference leads. One that leads nowhere stays, as the Gateway API wants it: its share of the requests fails.
-    fn backend(&self, reference: &Value) -> (Value, Option<Why>) {
-        let named = Named::deserialize(reference).unwrap_or_default();
-        let namespace = named.namespace.as_deref().unwrap_or(self.namespace);
+/// Finds the backends of a route in the mesh.
+pub(crate) struct Reader<'a> {
+    pub(crate) route: Referrer<'a>,
+    pub(crate) services: &'a Services<'a>,
+}
+
+impl Reader<'_> {
+    /// A Service or MeshService as a backend of a MeshHTTPRoute.
+    pub(crate) fn backend(&self, named: &Named) -> Result<Value, Why> {
+        let namespace = named.namespace.as_deref().unwrap_or(self.route.namespace);
         let called = format!("{} {namespace}/{}", named.kind.as_deref().unwrap_or("Service"), named.name);
-        let nowhere = |reason, why: String| (nowhere(reason, &named.name), Some(Why(reason, why)));
         let is_known = named.group.as_deref().unwrap_or_default().is_empty() && named.is_service() || named.is(KUMA, "MeshService");
         if !is_known {
-            return nowhere("InvalidKind", format!("{called} is neither a Service nor a MeshService"));
+            return Err(Why("InvalidKind", format!("{called} is neither a Service nor a MeshService")));
         }
-        if namespace != self.namespace && !self.is_granted(namespace, &named) {
-            let why = format!(
-                "no ReferenceGrant in namespace {namespace} lets HTTPRoutes of namespace {} refer to {called}",
-                self.namespace
-            );
-            return nowhere("RefNotPermitted", why);
-        }
-        let Some(service) = self.services.find(namespace, &named) else {
-            return nowhere(
-                "BackendNotFound",
-                format!("{called} is not in the mesh: it does not exist, or no Pod behind it has a sidecar"),
-            );
-        };
+        self.route.may_refer(named, "Service")?;
+        let not_found = |why: String| Why("BackendNotFound", format!("{called} {why}"));
+        let service = self.services.find(namespace, named);
+        let service =
+            service.ok_or_else(|| not_found("is not in the mesh: it does not exist, or no Pod behind it has a sidecar".into()))?;
         let mut to = json!({"kind": "MeshService", "labels": service.labels()});
         if let Some(port) = named.port {
-            let Some(section) = service.sections(Some(port), None).pop() else {
-                return nowhere("BackendNotFound", format!("{called} has no port {port}"));
-            };
-            to["sectionName"] = section.into();
+            let section = service.sections(Some(port), None).pop();
+            to["sectionName"] = section.ok_or_else(|| not_found(format!("has no port {port}")))?.into();
         }
-        (to, None)
-    }
-
-    /// Source: <https://gateway-api.sigs.k8s.io/api-types/referencegrant/>.
-    fn is_granted(&self, namespace: &str, named: &Named) -> bool {
-        let is = |value: &Value, field: &str, wanted: &str| value[field].as_str().unwrap_or_default() == wanted;
-        let any = |list: &Value, fits: &dyn Fn(&Value) -> bool| list.as_array().is_some_and(|list| list.iter().any(fits));
-        let from = |from: &Value| is(from, "group", GATEWAY_API) && is(from, "kind", "HTTPRoute") && is(from, "namespace", self.namespace);
-        let to = |to: &Value| {
-            let name = to["name"].as_str().unwrap_or_default();
-            is(to, "group", named.group.as_deref().unwrap_or_default())
-                && is(to, "kind", named.kind.as_deref().unwrap_or("Service"))
-                && (name.is_empty() || name == named.name)
-        };
-        let here = self.grants.iter().filter(|grant| grant.namespace().as_deref() == Some(namespace));
-        here.map(|grant| &grant.data["spec"])
-            .any(|grant| any(&grant["from"], &from) && any(&grant["to"], &to))
+        Ok(to)
     }
 }
 
 /// A backend that is no service, for a reason.
-pub(super) fn nowhere(reason: &str, name: &str) -> Value {
+pub(crate) fn nowhere(reason: &str, name: &str) -> Value {
+    let name = if labels::is_label_value(name) { name } else { "unknown" };
     json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: name, UNRESOLVED: reason}})
 }
 
@@ -187,6 +164,7 @@ fn filter_of(given: &Value, refer: &mut impl FnMut(&Value) -> Value) -> Result<V
         "RequestRedirect" => "requestRedirect",
         "URLRewrite" => "urlRewrite",
         "RequestMirror" => "requestMirror",
+        "CORS" => "cors",
         other => return Err(unsupported(&format!("a filter of type {other} is not supported"))),
     };
     let mut of_kind = given[field].clone();
@@ -232,7 +210,7 @@ fn filter_of(given: &Value, refer: &mut impl FnMut(&Value) -> Value) -> Result<V
 }
 
 /// What a MeshHTTPRoute cannot say.
-pub(super) fn without_effect(rules: &[Rule]) -> String {
+pub(crate) fn without_effect(rules: &[Rule]) -> String {
     let said = [
         ("timeouts", rules.iter().any(|rule| rule.timeouts.is_some()), "a MeshTimeout"),
         ("retry", rules.iter().any(|rule| rule.retry.is_some()), "a MeshRetry"),

@@ -15,7 +15,7 @@ use crate::{
 pub(crate) struct Services<'a>(BTreeMap<(String, String), Service<'a>>);
 
 pub(super) struct Service<'a> {
-    pub(super) resource: &'a Resource,
+    pub(crate) resource: &'a Resource,
     spec: MeshService,
     /// There is a Service of this name, and not only a MeshService.
     is_of_cluster: bool,
@@ -35,6 +35,11 @@ impl<'a> Services<'a> {
         Self(all.collect())
     }
 
+    /// The mesh of a service.
+    pub(crate) fn mesh_of(&self, namespace: &str, named: &Named) -> Option<&str> {
+        self.find(namespace, named).map(|service| service.resource.key.mesh())
+    }
+
     pub(super) fn find(&self, namespace: &str, named: &Named) -> Option<&Service<'a>> {
         let found = self.0.get(&(namespace.to_owned(), named.name.clone()));
         found.filter(|service| service.is_of_cluster || !named.is_service())
@@ -43,19 +48,19 @@ impl<'a> Services<'a> {
 
 impl Service<'_> {
     /// What selects this service alone.
-    pub(super) fn labels(&self) -> Labels {
+    pub(crate) fn labels(&self) -> Labels {
         let own = [labels::DISPLAY_NAME, labels::ZONE, labels::K8S_NAMESPACE].into_iter();
         own.filter_map(|label| Some((label.to_owned(), self.resource.label(label)?.to_owned())))
             .collect()
     }
 
     /// Whether its port of this name takes HTTP whatever routes say.
-    pub(super) fn takes_http(&self, section: &str) -> bool {
+    pub(crate) fn takes_http(&self, section: &str) -> bool {
         self.spec.ports.iter().any(|port| port.section() == section && port.is_http_like())
     }
 
     /// Names of its ports: all, or the one that is asked for.
-    pub(super) fn sections(&self, port: Option<u32>, section: Option<&str>) -> Vec<String> {
+    pub(crate) fn sections(&self, port: Option<u32>, section: Option<&str>) -> Vec<String> {
         let ports = self.spec.ports.iter().filter(|known| port.is_none_or(|port| known.port == port));
         let names = ports.map(|port| {
             if port.name.is_empty() {
@@ -71,21 +76,21 @@ impl Service<'_> {
 /// A Service or a MeshService, as routes name them.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Named {
-    pub(super) group: Option<String>,
-    pub(super) kind: Option<String>,
-    pub(super) namespace: Option<String>,
-    pub(super) name: String,
-    pub(super) port: Option<u32>,
-    pub(super) section_name: Option<String>,
+pub(crate) struct Named {
+    pub(crate) group: Option<String>,
+    pub(crate) kind: Option<String>,
+    pub(crate) namespace: Option<String>,
+    pub(crate) name: String,
+    pub(crate) port: Option<u32>,
+    pub(crate) section_name: Option<String>,
 }
 
 impl Named {
-    pub(super) fn is(&self, group: &str, kind: &str) -> bool {
+    pub(crate) fn is(&self, group: &str, kind: &str) -> bool {
         self.group.as_deref().unwrap_or_default() == group && self.kind.as_deref() == Some(kind)
     }
 
-    pub(super) fn is_service(&self) -> bool {
+    pub(crate) fn is_service(&self) -> bool {
         self.kind.as_deref().unwrap_or("Service") == "Service"
     }
 }

@@ -1,0 +1,76 @@
+//! Conditions, and the `status.parents` of a route.
+//! Source: Gateway API, `RouteStatus` in `apis/v1/shared_types.go`.
+
+use kube::api::DynamicObject;
+use serde_json::{Value, json};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+/// Why a condition is false: a reason of the Gateway API, and a sentence.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Why(pub(crate) &'static str, pub(crate) String);
+
+/// A service or a gateway to which a route is attached, or wants to be.
+#[derive(Debug)]
+pub(crate) struct Parent {
+    /// As the route names it.
+    pub(crate) reference: Value,
+    /// `Ok`: it is; the text says what of the route has no effect.
+    pub(crate) accepted: Result<String, Why>,
+    pub(crate) resolved: Result<(), Why>,
+}
+
+/// The time as conditions have it.
+pub(crate) fn now() -> String {
+    let now = OffsetDateTime::now_utc()
+        .replace_nanosecond(0)
+        .unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    now.format(&Rfc3339).unwrap_or_default()
+}
+
+/// Makes the conditions of one object, or of a part of it.
+pub(crate) struct Conditions<'a> {
+    pub(crate) object: &'a DynamicObject,
+    /// The conditions that it has. One whose status stays keeps its time.
+    pub(crate) before: &'a Value,
+    pub(crate) now: &'a str,
+}
+
+impl Conditions<'_> {
+    pub(crate) fn stated(&self, kind: &str, holds: bool, reason: &str, message: &str) -> Value {
+        let status = if holds { "True" } else { "False" };
+        let mut before = self.before.as_array().into_iter().flatten();
+        let same = before.find(|old| old["type"] == kind && old["status"] == status);
+        let since = same.and_then(|old| old["lastTransitionTime"].as_str()).unwrap_or(self.now);
+        let generation = self.object.metadata.generation.unwrap_or_default();
+        json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation, "lastTransitionTime": since})
+    }
+
+    /// A condition whose reason is its type when it holds.
+    pub(crate) fn of(&self, kind: &str, result: Result<&str, &Why>) -> Value {
+        match result {
+            Ok(message) => self.stated(kind, true, kind, message),
+            Err(Why(reason, message)) => self.stated(kind, false, reason, message),
+        }
+    }
+}
+
+/// A route's `status.parents` as it ought to be; `None`: it is so. Entries of other controllers stay.
+pub(crate) fn parents(route: &DynamicObject, controller: &str, parents: &[Parent], now: &str) -> Option<Value> {
+    let before = route.data["status"]["parents"].as_array().into_iter().flatten().cloned();
+    let (ours, others): (Vec<Value>, Vec<Value>) = before.partition(|parent| parent["controllerName"] == controller);
+    let entry = |parent: &Parent| {
+        let known = ours.iter().find(|known| known["parentRef"] == parent.reference);
+        let conditions = Conditions {
+            object: route,
+            before: known.map_or(&Value::Null, |known| &known["conditions"]),
+            now,
+        };
+        json!({"parentRef": parent.reference, "controllerName": controller, "conditions": [
+            conditions.of("Accepted", parent.accepted.as_deref()),
+            conditions.of("ResolvedRefs", parent.resolved.as_ref().map(|()| "")),
+        ]})
+    };
+    let wanted: Vec<Value> = parents.iter().map(entry).collect();
+    // The order of the controllers does not count: each would put its entries last, for ever.
+    (wanted != ours).then(|| others.into_iter().chain(wanted).collect())
+}
