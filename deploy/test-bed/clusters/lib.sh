@@ -5,6 +5,7 @@
 #   lan   198.18.0.0/24     a bridge in the namespace k8s-lan (.1): "the world outside"; tests and clients run there
 #   cN    198.18.0.1N       the node: API server (6443), NodePorts, LoadBalancer services
 #         198.18.1N.0/24    its Pods
+#         198.18.2N.0/24    the load balancers of its Gateways, several of which want port 80
 #         198.19.16*N.0/20  its Services, up to 4,000; .1 the API server, .10 the DNS
 #
 # 198.18.0.0/15 is set aside for tests (RFC 2544). Nothing is routed between these namespaces and the machine's own

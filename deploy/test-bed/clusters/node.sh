@@ -116,12 +116,16 @@ keep kubelet "$BIN/kubelet" --config "$CONF/kubelet.yaml" --kubeconfig "$CONF/ku
   --hostname-override "$NAME" --node-ip "$NODE_IP"
 keep kube-proxy "$BIN/kube-proxy" --config "$CONF/kube-proxy.yaml"
 
-# What a cloud does: a Service of type LoadBalancer gets an address, here the node's own (kube-proxy does the rest).
+# What a cloud does: a Service of type LoadBalancer gets an address, here the node's own (kube-proxy does the rest). That of a Gateway gets one
+# of its own.
 load_balancers() {
-  "$BIN/kubectl" get services -A --watch -o go-template='{{if eq .spec.type "LoadBalancer"}}{{if not .status.loadBalancer.ingress}}{{.metadata.namespace}} {{.metadata.name}}{{"\n"}}{{end}}{{end}}' |
-    while read -r space service; do
+  local given=0 address
+  "$BIN/kubectl" get services -A --watch -o go-template='{{if eq .spec.type "LoadBalancer"}}{{if not .status.loadBalancer.ingress}}{{.metadata.namespace}} {{.metadata.name}} {{with .spec.selector}}{{with index . "ursa.io/gateway"}}{{.}}{{end}}{{end}}{{"\n"}}{{end}}{{end}}' |
+    while read -r space service gateway; do
+      address=$NODE_IP
+      [ -z "$gateway" ] || address=198.18.2$N.$((given++ % 250 + 1))
       "$BIN/kubectl" patch service -n "$space" "$service" --subresource status \
-        -p "{\"status\":{\"loadBalancer\":{\"ingress\":[{\"ip\":\"$NODE_IP\"}]}}}"
+        -p "{\"status\":{\"loadBalancer\":{\"ingress\":[{\"ip\":\"$address\"}]}}}"
     done
 }
 keep load-balancers load_balancers

@@ -34,6 +34,7 @@ network() {
   attach "$NS" "$NAME" "$NODE_IP"
   # It ends at the bridge. Without it the node itself could not ask for a Service: that takes a route, whatever it is.
   ip -n "$NS" route add default via "$LAN_IP"
+  ip -n "$LAN_NS" route replace "198.18.2$N.0/24" via "$NODE_IP"
 }
 
 # certificate NAME SUBJECT [OTHER NAMES]: signed by the cluster's CA.
