@@ -6,7 +6,7 @@
 Writes an OCI image layout with one layer, which `ctr images import`, `kind load image-archive`, `k3d image import`,
 `skopeo copy oci-archive:` and `docker load` (25 or newer) read. The same folder gives the same bytes. All files belong to root;
 the processes run as UID. The image has no entrypoint, only this command, which `kubectl` and the charts replace.
-With ENTRYPOINT=1 the command is the entrypoint, for manifests that give only arguments.
+With ENTRYPOINT=1 the command is the entrypoint, for manifests that give only arguments. ARCH=arm64 names another architecture than this one.
 Source: https://github.com/opencontainers/image-spec (image-layout.md, config.md)
 """
 import gzip
@@ -52,7 +52,7 @@ def main(out, name, folder, user, *command):
         files = layer(folder)
         packed = blob("layer.v1.tar+gzip", gzip.compress(files, 1, mtime=0))
         config = {
-            "architecture": ARCHITECTURES[platform.machine()],
+            "architecture": os.environ.get("ARCH") or ARCHITECTURES[platform.machine()],
             "os": "linux",
             "config": {"User": f"{user}:{user}", "Entrypoint" if os.environ.get("ENTRYPOINT") else "Cmd": list(command), "Env": ["PATH=/usr/sbin:/usr/bin"]},
             "rootfs": {"type": "layers", "diff_ids": ["sha256:" + hashlib.sha256(files).hexdigest()]},
