@@ -16,7 +16,7 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 # it dynamically.
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
-.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
+.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -177,6 +177,13 @@ test-kubernetes: envoy ## check both charts in the clusters of make clusters, wh
 	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin chaos
 	$(call static_plugin)
 	@$(if $(CHECKS),CHECKS="$(CHECKS)") $(BED)/test.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/test-kubernetes
+
+test-gateway-api: envoy ## run the conformance suite of the Gateway API in a test cluster: TEST=name for one test, SIDECARS=1 with backends in the mesh
+	@.ci/prerequisites clusters
+	@$(BED)/build.sh
+	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
+	$(call static_plugin)
+	@deploy/test-bed/gateway-api/test.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/test-gateway-api $(if $(TEST),--run-test=$(TEST))
 
 # KUBECONFIGS="one two" IMAGE=registry.example.com/ursa:0.1.0 SIDECAR=registry.example.com/ursa-proxy:0.1.0 SHELL_IMAGE=busybox:1
 demo-kubernetes: envoy ## show a mesh over two clusters and a machine, and stay up; CHECK=1 as for demo; in clusters of yours: KUBECONFIGS="one two"

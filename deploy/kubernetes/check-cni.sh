@@ -80,12 +80,7 @@ kubectl label namespace shop kuma.io/sidecar-injection=enabled >/dev/null
 k apply -f - >/dev/null <<YAML
 $(allow_east)
 ---
-apiVersion: kuma.io/v1alpha1
-kind: MeshIdentity
-metadata: { name: identity, labels: { kuma.io/mesh: default } }
-spec:
-  selector: { dataplane: { matchLabels: {} } }
-  provider: { type: Bundled, bundled: { insecureAllowSelfSigned: true, autogenerate: { enabled: true } } }
+$(identity)
 ---
 apiVersion: kuma.io/v1alpha1
 kind: HostnameGenerator

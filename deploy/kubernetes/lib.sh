@@ -62,6 +62,18 @@ spec: { rules: [{ default: { allow: [{ spiffeID: { type: Prefix, value: "spiffe:
 YAML
 }
 
+# identity: certificates for every proxy; for kubectl apply.
+identity() {
+  cat <<YAML
+apiVersion: kuma.io/v1alpha1
+kind: MeshIdentity
+metadata: { name: identity, labels: { kuma.io/mesh: default } }
+spec:
+  selector: { dataplane: { matchLabels: {} } }
+  provider: { type: Bundled, bundled: { insecureAllowSelfSigned: true, autogenerate: { enabled: true } } }
+YAML
+}
+
 result() {
   echo "$passed passed, $failed failed"
   [ "$failed" = 0 ]
