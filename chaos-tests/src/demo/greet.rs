@@ -157,6 +157,7 @@ async fn log_in(demo: &Demo, options: &Options) -> anyhow::Result<()> {
         "# Written by `make demo`: `source` it in a terminal to use ursactl with the demo there.".to_owned(),
         format!("export PATH={}:\"$PATH\"", quoted(&demo.places.bin)),
         format!("export URSACTL_CONFIG={}", quoted(&config)),
+        format!("export ENVOY_BIN={}", quoted(&demo.places.envoy)),
         format!("export DEMO={}", quoted(&demo.places.data)),
     ];
     let file = env_file(options)?;
