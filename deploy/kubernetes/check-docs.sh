@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/kubernetes.md that make a mesh of an empty cluster, as they stand there, and checks that its applications call each other.
+# Then it runs those of docs/gateway-api.md.
 #
 #   check-docs.sh [OUT]
 #
@@ -20,6 +21,7 @@ clean() {
   helm uninstall -n "$NAMESPACE" --ignore-not-found east ursa >/dev/null 2>&1 || true
   kubectl delete namespace "$NAMESPACE" --ignore-not-found --wait >/dev/null
   kubectl get crd -o name | grep '\.kuma\.io$' | xargs -r kubectl delete >/dev/null || true
+  kubectl delete crd -l ursa.io/check >/dev/null
 }
 finish() { [ "${KEEP:-}" ] || clean; }
 
@@ -48,10 +50,30 @@ export IMAGE SIDECAR VALUES
 answers() { [ "$(tail -n 1 "$out/docs.out")" = hello ]; }
 refused() { { kubectl -n shop exec deployment/client -- wget -S -O- http://web 2>&1 || true; } | grep 403; }
 
-begun=$SECONDS
-(cd "$here/../.." && timeout 600 bash -euo pipefail "$out/docs.sh") >"$out/docs.out" 2>&1 || echo "the commands ended with $?" >>"$out/docs.out"
-PATIENCE=0 check "the commands of docs/kubernetes.md end with an answer, after $((SECONDS - begun)) s" answers
+# run_page PAGE: runs its commands, which are in docs.sh.
+run_page() {
+  local begun=$SECONDS
+  (cd "$here/../.." && timeout 600 bash -euo pipefail "$out/docs.sh") >"$out/docs.out" 2>&1 || echo "the commands ended with $?" >>"$out/docs.out"
+  PATIENCE=0 check "the commands of $1 end with an answer, after $((SECONDS - begun)) s" answers
+  answers || tail -n 20 "$out/docs.out"
+}
+
+run_page docs/kubernetes.md
 kubectl -n shop delete meshtrafficpermission web >/dev/null
 check "  and without the permission there is none" refused
-[ "$failed" = 0 ] || tail -n 20 "$out/docs.out"
+
+kubectl get crd gateways.gateway.networking.k8s.io >/dev/null 2>&1 || kubectl apply -f "$here/gateway-api.yaml" >/dev/null
+kubectl wait --for condition=Established crd/gateway{,classe}s.gateway.networking.k8s.io >/dev/null
+kubectl label namespace shop pod-security.kubernetes.io/enforce=restricted >/dev/null 2>&1
+(cd "$here/../.." && sed -n '/^```sh/,/^```/{/^```/!p}' docs/gateway-api.md) | sed "s|/tmp/|$out/|g" >"$out/docs.sh"
+run_page docs/gateway-api.md
+may_read_secrets() { kubectl auth can-i list secrets -n "$1" --as "system:serviceaccount:$NAMESPACE:east-zone-cp"; }
+only_in_shop() { may_read_secrets shop && ! may_read_secrets default; }
+no_secret_copies() { [ -z "$(k get secrets -l ursa.io/gateway -o name)" ]; }
+check "  and the control plane reads Secrets only where the chart says" only_in_shop
+check "  and has copied the certificate" test "$(k get secrets -l ursa.io/gateway -o name | wc -l)" = 1
+kubectl -n shop delete gateway edge >/dev/null
+check "  which goes with the Gateway" no_secret_copies
+check "  as does its Deployment" kubectl -n shop wait --for delete deployment/edge-ursa --timeout 5s
+kubectl -n shop delete pod -l ursa.io/gateway --grace-period 1 --wait=false >/dev/null
 result

@@ -32,3 +32,27 @@ spec:
       served: true
       storage: true
       schema: { openAPIV3Schema: { type: object, x-kubernetes-preserve-unknown-fields: true } }
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: gateways.gateway.networking.k8s.io
+  labels: { ursa.io/check: "true" }
+  annotations: { api-approved.kubernetes.io: "unapproved, for a test" }
+spec:
+  group: gateway.networking.k8s.io
+  scope: Namespaced
+  names: { kind: Gateway, plural: gateways }
+  versions: [{ name: v1, served: true, storage: true, subresources: { status: {} }, schema: { openAPIV3Schema: { type: object, x-kubernetes-preserve-unknown-fields: true } } }]
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: gatewayclasses.gateway.networking.k8s.io
+  labels: { ursa.io/check: "true" }
+  annotations: { api-approved.kubernetes.io: "unapproved, for a test" }
+spec:
+  group: gateway.networking.k8s.io
+  scope: Cluster
+  names: { kind: GatewayClass, plural: gatewayclasses }
+  versions: [{ name: v1, served: true, storage: true, subresources: { status: {} }, schema: { openAPIV3Schema: { type: object, x-kubernetes-preserve-unknown-fields: true } } }]

@@ -16,7 +16,7 @@ use super::topology::{Topology, port};
 use super::{Demo, Options, after, conduct, greet};
 
 /// Pages whose `sh` blocks need machines or clusters: their test beds run these.
-const ELSEWHERE: [&str; 4] = ["install", "vm", "kubernetes", "cni"];
+const ELSEWHERE: [&str; 5] = ["install", "vm", "kubernetes", "cni", "gateway-api"];
 /// Longest time for the commands of a page.
 const LONGEST: Duration = Duration::from_secs(120);
 /// Ends at the first failure, and names the command.

@@ -52,7 +52,7 @@ export VALUES="--set storage.initOwner=true"
 global() { "$HERE/in.sh" 2 "$charts/check.sh" "$programs/chaos" "$out/global"; }
 docs() { "$HERE/in.sh" 2 "$charts/check-docs.sh" "$out/docs"; }
 zone() { STOP_API="pkill -STOP -f kube-apiserver" START_API="pkill -CONT -f kube-apiserver" "$HERE/in.sh" 1 "$charts/check-zone.sh" "$out/zone"; }
-cni() { KILL_AGENT="pkill -KILL -f ^dataplane.cni-agent" KILL_PODS="pkill -KILL -x pause|dataplane|zone-cp" "$HERE/in.sh" 2 "$charts/check-cni.sh" "$out/cni"; }
+cni() { KILL_AGENT="pkill -KILL -f ^dataplane.cni-agent" KILL_PODS="pkill -KILL -x pause|dataplane|zone-cp" "$HERE/in.sh" 1 "$charts/check-cni.sh" "$out/cni"; }
 cert-manager() { "$HERE/in.sh" 1 "$charts/check-cert-manager.sh" "$out/cert-manager"; }
 # The last one need not clean up in clusters that end with it.
 zones() { KEEP=${KEEP:-$([ ${#started[@]} != 2 ] || echo 1)} KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig" "$HERE/in.sh" lan "$charts/check-zones.sh" "$out/zones"; }
@@ -71,8 +71,8 @@ chosen() {
   local check
   for check; do [[ " $CHECKS " != *" $check "* ]] || run "$check" </dev/null; done
 }
-chosen global docs cni &
-chosen zone cert-manager &
+chosen global docs &
+chosen zone cni cert-manager &
 wait
 chosen zones &
 wait

@@ -1,0 +1,8 @@
+# A proxy of the gateway in zone east; see docs/gateway.md.
+type: Dataplane
+mesh: default
+name: edge-1
+labels: {kuma.io/workload: edge}
+networking:
+  address: 127.0.1.40
+  gateway: {type: DELEGATED}
