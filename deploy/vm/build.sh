@@ -4,8 +4,9 @@
 #   build.sh PROGRAMS OUT ENVOY        `make vm-bundle` calls it
 #
 # In:    PROGRAMS, the folder with the programs of Ursa; Go, and the Go module proxy once, for nfpm, which writes packages.
-# Out:   OUT/ursa-VERSION-linux-amd64.tar.gz, whose path is the last line.
+# Out:   OUT/ursa-VERSION-linux-ARCH.tar.gz, whose path is the last line.
 # Note:  VERSION is that of Cargo.toml; VERSION=0.2.0~test makes another one. KINDS="deb rpm" are its packages. nfpm is kept in ~/.cache/ursa.
+#        ARCH=arm64 and STRIP=aarch64-linux-gnu-strip are for cross-built programs. With SOURCE_DATE_EPOCH, the same programs give the same bytes.
 set -euo pipefail
 [ $# = 3 ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; exit 2; }
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -18,7 +19,11 @@ PATH=$PATH:/usr/local/go/bin
 GLIBC=2.34
 
 die() { printf 'vm-bundle: %s\n' "$*" >&2; exit 1; }
-[ "$(uname -m)" = x86_64 ] || die "the packages are for x86-64, and made there"
+case ${ARCH:-$(uname -m)} in
+  amd64 | x86_64) arch=amd64 machine=x86_64 ;;
+  arm64 | aarch64) arch=arm64 machine=aarch64 ;;
+  *) die "there are packages for amd64 and arm64, not for ${ARCH:-$(uname -m)}" ;;
+esac
 command -v go >/dev/null || die "Go is missing: https://go.dev/doc/install"
 
 tools=${XDG_CACHE_HOME:-$HOME/.cache}/ursa/tools
@@ -36,7 +41,7 @@ mkdir "$work/programs"
 for program in ursactl global-cp zone-cp zone-ingress dataplane; do
   [ -x "$programs/$program" ] || die "$programs/$program is missing: build it first"
   cp "$programs/$program" "$work/programs/"
-  strip --strip-debug "$work/programs/$program"
+  "${STRIP:-strip}" --strip-debug "$work/programs/$program"
 done
 cp "$envoy" "$work/programs/envoy"
 for program in "$work"/programs/*; do
@@ -45,16 +50,18 @@ for program in "$work"/programs/*; do
     die "$(basename "$program") needs $needed, and the oldest systems have GLIBC_$GLIBC: build it on an older one"
 done
 
-bundle=ursa-$VERSION-linux-amd64
+bundle=ursa-$VERSION-linux-$arch
 mkdir "$work/$bundle"
 cp -r "$here"/{nfpm.yaml,units,scripts} "$work"
 for kind in $KINDS; do
-  (cd "$work" && VERSION=$VERSION "$nfpm" package --config nfpm.yaml --packager "$kind" --target "$bundle/" >/dev/null)
+  (cd "$work" && VERSION=$VERSION ARCH=$arch "$nfpm" package --config nfpm.yaml --packager "$kind" --target "$bundle/" >/dev/null)
 done
 # The program is beside its package, because it looks at the machine before anything is installed.
-cp "$here/install.sh" "$work/programs/ursactl" "$work/$bundle/"
-(cd "$work/$bundle" && sha256sum -- * >"$work/SHA256SUMS" && mv "$work/SHA256SUMS" .)
+install -m 755 "$here/install.sh" "$work/programs/ursactl" "$work/$bundle/"
+sed -i "s/^MACHINE=.*/MACHINE=$machine/" "$work/$bundle/install.sh"
+(cd "$work/$bundle" && export LC_ALL=C && sha256sum -- * >"$work/SHA256SUMS" && mv "$work/SHA256SUMS" .)
 # Most of it is compressed already.
-tar -C "$work" --owner=0 --group=0 -c "$bundle" | gzip -1 >"$work/$bundle.tar.gz"
+tar -C "$work" --owner=0 --group=0 --sort=name --mode=u=rwX,go=rX --mtime="@${SOURCE_DATE_EPOCH:-$(date +%s)}" -c "$bundle" |
+  gzip -1 -n >"$work/$bundle.tar.gz"
 mv "$work/$bundle.tar.gz" "$out/"
 echo "$out/$bundle.tar.gz"

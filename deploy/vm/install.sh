@@ -10,7 +10,9 @@ set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 refuse() { printf 'install.sh: %s\n' "$*" >&2; exit 3; }
 
-[ "$(uname -sm)" = "Linux x86_64" ] || refuse "this bundle is for Linux on x86-64, and this is $(uname -sm)"
+# build.sh sets it.
+MACHINE=x86_64
+[ "$(uname -sm)" = "Linux $MACHINE" ] || refuse "this bundle is for Linux $MACHINE, and this is $(uname -sm): take the bundle for this machine"
 (cd "$here" && sha256sum --check --quiet --strict SHA256SUMS) >&2 || refuse "the bundle is damaged: copy it here again"
 # It also installs the package, once all checks have passed.
 exec "$here/ursactl" vm install --bundle "$here" "$@"

@@ -1,6 +1,6 @@
-# The package `ursa` for virtual machines, as .deb and as .rpm. build.sh sets VERSION, and puts the programs into `programs`.
+# The package `ursa` for virtual machines, as .deb and as .rpm. build.sh sets VERSION and ARCH, and puts the programs into `programs`.
 name: ursa
-arch: amd64
+arch: ${ARCH}
 platform: linux
 version: ${VERSION}
 section: net
@@ -10,6 +10,8 @@ description: |
   Control planes, ingress and sidecars of the service mesh Ursa.
   It starts nothing until `ursactl vm install` has made this machine a part of a mesh.
 license: Apache-2.0
+# Otherwise it is the name of the machine that builds, and two builds differ.
+rpm: { buildhost: localhost }
 
 depends: [nftables, iproute2, systemd]
 overrides:

@@ -166,6 +166,18 @@ impl Packages {
     }
 }
 
+/// Refuses a package for another processor, which its name tells. `machine` is as `uname -m` prints it.
+pub(crate) fn check_architecture(package: &Path, machine: &str) -> Result<()> {
+    let name = package.file_stem().unwrap_or_default().to_string_lossy();
+    let known = [("amd64", "x86_64"), ("arm64", "aarch64")];
+    match known.into_iter().find(|(deb, rpm)| name.ends_with(deb) || name.ends_with(rpm)) {
+        Some((deb, rpm)) if rpm != machine => Err(Stop::refused(format!(
+            "this bundle is for {deb}, and this machine is {machine}: take the bundle for this machine"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Notes that this is the package that is installed.
 pub(crate) fn keep(package: &Path) -> Result<()> {
     fresh(PRESENT)?;
@@ -227,6 +239,14 @@ mod tests {
         );
         fs::write(path("file"), "").unwrap();
         assert!(await_lock(&path("file/lock")).is_err(), "nothing to wait for");
+    }
+
+    #[test]
+    fn a_package_for_another_processor_is_refused() {
+        let fits = |name: &str| ["x86_64", "aarch64"].map(|machine| check_architecture(Path::new(name), machine).is_ok());
+        assert_eq!(fits("ursa_0.1.0_amd64.deb"), [true, false]);
+        assert_eq!(fits("ursa-0.1.0-1.aarch64.rpm"), [false, true]);
+        assert_eq!(fits("renamed.deb"), [true, true]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use clap::Args;
 use super::configuration::{DIAGNOSTICS, INGRESS_READINESS};
 use super::install::{INGRESS_UNIT, ready};
 use super::node;
-use super::packages::{Lock, PRESENT, Packages, copy, fresh, keep, remove};
+use super::packages::{Lock, PRESENT, Packages, check_architecture, copy, fresh, keep, remove};
 use super::plane::{self, Plane};
 use super::record::Record;
 use super::stop::{Result, Stop};
@@ -30,7 +30,7 @@ const ONLINE: Duration = Duration::from_secs(60);
 
 #[derive(Args, Clone, Debug)]
 pub struct Upgrade {
-    /// The bundle: ursa-VERSION-linux-amd64.tar.gz, or the folder that it was unpacked to
+    /// The bundle: ursa-VERSION-linux-amd64.tar.gz (or -arm64), or the folder that it was unpacked to
     pub bundle: PathBuf,
 }
 
@@ -147,8 +147,10 @@ fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
     };
     let check = "cd \"$0\" && sha256sum --check --quiet --strict SHA256SUMS";
     system::run("sh", &["-c", check, &folder.to_string_lossy()]).map_err(|why| Stop::refused(format!("the bundle is damaged: {why}")))?;
-    kind.find(folder)
-        .ok_or_else(|| Stop::refused(format!("{} has no .{}", bundle.display(), kind.extension())))
+    let missing = || Stop::refused(format!("{} has no .{}", bundle.display(), kind.extension()));
+    let package = kind.find(folder).ok_or_else(missing)?;
+    check_architecture(&package, std::env::consts::ARCH)?;
+    Ok(package)
 }
 
 fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool, lock: &Lock) -> Result<()> {
