@@ -245,6 +245,7 @@ clean: ## remove everything that was built or installed here
 
 # PROFILE=debug for tests, as for images.
 vm-bundle: envoy ## make packages and installer for virtual machines, in target/vm: VERSION=0.2.0 PROFILE=debug
+	@PATH=$$PATH:/usr/local/go/bin command -v go >/dev/null || { echo "The packages need Go, which is missing: https://go.dev/doc/install"; exit 1; }
 	$(CARGO) build --locked $(if $(filter debug,$(PROFILE)),,--release) --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	@$(if $(VERSION),VERSION="$(VERSION)") deploy/vm/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/vm "$(envoy_bin)"
 
@@ -261,4 +262,8 @@ demo-vm: prerequisites envoy ## show a mesh over two zones of virtual machines, 
 test-install: prerequisites envoy demo-programs ## install the programs of the last commit by cargo install --git, and run the demo with them where this repository cannot be seen
 	@PROFILE=$(PROFILE) deploy/test-bed/installed.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/installed
 
-.PHONY: vm-bundle test-vm demo-vm test-install
+release: ## make and check all files of a release, in target/release-files: PREFIX=registry.example.com/ ARCHES="amd64 arm64" PROFILE=debug
+	@deploy/release/build.sh $(TARGET)/release-files
+	@deploy/release/check.sh $(TARGET)/release-files
+
+.PHONY: vm-bundle test-vm demo-vm test-install release
