@@ -70,15 +70,14 @@ pub(super) fn authenticate(
                 host: function.url.authority(),
                 key,
             };
-            if function.secret.is_none() {
-                http.guards.push(Extension::new(SIGNING, signer(None), Signer::filter));
-            } else {
-                // A filter without a key would ask the metadata address for one, even while it is switched off.
-                http.filters
-                    .push(Extension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
-                let key = credentials?.and_then(Key::of).ok_or("its Secret has no key for AWS")?;
-                of_routes = Some(Extension::new(SIGNING, signer(Some(key)), Signer::route));
-            }
+            // A filter without a key would ask the metadata address for one, even while it is switched off.
+            http.filters
+                .push(Extension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
+            let key = match function.secret {
+                Some(_) => Some(credentials?.and_then(Key::of).ok_or("its Secret has no key for AWS")?),
+                None => None,
+            };
+            of_routes = Some(Extension::new(SIGNING, signer(key), Signer::route));
         }
         (_, Err(why)) => return Err(why),
         (Cloud::Google { .. }, Ok(_)) => {

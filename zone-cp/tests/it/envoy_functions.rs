@@ -211,4 +211,11 @@ async fn the_egress_proves_who_calls_and_a_new_key_fails_no_call() {
         !envoys[1].admin("/clusters").await.contains("169.254."),
         "no cluster leads to a metadata address"
     );
+
+    // Only built: an Envoy with this configuration would call the metadata address.
+    let config = json!({"url": url, "region": "eu-west-1", "credentials": {"type": "MachineRole"}});
+    let spec = json!({"match": {"port": 80, "protocol": "http"}, "extension": {"type": "AWSLambda", "config": config}});
+    zone.put_policy(Kind::MeshExternalService, "aws", spec);
+    let by_role = changed(&after, &zone.snapshot("zone-egress", &encoder));
+    assert!(matches!(by_role[..], [(XdsType::Route, _)]), "{by_role:?}");
 }
