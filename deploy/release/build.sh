@@ -51,7 +51,7 @@ compile() (
   # mimalloc holds the time of its build. It is not built again for each commit, so that time is fixed. Line tables would be stripped anyway.
   export CARGO_ENCODED_RUSTFLAGS=$RUSTFLAGS "CFLAGS_${triple//-/_}=$CFLAGS" CC_SHELL_ESCAPED_FLAGS=1 SOURCE_DATE_EPOCH=0 CARGO_INCREMENTAL=0 \
     CARGO_PROFILE_RELEASE_DEBUG=false CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-  unset RUSTFLAGS CFLAGS
+  unset RUSTFLAGS CFLAGS RUSTC_WORKSPACE_WRAPPER
   cargo build "${flags[@]}" "${PROGRAMS[@]/#/--bin=}"
   # The CNI plugin runs on nodes whose C library is not known.
   cargo rustc "${flags[@]}" -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static

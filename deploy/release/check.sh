@@ -30,8 +30,10 @@ start() {
   local root=$1 program option library
   for program in "${@:2}"; do
     [[ $program == */ip ]] && option=-V || option=--version
-    "qemu-$machine" -L "$root" -E LD_LIBRARY_PATH=/lib "$program" "$option" </dev/null || return
-    for library in $("qemu-$machine" -L "$root" -E LD_LIBRARY_PATH=/lib -E LD_TRACE_LOADED_OBJECTS=1 "$program" </dev/null | grep -o '/[^ ]* '); do
+    # nft first opens a netlink socket of a kind that qemu-user does not have.
+    [[ $program == */nft ]] || "qemu-$machine" -L "$root" -E LD_LIBRARY_PATH=/lib "$program" "$option" </dev/null || return
+    for library in $("qemu-$machine" -L "$root" -E LD_LIBRARY_PATH=/lib -E LD_TRACE_LOADED_OBJECTS=1 "$program" </dev/null 2>&1 |
+      sed 's|.*not found|/missing |' | grep -o '/[^ ]* '); do
       [ -f "$root$library" ] || { echo "$program: the image lacks $library"; return 1; }
     done
   done
