@@ -30,10 +30,14 @@ cni:
     requests: { cpu: 10m, memory: 32Mi }
     limits: { memory: 256Mi }
 
-# Gateways of the Gateway API, whose kinds the cluster must have: docs/gateway.md.
+# Gateways of the Gateway API, whose kinds the cluster must have: docs/gateway-api.md.
 gateway:
   namespaces: []                # where Gateways may be, or ["*"]. The control plane reads the Secrets of these namespaces, and makes Deployments there
   className: ursa               # the GatewayClass that the chart makes; "" for none
+
+# Requests start Deployments that have no replicas: docs/scale-to-zero.md.
+scaleFromZero:
+  enabled: false                # the control plane may scale Deployments, in all namespaces
 
 # The way into this cluster for other zones, and out of it to servers that are not in the mesh.
 ingress:

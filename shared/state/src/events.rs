@@ -124,6 +124,10 @@ reasons! {
     RolloutTakenBack: Warning,
     /// A person has ended a rollout.
     RolloutAborted: Normal,
+    /// A request has started a Deployment that had no replicas.
+    ScaledFromZero: Normal,
+    /// Requests were held for a service that did not start.
+    ScaleFromZeroFailed: Warning,
     /// Events were not kept.
     EventsLost: Warning,
 }

@@ -9,7 +9,7 @@
 //!   that proxies trust.
 //! - [`active`]: which of several Pods does all this.
 //! - [`inject`]: gives Pods their sidecars, as [`patches`] want them. - [`identity`]: and these their tokens. - [`pods`] and [`services`]: what those are in the mesh.
-//! - [`cert_manager`]: has the zone's CAs signed.
+//! - [`cert_manager`]: has the zone's CAs signed. - [`scale`]: starts a Deployment that has no replicas.
 //! - [`events`]: tells what went wrong with them.
 //! - [`gateway`] and [`routes`]: what HTTPRoutes of the Gateway API are in the mesh. - [`gateways`]: runs its Gateways.
 //!
@@ -36,6 +36,7 @@ mod objects;
 mod patches;
 mod pods;
 mod routes;
+mod scale;
 mod services;
 mod sides;
 mod watch;
@@ -51,7 +52,7 @@ use ursa_plane::Host;
 use ursa_runtime::{lease::within, tasks::ExitStatus};
 
 use self::active::{Active, Candidate};
-pub use self::{cert_manager::CertManager, config::Config};
+pub use self::{cert_manager::CertManager, config::Config, scale::Scaler};
 
 /// The name under which this program writes fields.
 const MANAGER: &str = "ursa-zone-cp";
@@ -98,6 +99,10 @@ impl Cluster {
     /// Asks for certificates in the zone's namespace.
     pub fn cert_manager(&self) -> CertManager {
         CertManager::new(&self.client, &self.config.namespace)
+    }
+
+    pub fn scaler(&self) -> Scaler {
+        Scaler(self.client.clone())
     }
 
     /// The routes for sidecars, beside those for all proxies.

@@ -19,9 +19,9 @@ use ursa_runtime::{
 };
 use ursa_state::Role;
 use ursa_sync::{ClientConfig, ClientParts, KdsClient, Metrics, client::Token, quotas::Quotas};
-use ursa_zone_kubernetes::Cluster;
+use ursa_zone_kubernetes::{Cluster, Scaler};
 use ursa_zone_world::world::World;
-use ursa_zone_xds::{Generator, hds::HealthDiscoveryServiceServer, rate_limits::RateLimitServiceServer, server};
+use ursa_zone_xds::{Generator, hds::HealthDiscoveryServiceServer, holds::HoldServer, rate_limits::RateLimitServiceServer, server};
 
 use crate::{
     config::Config,
@@ -44,6 +44,7 @@ use crate::{
     monitoring,
     quotas::RateLimiter,
     reconcile::Reconciler,
+    scale_from_zero::{Holds, Starter},
     signing::{signers, vault::Vault},
     standby,
     to_store::{Propose, ToStore},
@@ -207,6 +208,7 @@ async fn serve(
         zone_acks,
         quotas,
         in_pods: cluster.is_some(),
+        scaler: cluster.map(Cluster::scaler),
         more: cluster.map(|cluster| cluster.router(host)).unwrap_or_default(),
     };
     serve_proxies(host, &zone, config.dp_server.address, proxies).await?;
@@ -262,6 +264,7 @@ struct Proxies {
     /// Where rate limits of all zones are counted.
     quotas: Option<Arc<dyn Quotas>>,
     in_pods: bool,
+    scaler: Option<Scaler>,
     /// Further routes.
     more: axum::Router,
 }
@@ -278,6 +281,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         zone_acks,
         quotas,
         in_pods,
+        scaler,
         more,
     } = proxies;
     let registrar = Registrar {
@@ -323,6 +327,17 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
     limiter.register(&mut host.registry.lock());
     let taking = limiter.clone();
     host.tasks.spawn("quotas", OnExit::Shutdown, |cancel| taking.run(cancel));
+    let holds = scaler.map(|scaler| Holds {
+        registrar: registrar.clone(),
+        starter: Starter {
+            worlds: worlds.clone(),
+            connections: connections.clone(),
+            events: host.events.clone(),
+            tasks: host.tasks.clone(),
+            scale: Arc::new(move |namespace, name| scaler.start(namespace, name)),
+            starts: Arc::default(),
+        },
+    });
     let refusals = connections.refusals().clone();
     let ads = AdsServer {
         registrar: registrar.clone(),
@@ -343,10 +358,14 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
     let sans: Vec<String> = names.into_iter().chain(addresses.iter().map(ToString::to_string)).collect();
     let nodes = host.plane.store.clone();
     let hds = HealthDiscoveryServiceServer::new(hds).max_decoding_message_size(MAX_HDS_MESSAGE);
-    let router = tonic::service::Routes::new(server::Server::new(ads))
+    let mut services = tonic::service::Routes::new(server::Server::new(ads))
         .add_service(hds)
         .add_service(loads)
-        .add_service(RateLimitServiceServer::new(limiter))
+        .add_service(RateLimitServiceServer::new(limiter));
+    if let Some(holds) = holds {
+        services = services.add_service(HoldServer::new(holds));
+    }
+    let router = services
         .into_axum_router()
         .merge(more)
         .merge(drain::router(drain))

@@ -24,6 +24,7 @@ pub mod monitoring;
 pub mod quotas;
 pub mod reconcile;
 pub mod resolve;
+pub mod scale_from_zero;
 pub mod signing;
 pub mod standby;
 pub mod to_store;

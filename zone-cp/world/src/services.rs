@@ -6,8 +6,18 @@ use ursa_model::{
         dataplane::Dataplane,
         mesh_service::{MeshService, MeshServiceStatus, TlsReadiness},
     },
+    labels,
 };
 use ursa_policy::Parsed;
+
+/// Label of a Service in a cluster. Its value is the Deployment that a request starts.
+const SCALE_FROM_ZERO: &str = "ursa.io/scale-from-zero";
+
+/// The Deployment that a request starts while this service of this zone's cluster has no ready Pod.
+pub fn scaled_deployment(service: &Resource) -> Option<&str> {
+    let is_of_cluster = || is_local(service) && service.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER);
+    service.label(SCALE_FROM_ZERO).filter(|name| !name.is_empty() && is_of_cluster())
+}
 
 /// Whether a service belongs to this zone: no origin label, or `zone`.
 pub fn is_local(resource: &Resource) -> bool {

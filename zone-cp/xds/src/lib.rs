@@ -4,6 +4,7 @@
 mod fallbacks;
 mod generator;
 pub mod hds;
+pub mod holds;
 pub mod load;
 pub mod machine;
 pub mod names;

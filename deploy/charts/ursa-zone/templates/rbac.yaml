@@ -19,6 +19,9 @@ rules:
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes, referencegrants], verbs: [get, list, watch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status], verbs: [patch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
+  {{- if (.Values.scaleFromZero).enabled }}
+  - { apiGroups: [apps], resources: [deployments/scale], verbs: [get, patch] }
+  {{- end }}
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations, mutatingwebhookconfigurations]
     resourceNames: [{{ $name }}.{{ .Release.Namespace }}]

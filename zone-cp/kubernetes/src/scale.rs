@@ -1,0 +1,55 @@
+//! Gives a Deployment without replicas one. Source: Kubernetes, the subresource `scale` of `apps/v1` Deployments.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use k8s_openapi::api::apps::v1::Deployment;
+use kube::{
+    Api, Client, Error,
+    api::{Patch, PatchParams},
+};
+use serde_json::json;
+use ursa_runtime::{error::Chain, lease::within};
+
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Each conflict means that somebody else has changed the Deployment meanwhile.
+const TRIES: usize = 5;
+
+/// A client for the replicas of Deployments.
+#[derive(Clone)]
+pub struct Scaler(pub(super) Client);
+
+impl Scaler {
+    /// Returns whether the Deployment had no replicas. The error says why it cannot be scaled, and the way out.
+    pub fn start(&self, namespace: &str, name: &str) -> BoxFuture<'static, Result<bool, String>> {
+        let (deployments, name) = (Api::namespaced(self.0.clone(), namespace), name.to_owned());
+        Box::pin(async move {
+            let scaled = within(PATIENCE, scale(&deployments, &name)).await;
+            scaled.map_err(|_| "the cluster's API does not answer")?.map_err(explain)
+        })
+    }
+}
+
+async fn scale(deployments: &Api<Deployment>, name: &str) -> Result<bool, Error> {
+    let mut tries = 1;
+    loop {
+        let scale = deployments.get_scale(name).await?;
+        if scale.spec.and_then(|spec| spec.replicas).unwrap_or(0) > 0 {
+            return Ok(false);
+        }
+        // With the version, it never lowers a number that an autoscaler has just set.
+        let one = json!({"metadata": {"resourceVersion": scale.metadata.resource_version}, "spec": {"replicas": 1}});
+        match deployments.patch_scale(name, &PatchParams::default(), &Patch::Merge(one)).await {
+            Err(Error::Api(status)) if status.code == 409 && tries < TRIES => tries += 1,
+            other => return other.map(|_| true),
+        }
+    }
+}
+
+fn explain(error: Error) -> String {
+    match error {
+        Error::Api(status) if status.code == 404 => "it does not exist: correct the Service's label ursa.io/scale-from-zero".to_owned(),
+        Error::Api(status) if status.code == 403 => "the zone may not scale it: set the chart's scaleFromZero.enabled".to_owned(),
+        other => format!("the cluster's API fails: {}", Chain(&other)),
+    }
+}

@@ -1,0 +1,147 @@
+//! Starts a Service of the cluster that has no Pod when a request for it arrives. The proxy holds the request until it gets the answer.
+//! In: a question of a proxy for each such request ([`Hold`]). Out: one replica for the Deployment, events, and the answer once proxies have the endpoint.
+//! Invariant: however many requests wait, a service has one start at a time. `deploy/kubernetes/check-docs.sh` shows it in a cluster.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use time::OffsetDateTime;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+use ursa_model::{ResourceKey, kind::mesh_service::ServiceState, labels};
+use ursa_runtime::{
+    error::Chain,
+    lease::within,
+    tasks::{OnExit, Tasks},
+};
+use ursa_state::events::{Reason, Recorder, Report};
+use ursa_zone_world::{proxy::ProxyId, services::scaled_deployment, world::World};
+use ursa_zone_xds::holds::{self, Answer, Hold, HoldService, LONGEST, Question};
+
+use crate::{connections::Connections, dp::ads::Registrar};
+
+/// Longest wait for proxies to take the new endpoint. One that is slower does not hold up the requests of the others.
+const APPLIED: Duration = Duration::from_secs(2);
+/// After a failed start, requests are not held for this long: callers of a broken service get their error at once.
+const PAUSE: Duration = Duration::from_secs(30);
+
+/// Gives the Deployment with this namespace and name one replica if it has none, and says whether it had none.
+pub type Scale = Arc<dyn Fn(&str, &str) -> BoxFuture<'static, Result<bool, String>> + Send + Sync>;
+
+/// The gRPC service that proxies ask.
+pub struct Holds {
+    pub registrar: Registrar,
+    pub starter: Starter,
+}
+
+#[tonic::async_trait]
+impl HoldService for Holds {
+    async fn check(&self, request: Request<Question>) -> Result<Response<Answer>, Status> {
+        let token = request.metadata().get("authorization").and_then(|token| token.to_str().ok());
+        let hold = Hold::of(request.get_ref()).ok_or_else(|| Status::invalid_argument("the request names no service"))?;
+        self.registrar
+            .tokens
+            .is_of_mesh(&ProxyId::new(&hold.mesh, ""), token, OffsetDateTime::now_utc())
+            .map_err(|denied| Status::unauthenticated(Chain(&denied).to_string()))?;
+        self.starter.hold(&hold).await;
+        Ok(Response::new(holds::release()))
+    }
+}
+
+/// Clones share their starts.
+#[derive(Clone)]
+pub struct Starter {
+    pub worlds: watch::Receiver<Arc<World>>,
+    pub connections: Connections,
+    pub events: Recorder,
+    pub tasks: Tasks,
+    pub scale: Scale,
+    /// For each service that starts, or has just failed to: cancelled when its requests may go on.
+    pub starts: Arc<Mutex<HashMap<ResourceKey, CancellationToken>>>,
+}
+
+/// A service that may be started.
+struct Scaled {
+    key: ResourceKey,
+    namespace: String,
+    deployment: String,
+}
+
+impl Starter {
+    /// Completes when each service runs, or has failed to start. Names of other services are ignored.
+    pub async fn hold(&self, hold: &Hold) {
+        let world = self.worlds.borrow().clone();
+        let scaled = hold.services.iter().filter_map(|name| {
+            let service = &world.mesh(&hold.mesh)?.services.get(name.as_str())?.resource;
+            Some(Scaled {
+                key: service.key.clone(),
+                namespace: service.label(labels::K8S_NAMESPACE)?.to_owned(),
+                deployment: scaled_deployment(service)?.to_owned(),
+            })
+        });
+        let starts: Vec<_> = scaled.map(|service| self.join(service).cancelled_owned()).collect();
+        drop(world);
+        join_all(starts).await;
+    }
+
+    /// The start that is under way, or a new one. It goes on if all callers give up.
+    fn join(&self, service: Scaled) -> CancellationToken {
+        let mut starts = self.starts.lock();
+        if let Some(known) = starts.get(&service.key) {
+            return known.clone();
+        }
+        let done = CancellationToken::new();
+        starts.insert(service.key.clone(), done.clone());
+        drop(starts);
+        let (starter, release) = (self.clone(), done.clone());
+        self.tasks.spawn("scale-from-zero", OnExit::Ignore, move |cancel| async move {
+            cancel.run_until_cancelled(starter.run(&service, &release)).await;
+            starter.starts.lock().remove(&service.key);
+            release.cancel();
+        });
+        done
+    }
+
+    async fn run(&self, service: &Scaled, release: &CancellationToken) {
+        let late = || format!("no Pod was ready within {} s: `kubectl describe pods` says why", LONGEST.as_secs());
+        match within(LONGEST, self.start(service)).await.unwrap_or_else(|_| Err(late())) {
+            Ok(revision) => drop(self.connections.applied(revision, APPLIED).await),
+            Err(why) => {
+                let message = format!("requests fail, because the Deployment {} did not start: {why}", service.deployment);
+                self.tell(service, Reason::ScaleFromZeroFailed, message);
+                release.cancel();
+                let _late = within(PAUSE, self.available(&service.key)).await;
+            }
+        }
+    }
+
+    /// Returns a revision of the zone in which the service runs.
+    async fn start(&self, service: &Scaled) -> Result<u64, String> {
+        // The route of the proxy may be a moment behind.
+        let is_needed = !is_available(&self.worlds.borrow(), &service.key);
+        if is_needed && (self.scale)(&service.namespace, &service.deployment).await? {
+            let message = format!("a request scaled the Deployment {} from 0 to 1", service.deployment);
+            self.tell(service, Reason::ScaledFromZero, message);
+        }
+        self.available(&service.key).await
+    }
+
+    async fn available(&self, key: &ResourceKey) -> Result<u64, String> {
+        let mut worlds = self.worlds.clone();
+        let found = worlds.wait_for(|world| is_available(world, key)).await;
+        found
+            .map(|world| world.zone_revision)
+            .map_err(|_| "the control plane is stopping".into())
+    }
+
+    fn tell(&self, service: &Scaled, reason: Reason, message: String) {
+        self.events.record(Report::new(reason, (&service.key).into(), message));
+    }
+}
+
+fn is_available(world: &World, key: &ResourceKey) -> bool {
+    let service = world.mesh(key.mesh()).and_then(|mesh| mesh.services.get(key.name()));
+    service.is_some_and(|service| service.spec.state == ServiceState::Available)
+}

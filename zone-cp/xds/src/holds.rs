@@ -1,0 +1,50 @@
+//! Messages by which an Envoy holds a request until its control plane has started the request's service. They are those of Envoy's external
+//! authorization, whose answer is always "pass" here. Pure.
+//! Source: Envoy, `service/auth/v3/external_auth.proto`.
+
+use std::{collections::HashMap, time::Duration};
+
+use envoy_types::pb::google::rpc::Status;
+use serde::Serialize;
+
+pub use envoy_types::pb::envoy::service::auth::v3::{
+    CheckRequest as Question, CheckResponse as Answer,
+    authorization_server::{Authorization as HoldService, AuthorizationServer as HoldServer},
+};
+
+/// Longest time for which a request is held.
+pub const LONGEST: Duration = Duration::from_secs(60);
+
+const MESH: &str = "mesh";
+const SERVICES: &str = "services";
+
+/// What the requests of a route wait for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Hold {
+    pub mesh: String,
+    /// Names of MeshServices.
+    pub services: Vec<String>,
+}
+
+impl Hold {
+    /// What a route adds to each question.
+    pub fn context(&self) -> HashMap<String, String> {
+        [(MESH.into(), self.mesh.clone()), (SERVICES.into(), self.services.join(" "))].into()
+    }
+
+    pub fn of(question: &Question) -> Option<Self> {
+        let context = &question.attributes.as_ref()?.context_extensions;
+        Some(Self {
+            mesh: context.get(MESH)?.clone(),
+            services: context.get(SERVICES)?.split(' ').map(str::to_owned).collect(),
+        })
+    }
+}
+
+/// Lets the request go on.
+pub fn release() -> Answer {
+    Answer {
+        status: Some(Status::default()),
+        ..Answer::default()
+    }
+}
