@@ -26,7 +26,7 @@ use super::{
         cluster::{HttpVersion, Members, UpstreamHttp},
         listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
     },
-    policy::{self, failover, load_balancing::locality::Order, tcp_route::Split},
+    policy::{self, failover, holds, load_balancing::locality::Order, tcp_route::Split},
     routes,
     tls::{self, Upstream},
     transparent,
@@ -145,13 +145,16 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
     let (mut handler, routes) = if http.is_empty() {
         (Handler::Tcp(tcp_proxy(builder, backend, name, split)), None)
     } else {
+        let mut may_hold = false;
         for used in policy::http_route::clusters(&http) {
             if let Some(backend) = destinations.port(&used) {
                 build_cluster(builder, &backend);
+                may_hold |= holds::applies_to(backend.destination);
             }
         }
         let manager = HttpManager {
             normalize_path: true,
+            filters: may_hold.then(holds::of_listener).into_iter().collect(),
             grpc_stats: backend.port.app_protocol == "grpc",
             ..HttpManager::new(name)
         };

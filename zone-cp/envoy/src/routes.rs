@@ -16,7 +16,7 @@ use super::{
         route::{Action, Forward, HeaderEdits, Mirror, PathMatch, PathRewrite, QueryMatch, Redirect, RedirectPath, Route, RouteMatch},
     },
     policy::{
-        self,
+        self, holds,
         http_route::{Route as PolicyRoute, RouteBackend},
     },
 };
@@ -38,6 +38,7 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
     let edits = Edits::of(route, &builder.plan.clusters);
     let targets = targets(&route.backends, 0, &builder.plan.clusters);
     let failing = failing_share(route, targets.is_empty());
+    let hold = holds::of_route(builder, &route.backends);
     for (path, prefix) in paths(&route.matching) {
         let matcher = matcher(&route.matching, path);
         let make = |share, action, edits: &Edits| Route {
@@ -77,7 +78,10 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
         if let Some(to) = to {
             policy::route(builder.matched, to, route.policy.as_ref(), &mut forward);
         }
-        out.push(make(None, Action::Forward(Box::new(forward)), &edits));
+        out.push(Route {
+            filters: hold.iter().cloned().collect(),
+            ..make(None, Action::Forward(Box::new(forward)), &edits)
+        });
     }
     out
 }

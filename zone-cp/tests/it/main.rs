@@ -51,6 +51,7 @@ mod https;
 mod leases;
 mod life_support;
 mod monitoring;
+mod scale_from_zero;
 #[path = "../../../shared/store/src/testing/scanner.rs"]
 mod scanner;
 mod silent_ingress;

@@ -12,6 +12,7 @@ use crate::{
         listener::{FilterChain, Handler},
         route::{Action, HeaderEdits, PathMatch, Route, RouteMatch},
     },
+    policy::holds,
 };
 
 /// The client's address, as Envoy has worked it out from what it trusts.
@@ -92,6 +93,9 @@ pub(super) fn chain(
         http.forward_client_cert = false;
         http.clear_paths_only = clear_paths_only;
         http.filters.splice(0..0, filters::of_listener());
+        // After the log-in, so that strangers start nothing.
+        let hold = holds::of_listener();
+        guards.push((hold.name.to_owned(), hold));
         http.public = Some(PublicHttp {
             trusted_hops: address.hops(),
             http3: false,

@@ -117,7 +117,7 @@ fn of_rule(
         let to = first.and_then(|first| backends.destination(builder.destinations, &first.destination));
         let mut routes = routes::of_policy(builder, to.as_ref(), &route);
         for route in &mut routes {
-            route.filters = filters::of_rule(conf);
+            route.filters.extend(filters::of_rule(conf));
             match &mut route.action {
                 Action::Forward(forward) => forward.timeout = conf.request_timeout.map(|timeout| timeout.0).or(forward.timeout),
                 Action::Redirect(redirect) => redirect.port = redirect_port(redirect, listener),

@@ -28,6 +28,7 @@ pub(super) mod failover;
 mod fault_injection;
 mod global_rate_limit;
 pub mod health_check;
+pub(super) mod holds;
 pub mod http_route;
 pub(super) mod jwt;
 pub mod load_balancing;

@@ -1,0 +1,94 @@
+//! Scale from zero: a route to a service without a ready Pod holds its requests, and asks the control plane to start one
+//! ([`ursa_zone_cp::scale_from_zero`]).
+//! Invariant: a service that stops or starts changes only routes, so no connection closes. While it runs, nobody is asked.
+//! Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::core::v3::{ApiVersion, GrpcService},
+            extensions::filters::http::ext_authz::v3::{
+                CheckSettings, ExtAuthz, ExtAuthzPerRoute, ext_authz::Services, ext_authz_per_route::Override,
+            },
+            r#type::matcher::v3::ListStringMatcher,
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+use ursa_model::kind::mesh_service::ServiceState;
+use ursa_policy::Destination;
+use ursa_zone_world::services::scaled_deployment;
+use ursa_zone_xds::holds::{Hold, LONGEST};
+
+use super::{http_route::RouteBackend, trace::grpc};
+use crate::{
+    Builder,
+    encode::{boolean, duration, text},
+    plan::{Extension, TextMatch},
+};
+
+/// Not Envoy's usual name, which a MeshProxyPatch may use for real authorization.
+const FILTER: &str = "ursa.scale_from_zero";
+/// The control plane answers before Envoy gives up.
+const PATIENCE: Duration = LONGEST.saturating_add(Duration::from_secs(5));
+
+/// Whether requests to it are held while it has no ready Pod.
+pub(crate) fn applies_to(destination: &Destination) -> bool {
+    destination
+        .members()
+        .iter()
+        .any(|service| scaled_deployment(&service.resource).is_some())
+}
+
+/// It is switched off until a route configures it.
+pub(crate) fn of_listener() -> Extension {
+    Extension::new(FILTER, (), |()| {
+        pack_any(ExtAuthz {
+            transport_api_version: ApiVersion::V3.into(),
+            services: Some(Services::GrpcService(GrpcService {
+                timeout: Some(duration(PATIENCE)),
+                ..grpc("system_ads")
+            })),
+            // Without the control plane, the request goes on at once.
+            failure_mode_allow: true,
+            // Without a list, the control plane would get all headers, with their tokens and cookies.
+            allowed_headers: Some(ListStringMatcher {
+                patterns: vec![text(&TextMatch::Exact(":method".into()))],
+            }),
+            charge_cluster_response_stats: Some(boolean(false)),
+            stat_prefix: "scale_from_zero".into(),
+            ..ExtAuthz::default()
+        })
+    })
+}
+
+/// `None`: no backend has to be started. A multi-zone service that runs anywhere needs no start.
+pub(crate) fn of_route(builder: &Builder<'_>, backends: &[RouteBackend]) -> Option<Extension> {
+    let services: BTreeSet<&str> = backends
+        .iter()
+        .filter_map(|backend| Some(builder.destinations.port(&backend.destination)?.destination.members()))
+        .filter(|members| members.iter().all(|service| service.spec.state == ServiceState::Unavailable))
+        .flatten()
+        .filter(|service| scaled_deployment(&service.resource).is_some())
+        .map(|service| service.resource.name())
+        .collect();
+    (!services.is_empty()).then(|| {
+        let hold = Hold {
+            mesh: builder.mesh.mesh.to_string(),
+            services: services.into_iter().map(str::to_owned).collect(),
+        };
+        Extension::new(FILTER, hold, per_route)
+    })
+}
+
+fn per_route(hold: &Hold) -> Any {
+    pack_any(ExtAuthzPerRoute {
+        r#override: Some(Override::CheckSettings(CheckSettings {
+            context_extensions: hold.context(),
+            ..CheckSettings::default()
+        })),
+    })
+}

@@ -1,0 +1,155 @@
+//! Scale from zero, without a cluster: which routes hold requests, and when the control plane lets them go on.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::future::join_all;
+use serde_json::json;
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
+use ursa_model::{Kind, labels as label};
+use ursa_runtime::tasks::Tasks;
+use ursa_state::events::{Reason, Recorder, Report};
+use ursa_zone_cp::{connections::Connections, scale_from_zero::Starter};
+use ursa_zone_envoy::{Encoder, build_tracked, snapshot::XdsType};
+use ursa_zone_world::{proxy::ProxyId, world::World};
+use ursa_zone_xds::holds::{Hold, LONGEST};
+
+use crate::{
+    demo::{changed, demo},
+    support::{MESH, Zone, labels},
+};
+
+/// The Service `web` of the namespace `shop`, with this value of the label.
+fn put_web(zone: &mut Zone, state: &str, deployment: &str) {
+    let labels = labels([
+        (label::DISPLAY_NAME, "web"),
+        (label::MESH, MESH),
+        (label::ORIGIN, "zone"),
+        (label::ZONE, "east"),
+        (label::K8S_NAMESPACE, "shop"),
+        (label::MANAGED_BY, label::OF_CLUSTER),
+        ("ursa.io/scale-from-zero", deployment),
+    ]);
+    let spec = json!({"state": state, "selector": {"dataplaneLabels": {"matchLabels": {"app": "web"}}}, "ports": [{"port": 80, "appProtocol": "http"}]});
+    zone.put(Kind::MeshService, "web.shop", labels, spec);
+}
+
+fn zone_with_web(state: &str, deployment: &str) -> Zone {
+    let (mut zone, _) = demo();
+    let web = json!({"kind": "MeshService", "labels": {label::DISPLAY_NAME: "web", label::K8S_NAMESPACE: "shop"}, "port": 80});
+    let networking = json!({"address": "10.0.0.8", "inbound": [{"port": 8080}], "outbound": [{"port": 20001, "backendRef": web}]});
+    zone.put_dataplane("caller-1", "caller", networking);
+    zone.issue("caller-1", "caller");
+    put_web(&mut zone, state, deployment);
+    zone
+}
+
+#[test]
+fn only_the_route_to_a_labelled_service_without_pods_holds_requests() {
+    let holds = |state, deployment| format!("{:?}", zone_with_web(state, deployment).plan("caller-1").routes).contains("web.shop");
+    assert!(holds("Unavailable", "web"));
+    assert!(!holds("Available", "web") && !holds("Unavailable", ""));
+}
+
+#[test]
+fn a_service_that_stops_changes_no_listener() {
+    let (mut zone, encoder) = (zone_with_web("Available", "web"), Encoder::default());
+    let before = zone.world();
+    put_web(&mut zone, "Unavailable", "web");
+    let built = |world| build_tracked(world, &ProxyId::new(MESH, "caller-1"), &encoder).unwrap();
+    let after = zone.next_world(&before);
+    let (old, reads) = built(&before);
+    assert!(reads.is_concerned(&after.changes[MESH]));
+    let kinds: Vec<_> = changed(&old, &built(&after).0).into_iter().map(|(kind, _)| kind).collect();
+    assert_eq!(kinds, [XdsType::Route]);
+}
+
+struct Plane {
+    starter: Starter,
+    worlds: watch::Sender<Arc<World>>,
+    events: mpsc::Receiver<Report>,
+    /// How often the cluster was asked.
+    asked: Arc<AtomicUsize>,
+}
+
+/// `answer` is that of the cluster.
+fn plane(answer: Result<bool, String>) -> Plane {
+    let worlds = watch::Sender::new(Arc::new(zone_with_web("Unavailable", "web-v2").world()));
+    let ((recorder, events), asked) = (Recorder::new(), Arc::new(AtomicUsize::new(0)));
+    let count = asked.clone();
+    let starter = Starter {
+        worlds: worlds.subscribe(),
+        connections: Connections::default(),
+        events: recorder,
+        tasks: Tasks::new(),
+        scale: Arc::new(move |namespace, name| {
+            assert_eq!((namespace, name), ("shop", "web-v2"));
+            count.fetch_add(1, Ordering::Relaxed);
+            Box::pin(std::future::ready(answer.clone()))
+        }),
+        starts: Arc::default(),
+    };
+    Plane {
+        starter,
+        worlds,
+        events,
+        asked,
+    }
+}
+
+/// How long a request for this service is held.
+async fn held(starter: &Starter, service: &str) -> Duration {
+    let began = Instant::now();
+    let hold = Hold {
+        mesh: MESH.into(),
+        services: vec![service.into()],
+    };
+    starter.hold(&hold).await;
+    began.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_requests_cause_one_start_and_go_on_when_the_service_runs() {
+    let mut plane = plane(Ok(true));
+    let start = Duration::from_secs(7);
+    let (times, ()) = tokio::join!(join_all((0..100).map(|_| held(&plane.starter, "web.shop"))), async {
+        assert_eq!(plane.events.recv().await.unwrap().reason, Reason::ScaledFromZero);
+        tokio::time::advance(start).await;
+        plane.worlds.send_replace(Arc::new(zone_with_web("Available", "web-v2").world()));
+    });
+    assert!(times.iter().all(|time| (start..LONGEST).contains(time)), "{times:?}");
+    // A proxy with an old route, and names of other services, start nothing.
+    for service in ["web.shop", "backend", "nothing"] {
+        assert!(held(&plane.starter, service).await < start);
+    }
+    assert_eq!(plane.asked.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_failed_start_requests_fail_at_once_until_the_next_try() {
+    for (answer, first, why) in [
+        (Ok(false), LONGEST, "no Pod was ready"),
+        (Err("refused".into()), Duration::ZERO, "refused"),
+    ] {
+        let mut plane = plane(answer);
+        assert_eq!(held(&plane.starter, "web.shop").await, first);
+        let event = plane.events.recv().await.unwrap();
+        assert!(
+            event.reason == Reason::ScaleFromZeroFailed && event.message.contains(why),
+            "{event:?}"
+        );
+        assert_eq!(held(&plane.starter, "web.shop").await, Duration::ZERO);
+        assert_eq!(plane.asked.load(Ordering::Relaxed), 1);
+        tokio::time::sleep(LONGEST).await;
+        assert_eq!(held(&plane.starter, "web.shop").await, first);
+        assert_eq!(plane.asked.load(Ordering::Relaxed), 2);
+    }
+}
