@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/kubernetes.md that make a mesh of an empty cluster, as they stand there, and checks that its applications call each other.
-# Then it runs those of docs/gateway-api.md.
+# Then it runs those of docs/scale-to-zero.md and docs/gateway-api.md.
 #
 #   check-docs.sh [OUT]
 #
@@ -58,22 +58,40 @@ run_page() {
   answers || tail -n 20 "$out/docs.out"
 }
 
+# run_whole_page PAGE: all its commands.
+run_whole_page() {
+  (cd "$here/../.." && sed -n '/^```sh/,/^```/{/^```/!p}' "$1") | sed "s|/tmp/|$out/|g" >"$out/docs.sh"
+  run_page "$1"
+}
+has_replicas() { [ "$(kubectl -n shop get deployment web -o 'jsonpath={.spec.replicas}')" = "$1" ]; }
+
 run_page docs/kubernetes.md
+run_whole_page docs/scale-to-zero.md
+PATIENCE=0 check "  and the Deployment has one replica" has_replicas 1
 kubectl -n shop delete meshtrafficpermission web >/dev/null
 check "  and without the permission there is none" refused
 
 kubectl get crd gateways.gateway.networking.k8s.io >/dev/null 2>&1 || kubectl apply -f "$here/gateway-api.yaml" >/dev/null
 kubectl wait --for condition=Established crd/gateway{,classe}s.gateway.networking.k8s.io >/dev/null
 kubectl label namespace shop pod-security.kubernetes.io/enforce=restricted >/dev/null 2>&1
-(cd "$here/../.." && sed -n '/^```sh/,/^```/{/^```/!p}' docs/gateway-api.md) | sed "s|/tmp/|$out/|g" >"$out/docs.sh"
-run_page docs/gateway-api.md
+run_whole_page docs/gateway-api.md
 may_read_secrets() { kubectl auth can-i list secrets -n "$1" --as "system:serviceaccount:$NAMESPACE:east-zone-cp"; }
 only_in_shop() { may_read_secrets shop && ! may_read_secrets default; }
 no_secret_copies() { [ -z "$(k get secrets -l ursa.io/gateway -o name)" ]; }
 check "  and the control plane reads Secrets only where the chart says" only_in_shop
 check "  and has copied the certificate" test "$(k get secrets -l ursa.io/gateway -o name | wc -l)" = 1
+# Twenty requests at once, without retries.
+all_answered() {
+  local address
+  address=$(kubectl -n shop get gateway edge -o 'jsonpath={.status.addresses[0].value}')
+  [ "$(curl -s --parallel --parallel-immediate --cacert "$out/shop.crt" --connect-to "::$address:" 'https://shop.example.com/?[1-20]' | grep -c hello)" = 20 ]
+}
+kubectl label namespace shop pod-security.kubernetes.io/enforce- >/dev/null
+kubectl -n shop scale deployment web --replicas 0 >/dev/null
+kubectl -n shop wait --for delete pod -l app=web --timeout=2m >/dev/null
+PATIENCE=0 check "the gateway holds requests until a Pod has started" all_answered
 kubectl -n shop delete gateway edge >/dev/null
-check "  which goes with the Gateway" no_secret_copies
+check "the copy of the certificate goes with the Gateway" no_secret_copies
 check "  as does its Deployment" kubectl -n shop wait --for delete deployment/edge-ursa --timeout 5s
 kubectl -n shop delete pod -l ursa.io/gateway --grace-period 1 --wait=false >/dev/null
 result

@@ -16,7 +16,7 @@ use super::topology::{Topology, port};
 use super::{Demo, Options, after, conduct, greet};
 
 /// Pages whose `sh` blocks need machines or clusters: their test beds run these.
-const ELSEWHERE: [&str; 5] = ["install", "vm", "kubernetes", "cni", "gateway-api"];
+const ELSEWHERE: [&str; 6] = ["install", "vm", "kubernetes", "cni", "gateway-api", "scale-to-zero"];
 /// Longest time for the commands of a page.
 const LONGEST: Duration = Duration::from_secs(120);
 /// Ends at the first failure, and names the command.
