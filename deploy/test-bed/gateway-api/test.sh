@@ -44,9 +44,12 @@ done
 node kubectl apply --server-side -f "$(module Dir sigs.k8s.io/gateway-api)/config/crd/standard" >/dev/null
 node kubectl wait --for condition=Established crd --all >/dev/null
 node helm install east "$deploy/charts/ursa-zone" -n ursa-system --create-namespace --wait --set "gateway.namespaces={*}" \
-  --set image.tag=test,dataPlane.image.tag=test,controlPlane.zone=east,controlPlane.replicas=1,ingress.enabled=false >"$out/helm.log"
+  --set image.tag=test,dataPlane.image.tag=test,controlPlane.zone=east,controlPlane.replicas=1,ingress.enabled=false \
+  ${SIDECARS:+--set "dataPlane.containerPatches={small}"} >"$out/helm.log"
 if [ "${SIDECARS:-}" ]; then
-  (source "$deploy/kubernetes/lib.sh" && allow_east && echo --- && identity) | node kubectl -n ursa-system apply -f - >/dev/null
+  # With their usual requests, the sidecars leave no room for the last Gateways on two cores.
+  small='{apiVersion: kuma.io/v1alpha1, kind: ContainerPatch, metadata: {name: small}, spec: {sidecarPatch: [{op: add, path: /resources, value: {}}], initPatch: [{op: add, path: /resources, value: {}}]}}'
+  (source "$deploy/kubernetes/lib.sh" && allow_east && echo --- && identity && printf '%s\n' --- "$small") | node kubectl -n ursa-system apply -f - >/dev/null
   set -- --namespace-labels=kuma.io/sidecar-injection=enabled "$@"
 fi
 
