@@ -24,6 +24,7 @@ use ursa_zone_xds::holds::{Hold, LONGEST};
 
 use crate::{
     demo::{changed, demo},
+    life_support::until,
     support::{MESH, Zone, labels},
 };
 
@@ -148,7 +149,8 @@ async fn after_a_failed_start_requests_fail_at_once_until_the_next_try() {
         );
         assert_eq!(held(&plane.starter, "web.shop").await, Duration::ZERO);
         assert_eq!(plane.asked.load(Ordering::Relaxed), 1);
-        tokio::time::sleep(LONGEST).await;
+        tokio::time::advance(LONGEST).await;
+        until("the failed start is forgotten", async || plane.starter.starts.lock().is_empty()).await;
         assert_eq!(held(&plane.starter, "web.shop").await, first);
         assert_eq!(plane.asked.load(Ordering::Relaxed), 2);
     }
