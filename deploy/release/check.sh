@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the files of a release as a user gets them: it starts every program of the archives, packages and images, those for arm64 under qemu-user.
+# Checks the files of a release as a user gets them: it starts the programs of the archive, the .deb and the images, those for arm64 under qemu-user.
 #
 #   check.sh FILES        `make release` calls it
 #
