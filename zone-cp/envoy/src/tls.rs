@@ -2,7 +2,7 @@
 //! Fail closed: a proxy that an identity selects, but that has no certificate yet, takes nothing in; a destination whose
 //! identities are not known is not spoken to.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use ursa_model::{
     kind::{dataplane::Dataplane, mesh_identity::MeshIdentity},
@@ -64,6 +64,17 @@ impl MeshTls {
             trust: self.trust.into(),
             prefixes: self.prefixes.clone(),
             terms: self.terms.clone(),
+        }
+    }
+
+    /// The calling side.
+    fn upstream(&self, sni: String, sans: Vec<String>) -> UpstreamTls {
+        UpstreamTls {
+            sni,
+            sans,
+            identity: self.identity.clone(),
+            trust: self.trust.into(),
+            terms: self.terms.of_caller(),
         }
     }
 }
@@ -213,6 +224,30 @@ pub(super) fn upstream(security: &Security, mesh: &MeshWorld, to: &Backend<'_>) 
     mutual(own, sans, to)
 }
 
+/// The SPIFFE IDs that a proxy of this zone may show. Empty: it takes no TLS.
+pub(super) fn ids_of(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Vec<String> {
+    let issuing = mesh
+        .identities_of(dataplane)
+        .into_iter()
+        .filter(|identity| match mesh.authority(identity) {
+            Authority::Unwanted => false,
+            // The proxy stays plain until a new identity has its CA.
+            Authority::Missing(_) | Authority::Untrusted(_) => identity::was_ready(&identity.resource),
+            Authority::Ready(_) | Authority::Spire | Authority::Failed(_) => true,
+        });
+    let ids = issuing.filter_map(|chosen| identity::spiffe_id(chosen, &mesh.zone, dataplane).ok());
+    ids.map(|id| id.to_string()).collect()
+}
+
+/// To sidecars of this zone with these IDs, at their own addresses. They need no SNI.
+pub(super) fn to_sidecars(security: &Security, ids: BTreeSet<String>) -> Upstream {
+    match security {
+        Security::None => Upstream::Plain,
+        Security::Broken(reason) => Upstream::Closed(format!("it asks for TLS, and {reason}")),
+        Security::Mutual(own) => Upstream::Tls(own.upstream(String::new(), ids.into_iter().collect())),
+    }
+}
+
 /// SPIFFE ids of this zone's egresses, or why they cannot be called.
 fn own_egresses(egresses: &Egresses) -> Result<Vec<String>, String> {
     if egresses.proxies.is_empty() {
@@ -244,11 +279,5 @@ fn mutual(own: &MeshTls, sans: Vec<String>, to: &Backend<'_>) -> Upstream {
     let Some(sni) = sni(to.destination.resource(), &to.port.section()) else {
         return Upstream::Closed("its name cannot be an SNI".into());
     };
-    Upstream::Tls(UpstreamTls {
-        sni,
-        sans,
-        identity: own.identity.clone(),
-        trust: own.trust.into(),
-        terms: own.terms.of_caller(),
-    })
+    Upstream::Tls(own.upstream(sni, sans))
 }

@@ -4,14 +4,14 @@ use std::{path::Path, sync::Arc};
 
 use serde_json::json;
 use ursa_model::Kind;
-use ursa_zone_envoy::{Encoder, Plan, build_tracked, snapshot::XdsType};
+use ursa_zone_envoy::{Encoder, Plan, build_tracked, plan::cluster::Members, snapshot::XdsType};
 use ursa_zone_world::proxy::ProxyId;
 
 use crate::{
     demo::{changed, demo},
     gateway::{https, rule, to, to_backend},
     https::PublicCa,
-    support::{MESH, Zone},
+    support::{MESH, Zone, spiffe_id},
 };
 
 const CERTIFICATE: &str = "system_gateway_certificate_shop";
@@ -109,4 +109,35 @@ fn ten_times_the_hosts_give_ten_times_the_routes() {
             .sum::<usize>()
     };
     assert_eq!((routes(100), routes(1000)), (201, 2001));
+}
+
+#[test]
+fn a_backend_follows_the_sidecars_of_its_endpoints() {
+    let (mut zone, encoder) = (zone(&PublicCa::new()), Encoder::default());
+    let endpoints = json!([{"address": "10.0.0.20", "port": 80, "dataplane": "db-0"}, {"address": "10.0.0.21", "port": 80}]);
+    let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP"}]);
+    zone.put_gateway(json!({"listeners": listeners, "backends": [{"name": "db", "endpoints": endpoints}]}));
+    let rules = json!([rule("/", json!({"backendRefs": [{"kind": "GatewayBackend", "sectionName": "db"}]}))]);
+    zone.put_policy(Kind::MeshHTTPRoute, "db", json!({"to": [to("http", &[], rules)]}));
+    let called = |zone: &mut Zone| {
+        let (_, cluster) = zone
+            .plan("edge-1")
+            .clusters
+            .into_iter()
+            .find(|(name, _)| name.ends_with("_db"))
+            .unwrap();
+        let Members::Outside(servers) = cluster.members else {
+            panic!("{cluster:?}")
+        };
+        (servers.len(), cluster.tls.map(|tls| tls.sans))
+    };
+    assert_eq!(called(&mut zone), (2, None));
+    zone.put_dataplane("db-0", "db", json!({"address": "10.0.0.20", "inbound": [{"port": 81}]}));
+    assert_eq!(called(&mut zone), (2, None), "the sidecar is not in front of that port");
+
+    let before = zone.world();
+    zone.put_dataplane("db-0", "db", json!({"address": "10.0.0.20", "inbound": [{"port": 80}]}));
+    let (_, reads) = build_tracked(&before, &ProxyId::new(MESH, "edge-1"), &encoder).unwrap();
+    assert!(reads.is_concerned(&zone.next_world(&before).changes[MESH]));
+    assert_eq!(called(&mut zone), (1, Some(vec![spiffe_id("east", "db")])));
 }

@@ -204,6 +204,30 @@ async fn no_client_writes_its_own_address_and_each_has_a_limit_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_endpoint_with_a_sidecar_is_called_with_mutual_tls() {
+    let Some(binary) = binary() else { return };
+    let mut it = Edge::start(&binary).await;
+    let endpoint = json!({"address": it.a.backend_east, "port": it.a.backend_inbound, "dataplane": "backend-1"});
+    it.zone
+        .put_gateway(json!({"listeners": [http(it.ports[0])], "backends": [{"name": "pods", "endpoints": [endpoint]}]}));
+    let rules = json!([rule(
+        "/",
+        json!({"backendRefs": [{"kind": "GatewayBackend", "sectionName": "pods"}]})
+    )]);
+    it.zone
+        .put_policy(Kind::MeshHTTPRoute, "all", json!({"to": [to("http", &[], rules)]}));
+    assert_eq!(it.push().await, NO_WARNINGS);
+    let answer = wait_answer("the sidecar", &it.at(it.ports[0]), "/", &[], |answer| answer.status == 200).await;
+    assert!(
+        answer.json()["headers"]["x-forwarded-client-cert"]
+            .as_str()
+            .unwrap()
+            .ends_with("/workload/edge")
+    );
+    assert_eq!(it.complaints().await, NO_WARNINGS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routes_limit_bodies_answer_browsers_and_reach_servers_without_sidecars() {
     let Some(binary) = binary() else { return };
     let mut it = Edge::start(&binary).await;

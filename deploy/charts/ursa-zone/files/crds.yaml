@@ -5142,6 +5142,8 @@ spec:
                         properties:
                           address:
                             type: string
+                          dataplane:
+                            type: string
                           port:
                             type: integer
                         type: object

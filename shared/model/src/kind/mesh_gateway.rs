@@ -11,7 +11,11 @@ use super::{
     Kind, Spec,
     common::{SecureDataSource, TargetKind, TargetRef, validate_len, validate_port, validate_target_ref},
 };
-use crate::{hostname, labels, name::is_address, name::is_dns1123_subdomain, validate::Violations};
+use crate::{
+    hostname, labels,
+    name::{check_stored_name, is_address, is_dns1123_subdomain},
+    validate::Violations,
+};
 
 /// Twice the Gateway API's limit.
 pub const MAX_LISTENERS: usize = 128;
@@ -91,7 +95,7 @@ pub struct Tls {
     pub certificates: Vec<SecureDataSource>,
 }
 
-/// Servers without a sidecar, which the gateway calls directly and without TLS. A route names one by `kind: GatewayBackend` and `sectionName`.
+/// Servers that are no service of the mesh. The gateway calls them directly. A route names one by `kind: GatewayBackend` and `sectionName`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayBackend {
     pub name: String,
@@ -107,6 +111,9 @@ pub struct Endpoint {
     /// IP address or DNS name.
     pub address: String,
     pub port: u32,
+    /// The Dataplane of the server's sidecar. If it has an identity and an inbound at this port, the gateway calls it with mutual TLS.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub dataplane: String,
 }
 
 impl MeshGateway {
@@ -206,6 +213,9 @@ impl GatewayBackend {
         validate_len(&format!("{at}.endpoints"), &self.endpoints, MAX_BACKENDS, out);
         for (i, endpoint) in self.endpoints.iter().enumerate() {
             validate_port(&format!("{at}.endpoints[{i}].port"), endpoint.port, out);
+            if !endpoint.dataplane.is_empty() && check_stored_name(&endpoint.dataplane).is_err() {
+                out.add(format!("{at}.endpoints[{i}].dataplane"), "must be the name of a Dataplane");
+            }
             if !is_address(&endpoint.address) || endpoint.address.parse::<IpAddr>().is_ok_and(|ip| ip.is_multicast()) {
                 out.add(
                     format!("{at}.endpoints[{i}].address"),

@@ -1,6 +1,9 @@
-//! Clusters of a gateway: services of the mesh, as a sidecar has them, and the MeshGateway's own backends, which have no sidecar.
+//! Clusters of a gateway: services of the mesh, as a sidecar has them, and the MeshGateway's own backends, which it calls at their addresses.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde_json::Value;
 use ursa_model::{
@@ -8,12 +11,13 @@ use ursa_model::{
     kind::{
         common::TargetKind,
         mesh_external_service::{Endpoint, Match, MeshExternalService},
-        mesh_gateway::{GatewayBackend, MeshGateway},
+        mesh_gateway::{self, GatewayBackend, MeshGateway},
         mesh_http_route::{BackendRef, UNRESOLVED},
     },
     labels,
 };
 use ursa_policy::{Backend, Destination, Destinations, Parsed, resolve_backend};
+use ursa_zone_world::changes::Topic;
 
 use crate::{
     Builder, CONNECT_TIMEOUT,
@@ -21,10 +25,11 @@ use crate::{
     outbound, outside,
     plan::{
         Cluster,
-        cluster::{HttpVersion, Members},
+        cluster::{HttpVersion, Members, UpstreamTls},
         listener::{FilterChain, Handler, TcpProxy},
     },
     policy,
+    tls::{self, Upstream},
 };
 
 pub(super) struct Backends<'a> {
@@ -95,7 +100,9 @@ impl<'a> Backends<'a> {
         if self.built.contains_key(&kri) {
             return Some(kri);
         }
-        let service = Arc::new(as_external(&builder.mesh.mesh, self.own.get(name)?)?);
+        let backend = *self.own.get(name)?;
+        let (endpoints, tls) = callable(builder, backend);
+        let service = Arc::new(as_external(&builder.mesh.mesh, backend.http2, &endpoints)?);
         let destination = Destinations::default().with_external([service.clone()]).iter().next()?.clone();
         let name = kri.to_string();
         let mut way = policy::Inbound {
@@ -109,9 +116,39 @@ impl<'a> Backends<'a> {
             at_gateway: true,
         };
         policy::outside(builder.matched, &only_port(&destination)?, &mut way);
-        builder.plan.clusters.insert(name, way.cluster);
+        builder.plan.clusters.insert(name, Cluster { tls, ..way.cluster });
         self.built.insert(kri.clone(), destination);
         Some(kri)
+    }
+}
+
+/// The endpoints that the gateway calls, and its TLS towards them. If some have a sidecar that takes TLS, it calls only these.
+fn callable<'a>(builder: &mut Builder<'_>, backend: &'a GatewayBackend) -> (Vec<&'a mesh_gateway::Endpoint>, Option<UpstreamTls>) {
+    let (mut secured, mut all_ids) = (Vec::new(), BTreeSet::new());
+    for endpoint in backend.endpoints.iter().filter(|endpoint| !endpoint.dataplane.is_empty()) {
+        builder.reads.add(&Topic::Dataplane(endpoint.dataplane.as_str().into()));
+        let dataplane = builder.mesh.dataplanes.get(endpoint.dataplane.as_str());
+        let sidecar = dataplane.filter(|found| found.spec.networking.inbound.iter().any(|inbound| inbound.port == endpoint.port));
+        let ids = sidecar.map(|sidecar| tls::ids_of(builder.mesh, sidecar)).unwrap_or_default();
+        if !ids.is_empty() {
+            secured.push(endpoint);
+            all_ids.extend(ids);
+        }
+    }
+    let upstream = if secured.is_empty() {
+        Upstream::Plain
+    } else {
+        tls::to_sidecars(&builder.security, all_ids)
+    };
+    match upstream {
+        Upstream::Plain => (backend.endpoints.iter().collect(), None),
+        Upstream::Tls(tls) => (secured, Some(tls)),
+        Upstream::Closed(reason) => {
+            builder
+                .plan
+                .warn(format!("the backend {} has no endpoints: {reason}", backend.name));
+            (Vec::new(), None)
+        }
     }
 }
 
@@ -120,9 +157,9 @@ fn only_port(destination: &Destination) -> Option<Backend<'_>> {
 }
 
 /// An external service that no policy names, so only what policies say of the whole mesh applies to it.
-fn as_external(mesh: &str, backend: &GatewayBackend) -> Option<Parsed<MeshExternalService>> {
+fn as_external(mesh: &str, http2: bool, endpoints: &[&mesh_gateway::Endpoint]) -> Option<Parsed<MeshExternalService>> {
     let key = ResourceKey::new(Kind::MeshExternalService, mesh, "gateway.backend").ok()?;
-    let endpoints = backend.endpoints.iter().map(|endpoint| Endpoint {
+    let endpoints = endpoints.iter().map(|endpoint| Endpoint {
         address: endpoint.address.clone(),
         port: endpoint.port,
         priority: None,
@@ -131,7 +168,7 @@ fn as_external(mesh: &str, backend: &GatewayBackend) -> Option<Parsed<MeshExtern
         resource: Arc::new(Resource::unstored(key, BTreeMap::new(), Value::Null)),
         spec: MeshExternalService {
             matching: Match {
-                protocol: if backend.http2 { "http2" } else { "http" }.into(),
+                protocol: if http2 { "http2" } else { "http" }.into(),
                 ..Match::default()
             },
             endpoints: endpoints.collect(),

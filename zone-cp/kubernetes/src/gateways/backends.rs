@@ -1,5 +1,5 @@
-//! Where the backends of a Gateway's routes are. A Service whose Pods have sidecars is called through the mesh. Any other is called directly: at its
-//! cluster IP, or at its endpoints if it is headless.
+//! Where the backends of a Gateway's routes are. A Service that is one MeshService is called through the mesh. Any other is called directly: at its
+//! endpoints if it is headless or if it has no selector and its endpoints are Pods, otherwise at its cluster IP.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use ursa_model::{
     hash::hashed,
     kind::mesh_gateway::{Endpoint, GatewayBackend},
+    name::check_stored_name,
 };
 
 use super::{
@@ -53,14 +54,24 @@ impl<'a> Slices<'a> {
                 continue;
             };
             let ready = items(&slice.data["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] != false);
-            let addresses = ready.filter_map(|endpoint| endpoint["addresses"][0].as_str());
-            found.extend(addresses.map(|address| Endpoint {
-                address: address.to_owned(),
-                port,
+            found.extend(ready.filter_map(|endpoint| {
+                Some(Endpoint {
+                    address: endpoint["addresses"][0].as_str()?.to_owned(),
+                    port,
+                    dataplane: dataplane_of(&endpoint["targetRef"], &key.0).unwrap_or_default(),
+                })
             }));
         }
         found.into_iter().collect()
     }
+}
+
+/// The name that the Dataplane of an endpoint's Pod has, if the Pod has a sidecar. Only Pods of the Service's namespace count: otherwise whoever may
+/// write an EndpointSlice could use the gateway's identity in other namespaces, without a ReferenceGrant (CVE-2021-25740).
+fn dataplane_of(target: &Value, namespace: &str) -> Option<String> {
+    let is_own_pod = target["kind"] == "Pod" && target["namespace"].as_str().is_none_or(|other| other == namespace);
+    let name = format!("{}.{namespace}", target["name"].as_str().filter(|_| is_own_pod)?);
+    check_stored_name(&name).is_ok().then_some(name)
 }
 
 /// Finds the backends of one route.
@@ -116,13 +127,17 @@ impl Backends<'_> {
         let mut ports = spec["ports"].as_array().into_iter().flatten();
         let port = ports.find(|port| port["port"] == number && port["protocol"].as_str().unwrap_or("TCP") == "TCP");
         let port = port.ok_or("has no such port of TCP")?;
+        let listed = self.context.slices.endpoints(service, port);
+        let has_selector = spec["selector"].as_object().is_some_and(|selector| !selector.is_empty());
         let endpoints = match spec["clusterIP"].as_str().unwrap_or_default() {
             // It could lead into any namespace, or to the proxy itself (CVE-2021-25740).
             "" => return Err("is of type ExternalName, which is not supported"),
-            "None" => self.context.slices.endpoints(service, port),
+            "None" => listed,
+            _ if !has_selector && listed.iter().any(|endpoint| !endpoint.dataplane.is_empty()) => listed,
             address => vec![Endpoint {
                 address: address.to_owned(),
                 port: number,
+                dataplane: String::new(),
             }],
         };
         let protocol = port["appProtocol"].as_str().unwrap_or_default().to_ascii_lowercase();

@@ -21,7 +21,7 @@ use crate::{
     watch::{Told, Watch},
 };
 
-/// Only headless Services need their EndpointSlices. These are the two sets that can have such slices; the slices of all other Services change with
+/// Only Services that are headless or have no selector need their EndpointSlices. These are the two sets that can have such slices; the slices of all other Services change with
 /// every Pod.
 const SLICES: [&str; 2] = [
     "service.kubernetes.io/headless",

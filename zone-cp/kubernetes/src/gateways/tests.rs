@@ -263,3 +263,32 @@ fn every_gateway_has_a_name_that_a_service_can_have() {
         );
     }
 }
+
+#[test]
+fn endpoints_name_the_dataplanes_of_pods_in_their_own_namespace() {
+    let endpoints = |cluster_ip: &str, targets: [Value; 2]| {
+        let mut cluster = Cluster::new();
+        cluster.put_gateway(json!({}), http());
+        let service = json!({"spec": {"clusterIP": cluster_ip, "ports": [{"port": 80}]}});
+        cluster.put(Type::Service, "shop", "db", service);
+        let listed = ["10.1.0.1", "10.1.0.2"].into_iter().zip(targets);
+        let listed: Value = listed.map(|(ip, target)| json!({"addresses": [ip], "targetRef": target})).collect();
+        let metadata = json!({"labels": {"kubernetes.io/service-name": "db"}});
+        let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": 8080}], "endpoints": listed});
+        cluster.put(Type::EndpointSlice, "shop", "db-1", slice);
+        cluster.put(Type::HttpRoute, "shop", "to-db", route("db"));
+        cluster.reconcile();
+        cluster.stored(Kind::MeshGateway)[0]["backends"][0]["endpoints"].clone()
+    };
+    let pod = |namespace| json!({"kind": "Pod", "name": "db-0", "namespace": namespace});
+    for cluster_ip in ["None", "10.96.0.7"] {
+        assert_eq!(
+            endpoints(cluster_ip, [pod("shop"), pod("bank")]),
+            json!([{"address": "10.1.0.1", "port": 8080, "dataplane": "db-0.shop"}, {"address": "10.1.0.2", "port": 8080}])
+        );
+    }
+    assert_eq!(
+        endpoints("10.96.0.7", [pod("bank"), Value::Null]),
+        json!([{"address": "10.96.0.7", "port": 80}])
+    );
+}
