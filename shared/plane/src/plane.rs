@@ -8,7 +8,11 @@ use tokio::sync::watch;
 use ursa_model::{Kind, Resource, ResourceKey, ZoneName};
 use ursa_rest::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, Unavailable};
 use ursa_runtime::{CancellationToken, Tasks};
-use ursa_state::{Applied, Catalog, Changeset, Observed, ObservedView, Revision, Role, View, observed::Holder, question::Respondent};
+use ursa_state::{
+    Applied, Catalog, Changeset, Observed, ObservedView, Revision, Role, View,
+    observed::{Holder, Shown},
+    question::Respondent,
+};
 use ursa_store::{Error, Store};
 use ursa_sync::{Sink, SinkError, Source};
 
@@ -34,7 +38,7 @@ pub struct Plane {
     copies: Arc<OnceLock<Box<dyn Copies>>>,
     respondent: Arc<OnceLock<Arc<dyn Respondent>>>,
     /// The newest view of the observed tier, as readers see it.
-    shown: Arc<Mutex<ObservedView>>,
+    shown: Arc<Mutex<Shown>>,
     shown_changes: Arc<watch::Sender<ObservedView>>,
 }
 
@@ -85,11 +89,7 @@ impl Plane {
     /// The observed tier as readers see it: zones without a holder are shown as offline. Computed once per change.
     fn shown(&self) -> ObservedView {
         let newest = self.observed.view();
-        let mut shown = self.shown.lock();
-        if shown.sequence() < newest.sequence() {
-            *shown = newest.shown();
-        }
-        shown.clone()
+        self.shown.lock().of(&newest)
     }
 
     /// Notifies those who wait for changes of the shown view, until cancelled.

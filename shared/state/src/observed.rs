@@ -25,7 +25,7 @@ mod subscriptions;
 
 pub use copy::{Copy, CopyAt, Fence, Holder, Merged, Update};
 pub use follower::Follower;
-pub use offline::OBSERVED_AS_OF;
+pub use offline::{OBSERVED_AS_OF, Shown};
 pub use subscriptions::{Subscription, subscriptions};
 
 /// Batches whose keys are remembered for the nodes that follow. One that is further behind gets full copies.

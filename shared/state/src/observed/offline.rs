@@ -1,7 +1,7 @@
 //! How a zone is shown that no node serves at present: as offline, with what was last observed of it and the time of that. Only the view for readers
 //! is changed; stored content, streams and copies stay as they are.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use serde_json::Value;
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
@@ -12,21 +12,60 @@ use super::{Copy, Holder, ObservedView, Zone, subscriptions};
 /// label may hold.
 pub const OBSERVED_AS_OF: &str = "ursa.io/observed-as-of";
 
-impl ObservedView {
-    /// As readers should see it: zones without a live stream at a live node are offline, and with them their proxies.
-    pub fn shown(&self) -> Self {
-        let offline: Vec<(&Zone, Timestamp)> = self
-            .copies
-            .iter()
-            .filter_map(|(zone, copy)| Some((zone, self.offline_since(zone, copy)?)))
-            .collect();
-        let mut shown = self.clone();
-        for (zone, since) in offline {
-            for resource in self.of_zone(zone) {
-                shown.objects.insert_mut(resource.key.clone(), Arc::new(as_of(resource, since)));
+/// Makes views as readers should see them: zones without a live stream at a live node are offline, and with them their proxies. It looks again only at
+/// zones whose [`Copy`] changed, which it does with every resource of the zone.
+#[derive(Debug, Default)]
+pub struct Shown {
+    view: ObservedView,
+    /// Sorted by zone.
+    zones: Vec<ShownZone>,
+}
+
+#[derive(Debug)]
+struct ShownZone {
+    zone: Zone,
+    copy: Copy,
+    /// Its resources as they are stored, and as they are shown. Empty while it is online.
+    replaced: Vec<(Arc<Resource>, Arc<Resource>)>,
+}
+
+impl Shown {
+    /// The view for readers: of `newest`, or of a newer one that came before.
+    pub fn of(&mut self, newest: &ObservedView) -> ObservedView {
+        if self.view.sequence >= newest.sequence {
+            return self.view.clone();
+        }
+        let mut known = mem::take(&mut self.zones).into_iter().peekable();
+        self.zones.reserve(newest.copies.size());
+        for (zone, copy) in &newest.copies {
+            // Zones that are gone. The same zone has the same text in memory, so most need no comparison.
+            while known.next_if(|old| !Arc::ptr_eq(&old.zone, zone) && old.zone < *zone).is_some() {}
+            let same = known.next_if(|old| old.zone == *zone).filter(|old| old.copy == *copy);
+            self.zones.push(same.unwrap_or_else(|| newest.shown_zone(zone, copy)));
+        }
+        self.view = newest.clone();
+        for (stored, shown) in self.zones.iter().flat_map(|zone| &zone.replaced) {
+            // Another zone may have taken the key.
+            if newest.get(&stored.key).is_some_and(|now| Arc::ptr_eq(now, stored)) {
+                self.view.objects.insert_mut(shown.key.clone(), shown.clone());
             }
         }
-        shown
+        self.view.clone()
+    }
+}
+
+impl ObservedView {
+    fn shown_zone(&self, zone: &Zone, copy: &Copy) -> ShownZone {
+        let replace = |since| {
+            self.of_zone(zone)
+                .map(|stored| (stored.clone(), Arc::new(as_of(stored, since))))
+                .collect()
+        };
+        ShownZone {
+            zone: zone.clone(),
+            copy: *copy,
+            replaced: self.offline_since(zone, copy).map(replace).unwrap_or_default(),
+        }
     }
 
     /// When the zone was last seen; `None` while it is.

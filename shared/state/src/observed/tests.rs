@@ -263,10 +263,11 @@ fn a_zone_that_nobody_sees_is_shown_offline_with_its_proxies() {
         };
         [of(Kind::ZoneInsight), of(Kind::DataplaneInsight)]
     };
-    assert_eq!(ends(&two.view().shown()), [None, None]);
+    let (mut shown_at_one, mut shown_at_two) = (Shown::default(), Shown::default());
+    assert_eq!(ends(&shown_at_two.of(&two.view())), [None, None]);
     let heard = Timestamp::parse_rfc3339("2026-01-31T12:34:56Z").unwrap();
     two.lost(1, heard);
-    let shown = two.view().shown();
+    let shown = shown_at_two.of(&two.view());
     assert_eq!(
         ends(&shown),
         [Some(json!("2026-01-31T12:34:56Z")), Some(json!("2026-01-31T12:34:56Z"))]
@@ -274,13 +275,13 @@ fn a_zone_that_nobody_sees_is_shown_offline_with_its_proxies() {
     let dataplane = shown.list(Kind::Dataplane).next().unwrap();
     assert_eq!(dataplane.label(OBSERVED_AS_OF), Some("20260131T123456Z"));
     assert_eq!(ends(&two.view()), [None, None], "what is stored stays");
-    assert_eq!(ends(&one.view().shown()), [None, None], "its node sees it");
+    assert_eq!(ends(&shown_at_one.of(&one.view())), [None, None], "its node sees it");
 
     let closed =
         json!({ "subscriptions": [{ "id": "1", "connectTime": "2026-01-31T12:00:00Z", "disconnectTime": "2026-01-31T13:00:00Z" }] });
     one.apply(Timestamp(2), [insight("east", closed)]);
     assert_eq!(
-        ends(&one.view().shown())[1],
+        ends(&shown_at_one.of(&one.view()))[1],
         Some(json!("2026-01-31T13:00:00Z")),
         "the zone itself went"
     );
@@ -523,4 +524,29 @@ proptest! {
         }
         prop_assert_eq!(led, content(&newer));
     }
+}
+
+#[test]
+fn a_change_in_one_zone_leaves_what_is_shown_of_the_others() {
+    let (one, claims) = node(1);
+    let stream = |end: Option<&str>| json!({"subscriptions": [{"connectTime": "2030-01-01T00:00:00Z", "disconnectTime": end}]});
+    let ended = Some("2030-01-02T00:00:00Z");
+    for (zone, end) in [("a", None), ("b", ended), ("c", None)] {
+        claims.claim(zone, 1);
+        one.apply(Timestamp(1), [insight(zone, stream(end)), put(zone, "web", 1)]);
+    }
+    let mut shown = Shown::default();
+    let mut proxies = || -> Vec<Arc<Resource>> { shown.of(&one.view()).list(Kind::Dataplane).cloned().collect() };
+    let offline = |all: &[Arc<Resource>]| -> Vec<bool> { all.iter().map(|proxy| proxy.label(OBSERVED_AS_OF).is_some()).collect() };
+    let before = proxies();
+    assert_eq!(offline(&before), [false, true, false]);
+
+    one.forget(|zone| zone == "a");
+    one.apply(Timestamp(2), [insight("c", stream(ended))]);
+    let after = proxies();
+    assert_eq!(offline(&after), [true, true]);
+    assert!(Arc::ptr_eq(&before[1], &after[0]), "zone b is not worked out again");
+
+    one.apply(Timestamp(3), [insight("b", stream(None))]);
+    assert_eq!(offline(&proxies()), [false, true]);
 }
