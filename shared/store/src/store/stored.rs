@@ -14,8 +14,8 @@ use crate::raft::{Confirmed, Entry, Machine};
 use crate::seal::Keys;
 use crate::snapshot::Snapshots;
 
-/// Most bytes of the newest entries that a group of one keeps in memory, where they take several times as much: it has no followers that ask for them.
-const CACHE_ALONE: usize = 4 << 20;
+/// Most bytes of the newest entries that a group of one keeps in memory, where they take ten times as much: it has no followers that ask for them.
+const CACHE_ALONE: usize = 1 << 20;
 
 /// The opened parts of the folder.
 pub(crate) struct Stored {
