@@ -11,6 +11,7 @@ pub mod envoy;
 pub mod hash;
 pub mod header_format;
 pub mod hostname;
+pub mod json;
 pub mod json_patches;
 pub mod kind;
 pub mod kri;
@@ -29,6 +30,7 @@ pub mod url;
 pub mod validate;
 pub mod wire;
 
+pub use json::Json;
 pub use kind::{Kind, Scope, Spec};
 pub use kri::Kri;
 pub use labels::{Labels, Origin};

@@ -8,6 +8,7 @@ use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::{
+    json::Json,
     kind::{Kind, Scope, Spec},
     labels::{self, Labels, Origin},
     name::{self, InvalidName},
@@ -165,7 +166,7 @@ pub struct Resource {
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
     /// Canonical JSON of the kind's spec, always an object.
-    pub spec: Value,
+    pub spec: Json,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<Value>,
     /// Deleted together with this resource.
@@ -187,7 +188,7 @@ impl Resource {
         Self {
             key,
             labels,
-            spec,
+            spec: spec.into(),
             status: None,
             owner: None,
             created: Timestamp::default(),
@@ -245,7 +246,7 @@ impl Resource {
 
     /// The typed spec. An error means that what is stored is not of the kind's schema: a bug or a damaged store.
     pub fn spec<T: Spec>(&self) -> Result<T, serde_json::Error> {
-        read::stored(&self.spec)
+        read::stored(&self.spec.value())
     }
 
     /// The typed status, the default one where there is none.

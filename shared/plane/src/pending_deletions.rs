@@ -230,7 +230,7 @@ impl PendingDeletions {
             let put = Put {
                 key: zone.key.clone(),
                 labels,
-                spec: zone.spec.clone(),
+                spec: zone.spec.to_value(),
                 status: None,
                 owner: None,
                 expect: Expect::Version(zone.version),

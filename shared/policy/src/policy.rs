@@ -45,7 +45,7 @@ impl Policy {
     /// # Errors
     /// What is stored is not of the kind's schema.
     pub fn parse(resource: Arc<Resource>) -> Result<Self, serde_json::Error> {
-        let spec = &resource.spec;
+        let spec = &*resource.spec.value();
         (resource.kind().descriptor().readable)(spec)?;
         let items = |list: &str| spec.get(list).and_then(Value::as_array).into_iter().flatten();
         let target = spec.get("targetRef").map(Option::<TargetRef>::deserialize).transpose()?.flatten();

@@ -287,7 +287,7 @@ impl Call {
             (None, Some(_)) => Access::Create,
             (Some(_), Some(_)) => Access::Update,
         };
-        let specs: Vec<&Value> = existing.map(|existing| &existing.spec).into_iter().chain(spec).collect();
+        let specs: Vec<&Value> = existing.map(|existing| &*existing.spec).into_iter().chain(spec).collect();
         self.require(&[Action::on(access, key, &specs)], of_kind(key.kind()))
     }
 

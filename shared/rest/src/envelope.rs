@@ -64,7 +64,7 @@ impl Serialize for Envelope<'_> {
         meta(&mut map, descriptor.name, resource, false)?;
         match descriptor.encoding {
             Encoding::Proto(_) => {
-                for (key, value) in resource.spec.as_object().into_iter().flatten() {
+                for (key, value) in resource.spec.value().as_object().into_iter().flatten() {
                     map.serialize_entry(key, value)?;
                 }
             }
@@ -228,9 +228,11 @@ mod tests {
             insight: None,
         })
         .unwrap();
+        serde_json::to_value(Envelope(&dataplane)).unwrap();
+        assert!(!dataplane.spec.has_tree(), "a list of all proxies would keep a tree for each");
         assert_eq!(
             (alone["type"].as_str(), alone["kri"].as_str(), &alone["dataplane"]),
-            (Some("DataplaneOverview"), Some("kri_dp_mesh1___dp_"), &dataplane.spec)
+            (Some("DataplaneOverview"), Some("kri_dp_mesh1___dp_"), &*dataplane.spec)
         );
         assert!(alone.get("dataplaneInsight").is_none() && alone["labels"] == json!({}));
     }

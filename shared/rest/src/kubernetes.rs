@@ -42,7 +42,7 @@ pub(crate) fn object(resource: &Resource, namespace: &str) -> Value {
         object.insert("mesh".into(), resource.mesh().into());
     }
     object.insert("metadata".into(), metadata.into());
-    object.insert("spec".into(), resource.spec.clone());
+    object.insert("spec".into(), resource.spec.to_value());
     object.into()
 }
 

@@ -44,7 +44,7 @@ impl Plan {
         let planned = |change: &Change| Planned {
             key: change.key.clone(),
             labels: change.after.as_ref().map(|after| after.labels.clone()).unwrap_or_default(),
-            spec: change.after.as_ref().map(|after| after.spec.clone()),
+            spec: change.after.as_ref().map(|after| after.spec.to_value()),
         };
         let planned: Vec<Planned> = changes.iter().map(planned).collect();
         // A new mesh gets new keys each time, and a hash of a secret would let people test guesses of it.

@@ -120,7 +120,7 @@ impl Document {
             Encoding::Proto(_) => "",
             Encoding::Json => "spec",
         };
-        document.take_spec(stored.kind(), stored.spec.clone(), at);
+        document.take_spec(stored.kind(), stored.spec.to_value(), at);
         document
     }
 

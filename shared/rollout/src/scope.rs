@@ -23,7 +23,7 @@ use ursa_model::{
     share::Share,
 };
 use ursa_policy::select::has_labels;
-use ursa_state::Catalog;
+use ursa_state::{Catalog, observed::subscriptions};
 use ursa_traffic::{Callee, Caller, Edge};
 
 use crate::Active;
@@ -259,14 +259,12 @@ impl Scope {
         let mut all = Proxies::default();
         for dataplane in &self.proxies {
             let key = ResourceKey::new(Kind::DataplaneInsight, dataplane.mesh(), dataplane.name()).ok();
-            // Two fields are read without parsing: an insight has 5 KiB, and a wave may have 10,000.
             let insight = key.and_then(|key| catalog.get(&key));
-            let Some(stream) = insight.and_then(|insight| insight.spec["subscriptions"].as_array()?.last()) else {
+            let Some(stream) = insight.and_then(|insight| subscriptions(insight).pop()) else {
                 continue;
             };
-            all.connected += u64::from(stream["disconnectTime"].is_null());
-            let rejected = stream["status"]["total"]["responsesRejected"].as_str();
-            if let Some(rejected @ 1..) = rejected.and_then(|text| text.parse::<u64>().ok()) {
+            all.connected += u64::from(stream.disconnect_time.is_none());
+            if let Some(rejected @ 1..) = stream.rejected().and_then(|text| text.parse::<u64>().ok()) {
                 all.rejections = all.rejections.saturating_add(rejected);
                 all.refusing
                     .push(format!("{} in {}", dataplane.display_name(), dataplane.zone().unwrap_or_default()));

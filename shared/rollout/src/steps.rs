@@ -198,7 +198,7 @@ fn owned(resource: &Resource, expect: Expect) -> Put {
     Put {
         key: resource.key.clone(),
         labels: resource.labels.clone(),
-        spec: resource.spec.clone(),
+        spec: resource.spec.to_value(),
         status: None,
         owner: ResourceKey::mesh_itself(resource.mesh()).ok(),
         expect,

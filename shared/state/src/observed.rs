@@ -14,7 +14,7 @@ use std::{cmp::Ordering, fmt, ops::Bound, sync::Arc};
 use rpds::RedBlackTreeMapSync;
 use serde_json::Value;
 use tokio::sync::watch;
-use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp};
+use ursa_model::{Json, Kind, Labels, Resource, ResourceKey, Timestamp};
 
 use crate::change::Change;
 
@@ -121,7 +121,7 @@ impl ObservedView {
                 spec,
                 status,
                 owner,
-            } => self.put(at, key, labels, (spec, status), owner),
+            } => self.put(at, key, labels, (spec.into(), status), owner),
         }
     }
 
@@ -131,7 +131,7 @@ impl ObservedView {
         at: Timestamp,
         key: ResourceKey,
         labels: Labels,
-        (spec, status): (Value, Option<Value>),
+        (spec, status): (Json, Option<Value>),
         owner: Option<ResourceKey>,
     ) -> bool {
         let old = self.objects.get(&key);

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use rpds::RedBlackTreeMapSync;
-use ursa_model::{Resource, ResourceKey, Timestamp};
+use ursa_model::{Json, Resource, ResourceKey, Timestamp};
 
 use crate::{
     change::{Applied, Change, Changeset, Command, Expect, HistoryId, Mode, Op, OpError, OpResult, Put, Revision, RevisionChanges},
@@ -197,9 +197,10 @@ impl State {
             }
         }
         let old = self.view.get(&put.key).cloned();
+        let spec = Json::from(&put.spec);
         let status = put.status.clone().or_else(|| old.as_ref().and_then(|o| o.status.clone()));
         if let Some(old) = &old
-            && old.spec == put.spec
+            && old.spec == spec
             && old.labels == put.labels
             && old.status == status
             && (put.owner.is_none() || old.owner == put.owner)
@@ -219,7 +220,7 @@ impl State {
         let new = Arc::new(Resource {
             key: put.key.clone(),
             labels: put.labels.clone(),
-            spec: put.spec.clone(),
+            spec,
             status,
             owner,
             created: old.as_ref().map_or(at, |o| o.created),

@@ -2,29 +2,21 @@
 //! on every machine and for ever, because `apply` uses it to decide what to pack.
 
 use serde_json::Value;
-use ursa_model::{Labels, Resource, ResourceKey};
-
-/// Length of the value as JSON, escapes aside.
-pub fn json(value: &Value) -> u64 {
-    match value {
-        Value::Null | Value::Bool(true) => 4,
-        Value::Bool(false) => 5,
-        Value::Number(number) => number.to_string().len() as u64,
-        Value::String(text) => text.len() as u64 + 2,
-        Value::Array(items) => items.iter().map(|item| json(item) + 1).sum::<u64>() + 2,
-        Value::Object(fields) => fields.iter().map(|(name, value)| name.len() as u64 + 4 + json(value)).sum::<u64>() + 2,
-    }
-}
+use ursa_model::{Labels, Resource, ResourceKey, json::length};
 
 /// What a resource of these parts counts.
 pub fn parts(key: &ResourceKey, labels: &Labels, spec: &Value, status: Option<&Value>) -> u64 {
+    without_spec(key, labels, status) + length(spec)
+}
+
+fn without_spec(key: &ResourceKey, labels: &Labels, status: Option<&Value>) -> u64 {
     let labels: usize = labels.iter().map(|(name, value)| name.len() + value.len()).sum();
-    (key.mesh().len() + key.name().len() + labels) as u64 + json(spec) + status.map_or(0, json)
+    (key.mesh().len() + key.name().len() + labels) as u64 + status.map_or(0, length)
 }
 
 /// What a resource counts.
 pub fn of(resource: &Resource) -> u64 {
-    parts(&resource.key, &resource.labels, &resource.spec, resource.status.as_ref())
+    without_spec(&resource.key, &resource.labels, resource.status.as_ref()) + resource.spec.length()
 }
 
 #[cfg(test)]
@@ -40,7 +32,7 @@ mod tests {
             json!([]),
             json!({"a": 1, "b": [true, false, null, "text", {"c": -12.5}]}),
         ] {
-            let (counted, real) = (json(&value), value.to_string().len() as u64);
+            let (counted, real) = (length(&value), value.to_string().len() as u64);
             assert!(counted >= real && counted <= real + 8, "{counted} for {value}");
         }
     }

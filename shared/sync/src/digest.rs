@@ -213,7 +213,7 @@ impl Tally {
 
     /// Hash of a resource, if it belongs to the peer.
     fn count(&self, resource: &Resource) -> Option<Hash> {
-        (is_covered(resource.kind()) && self.site.owns(resource)).then(|| hash(&resource.key, &resource.labels, &resource.spec))
+        (is_covered(resource.kind()) && self.site.owns(resource)).then(|| hash(&resource.key, &resource.labels, &resource.spec.value()))
     }
 
     /// Digest of one kind.

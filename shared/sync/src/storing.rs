@@ -306,7 +306,7 @@ mod tests {
             Ok(Op::Put(ursa_state::Put {
                 key: mesh.key.clone(),
                 labels: mesh.labels.clone(),
-                spec: mesh.spec.clone(),
+                spec: mesh.spec.to_value(),
                 status: None,
                 owner: None,
                 expect: ursa_state::Expect::Version(mesh.version),

@@ -121,7 +121,8 @@ pub(super) fn concerns(change: &Change) -> bool {
     match change.key.kind() {
         Kind::MeshHTTPRoute => true,
         Kind::MeshService => {
-            let ports = |resource: &Option<Arc<Resource>>| resource.as_ref().map(|r| (r.spec.get("ports").cloned(), r.labels.clone()));
+            let ports =
+                |resource: &Option<Arc<Resource>>| resource.as_ref().map(|r| (r.spec.value().get("ports").cloned(), r.labels.clone()));
             ports(&change.before) != ports(&change.after)
         }
         _ => false,

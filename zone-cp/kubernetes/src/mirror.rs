@@ -478,7 +478,7 @@ async fn send(client: &Client, place: &Place, write: Write) -> Result<Written, E
     match answer {
         Ok(object) => Ok(Written::Done(Some(Held {
             version: objects::version(&object),
-            content: content(&resource.labels, &resource.spec, resource.status.as_ref()),
+            content: content(&resource.labels, &resource.spec.value(), resource.status.as_ref()),
             address: at,
         }))),
         Err(Error::Api(status)) if status.is_not_found() && held.is_some() => Ok(Written::Changed(None)),

@@ -411,7 +411,7 @@ mod tests {
                 .unwrap();
             assert_eq!(
                 (&seen.put.key, &seen.put.labels, &seen.put.spec),
-                (&before.key, &before.labels, &before.spec)
+                (&before.key, &before.labels, &*before.spec)
             );
             assert_eq!((seen.put.owner, seen.version), (before.owner.clone(), 7));
             assert_eq!(seen.address, address(&before, &place()));

@@ -253,7 +253,7 @@ fn a_change_concerns_those_that_read_it() {
         .filter(|service| is_local(&service.resource))
         .map(|service| &service.resource)
     {
-        let mut spec = service.spec.clone();
+        let mut spec = service.spec.to_value();
         spec["selector"] = json!({"dataplaneLabels": {"matchLabels": {labels::DISPLAY_NAME: format!("{}-1", service.display_name())}}});
         pods.put_raw(
             Kind::MeshService,

@@ -150,7 +150,7 @@ pub fn mark(stored: &Resource, phase: Phase, run: Option<&str>, spec: Value) -> 
 pub fn serve(stored: &Resource, given: Option<&Value>) -> Op {
     let spec = match given {
         Some(given) => Phase::Serving.apply(given, false),
-        None => reset(&stored.spec),
+        None => reset(&stored.spec.value()),
     };
     mark(stored, Phase::Serving, None, spec)
 }
@@ -162,9 +162,9 @@ pub fn drain(stored: &Resource, run: Option<&str>) -> Option<Op> {
         return None;
     }
     let spec = if is_noted {
-        stored.spec.clone()
+        stored.spec.to_value()
     } else {
-        Phase::Draining.apply(&stored.spec, !is_by_proxy(stored))
+        Phase::Draining.apply(&stored.spec.value(), !is_by_proxy(stored))
     };
     Some(mark(stored, Phase::Draining, run, spec))
 }
@@ -207,7 +207,7 @@ mod tests {
         let Op::Put(put) = op else { panic!("{op:?}") };
         Resource {
             labels: put.labels,
-            spec: put.spec,
+            spec: put.spec.into(),
             ..stored.clone()
         }
     }

@@ -13,7 +13,10 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp, ZoneName,
-    kind::{dataplane_insight::DataplaneInsight, zone_insight::ZoneInsight},
+    kind::{
+        dataplane_insight::{DataplaneInsight, Mtls},
+        zone_insight::ZoneInsight,
+    },
 };
 use ursa_runtime::{CancellationToken, heartbeat, throttle::Throttle};
 use ursa_state::{
@@ -56,7 +59,7 @@ pub(crate) fn watch(mut shown: watch::Receiver<ObservedView>, recorder: Recorder
 fn compare(before: &ObservedView, now: &ObservedView) -> Vec<Report> {
     let mut found = Vec::new();
     // Most changes are counters of responses, which cause no event.
-    let same = |old: &Arc<Resource>, new: &Arc<Resource>| Arc::ptr_eq(old, new) || subscriptions(old).eq(subscriptions(new));
+    let same = |old: &Arc<Resource>, new: &Arc<Resource>| Arc::ptr_eq(old, new) || subscriptions(old) == subscriptions(new);
     for zone in now.list(Kind::ZoneInsight) {
         let old = before.get(&zone.key);
         if !old.is_some_and(|old| same(old, zone)) {
@@ -150,11 +153,16 @@ pub(crate) fn watch_certificates(
 }
 
 fn ended(view: &ObservedView, now: Timestamp) -> BTreeMap<ResourceKey, String> {
+    #[derive(serde::Deserialize)]
+    struct Insight {
+        #[serde(rename = "mTLS")]
+        mtls: Mtls,
+    }
     let proxies = view.list(Kind::DataplaneInsight).filter_map(|proxy| {
-        let end = proxy.spec.get("mTLS")?.get("certificateExpirationTime")?.as_str()?;
-        let has_ended = Timestamp::parse_rfc3339(end)? < now;
+        let end = proxy.spec.read::<Insight>().ok()?.mtls.certificate_expiration_time?;
+        let has_ended = Timestamp::parse_rfc3339(&end)? < now;
         let is_online = || proxy.spec::<DataplaneInsight>().is_ok_and(|insight| insight.is_online());
-        (has_ended && is_online()).then(|| (proxy.key.clone(), end.to_owned()))
+        (has_ended && is_online()).then(|| (proxy.key.clone(), end))
     });
     proxies.collect()
 }

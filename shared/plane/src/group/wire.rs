@@ -348,7 +348,7 @@ mod tests {
         Arc::new(Resource {
             key: ResourceKey::new(Kind::Dataplane, "default", name).unwrap(),
             labels: Labels::new(),
-            spec: json!({ "filler": "x".repeat(size) }),
+            spec: json!({ "filler": "x".repeat(size) }).into(),
             status: None,
             owner: ResourceKey::new(Kind::Zone, "", zone).ok(),
             created: Timestamp(1),

@@ -102,7 +102,7 @@ fn subject(call: &Call) -> Result<(ResourceKey, MeshIdentity, Option<CaRotation>
     if identity.is_none() && rotation.is_none() {
         return Err(not_found());
     }
-    call.require_change(&key(Kind::MeshIdentity)?, identity.map(|identity| &identity.spec))?;
+    call.require_change(&key(Kind::MeshIdentity)?, identity.map(|identity| &*identity.spec))?;
     if identity.is_some_and(|identity| identity.origin() == Some(Origin::Zone)) {
         return Err(Error::invalid_field(
             TITLE,

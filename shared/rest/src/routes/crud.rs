@@ -263,7 +263,7 @@ fn unchanged(stored: &Resource) -> Plan {
     let put = Put {
         key: stored.key.clone(),
         labels: stored.labels.clone(),
-        spec: stored.spec.clone(),
+        spec: stored.spec.to_value(),
         status: stored.status.clone(),
         owner: stored.owner.clone(),
         expect: Expect::Version(stored.version),

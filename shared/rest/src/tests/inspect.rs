@@ -269,7 +269,7 @@ async fn a_zone_shows_the_hostnames_that_it_gave_a_service() {
     let put = Put {
         key,
         labels: stored.labels.clone(),
-        spec: stored.spec.clone(),
+        spec: stored.spec.to_value(),
         status: Some(json!({"addresses": addresses})),
         owner: None,
         expect: Default::default(),

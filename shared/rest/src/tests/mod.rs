@@ -126,7 +126,7 @@ impl Server {
             "default",
             key.name(),
             &[("kuma.io/origin", "global")],
-            key.spec.clone(),
+            key.spec.to_value(),
         );
         server
     }

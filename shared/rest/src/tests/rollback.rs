@@ -24,7 +24,7 @@ fn names(got: &Value, list: &str) -> Vec<String> {
 impl Server {
     fn key_of_default(&self) -> Value {
         let key = ResourceKey::new(Kind::Secret, "default", "dataplane-token-signing-key-default-1").unwrap();
-        self.memory.now().get(&key).unwrap().spec.clone()
+        self.memory.now().get(&key).unwrap().spec.to_value()
     }
 
     async fn roll_back(&self, body: Value) -> Got {
@@ -386,7 +386,7 @@ fn arb_step() -> impl Strategy<Value = Step> {
 fn content(server: &Server) -> BTreeMap<String, (Value, ursa_model::Labels, Option<ResourceKey>)> {
     let catalog = server.memory.now();
     let all = catalog.durable.iter();
-    all.map(|r| (r.key.to_string(), (r.spec.clone(), r.labels.clone(), r.owner.clone())))
+    all.map(|r| (r.key.to_string(), (r.spec.to_value(), r.labels.clone(), r.owner.clone())))
         .collect()
 }
 

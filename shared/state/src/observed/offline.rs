@@ -72,9 +72,13 @@ impl ObservedView {
     fn offline_since(&self, zone: &str, copy: &Copy) -> Option<Timestamp> {
         let insight = ResourceKey::new(Kind::ZoneInsight, "", zone).ok();
         let insight = insight.and_then(|key| self.objects.get(&key));
-        let all = || insight.into_iter().flat_map(|insight| subscriptions(insight));
-        let open = all().any(|subscription| subscription.is_open());
-        let closed = || all().filter_map(|s| Timestamp::parse_rfc3339(s.disconnect_time?)).max();
+        let all = insight.map(|insight| subscriptions(insight)).unwrap_or_default();
+        let open = all.iter().any(|subscription| subscription.is_open());
+        let closed = || {
+            all.iter()
+                .filter_map(|s| Timestamp::parse_rfc3339(s.disconnect_time.as_ref()?))
+                .max()
+        };
         match copy.holder {
             Holder::Here | Holder::Node(_) if open => None,
             // A zone that has only begun to connect has no subscription, and nothing that could be outdated.
@@ -97,14 +101,17 @@ fn as_of(resource: &Resource, since: Timestamp) -> Resource {
         .collect();
     shown.labels.insert(OBSERVED_AS_OF.to_owned(), format!("{basic}Z"));
     if matches!(resource.kind(), Kind::ZoneInsight | Kind::DataplaneInsight)
-        && let Some(Value::Array(subscriptions)) = shown.spec.get_mut("subscriptions")
+        && subscriptions(resource).iter().any(|s| s.disconnect_time.is_none())
     {
-        for subscription in subscriptions.iter_mut().filter_map(Value::as_object_mut) {
+        let mut spec = resource.spec.to_value();
+        let all = spec.get_mut("subscriptions").and_then(Value::as_array_mut);
+        for subscription in all.into_iter().flatten().filter_map(Value::as_object_mut) {
             let open = subscription.get("disconnectTime").is_none_or(Value::is_null);
             if open {
                 subscription.insert("disconnectTime".to_owned(), Value::String(text.clone()));
             }
         }
+        shown.spec = spec.into();
     }
     shown
 }

@@ -1,32 +1,50 @@
-//! Reads the subscriptions of a ZoneInsight or DataplaneInsight without parsing it. Parsing takes 25 µs, and some callers look at all insights after
-//! each change.
+//! Reads the subscriptions of a ZoneInsight or DataplaneInsight, and skips the rest. Parsing all of it takes 25 µs, and some callers look at all insights
+//! after each change.
 
-use serde_json::Value;
+use serde::Deserialize;
 use ursa_model::Resource;
 
 /// What can change of a subscription, besides the counts of what was sent and accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Subscription<'a> {
-    pub id: Option<&'a str>,
-    pub connect_time: Option<&'a str>,
-    pub disconnect_time: Option<&'a str>,
-    /// How many responses were rejected, as text.
-    pub rejected: Option<&'a str>,
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Subscription {
+    pub id: Option<String>,
+    pub connect_time: Option<String>,
+    pub disconnect_time: Option<String>,
+    status: Option<Status>,
 }
 
-impl Subscription<'_> {
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+struct Status {
+    total: Option<Counts>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Counts {
+    responses_rejected: Option<String>,
+}
+
+impl Subscription {
     pub fn is_open(&self) -> bool {
         self.connect_time.is_some() && self.disconnect_time.is_none()
+    }
+
+    /// How many responses were rejected, as text.
+    pub fn rejected(&self) -> Option<&str> {
+        self.status.as_ref()?.total.as_ref()?.responses_rejected.as_deref()
     }
 }
 
 /// The subscriptions of an insight, oldest first.
-pub fn subscriptions(insight: &Resource) -> impl Iterator<Item = Subscription<'_>> {
-    let all = insight.spec.get("subscriptions").and_then(Value::as_array);
-    all.into_iter().flatten().map(|one| Subscription {
-        id: one["id"].as_str(),
-        connect_time: one["connectTime"].as_str(),
-        disconnect_time: one["disconnectTime"].as_str(),
-        rejected: one["status"]["total"]["responsesRejected"].as_str(),
-    })
+pub fn subscriptions(insight: &Resource) -> Vec<Subscription> {
+    #[derive(Deserialize)]
+    struct Insight {
+        subscriptions: Vec<Subscription>,
+    }
+    insight
+        .spec
+        .read()
+        .map(|Insight { subscriptions }| subscriptions)
+        .unwrap_or_default()
 }

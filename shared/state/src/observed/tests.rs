@@ -63,7 +63,7 @@ fn node(id: u64) -> (Observed, Claims) {
 type Content = BTreeMap<ResourceKey, (serde_json::Value, Timestamp, Timestamp, u64)>;
 
 fn content(view: &ObservedView, zone: &str) -> Content {
-    let entry = |r: &Arc<Resource>| (r.key.clone(), (r.spec.clone(), r.created, r.modified, r.version));
+    let entry = |r: &Arc<Resource>| (r.key.clone(), (r.spec.to_value(), r.created, r.modified, r.version));
     view.of_zone(zone).map(entry).collect()
 }
 

@@ -315,7 +315,7 @@ fn arb_command() -> impl Strategy<Value = Command> {
 }
 
 fn content(view: &View) -> Vec<(String, serde_json::Value, u64)> {
-    view.iter().map(|r| (r.key.to_string(), r.spec.clone(), r.version)).collect()
+    view.iter().map(|r| (r.key.to_string(), r.spec.to_value(), r.version)).collect()
 }
 
 fn snapshot(state: &State) -> Vec<u8> {

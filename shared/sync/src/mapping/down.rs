@@ -59,11 +59,12 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     } else {
         None
     };
+    let spec = resource.spec.value();
     let draft = Draft {
         source: resource,
         name,
         labels,
-        spec: if public_key.is_null() { &resource.spec } else { &public_key },
+        spec: if public_key.is_null() { &spec } else { &public_key },
         status: None,
         from,
         needs,

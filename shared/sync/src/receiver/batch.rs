@@ -197,7 +197,7 @@ fn give_way(site: &Site, catalog: &Catalog, stored: &Resource, incoming: &Incomi
     Some(vec![Op::Put(Put {
         key,
         labels,
-        spec: stored.spec.clone(),
+        spec: stored.spec.to_value(),
         status: None,
         owner: stored.owner.clone(),
         expect: Expect::Any,

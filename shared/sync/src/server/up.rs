@@ -219,7 +219,7 @@ fn labelled(zone: &Resource, with: impl IntoIterator<Item = (&'static str, Strin
     Op::Put(Put {
         key: zone.key.clone(),
         labels,
-        spec: zone.spec.clone(),
+        spec: zone.spec.to_value(),
         status: None,
         owner: None,
         expect: Expect::Version(zone.version),

@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     fn stored(&self, kind: Kind) -> Vec<Value> {
-        self.state.view().list(kind).map(|resource| resource.spec.clone()).collect()
+        self.state.view().list(kind).map(|resource| resource.spec.to_value()).collect()
     }
 
     /// `reason: message` of a condition of the first object of a type. `part` leads to the conditions within its status.

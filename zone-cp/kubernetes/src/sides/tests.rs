@@ -102,7 +102,7 @@ impl Both {
                 let put = write.resource.as_ref().map(|r| Put {
                     key: r.key.clone(),
                     labels: r.labels.clone(),
-                    spec: r.spec.clone(),
+                    spec: r.spec.to_value(),
                     status: None,
                     owner: None,
                     expect: Expect::Any,

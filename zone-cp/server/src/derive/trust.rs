@@ -196,7 +196,7 @@ fn status(identity: &Parsed<MeshIdentity>, outcome: &Outcome, unsigned: Option<&
     Some(Op::Put(Put {
         key: resource.key.clone(),
         labels: resource.labels.clone(),
-        spec: resource.spec.clone(),
+        spec: resource.spec.to_value(),
         status: Some(serde_json::to_value(wanted).ok()?),
         owner: None,
         expect: Expect::Version(resource.version),

@@ -307,7 +307,7 @@ mod tests {
 
         insights.count(&proxies[0], XdsType::Cluster, Count::Nacked);
         let refusing = stored(&proxies[0]).unwrap();
-        assert_eq!(subscriptions(&refusing).next().unwrap().rejected, Some("1"));
+        assert_eq!(subscriptions(&refusing)[0].rejected(), Some("1"));
         assert_eq!(refusing.spec["metadata"]["workdir"], "/tmp");
 
         // Neither has a Dataplane. Only the one without a stream is forgotten.

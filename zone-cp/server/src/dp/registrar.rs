@@ -144,7 +144,7 @@ impl Registrar {
             labels: phase::without(&resource.labels),
             given_labels: phase::without(&resource.labels),
             spec,
-            canonical: Arc::new(resource.spec.clone()),
+            canonical: Arc::new(resource.spec.to_value()),
         })
     }
 

@@ -48,7 +48,7 @@ pub(super) fn has_other(view: &View, connected: &Connected, proxy: &ProxyId, sto
     let mut stand_ins = stand_ins.map(|shared| shared.selector.mesh_service.match_labels);
     stand_ins.any(|wanted| {
         services.iter().any(|service| service.matches_labels(&wanted))
-            && of_mesh().any(|service| !is_ours(&service) && service.spec["state"] == "Available" && service.matches_labels(&wanted))
+            && of_mesh().any(|service| !is_ours(&service) && service.matches_labels(&wanted) && service.spec["state"] == "Available")
     })
 }
 

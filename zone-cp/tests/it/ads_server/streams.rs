@@ -29,7 +29,11 @@ async fn a_proxy_registers_its_dataplane_and_shows_as_online() {
         (Some("west"), Some("zone"))
     );
     let insight = zone.observed.view().list(Kind::DataplaneInsight).next().unwrap().clone();
-    assert!(insight.spec["subscriptions"][0]["disconnectTime"].is_null(), "{}", insight.spec);
+    assert!(
+        !dataplane.spec.has_tree() && !insight.spec.has_tree(),
+        "trees take a third of a proxy's memory"
+    );
+    assert!(insight.spec["subscriptions"][0]["disconnectTime"].is_null(), "{:?}", insight.spec);
 }
 
 /// The global makes the names of both of these labels. With others it would not find the insight, and call every proxy of a cluster offline.

@@ -180,7 +180,14 @@ impl Zone {
     pub fn take_from(&mut self, other: &Self, nth: usize) {
         let all: Vec<_> = other.state.view().iter().filter(|r| r.key.kind() != Kind::Mesh).cloned().collect();
         let Some(r) = all.get(nth % all.len().max(1)) else { return };
-        self.put_raw(r.key.kind(), r.mesh(), r.name(), r.labels.clone(), r.spec.clone(), r.status.clone());
+        self.put_raw(
+            r.key.kind(),
+            r.mesh(),
+            r.name(),
+            r.labels.clone(),
+            r.spec.to_value(),
+            r.status.clone(),
+        );
     }
 
     /// Deletes a resource.

@@ -446,7 +446,7 @@ impl Link {
                     Way::Up => resource.label(ORIGIN) == Some("zone"),
                 };
                 if theirs {
-                    out.insert(resource.key.clone(), (resource.labels.clone(), resource.spec.clone()));
+                    out.insert(resource.key.clone(), (resource.labels.clone(), resource.spec.to_value()));
                 }
             }
         }

@@ -1,0 +1,226 @@
+//! The spec of a resource in memory: JSON that does not change, kept as text where a tree would be much larger.
+//!
+//! Each object of a [`Value`] is a B-tree whose nodes have room for eleven fields. So a Dataplane with five outbounds takes 1 KiB as text, and 14 KiB as a
+//! tree. Source: `alloc::collections::btree::node`, `CAPACITY`.
+
+use std::{
+    borrow::Cow,
+    fmt,
+    ops::Deref,
+    sync::{Arc, OnceLock},
+};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+
+/// Bytes of one node of an object's tree.
+const NODE: u64 = 640;
+/// Deepest value that is kept as text. `serde_json` reads at most 127 levels (`Deserializer::new`, `remaining_depth`).
+const MAX_TEXT_DEPTH: usize = 100;
+
+/// See the module's text. Clones share everything.
+///
+/// It dereferences to a [`Value`], and **keeps that tree from then on**. Code that goes through all resources uses [`Json::value`] or [`Json::read`].
+#[derive(Clone)]
+pub struct Json(Arc<Inner>);
+
+struct Inner {
+    /// Empty if the value is kept as a tree from the start.
+    text: Box<str>,
+    tree: OnceLock<Value>,
+    length: u64,
+}
+
+/// Length of the value as JSON, escapes aside. Replicas decide by it, so it must never change.
+pub fn length(value: &Value) -> u64 {
+    match value {
+        Value::Null | Value::Bool(true) => 4,
+        Value::Bool(false) => 5,
+        Value::Number(number) => number.to_string().len() as u64,
+        Value::String(text) => text.len() as u64 + 2,
+        Value::Array(items) => items.iter().map(|item| length(item) + 1).sum::<u64>() + 2,
+        Value::Object(fields) => {
+            fields
+                .iter()
+                .map(|(name, value)| name.len() as u64 + 4 + length(value))
+                .sum::<u64>()
+                + 2
+        }
+    }
+}
+
+/// The number of objects that are not empty. `None`: the value is deeper than `depth`.
+fn objects(value: &Value, depth: usize) -> Option<u64> {
+    let below = |value| objects(value, depth.checked_sub(1)?);
+    match value {
+        Value::Array(items) => items.iter().map(below).sum(),
+        Value::Object(fields) => Some(fields.values().map(below).sum::<Option<u64>>()? + u64::from(!fields.is_empty())),
+        _ => Some(0),
+    }
+}
+
+impl Json {
+    fn new(value: Cow<'_, Value>) -> Self {
+        let length = length(&value);
+        // A secret is one object with a long string: its tree is hardly larger, and needs no parsing.
+        let is_smaller = objects(&value, MAX_TEXT_DEPTH).is_some_and(|objects| objects > 1 && objects * NODE > length);
+        let (text, tree) = match is_smaller.then(|| serde_json::to_string(&value)) {
+            // A copy has the exact size. The allocator may not shrink the string's own buffer.
+            Some(Ok(text)) => (text.as_str().into(), OnceLock::new()),
+            _ => (Box::default(), value.into_owned().into()),
+        };
+        Self(Arc::new(Inner { text, tree, length }))
+    }
+
+    /// The tree, without keeping it.
+    pub fn value(&self) -> Cow<'_, Value> {
+        self.0.tree.get().map_or_else(|| Cow::Owned(self.parse()), Cow::Borrowed)
+    }
+
+    /// A copy of the tree, to change it or to write it again.
+    pub fn to_value(&self) -> Value {
+        self.value().into_owned()
+    }
+
+    /// Reads some fields without making a tree.
+    ///
+    /// # Errors
+    /// The value does not have the form of `T`.
+    pub fn read<'a, T: Deserialize<'a>>(&'a self) -> Result<T, serde_json::Error> {
+        self.0.tree.get().map_or_else(|| serde_json::from_str(&self.0.text), T::deserialize)
+    }
+
+    /// Its [`length`].
+    pub fn length(&self) -> u64 {
+        self.0.length
+    }
+
+    /// Whether it takes the memory of a tree.
+    pub fn has_tree(&self) -> bool {
+        self.0.tree.get().is_some()
+    }
+
+    fn parse(&self) -> Value {
+        // It cannot fail: the text was written from a value that is not too deep.
+        serde_json::from_str(&self.0.text).unwrap_or_default()
+    }
+}
+
+impl Deref for Json {
+    type Target = Value;
+
+    fn deref(&self) -> &Value {
+        self.0.tree.get_or_init(|| self.parse())
+    }
+}
+
+impl From<Value> for Json {
+    fn from(value: Value) -> Self {
+        Self::new(Cow::Owned(value))
+    }
+}
+
+impl From<&Value> for Json {
+    fn from(value: &Value) -> Self {
+        Self::new(Cow::Borrowed(value))
+    }
+}
+
+impl PartialEq for Json {
+    /// As for the trees. Fields are sorted, so equal trees have the same text, except that `-0.0` equals `0.0`.
+    fn eq(&self, other: &Self) -> bool {
+        let (a, b) = (&*self.0.text, &*other.0.text);
+        if Arc::ptr_eq(&self.0, &other.0) || (!a.is_empty() && a == b) {
+            return true;
+        }
+        let text_decides = |text: &str| !text.is_empty() && !text.contains("-0.0");
+        !(text_decides(a) && text_decides(b)) && self.value() == other.value()
+    }
+}
+
+impl PartialEq<Value> for Json {
+    fn eq(&self, other: &Value) -> bool {
+        *self.value() == *other
+    }
+}
+
+impl PartialEq<Json> for Value {
+    fn eq(&self, other: &Json) -> bool {
+        other == self
+    }
+}
+
+impl Serialize for Json {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.value().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Json {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Value::deserialize(deserializer).map(Self::from)
+    }
+}
+
+impl fmt::Debug for Json {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.value(), f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn nested(depth: usize) -> Value {
+        (0..depth).fold(json!(1), |inner, _| json!({"a": inner}))
+    }
+
+    #[test]
+    fn every_value_comes_back_and_compares_as_its_tree() {
+        let leaves = [
+            json!(0),
+            json!(0.0),
+            json!(-0.0),
+            json!(0.1 + 0.2),
+            json!(u64::MAX),
+            json!("\"\n\u{0}ä"),
+            json!([]),
+            json!(null),
+        ];
+        let mut values: Vec<Value> = leaves.iter().map(|leaf| json!({"a": {"b": leaf}})).collect();
+        values.extend(leaves);
+        values.extend([MAX_TEXT_DEPTH, MAX_TEXT_DEPTH + 1, 200].map(nested));
+        for a in &values {
+            let kept = Json::from(a);
+            assert_eq!(serde_json::to_string(&kept).unwrap(), a.to_string());
+            assert_eq!((&kept.to_value(), kept.length()), (a, length(a)));
+            for b in &values {
+                let other = Json::from(b);
+                assert_eq!((kept == other, kept == *b), (a == b, a == b), "{a} and {b}");
+            }
+            assert_eq!(*kept, *a);
+        }
+    }
+
+    #[test]
+    fn only_a_dereference_keeps_the_tree() {
+        #[derive(Deserialize)]
+        struct Part<'a> {
+            name: &'a str,
+        }
+        let kept = Json::from(json!({"name": "web", "ports": [{"port": 80}]}));
+        assert_eq!(kept.read::<Part<'_>>().unwrap().name, "web");
+        assert_eq!(kept, kept.to_value());
+        assert!(!kept.has_tree());
+        assert_eq!(kept["ports"][0]["port"], 80);
+        assert!(kept.clone().has_tree());
+        assert_eq!(kept.read::<Part<'_>>().unwrap().name, "web");
+        assert!(
+            Json::from(json!({"a": {"data": "x".repeat(2_000)}})).has_tree(),
+            "text would save little"
+        );
+    }
+}
