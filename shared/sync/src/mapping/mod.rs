@@ -73,7 +73,7 @@ pub struct Entry {
     pub from: Option<Arc<str>>,
     /// Features that a peer must have to see it.
     pub needs: Features,
-    /// Hash of what a receiver stores for it.
+    /// Hash of what a receiver stores for it. Zero for kinds without a digest.
     pub hash: digest::Stored,
 }
 
@@ -209,19 +209,28 @@ struct Draft<'a> {
 }
 
 impl Draft<'_> {
+    /// What a receiver makes of the encoded resource.
+    fn as_stored(&self, bytes: &[u8]) -> digest::Stored {
+        let key = &self.source.key;
+        // Nobody compares these. They change most often, and decoding costs as much as encoding.
+        if !digest::is_covered(key.kind()) {
+            return digest::Stored::Taken(0);
+        }
+        match wire::decode(key.kind(), wire::RESOURCE_TYPE_URL, bytes) {
+            Ok(stored) => digest::Stored::Taken(digest::hash(&stored.key, &stored.labels, &stored.spec)),
+            Err(_) => {
+                let named = key.renamed(&self.name).unwrap_or_else(|_| key.clone());
+                digest::Stored::Refused(digest::hash(&named, &self.labels, self.spec))
+            }
+        }
+    }
+
     fn finish(self, amend: impl FnOnce(Bytes) -> Result<Bytes, String>) -> Result<Option<Entry>, Problem> {
         let key = &self.source.key;
         let failed = |why: String| Problem::Encode { key: key.clone(), why };
         let bytes =
             wire::encode(key.kind(), key.mesh(), &self.name, &self.labels, self.spec, self.status).map_err(|e| failed(e.to_string()))?;
-        let stored = wire::decode(key.kind(), wire::RESOURCE_TYPE_URL, &bytes).ok();
-        let hash = match stored {
-            Some(stored) => digest::Stored::Taken(digest::hash(&stored.key, &stored.labels, &stored.spec)),
-            None => {
-                let named = key.renamed(&self.name).unwrap_or_else(|_| key.clone());
-                digest::Stored::Refused(digest::hash(&named, &self.labels, self.spec))
-            }
-        };
+        let hash = self.as_stored(&bytes);
         let bytes = amend(bytes).map_err(failed)?;
         let content =
             serde_json::to_vec(&(&self.name, key.mesh(), &self.labels, self.spec, self.status)).map_err(|e| failed(e.to_string()))?;
