@@ -2,6 +2,7 @@
 //!
 //! In: its name and token. Out: which revision it had complete, and when. It asks for progress markers, and resumes from the last one when it may.
 //! What it would send itself is open and silent. Source: [`ursa_sync::peer`] (features and headers), [`ursa_sync::client`] (streams).
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -108,8 +109,33 @@ pub struct Zone {
     token: String,
     /// What it had complete, and when, since the last [`Zone::forget`].
     complete: Mutex<Vec<(u64, Instant)>>,
-    /// The last progress marker.
-    held: Mutex<Option<Received>>,
+    held: Mutex<Option<Held>>,
+}
+
+/// What a zone has, by the progress markers. Each of them states only the digests that changed.
+#[derive(Debug, Default)]
+struct Held {
+    /// `<history>:<revision>`.
+    revision: String,
+    /// By kind.
+    digests: BTreeMap<String, u128>,
+}
+
+impl Held {
+    fn take(&mut self, marker: &Received) -> anyhow::Result<()> {
+        self.revision.clone_from(&marker.version);
+        for encoded in &marker.resources {
+            let Resource { name, version, .. } = Resource::decode(encoded.clone())?;
+            self.digests.insert(name, u128::from_str_radix(&version, 16)?);
+        }
+        Ok(())
+    }
+
+    /// The value of [`RESUME_HEADER`].
+    fn header(&self) -> String {
+        let sum = self.digests.values().fold(0_u128, |sum, digest| sum.wrapping_add(*digest));
+        format!("{}/{sum:032x}", self.revision)
+    }
 }
 
 impl Zone {
@@ -196,9 +222,9 @@ impl Zone {
             requests.send(request).await?;
         }
         let mut call = self.request(session, ReceiverStream::new(outbound))?;
-        let held = self.held.lock().clone().filter(|_| self.shared.resumes.load(Ordering::Relaxed));
-        if let Some(held) = held {
-            call.metadata_mut().insert(RESUME_HEADER, resume_from(&held)?.parse()?);
+        let held = self.held.lock().as_ref().map(Held::header);
+        if let Some(held) = held.filter(|_| self.shared.resumes.load(Ordering::Relaxed)) {
+            call.metadata_mut().insert(RESUME_HEADER, held.parse()?);
         }
         let mut grpc = Grpc::new(channel).max_decoding_message_size(MAX_DECODED_BYTES);
         grpc.ready().await?;
@@ -230,7 +256,7 @@ impl Zone {
         let now = Instant::now();
         let revision = marker.version.rsplit(':').next().and_then(|text| text.parse().ok());
         let revision = revision.with_context(|| format!("{:?} is no revision", marker.version))?;
-        *self.held.lock() = Some(marker.clone());
+        self.held.lock().get_or_insert_default().take(marker)?;
         self.complete.lock().push((revision, now));
         Ok(())
     }
@@ -257,16 +283,6 @@ impl Zone {
         }
         Ok(request)
     }
-}
-
-/// `<history>:<revision>/<digest>` of what a zone has after this marker: the digests of the kinds, added up.
-fn resume_from(marker: &Received) -> anyhow::Result<String> {
-    let mut sum = 0_u128;
-    for encoded in &marker.resources {
-        let digest = Resource::decode(encoded.clone())?.version;
-        sum = sum.wrapping_add(u128::from_str_radix(&digest, 16)?);
-    }
-    Ok(format!("{}/{sum:032x}", marker.version))
 }
 
 /// A stream on which this zone never says anything, until the global ends it.

@@ -31,6 +31,8 @@ const LOOK: Duration = Duration::from_millis(1);
 const SETTLE: Duration = Duration::from_secs(3);
 /// How long it is measured. This may miss the time of the last health check, which it writes every five minutes.
 const IDLE: Duration = Duration::from_secs(60);
+/// Name of the figures of the first connection.
+const FIRST_SETS: &str = "first sets";
 
 /// What to measure.
 #[derive(Clone, Debug)]
@@ -116,7 +118,7 @@ impl<'a> Run<'a> {
         for zone in &self.zones {
             self.running.spawn(zone.clone().run());
         }
-        if !self.came("first sets", began, &empty).await? {
+        if !self.came(FIRST_SETS, began, &empty).await? {
             return Ok(false);
         }
         pause_until(Instant::now() + SETTLE).await;
@@ -141,7 +143,7 @@ impl<'a> Run<'a> {
             what.into(),
             json!({
                 "zones": count, "median_s": times.quantile(0.5).as_secs_f64(), "last_s": times.max().as_secs_f64(),
-                "cpu_s": used.cpu_s, "peak_mib": used.peak >> 20, "sent_mib": sent >> 20,
+                "cpu_s": used.cpu_s, "peak_mib": used.peak >> 20, "sent_mib": sent >> 20, "sent_bytes": sent,
             }),
         );
         let row = self.row(&format!("{what}: a zone has everything"), times);
@@ -236,6 +238,20 @@ impl<'a> Run<'a> {
         let ready = self.global_cp.start_again().await?;
         self.came(what, began, &Usage::default()).await?;
         self.report.fact("ready after", milliseconds(ready));
+        if resumes {
+            let sent = |what: &str| {
+                self.figures
+                    .get(what)
+                    .and_then(|figures| figures["sent_bytes"].as_u64())
+                    .unwrap_or_default()
+            };
+            let (again, first) = (sent(what), sent(FIRST_SETS));
+            self.report.check(
+                "zones that resume are sent less than half of their first sets",
+                again < first / 2,
+                format!("{again} and {first} bytes"),
+            );
+        }
         Ok(())
     }
 
