@@ -158,19 +158,32 @@ impl Mesh {
         self.calls().map(start).collect()
     }
 
-    /// Waits until the global control plane has only good calls to a service in the last seconds.
+    /// Waits until the global control plane has only good calls to a service in the last seconds, and some calls before these. A rollout compares with
+    /// calls that were reported seconds before its wave, and the first report of a sidecar may bring many calls at once.
     ///
     /// # Errors
     /// If that does not come about.
     pub async fn is_well(&self, service: usize) -> anyhow::Result<()> {
-        let path = format!("/traffic?to={}&window={WELL}s", service_name(service));
+        let path = |window: u32| format!("/traffic?to={}&window={window}s", service_name(service));
         let look = async || {
-            let picture = self.global().get_json(&path).await?;
+            let minute = self.global().get_json(&path(60)).await?;
+            let picture = self.global().get_json(&path(WELL)).await?;
+            let has_earlier = |edge: &&Value| {
+                let mut all = minute["edges"].as_array().into_iter().flatten();
+                let same = all.find(|other| other["from"] == edge["from"] && other["to"] == edge["to"]);
+                same.and_then(|same| same["calls"].as_u64()?.checked_sub(edge["calls"].as_u64()?)) >= Some(RATE.into())
+            };
             let is_well = |edge: &&Value| {
                 let is_quick = edge["latency"]["p50"].as_f64().is_some_and(|p50| p50 < 200.0);
                 edge["calls"].as_u64() >= Some(u64::from(RATE * (WELL - 2))) && edge["failed"] == 0 && edge["refused"] == 0 && is_quick
             };
-            let well = picture["edges"].as_array().into_iter().flatten().filter(is_well).count();
+            let well = picture["edges"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(is_well)
+                .filter(has_earlier)
+                .count();
             Ok(Poll::when(well == ZONES.len(), (), || picture["edges"].to_string()))
         };
         wait_through("the calls of a service are well", START, LOOK, look).await.map(drop)
