@@ -1,7 +1,7 @@
 //! The spec of a resource in memory: JSON that does not change, kept as text where a tree would be much larger.
 //!
-//! Each object of a [`Value`] is a B-tree whose nodes have room for eleven fields. So a Dataplane with five outbounds takes 1 KiB as text, and 14 KiB as a
-//! tree. Source: `alloc::collections::btree::node`, `CAPACITY`.
+//! Each object of a [`Value`] is a B-tree whose nodes have room for eleven fields. So a Dataplane with five outbounds takes about ten times the memory
+//! of its text. Source: `alloc::collections::btree::node`, `CAPACITY`.
 
 use std::{
     borrow::Cow,

@@ -12,8 +12,8 @@ use super::{Copy, Holder, ObservedView, Zone, subscriptions};
 /// label may hold.
 pub const OBSERVED_AS_OF: &str = "ursa.io/observed-as-of";
 
-/// Makes views as readers should see them: zones without a live stream at a live node are offline, and with them their proxies. It looks again only at
-/// zones whose [`Copy`] changed, which it does with every resource of the zone.
+/// Makes views as readers should see them: zones without a live stream at a live node are offline, and with them their proxies. Every change of a
+/// zone's resources changes its [`Copy`]. So a zone with the same `Copy` as before is not read again.
 #[derive(Debug, Default)]
 pub struct Shown {
     view: ObservedView,
@@ -30,7 +30,7 @@ struct ShownZone {
 }
 
 impl Shown {
-    /// The view for readers: of `newest`, or of a newer one that came before.
+    /// The view for readers. If an earlier call passed a newer view than `newest`, the result of that call is returned.
     pub fn of(&mut self, newest: &ObservedView) -> ObservedView {
         if self.view.sequence >= newest.sequence {
             return self.view.clone();
@@ -38,7 +38,7 @@ impl Shown {
         let mut known = mem::take(&mut self.zones).into_iter().peekable();
         self.zones.reserve(newest.copies.size());
         for (zone, copy) in &newest.copies {
-            // Zones that are gone. The same zone has the same text in memory, so most need no comparison.
+            // Skip zones that were deleted. Comparing pointers first saves most comparisons of names.
             while known.next_if(|old| !Arc::ptr_eq(&old.zone, zone) && old.zone < *zone).is_some() {}
             let same = known.next_if(|old| old.zone == *zone).filter(|old| old.copy == *copy);
             self.zones.push(same.unwrap_or_else(|| newest.shown_zone(zone, copy)));

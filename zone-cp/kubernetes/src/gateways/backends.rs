@@ -1,5 +1,5 @@
-//! Where the backends of a Gateway's routes are. A Service that is one MeshService is called through the mesh. Any other is called directly: at its
-//! endpoints if it is headless or if it has no selector and its endpoints are Pods, otherwise at its cluster IP.
+//! Where the backends of a Gateway's routes are. A Service with a cluster IP, a selector and sidecars is called through the mesh. A headless Service is
+//! called at its endpoints, and so is one without a selector whose endpoints name Pods. Any other is called at its cluster IP.
 
 use std::collections::{BTreeMap, BTreeSet};
 
