@@ -1,8 +1,9 @@
 //! The async runtime for openraft: tokio, except for very short sleeps.
 //!
 //! openraft collects reports of finished I/O for a microsecond. tokio's timers have a resolution of a millisecond, so this would delay each
-//! write by one or two milliseconds, many times its own duration. Here a sleep below that resolution only yields to the other tasks once.
-//! All other sleeps (ticks, backoff, deadlines) take at least 10 ms and are not changed.
+//! write by one or two milliseconds, many times its own duration. Here a sleep below that resolution first yields to the other tasks.
+//!
+//! No other sleep may end before its deadline. openraft's clock would tick again and again until the deadline has passed, and on simulated time for ever.
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -14,6 +15,10 @@ use openraft::type_config::AsyncRuntime;
 
 /// Resolution of tokio's timers.
 const RESOLUTION: Duration = Duration::from_millis(1);
+/// How long openraft collects reports of I/O (`BATCH_INTERVAL` in its `io_completion_forwarder`).
+const COLLECTING: Duration = Duration::from_micros(1);
+/// Most yields before a timer is used. They take several microseconds, even if no other task runs.
+const YIELDS: u8 = 64;
 
 /// The runtime.
 #[allow(deprecated, reason = "as above")]
@@ -22,10 +27,15 @@ pub struct Runtime(TokioRuntime);
 
 #[allow(deprecated, reason = "as above")]
 type Tokio = TokioRuntime;
+type Instant = <Tokio as AsyncRuntime>::Instant;
 
-/// A sleep, or a single yield.
+fn now() -> Instant {
+    openraft::Instant::now()
+}
+
+/// A sleep, or yields until a deadline that is very near.
 pub enum SleepOrYield {
-    Yield(bool),
+    Yield { deadline: Instant, done: u8 },
     Sleep(Pin<Box<<Tokio as AsyncRuntime>::Sleep>>),
 }
 
@@ -34,9 +44,13 @@ impl Future for SleepOrYield {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         match &mut *self {
-            Self::Yield(true) => Poll::Ready(()),
-            Self::Yield(done) => {
-                *done = true;
+            Self::Yield { deadline, done: 1.. } if now() >= *deadline => Poll::Ready(()),
+            Self::Yield { deadline, done: YIELDS.. } => {
+                *self = Self::Sleep(Box::pin(Tokio::sleep_until(*deadline)));
+                self.poll(cx)
+            }
+            Self::Yield { done, .. } => {
+                *done += 1;
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -49,7 +63,7 @@ impl AsyncRuntime for Runtime {
     type JoinError = <Tokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: openraft::OptionalSend + 'static> = <Tokio as AsyncRuntime>::JoinHandle<T>;
     type Sleep = SleepOrYield;
-    type Instant = <Tokio as AsyncRuntime>::Instant;
+    type Instant = Instant;
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + openraft::OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Tokio as AsyncRuntime>::ThreadLocalRng;
@@ -69,16 +83,19 @@ impl AsyncRuntime for Runtime {
 
     fn sleep(duration: Duration) -> SleepOrYield {
         if duration < RESOLUTION {
-            SleepOrYield::Yield(false)
+            Self::sleep_until(now() + duration)
         } else {
             SleepOrYield::Sleep(Box::pin(Tokio::sleep(duration)))
         }
     }
 
     fn sleep_until(deadline: Self::Instant) -> SleepOrYield {
-        let now = <Self::Instant as openraft::Instant>::now();
-        if deadline < now + RESOLUTION {
-            SleepOrYield::Yield(false)
+        let now = now();
+        if deadline == now + COLLECTING {
+            // Simulated time stands still while tasks yield, and a write must not wait for a timer there either.
+            SleepOrYield::Yield { deadline: now, done: 0 }
+        } else if deadline < now + RESOLUTION {
+            SleepOrYield::Yield { deadline, done: 0 }
         } else {
             SleepOrYield::Sleep(Box::pin(Tokio::sleep_until(deadline)))
         }
@@ -109,5 +126,17 @@ impl AsyncRuntime for Runtime {
         F: Future<Output = T>,
     {
         self.0.block_on(future)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_sleep_does_not_end_before_its_deadline() {
+        let deadline = now() + RESOLUTION / 2;
+        Runtime::sleep_until(deadline).await;
+        assert!(now() >= deadline);
     }
 }
