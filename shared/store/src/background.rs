@@ -2,6 +2,7 @@
 //! nobody answers, retry after a disk refused writes, and stop the process when the disk or the Raft core has failed. No proposal waits for
 //! any of them, and none of them keeps the store open.
 mod check_quorum;
+mod clock;
 mod level;
 mod quorum;
 mod space;
@@ -170,7 +171,7 @@ async fn health(
 /// Publishes the leader, and notices when the Raft core has ended. After a panic in the core, no error is recorded anywhere else.
 ///
 /// Where there are no other members, it stops openraft's clock while this node leads: heartbeats have no receiver then, and the lead does not expire.
-/// The clock would wake an idle process 60 times a second.
+/// With other members, [`clock`] decides that.
 async fn leader(inner: Weak<Inner>, mut metrics: crate::raft::ServerMetrics, leader: watch::Sender<Option<u64>>) {
     loop {
         let now = metrics.borrow_watched().current_leader;

@@ -1,10 +1,10 @@
 //! Tracks the leader's contact with a majority. When it is lost, the leader is muted, so that the others can elect another one
-//! ([`super::check_quorum`] decides when). The loop never waits for the calls that it makes.
+//! ([`super::check_quorum`] decides when). Also starts and stops openraft's clock ([`super::clock`]). The loop never waits for the calls that it makes.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{FuturesUnordered, StreamExt};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use ursa_runtime::{CancellationToken, heartbeat};
 
 use super::check_quorum::{Action, CheckQuorum, Limits, Seen};
+use super::clock::{self, Clock, Role};
 use crate::defects::{self, Defect};
 use crate::log;
 use crate::net::call::Method;
@@ -27,6 +28,7 @@ struct Found {
     voters: Vec<u64>,
     /// The member that should lead next.
     next: Option<u64>,
+    role: Role,
 }
 
 /// Records the last contact with a majority, and mutes a leader that nobody answers.
@@ -36,6 +38,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, timings: Timings, clos
     let mut ticker = heartbeat::every(period, &closing);
     let shared = peers.shared.clone();
     let mut check_quorum = CheckQuorum::Follower;
+    let mut clock = Clock::new(period);
     let mut led = None;
     // Running calls (hellos and leadership transfers). A result of `true` is an answered hello.
     let mut calls: FuturesUnordered<BoxFuture<'static, bool>> = FuturesUnordered::new();
@@ -49,9 +52,10 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, timings: Timings, clos
                 continue;
             }
         }
-        let Some(found) = inner.upgrade().map(|inner| look(&inner.into(), &peers)) else {
-            return;
-        };
+        let Some(store) = inner.upgrade().map(Store::from) else { return };
+        let found = look(&store, &peers);
+        set_clock(&store, clock.next(found.role));
+        drop(store);
         if led != found.leads {
             if found.leads.is_some() {
                 // It was just elected, so a majority was in contact.
@@ -105,13 +109,34 @@ fn look(store: &Store, peers: &Peers) -> Found {
     } else if leads && let Some(at) = &metrics.last_quorum_acked {
         contact.seen_ago(at.elapsed());
     }
+    let role = match leads {
+        true => Role::Leader {
+            last_entry: metrics.last_log_index,
+            unanswered: contact.now().age(),
+        },
+        false => Role::Other {
+            silence: peers.shared.leader_heard.lock().map(|at| at.elapsed()),
+        },
+    };
     let leads = leads.then_some(metrics.current_term);
     drop(metrics);
     Found {
         leads,
         voters,
         next: store.furthest(&[]),
+        role,
     }
+}
+
+fn set_clock(store: &Store, action: clock::Action) {
+    let raft = &store.inner().raft;
+    let runs = match action {
+        clock::Action::Run => true,
+        clock::Action::Stop => false,
+        // If the queue of the core is full, the clock sends the heartbeat.
+        clock::Action::Heartbeat => raft.trigger().heartbeat().now_or_never().is_none(),
+    };
+    raft.runtime_config().tick(runs);
 }
 
 /// Tells the others to drop the lease of the muted leader, and `next` to stand for election at once. If that fails, the others stand after

@@ -75,6 +75,8 @@ pub(crate) struct Shared {
     /// This node has taken its place and may vote and accept entries.
     pub(crate) admitted: AtomicBool,
     pub(crate) contact: Contact,
+    /// When this node last accepted a message of a leader.
+    pub(crate) leader_heard: Mutex<Option<tokio::time::Instant>>,
     pub(crate) apply_lag: ApplyLag,
     /// Nothing is sent as a leader, see `background::check_quorum`.
     pub(crate) muted: AtomicBool,
@@ -147,6 +149,7 @@ impl Peers {
                 roster: parts.roster,
                 admitted: AtomicBool::new(parts.admitted),
                 contact: Contact::new(false),
+                leader_heard: Mutex::default(),
                 apply_lag: ApplyLag::default(),
                 muted: AtomicBool::new(false),
                 replaced: AtomicBool::new(false),

@@ -61,6 +61,7 @@ pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String
         AppendEntriesResponse::HigherVote(vote) => Appended::HigherVote { vote: from_vote(&vote) },
     };
     if !matches!(answer, Appended::HigherVote { .. }) {
+        *shared.leader_heard.lock() = Some(tokio::time::Instant::now());
         if let Some(age) = head.quorum_age_ms {
             shared.contact.seen_ago(Duration::from_millis(age));
         }
