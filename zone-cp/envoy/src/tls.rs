@@ -166,18 +166,27 @@ fn by_spire(
 /// Without a certificate a proxy is plain only as long as none is meant for it: no identity selects it, or one that issues nothing, or
 /// a new one whose authority this zone is making at this moment, so that traffic goes on until the certificate is there.
 fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Security {
-    let Some(chosen) = mesh.identities_of(dataplane).first().copied() else {
+    let chosen = mesh.identities_of(dataplane).first().copied();
+    let Some(chosen) = chosen.filter(|chosen| asks_for_tls(mesh, chosen)) else {
         return Security::None;
     };
     let name = chosen.resource.display_name();
     match mesh.authority(chosen) {
         Authority::Unwanted => Security::None,
-        Authority::Missing(_) | Authority::Untrusted(_) if !identity::was_ready(&chosen.resource) => Security::None,
         Authority::Missing(_) | Authority::Untrusted(_) => Security::Broken(format!("MeshIdentity {name} is about to get another CA")),
         Authority::Ready(_) | Authority::Spire => {
             Security::Broken(format!("MeshIdentity {name} selects it, and no certificate is issued to it"))
         }
         Authority::Failed(why) => Security::Broken(format!("MeshIdentity {name} cannot issue in zone {}: {why}", world.zone)),
+    }
+}
+
+/// Whether the proxies that an identity selects must use TLS. They stay plain until a new identity has its CA.
+fn asks_for_tls(mesh: &MeshWorld, identity: &Parsed<MeshIdentity>) -> bool {
+    match mesh.authority(identity) {
+        Authority::Unwanted => false,
+        Authority::Missing(_) | Authority::Untrusted(_) => identity::was_ready(&identity.resource),
+        Authority::Ready(_) | Authority::Spire | Authority::Failed(_) => true,
     }
 }
 
@@ -229,12 +238,7 @@ pub(super) fn ids_of(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Vec<Str
     let issuing = mesh
         .identities_of(dataplane)
         .into_iter()
-        .filter(|identity| match mesh.authority(identity) {
-            Authority::Unwanted => false,
-            // The proxy stays plain until a new identity has its CA.
-            Authority::Missing(_) | Authority::Untrusted(_) => identity::was_ready(&identity.resource),
-            Authority::Ready(_) | Authority::Spire | Authority::Failed(_) => true,
-        });
+        .filter(|identity| asks_for_tls(mesh, identity));
     let ids = issuing.filter_map(|chosen| identity::spiffe_id(chosen, &mesh.zone, dataplane).ok());
     ids.map(|id| id.to_string()).collect()
 }
