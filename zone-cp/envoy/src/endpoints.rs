@@ -60,10 +60,10 @@ pub struct SharedEndpoints(Mutex<HashMap<(Kri, Reach), Arc<Made>>>);
 
 /// Endpoints, and what they were made from.
 #[derive(Debug)]
-struct Made {
+pub(super) struct Made {
     basis: Basis,
-    endpoints: Shared<Endpoints>,
-    warnings: Vec<String>,
+    pub(super) endpoints: Shared<Endpoints>,
+    pub(super) warnings: Vec<String>,
 }
 
 /// Compared by identity: never the same for different content.
@@ -123,6 +123,19 @@ fn same<T: ?Sized>(a: &Option<Arc<T>>, b: &Option<Arc<T>>) -> bool {
     }
 }
 
+/// Notes what the endpoints of a destination are made from.
+pub(super) fn note_reads(to: &Backend<'_>, reach: Reach, reads: &mut Reads) {
+    reads.destination(to.destination.resource());
+    for service in to.destination.members() {
+        reads.destination(&service.resource);
+        if is_local(&service.resource) {
+            reads.behind(&service.resource);
+        } else if let (Reach::Tls, Some(zone)) = (reach, service.resource.zone()) {
+            reads.ingresses(zone);
+        }
+    }
+}
+
 impl SharedEndpoints {
     /// Endpoints of a destination's port: this zone's proxies, and the ingresses of other zones that have it.
     pub(super) fn of_port(
@@ -133,15 +146,7 @@ impl SharedEndpoints {
         plan: &mut Plan,
         reads: &mut Reads,
     ) -> Shared<Endpoints> {
-        reads.destination(to.destination.resource());
-        for service in to.destination.members() {
-            reads.destination(&service.resource);
-            if is_local(&service.resource) {
-                reads.behind(&service.resource);
-            } else if let (Reach::Tls, Some(zone)) = (reach, service.resource.zone()) {
-                reads.ingresses(zone);
-            }
-        }
+        note_reads(to, reach, reads);
         let made = self.get(mesh, to, reach);
         for warning in &made.warnings {
             plan.warn(warning.clone());
@@ -149,7 +154,7 @@ impl SharedEndpoints {
         made.endpoints.clone()
     }
 
-    fn get(&self, mesh: &MeshWorld, to: &Backend<'_>, reach: Reach) -> Arc<Made> {
+    pub(super) fn get(&self, mesh: &MeshWorld, to: &Backend<'_>, reach: Reach) -> Arc<Made> {
         let basis = Basis::of(mesh, to);
         let key = (to.kri(), reach);
         if let Some(known) = self.0.lock().get(&key).filter(|known| known.basis.same(&basis)) {

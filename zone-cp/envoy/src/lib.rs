@@ -47,7 +47,7 @@ pub use ursa_zone_xds::snapshot;
 use encode::ForAll;
 use plan::{Listener, Socket, listener::Source};
 use policy::{collectors, trace::Tracer};
-use snapshot::ProxySnapshot;
+use snapshot::{EndpointSource, ProxySnapshot};
 use transparent::Redirected;
 
 /// Of a cluster, until a policy says something else.
@@ -61,17 +61,22 @@ pub fn build(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<ProxyS
 
 /// [`build`], and what it read of the mesh.
 pub fn build_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(ProxySnapshot, Reads)> {
-    plan_with(world, proxy, Shadow::Ignored, encoder).map(|(plan, reads)| (encoder.snapshot(world, plan), reads))
+    encoder.generate(world, proxy, None)
 }
 
 impl Generator for Encoder {
     fn generate(&self, world: &World, proxy: &ProxyId, before: Option<&ProxySnapshot>) -> Option<(ProxySnapshot, Reads)> {
-        plan_with(world, proxy, Shadow::Ignored, self).map(|(plan, reads)| (self.snapshot_after(world, plan, before), reads))
+        let planned = plan_with(world, proxy, Shadow::Ignored, self)?;
+        let snapshot = ProxySnapshot {
+            endpoint_source: planned.endpoint_source,
+            ..self.snapshot_after(world, planned.plan, before)
+        };
+        Some((snapshot, planned.reads))
     }
 
     fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot> {
         let encoder = Self::default();
-        plan_with(world, proxy, shadow, &encoder).map(|(plan, _)| encoder.snapshot(world, plan))
+        plan_with(world, proxy, shadow, &encoder).map(|planned| encoder.snapshot(world, planned.plan))
     }
 
     fn scratch(&self) -> Box<dyn Generator> {
@@ -94,10 +99,16 @@ pub fn plan(world: &World, proxy: &ProxyId) -> Option<Plan> {
 
 /// [`plan`], and what it read of the mesh. `encoder` only saves work.
 pub fn plan_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(Plan, Reads)> {
-    plan_with(world, proxy, Shadow::Ignored, encoder)
+    plan_with(world, proxy, Shadow::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
 }
 
-fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) -> Option<(Plan, Reads)> {
+struct Planned {
+    plan: Plan,
+    reads: Reads,
+    endpoint_source: Option<Arc<dyn EndpointSource>>,
+}
+
+fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) -> Option<Planned> {
     let mesh = world.mesh(&proxy.mesh)?;
     let dataplane = mesh.dataplanes.get(&proxy.name)?;
     let rules = Mesh {
@@ -126,6 +137,7 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
         reads: Reads::of(&dataplane.resource),
         used: BTreeMap::new(),
         eds_clusters: Vec::new(),
+        endpoint_source: None,
         ports: None,
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
         redirected,
@@ -145,13 +157,17 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
     for warning in &matched.warnings {
         builder.plan.warn(warning.clone());
     }
-    Some((builder.plan, builder.reads))
+    Some(Planned {
+        plan: builder.plan,
+        reads: builder.reads,
+        endpoint_source: builder.endpoint_source,
+    })
 }
 
 /// A plan in the making, and what it is made of.
 struct Builder<'a> {
     mesh: &'a MeshWorld,
-    for_all: &'a ForAll,
+    for_all: &'a Arc<ForAll>,
     dataplane: &'a Parsed<Dataplane>,
     destinations: &'a Destinations,
     matched: &'a Matched,
@@ -162,6 +178,8 @@ struct Builder<'a> {
     used: BTreeMap<u16, Vec<IpAddr>>,
     /// Clusters of outbounds, and which of their destinations' services are their endpoints.
     eds_clusters: Vec<Arc<outbound::EdsCluster>>,
+    /// Makes all endpoints of the plan again. Only sidecars have one.
+    endpoint_source: Option<Arc<dyn EndpointSource>>,
     /// Outbounds that other proxies have too. `None`: its outbounds go into its own plan.
     ports: Option<Arc<outbound::Ports>>,
     redirected: Redirected,

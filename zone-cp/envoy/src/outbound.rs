@@ -8,21 +8,18 @@ use std::{
 
 use ursa_model::{
     Kind, Kri,
-    kind::{
-        dataplane::{ListenerType, Outbound},
-        mesh_service::Port,
-    },
+    kind::dataplane::{ListenerType, Outbound},
     labels,
 };
-use ursa_policy::{Backend, Destination, name_of_outbound, resolve_outbound};
-use ursa_zone_world::world::{MeshWorld, egress_zone};
+use ursa_policy::{Backend, name_of_outbound, resolve_outbound};
+use ursa_zone_world::world::egress_zone;
 
 use super::{
-    Builder, CONNECT_TIMEOUT, Plan, Reads,
-    endpoints::{Reach, SharedEndpoints},
+    Builder, CONNECT_TIMEOUT, Plan,
+    endpoints::Reach,
     names,
     plan::{
-        Cluster, Listener, RouteConfig, Shared, Socket, Target,
+        Cluster, Listener, RouteConfig, Socket, Target,
         cluster::{HttpVersion, Members, UpstreamHttp},
         listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
     },
@@ -32,8 +29,10 @@ use super::{
     transparent,
 };
 
+mod eds;
 mod ports;
 
+pub(super) use eds::{EdsCluster, add_endpoints};
 pub use ports::CalledPort;
 pub(super) use ports::{Ports, SharedPorts};
 
@@ -65,13 +64,10 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         build_one(builder, outbound);
     }
     builder.plan.names = transparent::outbounds(builder);
-    add_endpoints(
-        builder.mesh,
-        &builder.for_all.endpoints,
-        &builder.eds_clusters,
-        &mut builder.plan,
-        &mut builder.reads,
-    );
+    // The outbounds that it has in common with others bring their endpoints.
+    if builder.plan.outbounds.is_none() {
+        builder.endpoint_source = Some(eds::add_own(builder));
+    }
 }
 
 fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
@@ -239,45 +235,5 @@ pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
     policy::cluster(builder.matched, backend, &mut cluster);
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
     builder.plan.clusters.insert(name.clone(), cluster);
-    builder.eds_clusters.push(Arc::new(EdsCluster {
-        name,
-        destination: backend.destination.clone(),
-        port: backend.port.clone(),
-        reach,
-        order,
-    }));
-}
-
-/// A cluster, and what its endpoints are made from.
-#[derive(Debug)]
-pub(super) struct EdsCluster {
-    name: String,
-    destination: Destination,
-    port: Port,
-    reach: Reach,
-    /// Of this proxy.
-    order: Option<Order>,
-}
-
-/// Adds the endpoints of clusters to a plan.
-pub(super) fn add_endpoints(mesh: &MeshWorld, known: &SharedEndpoints, clusters: &[Arc<EdsCluster>], plan: &mut Plan, reads: &mut Reads) {
-    for cluster in clusters {
-        // The routes of several outbounds may lead to it.
-        if plan.endpoints.contains_key(&cluster.name) {
-            continue;
-        }
-        let backend = Backend {
-            destination: &cluster.destination,
-            port: &cluster.port,
-        };
-        let endpoints = match cluster.reach {
-            Reach::Nobody => Shared::default(),
-            reach => known.of_port(mesh, &backend, reach, plan, reads),
-        };
-        let endpoints = match &cluster.order {
-            Some(order) => order.arrange(&endpoints).into(),
-            None => endpoints,
-        };
-        plan.endpoints.insert(cluster.name.clone(), endpoints);
-    }
+    builder.eds_clusters.push(Arc::new(EdsCluster::new(name, backend, reach, order)));
 }

@@ -4,22 +4,24 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use parking_lot::Mutex;
 use ursa_model::{Kind, Labels};
 use ursa_policy::{ResourceRules, callable};
+use ursa_zone_world::world::MeshWorld;
 
 use super::{
     Builder, Encoder, Plan, Reads,
+    encode::{self, ForAll},
     outbound::{self, EdsCluster},
     plan::listener::Source,
     policy::{load_balancing::locality, trace::Tracer},
     tls::Security,
     transparent,
 };
-use crate::snapshot::{Common, Fallbacks, XdsType};
+use crate::snapshot::{Common, EndpointSource, Fallbacks, Resources, XdsType};
 
 /// Sets that are kept. Where proxies have more different policies, those of the others are made anew each time.
 pub(super) const KEPT: usize = 16;
@@ -36,7 +38,7 @@ pub struct Outbounds {
     as_of: Arc<()>,
     /// Listeners, clusters and routes. They stay when only endpoints change.
     fixed: Arc<Part>,
-    endpoints: Arc<Part>,
+    endpoints: Arc<EndpointsPart>,
     /// What they were made from.
     reads: Reads,
 }
@@ -59,7 +61,22 @@ pub(super) struct Caller {
     compared: Labels,
 }
 
-/// A part of a configuration, encoded once.
+/// The endpoints of a set, encoded once.
+#[derive(Debug)]
+struct EndpointsPart {
+    plan: Plan,
+    encoded: Arc<Common>,
+}
+
+/// Makes the endpoints of a set again.
+struct CommonEndpoints {
+    for_all: Arc<ForAll>,
+    /// Names the set. It does not keep one that [`SharedOutbounds`] has dropped.
+    fixed: Weak<Part>,
+    warnings: Vec<String>,
+}
+
+/// All of a set but its endpoints, encoded once.
 #[derive(Debug, Default)]
 struct Part {
     plan: Plan,
@@ -105,12 +122,20 @@ impl Basis {
 impl Outbounds {
     /// What [`Encoder`] makes of it, by type.
     pub(super) fn encoded(&self, encoder: &Encoder) -> impl Iterator<Item = (XdsType, &Arc<Common>)> {
-        [&self.fixed, &self.endpoints].into_iter().flat_map(|part| {
-            let encoded = part.encoded.get_or_init(|| {
-                let resources = encoder.resources(&part.plan).into_iter();
-                resources.map(|(kind, resources)| (kind, Arc::new(resources.into()))).collect()
-            });
-            encoded.iter().map(|(kind, resources)| (*kind, resources))
+        let fixed = self.fixed.encoded.get_or_init(|| {
+            let resources = encoder.resources(&self.fixed.plan).into_iter();
+            resources.map(|(kind, resources)| (kind, Arc::new(resources.into()))).collect()
+        });
+        let fixed = fixed.iter().map(|(kind, resources)| (*kind, resources));
+        fixed.chain([(XdsType::Endpoint, &self.endpoints.encoded)])
+    }
+
+    /// What makes its endpoints again.
+    pub(super) fn endpoint_source(&self, for_all: &Arc<ForAll>) -> Arc<dyn EndpointSource> {
+        Arc::new(CommonEndpoints {
+            for_all: for_all.clone(),
+            fixed: Arc::downgrade(&self.fixed),
+            warnings: self.endpoints.plan.warnings.clone(),
         })
     }
 
@@ -128,7 +153,7 @@ impl Outbounds {
     }
 
     pub(super) fn parts(&self) -> impl Iterator<Item = &Plan> {
-        [&self.fixed, &self.endpoints].into_iter().map(|part| &part.plan)
+        [&self.fixed.plan, &self.endpoints.plan].into_iter()
     }
 }
 
@@ -138,47 +163,78 @@ impl PartialEq for Outbounds {
     }
 }
 
+impl EndpointSource for CommonEndpoints {
+    fn endpoints(&self, mesh: &MeshWorld) -> Option<Resources> {
+        let known = self.for_all.outbounds.find(|known| {
+            Arc::as_ptr(&known.fixed) == self.fixed.as_ptr() && Arc::ptr_eq(&known.basis.surroundings, &mesh.surroundings_as_of)
+        })?;
+        let endpoints = &up_to_date(known, mesh, &self.for_all).endpoints;
+        (endpoints.plan.warnings == self.warnings).then(|| Resources::new(BTreeMap::new(), endpoints.encoded.clone()))
+    }
+}
+
+impl SharedOutbounds {
+    /// A set that is kept. It counts as used.
+    fn find(&self, is_wanted: impl Fn(&Outbounds) -> bool) -> Option<Arc<Outbounds>> {
+        let mut kept = self.0.lock();
+        let at = kept.iter().rposition(|known| is_wanted(known))?;
+        let known = kept.remove(at);
+        kept.push(known.clone());
+        Some(known)
+    }
+
+    /// Keeps a set in place of the one with the same basis.
+    fn keep(&self, made: Outbounds) -> Arc<Outbounds> {
+        let (made, mut kept) = (Arc::new(made), self.0.lock());
+        // Those of earlier surroundings are of no use any more.
+        kept.retain(|known| Arc::ptr_eq(&known.basis.surroundings, &made.basis.surroundings) && !known.basis.same(&made.basis));
+        kept.push(made.clone());
+        if kept.len() > KEPT {
+            kept.remove(0);
+        }
+        made
+    }
+}
+
 /// The outbounds to everything, for a proxy whose application may call everything.
 pub(super) fn of(builder: &Builder<'_>) -> Arc<Outbounds> {
-    let (mesh, basis) = (builder.mesh, Basis::of(builder));
-    let known = {
-        let mut kept = builder.for_all.outbounds.0.lock();
-        let at = kept.iter().rposition(|known| known.basis.same(&basis));
-        let known = at.map(|at| kept.remove(at));
-        kept.extend(known.clone());
-        known
-    };
-    if let Some(known) = known.as_ref().filter(|known| Arc::ptr_eq(&known.as_of, &mesh.as_of)) {
-        return known.clone();
+    let (mesh, for_all, basis) = (builder.mesh, builder.for_all, Basis::of(builder));
+    match for_all.outbounds.find(|known| known.basis.same(&basis)) {
+        Some(known) => up_to_date(known, mesh, for_all),
+        // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
+        None => with_endpoints(basis, Arc::new(make(builder)), None, mesh, for_all),
     }
-    // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
-    let fixed = known.as_ref().map_or_else(|| Arc::new(make(builder)), |known| known.fixed.clone());
-    let (mut endpoints, mut reads) = (Plan::default(), fixed.reads.clone());
-    outbound::add_endpoints(mesh, &builder.for_all.endpoints, &fixed.eds_clusters, &mut endpoints, &mut reads);
-    let unchanged = known.filter(|known| known.endpoints.plan == endpoints);
-    let made = Arc::new(Outbounds {
+}
+
+/// A set with the endpoints of this mesh.
+fn up_to_date(known: Arc<Outbounds>, mesh: &MeshWorld, for_all: &ForAll) -> Arc<Outbounds> {
+    if Arc::ptr_eq(&known.as_of, &mesh.as_of) {
+        return known;
+    }
+    with_endpoints(known.basis.clone(), known.fixed.clone(), Some(&known.endpoints), mesh, for_all)
+}
+
+/// Makes a set, and keeps it. `before`: the endpoints that it had.
+fn with_endpoints(
+    basis: Basis,
+    fixed: Arc<Part>,
+    before: Option<&Arc<EndpointsPart>>,
+    mesh: &MeshWorld,
+    for_all: &ForAll,
+) -> Arc<Outbounds> {
+    let (mut plan, mut reads) = (Plan::default(), fixed.reads.clone());
+    outbound::add_endpoints(mesh, &for_all.endpoints, &fixed.eds_clusters, &mut plan, &mut reads);
+    let endpoints = before.filter(|before| before.plan == plan).cloned().unwrap_or_else(|| {
+        let encoded = Arc::new(encode::endpoints(&plan).collect::<BTreeMap<_, _>>().into());
+        Arc::new(EndpointsPart { plan, encoded })
+    });
+    for_all.outbounds.keep(Outbounds {
+        basis,
         as_of: mesh.as_of.clone(),
         fixed,
-        endpoints: unchanged.map_or_else(
-            || {
-                Arc::new(Part {
-                    plan: endpoints,
-                    ..Part::default()
-                })
-            },
-            |known| known.endpoints.clone(),
-        ),
-        basis,
+        endpoints,
         reads,
-    });
-    let mut kept = builder.for_all.outbounds.0.lock();
-    // Those of earlier surroundings are of no use any more.
-    kept.retain(|known| Arc::ptr_eq(&known.basis.surroundings, &made.basis.surroundings) && !known.basis.same(&made.basis));
-    kept.push(made.clone());
-    if kept.len() > KEPT {
-        kept.remove(0);
-    }
-    made
+    })
 }
 
 fn make(proxy: &Builder<'_>) -> Part {
@@ -191,6 +247,7 @@ fn make(proxy: &Builder<'_>) -> Part {
         security: proxy.security.clone(),
         tracer: proxy.tracer.clone(),
         reads,
+        endpoint_source: None,
         ports: None,
         system_ca: None,
         files: None,

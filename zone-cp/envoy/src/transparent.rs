@@ -272,6 +272,7 @@ pub(super) fn outbounds(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
     if listed.is_none() && networking.outbound.is_empty() && own.is_none() && !is_patched && source == Source::HandedOver {
         let outbounds = shared_outbounds::of(builder);
         builder.reads.all_of(outbounds.reads());
+        builder.endpoint_source = Some(outbounds.endpoint_source(builder.for_all));
         builder.plan.outbounds = Some(outbounds);
         return Some(mesh.directory.all());
     }

@@ -21,13 +21,14 @@ use prost::Message;
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, labels};
 use ursa_zone_envoy::{
-    Encoder, build, plan,
+    Encoder, build, build_tracked, plan,
     plan::check::check,
     plan_tracked,
     snapshot::{ProxySnapshot, XdsType},
 };
 use ursa_zone_world::{
     addresses::Socket,
+    changes::Topic,
     proxy::ProxyId,
     services::{is_local, selects},
     world::World,
@@ -191,6 +192,56 @@ proptest! {
         let after = |name| Some((name, encoder.generate(&second, &ProxyId::new(MESH, name), before.get(name))?.0));
         let followed = PROXIES.into_iter().filter_map(after).collect();
         prop_assert_eq!(content(&followed), content(&all_snapshots(&anew, &Encoder::default())));
+    }
+
+    #[test]
+    fn endpoints_alone_give_what_a_whole_build_gives(zone in any_zone(), other in any_zone(), from in any::<usize>(), to in 0..PROXIES.len()) {
+        let (mut zone, mut other) = (zone, other);
+        let (first, encoder) = (zone.world(), Encoder::default());
+        let before = PROXIES.map(|name| build_tracked(&first, &ProxyId::new(MESH, name), &encoder));
+        // One proxy becomes like any of either zone.
+        let worlds = [&first, &other.world()];
+        let all: Vec<_> = worlds.iter().filter_map(|world| world.mesh(MESH)).flat_map(|mesh| mesh.dataplanes.values()).collect();
+        let Some(like) = all.get(from % all.len().max(1)).map(|proxy| &proxy.resource) else { return Ok(()) };
+        zone.put_raw(Kind::Dataplane, MESH, PROXIES[to], like.labels.clone(), like.spec.to_value(), None);
+        let second = zone.next_world(&first);
+        let (Some(mesh), Some(changes)) = (second.mesh(MESH), second.changes.get(MESH)) else { return Ok(()) };
+        for (name, (snapshot, reads)) in PROXIES.into_iter().zip(before).filter_map(|(name, built)| Some((name, built?))) {
+            if !reads.clone().into_topics().intersection(&changes.topics).all(Topic::is_of_endpoints) {
+                continue;
+            }
+            let Some(alone) = snapshot.with_endpoints_of(&second, mesh) else { continue };
+            let (whole, whole_reads) = build_tracked(&second, &ProxyId::new(MESH, name), &Encoder::default()).unwrap();
+            prop_assert_eq!((&alone.warnings, alone.zone_revision, reads), (&whole.warnings, whole.zone_revision, whole_reads));
+            prop_assert_eq!(content(&[(name, alone)].into()), content(&[(name, whole)].into()));
+        }
+    }
+}
+
+#[test]
+fn the_endpoints_of_a_sidecar_are_made_alone_unless_its_warnings_change() {
+    let outbound = json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "port": 8080}}]);
+    let named = json!({"address": "10.0.0.2", "outbound": outbound});
+    let by_name = json!({"address": "10.0.0.2", "transparentProxying": {"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"}});
+    for networking in [named, by_name] {
+        let mut zone = crate::support::east(&crate::support::Addresses::default());
+        zone.put_dataplane("caller-1", "caller", networking);
+        zone.issue("caller-1", "caller");
+        let (first, caller) = (zone.world(), ProxyId::new(MESH, "caller-1"));
+        let before = build(&first, &caller, &Encoder::default()).unwrap();
+        let mut moved_to = |address: &str| {
+            let inbound = json!([{"port": 8080, "servicePort": 18080, "name": "http", "protocol": "http"}]);
+            zone.put_dataplane("backend-1", "backend", json!({"address": address, "inbound": inbound}));
+            let world = zone.next_world(&first);
+            let alone = before.with_endpoints_of(&world, world.mesh(MESH).unwrap());
+            (alone, build(&world, &caller, &Encoder::default()).unwrap())
+        };
+        let versions = |snapshot: ProxySnapshot| content(&[("caller-1", snapshot)].into());
+        let (alone, whole) = moved_to("10.0.0.9");
+        assert_ne!(versions(whole.clone()), versions(before.clone()));
+        assert_eq!(alone.map(versions), Some(versions(whole)));
+        let (alone, whole) = moved_to("unresolved.test");
+        assert!(alone.is_none() && whole.warnings != before.warnings, "{:?}", whole.warnings);
     }
 }
 

@@ -48,6 +48,11 @@ impl Changes {
 }
 
 impl Topic {
+    /// Whether it is about the endpoints behind this zone's services. Nothing but endpoints is made from these.
+    pub fn is_of_endpoints(&self) -> bool {
+        matches!(self, Self::Behind(_) | Self::AnyEndpoint)
+    }
+
     /// Whether it is about single proxies of this zone: their Dataplanes, the endpoints that they are, or their policies and tokens.
     pub fn is_of_proxies(&self) -> bool {
         matches!(

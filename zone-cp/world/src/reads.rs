@@ -32,7 +32,11 @@ impl Reads {
 
     /// Adds a topic, unless a wider one covers it.
     pub fn add(&mut self, topic: &Topic) {
-        let is_covered = matches!(topic, Topic::Destination(_)) && self.0.contains(&Topic::AnyDestination);
+        let is_covered = match topic {
+            Topic::Destination(_) => self.0.contains(&Topic::AnyDestination),
+            Topic::Behind(_) => self.0.contains(&Topic::AnyEndpoint),
+            _ => false,
+        };
         if !is_covered {
             self.0.insert(topic.clone());
         }

@@ -3,11 +3,15 @@
 
 use std::{
     collections::BTreeMap,
+    fmt,
     sync::{Arc, LazyLock},
 };
 
 use ursa_state::GlobalRevision;
-use ursa_zone_world::directory::Records;
+use ursa_zone_world::{
+    directory::Records,
+    world::{MeshWorld, World},
+};
 
 mod common;
 mod resource;
@@ -69,6 +73,19 @@ pub type Name = Arc<str>;
 /// By type and name, what takes the place of a resource that an Envoy refuses, one after the other.
 pub type Fallbacks = BTreeMap<(XdsType, String), Vec<XdsResource>>;
 
+/// Makes the endpoints of one proxy again, without the rest of its configuration.
+pub trait EndpointSource: Send + Sync {
+    /// The endpoints in a later mesh. `None`: more of the configuration differs, such as its warnings.
+    fn endpoints(&self, mesh: &MeshWorld) -> Option<Resources>;
+}
+
+impl fmt::Debug for dyn EndpointSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Never the content: it refers to the caches of the whole mesh.
+        f.write_str("EndpointSource")
+    }
+}
+
 /// See the module's text.
 #[derive(Clone, Debug, Default)]
 pub struct ProxySnapshot {
@@ -85,9 +102,23 @@ pub struct ProxySnapshot {
     pub metrics: Arc<Settings>,
     /// What could not be built, in words, for the proxy's insight and the log.
     pub warnings: Vec<String>,
+    /// `None`: its endpoints are only made with all the rest.
+    pub endpoint_source: Option<Arc<dyn EndpointSource>>,
 }
 
 impl ProxySnapshot {
+    /// The configuration in a later world, where only endpoints differ of all that it was made from. `None`: it must be built as a whole.
+    pub fn with_endpoints_of(&self, world: &World, mesh: &MeshWorld) -> Option<Self> {
+        let endpoints = self.endpoint_source.as_ref()?.endpoints(mesh)?;
+        let mut next = Self {
+            zone_revision: world.zone_revision,
+            global: world.global,
+            ..self.clone()
+        };
+        next.resources.insert(XdsType::Endpoint, endpoints);
+        Some(next)
+    }
+
     /// The resources of a type; empty where there are none.
     pub fn of(&self, kind: XdsType) -> &Resources {
         static EMPTY: LazyLock<Resources> = LazyLock::new(Resources::default);

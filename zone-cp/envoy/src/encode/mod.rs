@@ -138,6 +138,7 @@ impl Encoder {
             names: plan.names,
             metrics: plan.metrics.map(|metrics| metrics.settings).unwrap_or_default(),
             warnings,
+            endpoint_source: None,
         }
     }
 
@@ -194,11 +195,7 @@ impl Encoder {
             let resource = self.shared(before, XdsType::Cluster, name, cluster, || cluster::encode(name, cluster));
             put(XdsType::Cluster, resource);
         }
-        for (name, endpoints) in &plan.endpoints {
-            let resource = endpoints.encoded(|endpoints| {
-                let hash = digest(XdsType::Endpoint, name, endpoints);
-                fresh(XdsType::Endpoint, name, &hash, endpoint::encode(name, endpoints))
-            });
+        for (_, resource) in endpoints(plan) {
             put(XdsType::Endpoint, resource);
         }
         for (name, listener) in &plan.listeners {
@@ -258,6 +255,17 @@ impl Cache {
             self.bytes += cost;
         }
     }
+}
+
+/// The endpoints of a plan. Each keeps its encoding itself, so they are not in the cache.
+pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)> {
+    plan.endpoints.iter().map(|(name, endpoints)| {
+        let resource = endpoints.encoded(|endpoints| {
+            let hash = digest(XdsType::Endpoint, name, endpoints);
+            fresh(XdsType::Endpoint, name, &hash, endpoint::encode(name, endpoints))
+        });
+        (resource.name.clone(), resource)
+    })
 }
 
 /// The resource of an earlier snapshot, if it has this content.

@@ -102,6 +102,7 @@ impl CalledPort {
             eds_clusters: Vec::new(),
             security: proxy.security.clone(),
             reads: Reads::default(),
+            endpoint_source: None,
             ports: None,
             tracer: None,
             system_ca: None,

@@ -4,22 +4,22 @@ use std::{collections::BTreeMap, ops::Index, sync::Arc};
 
 use super::{Common, Name, XdsResource};
 
-/// See the module's text.
+/// See the module's text. A copy is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Resources {
     /// Of two with one name this one counts.
-    own: BTreeMap<Name, XdsResource>,
+    own: Arc<BTreeMap<Name, XdsResource>>,
     common: Arc<Common>,
 }
 
 impl Resources {
     /// Those of one proxy, beside those that it has in common with others.
     pub fn new(own: BTreeMap<Name, XdsResource>, common: Arc<Common>) -> Self {
-        Self { own, common }
+        Self { own: own.into(), common }
     }
 
     pub fn insert(&mut self, name: impl Into<Name>, resource: XdsResource) {
-        self.own.insert(name.into(), resource);
+        Arc::make_mut(&mut self.own).insert(name.into(), resource);
     }
 
     pub fn get(&self, name: &str) -> Option<&XdsResource> {
@@ -55,7 +55,9 @@ impl Resources {
     /// These hold the same as earlier ones.
     pub(crate) fn same_versions(&self, earlier: &Self) -> bool {
         let same = |(a, b): ((&Name, &XdsResource), (&Name, &XdsResource))| a.0 == b.0 && a.1.version == b.1.version;
-        self.own.len() == earlier.own.len() && self.own.iter().zip(&earlier.own).all(same) && self.common.since(&earlier.common).is_empty()
+        let same_own =
+            Arc::ptr_eq(&self.own, &earlier.own) || (self.own.len() == earlier.own.len() && self.own.iter().zip(&*earlier.own).all(same));
+        same_own && self.common.since(&earlier.common).is_empty()
     }
 
     pub(crate) fn own(&self) -> &BTreeMap<Name, XdsResource> {

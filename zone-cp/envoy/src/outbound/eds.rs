@@ -1,0 +1,153 @@
+//! The endpoints of the clusters of outbounds. They change far more often than the rest of a configuration, so they can be made again alone.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use ursa_model::kind::mesh_service::Port;
+use ursa_policy::{Backend, Destination};
+use ursa_zone_world::{changes::Topic, world::MeshWorld};
+
+use crate::{
+    Builder, Plan, Reads,
+    encode::{self, ForAll},
+    endpoints::{self, Made, Reach, SharedEndpoints},
+    plan::{Endpoints, Shared},
+    policy::load_balancing::locality::Order,
+    snapshot::{EndpointSource, Resources},
+};
+
+/// A cluster, and what its endpoints are made from. Proxies with the same policies share it.
+#[derive(Debug)]
+pub(crate) struct EdsCluster {
+    name: String,
+    destination: Destination,
+    port: Port,
+    reach: Reach,
+    order: Option<Order>,
+    /// What its endpoints are made from.
+    topics: Vec<Topic>,
+    last: Mutex<Option<Last>>,
+}
+
+/// The endpoints that a cluster had when somebody last asked.
+#[derive(Clone, Debug)]
+struct Last {
+    /// The state of the mesh at that time.
+    as_of: Arc<()>,
+    made: Arc<Made>,
+    /// In the order of the cluster.
+    endpoints: Shared<Endpoints>,
+}
+
+impl EdsCluster {
+    pub(super) fn new(name: String, to: &Backend<'_>, reach: Reach, order: Option<Order>) -> Self {
+        let mut reads = Reads::default();
+        if reach != Reach::Nobody {
+            endpoints::note_reads(to, reach, &mut reads);
+        }
+        Self {
+            name,
+            destination: to.destination.clone(),
+            port: to.port.clone(),
+            reach,
+            order,
+            topics: reads.into_topics().into_iter().collect(),
+            last: Mutex::default(),
+        }
+    }
+
+    fn add_to(&self, plan: &mut Plan, mesh: &MeshWorld, known: &SharedEndpoints) {
+        // The routes of several outbounds may lead to it.
+        if plan.endpoints.contains_key(&self.name) {
+            return;
+        }
+        let endpoints = if self.reach == Reach::Nobody {
+            self.arranged(&Shared::default())
+        } else {
+            let Last { made, endpoints, .. } = self.current(mesh, known);
+            made.warnings.iter().for_each(|warning| plan.warn(warning.clone()));
+            endpoints
+        };
+        plan.endpoints.insert(self.name.clone(), endpoints);
+    }
+
+    fn current(&self, mesh: &MeshWorld, known: &SharedEndpoints) -> Last {
+        let last = self.last.lock().clone();
+        let last = match last {
+            Some(last) if Arc::ptr_eq(&last.as_of, &mesh.as_of) => return last,
+            older => older,
+        };
+        let to = Backend {
+            destination: &self.destination,
+            port: &self.port,
+        };
+        // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
+        let made = known.get(mesh, &to, self.reach);
+        let unchanged = last.filter(|last| Arc::ptr_eq(&last.made, &made));
+        let now = Last {
+            as_of: mesh.as_of.clone(),
+            endpoints: unchanged.map_or_else(|| self.arranged(&made.endpoints), |last| last.endpoints),
+            made,
+        };
+        *self.last.lock() = Some(now.clone());
+        now
+    }
+
+    fn arranged(&self, endpoints: &Shared<Endpoints>) -> Shared<Endpoints> {
+        match &self.order {
+            Some(order) => order.arrange(endpoints).into(),
+            None => endpoints.clone(),
+        }
+    }
+}
+
+/// A plan with nothing but the endpoints of these clusters, and the warnings about them.
+fn endpoints_of(clusters: &[Arc<EdsCluster>], mesh: &MeshWorld, known: &SharedEndpoints) -> Plan {
+    let mut plan = Plan::default();
+    clusters.iter().for_each(|cluster| cluster.add_to(&mut plan, mesh, known));
+    plan
+}
+
+/// Adds the endpoints of clusters to a plan. Returns the warnings about them, which the plan has too.
+pub(crate) fn add_endpoints(
+    mesh: &MeshWorld,
+    known: &SharedEndpoints,
+    clusters: &[Arc<EdsCluster>],
+    plan: &mut Plan,
+    reads: &mut Reads,
+) -> Vec<String> {
+    let mut made = endpoints_of(clusters, mesh, known);
+    plan.endpoints.append(&mut made.endpoints);
+    made.warnings.iter().for_each(|warning| plan.warn(warning.clone()));
+    clusters
+        .iter()
+        .flat_map(|cluster| &cluster.topics)
+        .for_each(|topic| reads.add(topic));
+    made.warnings
+}
+
+/// Adds the endpoints of a sidecar's own outbounds to its plan. Returns what makes them again.
+pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
+    let clusters: Box<[_]> = std::mem::take(&mut builder.eds_clusters).into();
+    let for_all = builder.for_all.clone();
+    let warnings = add_endpoints(builder.mesh, &for_all.endpoints, &clusters, &mut builder.plan, &mut builder.reads);
+    Arc::new(OwnEndpoints {
+        for_all,
+        clusters,
+        warnings,
+    })
+}
+
+/// Makes the endpoints of a sidecar's own outbounds again.
+struct OwnEndpoints {
+    for_all: Arc<ForAll>,
+    clusters: Box<[Arc<EdsCluster>]>,
+    warnings: Vec<String>,
+}
+
+impl EndpointSource for OwnEndpoints {
+    fn endpoints(&self, mesh: &MeshWorld) -> Option<Resources> {
+        let plan = endpoints_of(&self.clusters, mesh, &self.for_all.endpoints);
+        (plan.warnings == self.warnings).then(|| encode::endpoints(&plan).collect())
+    }
+}
