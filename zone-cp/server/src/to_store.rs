@@ -3,10 +3,10 @@
 
 use futures::future::BoxFuture;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
-use ursa_model::Kind;
+use ursa_model::{Kind, ResourceKey};
 use ursa_plane::Plane;
 use ursa_state::{
-    Applied, Changeset, Op, OpError, OpResult,
+    Applied, Changeset, OpError, OpResult,
     events::{Reason, Recorder, Report, Subject},
 };
 
@@ -38,9 +38,9 @@ impl Propose for ToStore {
     fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<Applied, String>> {
         let (plane, events, refused) = (self.plane.clone(), self.events.clone(), self.refused.clone());
         Box::pin(async move {
-            let ops = set.ops.clone();
+            let keys: Vec<ResourceKey> = set.ops.iter().map(|op| op.key().clone()).collect();
             let answer = plane.propose_everywhere(set).await.map_err(|e| e.to_string());
-            let (count, reports) = not_stored(&ops, &answer);
+            let (count, reports) = not_stored(&keys, &answer);
             refused.inc_by(count);
             reports.into_iter().for_each(|report| events.record(report));
             answer
@@ -49,19 +49,19 @@ impl Propose for ToStore {
 }
 
 /// How many were not stored, and why: in one report where all of them failed for one reason.
-fn not_stored(ops: &[Op], answer: &Result<Applied, String>) -> (u64, Vec<Report>) {
+fn not_stored(keys: &[ResourceKey], answer: &Result<Applied, String>) -> (u64, Vec<Report>) {
     let report = |subject: Subject, why: &str| Report::new(Reason::ResourceNotStored, subject, format!("it could not be stored: {why}"));
-    match (answer, ops) {
-        (Err(why), [op]) => (1, vec![report(Subject::from(op.key()), why)]),
+    match (answer, keys) {
+        (Err(why), [key]) => (1, vec![report(Subject::from(key), why)]),
         (Err(why), _) => {
-            let about = Subject::named(ops.first().map_or(Kind::MeshService, |op| op.key().kind()), "", "");
-            (u64::try_from(ops.len()).unwrap_or(u64::MAX), vec![report(about, why)])
+            let about = Subject::named(keys.first().map_or(Kind::MeshService, ResourceKey::kind), "", "");
+            (u64::try_from(keys.len()).unwrap_or(u64::MAX), vec![report(about, why)])
         }
         (Ok(applied), _) => {
-            let refused = ops.iter().zip(&applied.results).filter_map(|(op, result)| match result {
+            let refused = keys.iter().zip(&applied.results).filter_map(|(key, result)| match result {
                 // Somebody was quicker: it is worked out again from what is there now.
                 OpResult::Refused(OpError::Conflict { .. }) => None,
-                OpResult::Refused(why) => Some(report(Subject::from(op.key()), &why.to_string())),
+                OpResult::Refused(why) => Some(report(Subject::from(key), &why.to_string())),
                 _ => None,
             });
             let reports: Vec<Report> = refused.collect();
@@ -72,15 +72,13 @@ fn not_stored(ops: &[Op], answer: &Result<Applied, String>) -> (u64, Vec<Report>
 
 #[cfg(test)]
 mod tests {
-    use ursa_model::ResourceKey;
-
     use super::*;
 
     #[test]
     fn what_is_not_stored_is_told_once_and_counted_each_time() {
         let key = |name: &str| ResourceKey::new(Kind::MeshService, "default", name).unwrap();
-        let ops = [Op::delete(key("a")), Op::delete(key("b"))];
-        let (count, reports) = not_stored(&ops, &Err("it is too large".into()));
+        let keys = [key("a"), key("b")];
+        let (count, reports) = not_stored(&keys, &Err("it is too large".into()));
         assert_eq!((count, reports.len()), (2, 1));
         assert!(reports[0].message.ends_with("too large"), "{}", reports[0].message);
         let answer = |results| {
@@ -90,11 +88,11 @@ mod tests {
             })
         };
         let refused = OpResult::Refused(OpError::Missing(key("b")));
-        let (count, reports) = not_stored(&ops, &answer(vec![OpResult::Deleted(1), refused]));
+        let (count, reports) = not_stored(&keys, &answer(vec![OpResult::Deleted(1), refused]));
         assert_eq!((count, reports.len()), (1, 1));
         assert_eq!(reports[0].subject, Subject::from(&key("b")));
         let (key, have, want) = (key("a"), 2, 1);
         let late = OpResult::Refused(OpError::Conflict { key, have, want });
-        assert_eq!(not_stored(&ops, &answer(vec![late, OpResult::Unchanged])), (0, Vec::new()));
+        assert_eq!(not_stored(&keys, &answer(vec![late, OpResult::Unchanged])), (0, Vec::new()));
     }
 }
