@@ -36,12 +36,14 @@ mod doors;
 mod interests;
 mod program;
 mod reached;
+mod stale;
 
 use contests::Contests;
 pub use contests::{Contested, MAX_SWAPS, SWAP_WINDOW};
 use door::Door;
 use interests::{Interests, Streams};
 use reached::Reached;
+pub(crate) use stale::Stale;
 
 /// One connected proxy. Clones mean the same stream.
 #[derive(Clone, Debug)]
@@ -62,8 +64,8 @@ struct StreamState {
     serving: AtomicBool,
     /// A new world concerns it.
     news: Notify,
-    /// What it was built from may have changed.
-    stale: AtomicBool,
+    /// What must be made again.
+    stale: Mutex<Stale>,
     /// How far its Envoy is.
     reached: watch::Sender<Reached>,
     /// Names that its Envoy has listeners for. `None`: it has not taken any yet.
@@ -77,12 +79,19 @@ struct StreamState {
 }
 
 impl StreamState {
-    fn concern(&self, revision: u64) {
+    fn concern(&self, revision: u64, stale: Stale) {
         self.reached.send_if_modified(|reached| {
             reached.concern(revision);
             false
         });
-        self.stale.store(true, Ordering::Release);
+        self.mark(stale);
+    }
+
+    /// Notes what must be made again, and wakes the stream.
+    fn mark(&self, stale: Stale) {
+        let mut known = self.stale.lock();
+        *known = stale.max(*known);
+        drop(known);
         self.news.notify_one();
     }
 }
@@ -174,10 +183,10 @@ impl Connections {
         let connected = self.now();
         for proxy in others {
             let known = connected.get(&proxy).filter(|connection| world.has_seen(&proxy, connection.stream));
-            concerned.extend(known.map(|connection| (connection.stream, connection.state.clone())));
+            concerned.extend(known.map(|connection| (connection.stream, (connection.state.clone(), Stale::All))));
         }
-        for state in concerned.values() {
-            state.concern(revision);
+        for (state, stale) in concerned.values() {
+            state.concern(revision, *stale);
         }
         let before = self.0.published.send_replace((revision, world.global)).1;
         let mut told = self.0.told.lock();
@@ -188,7 +197,7 @@ impl Connections {
             }
         }
         if world.global.is_some() {
-            told.extend(concerned);
+            told.extend(concerned.into_iter().map(|(stream, (state, _))| (stream, state)));
         }
     }
 
@@ -240,7 +249,7 @@ impl Connections {
         let stream = self.0.next.fetch_add(1, Ordering::Relaxed);
         let state = Arc::new(StreamState {
             serving: AtomicBool::new(new.warm),
-            stale: AtomicBool::new(true),
+            stale: Stale::All.into(),
             ..StreamState::default()
         });
         let connection = Connection {
@@ -345,22 +354,21 @@ impl Registration {
         self.state.news.notified().await;
     }
 
-    /// Whether it has to be built again since this was asked last.
-    pub(crate) fn take_stale(&self) -> bool {
-        self.state.stale.swap(false, Ordering::AcqRel)
+    /// What must be made again since this was asked last.
+    pub(crate) fn take_stale(&self) -> Stale {
+        mem::take(&mut self.state.stale.lock())
     }
 
     /// Notes what its configuration was made from, in the world with this number. If some of that changed meanwhile, it is woken again.
     pub(crate) fn built(&self, reads: Reads, world: u64) {
-        let changed = self
+        let stale = self
             .connections
             .0
             .interests
             .lock()
             .note(&self.proxy.mesh, (self.stream, &self.state), reads.into_topics(), world);
-        if changed {
-            self.state.stale.store(true, Ordering::Release);
-            self.state.news.notify_one();
+        if stale != Stale::Nothing {
+            self.state.mark(stale);
         }
     }
 
@@ -473,7 +481,7 @@ mod tests {
     /// Publishes a revision that concerns these.
     fn publish(connections: &Connections, revision: u64, concerned: &[&Registration]) {
         for registration in concerned {
-            registration.state.concern(revision);
+            registration.state.concern(revision, Stale::All);
         }
         connections.0.published.send_replace((revision, None));
     }

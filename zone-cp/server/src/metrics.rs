@@ -31,6 +31,7 @@ pub struct XdsMetrics {
     denied: Family<CodeLabel, Counter>,
     connected: Gauge,
     built: Counter,
+    only_endpoints: Counter,
 }
 
 impl XdsMetrics {
@@ -57,6 +58,11 @@ impl XdsMetrics {
             "Configurations of proxies that were worked out, because something that they depend on changed",
             self.built.clone(),
         );
+        registry.register(
+            "xds_endpoint_only_builds",
+            "Configurations of proxies of which only the endpoints were worked out; they also count as built",
+            self.only_endpoints.clone(),
+        );
     }
 
     pub fn sent(&self, kind: XdsType, unchanged: usize) {
@@ -78,6 +84,10 @@ impl XdsMetrics {
 
     pub fn built(&self) {
         self.built.inc();
+    }
+
+    pub fn built_only_endpoints(&self) {
+        self.only_endpoints.inc();
     }
 
     pub fn connected(&self, change: i64) {

@@ -1,11 +1,8 @@
 //! The door to a proxy's Envoy ([`Door`]): it belongs to the proxy's stream, by which Envoy learns of it.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{net::SocketAddr, sync::Arc};
 
-use super::{Connection, Registration};
+use super::{Connection, Registration, Stale};
 use crate::connections::door::Door;
 
 impl Connection {
@@ -17,8 +14,7 @@ impl Connection {
         }
         let made = Arc::new(make()?);
         *door = Some(made.clone());
-        self.state.stale.store(true, Ordering::Release);
-        self.state.news.notify_one();
+        self.state.mark(Stale::All);
         Ok(made)
     }
 }

@@ -7,13 +7,16 @@ use std::{
 };
 use ursa_zone_world::changes::{Changes, Topic};
 
-use super::StreamState;
+use super::{Stale, StreamState};
 
 /// Changes that are remembered for streams that are just being built. Who takes longer than that looks again in any case.
 const REMEMBERED: usize = 256;
 
 /// Streams by their number.
 pub(super) type Streams = BTreeMap<u64, Arc<StreamState>>;
+
+/// Streams by their number, each with what a change means for it.
+pub(super) type Concerned = BTreeMap<u64, (Arc<StreamState>, Stale)>;
 
 /// See the module's text.
 #[derive(Debug, Default)]
@@ -34,13 +37,17 @@ struct OfMesh {
 }
 
 impl Interests {
-    /// Notes what a stream's configuration was made from, in the world with this number. Returns whether some of it changed meanwhile.
-    pub(super) fn note(&mut self, mesh: &Arc<str>, stream: (u64, &Arc<StreamState>), read: BTreeSet<Topic>, built: u64) -> bool {
+    /// Notes what a stream's configuration was made from, in the world with this number. Returns what changed of that meanwhile.
+    pub(super) fn note(&mut self, mesh: &Arc<str>, stream: (u64, &Arc<StreamState>), read: BTreeSet<Topic>, built: u64) -> Stale {
         let (stream, state) = stream;
         let published = self.published;
         let of_mesh = self.meshes.entry(mesh.clone()).or_default();
-        let mut newer = of_mesh.recent.iter().rev().take_while(|(world, _)| *world > built);
-        let changed = built < of_mesh.complete_since.min(published) || newer.any(|(_, topics)| !topics.is_disjoint(&read));
+        let newer = of_mesh.recent.iter().rev().take_while(|(world, _)| *world > built);
+        let newer = newer.flat_map(|(world, topics)| topics.intersection(&read).map(|topic| Stale::by(topic, *world)));
+        let changed = match built < of_mesh.complete_since.min(published) {
+            true => Stale::All,
+            false => newer.max().unwrap_or_default(),
+        };
         if of_mesh.read.get(&stream).is_some_and(|(_, before)| *before == read) {
             return changed;
         }
@@ -62,12 +69,17 @@ impl Interests {
     }
 
     /// The streams that the changes of a new world concern.
-    pub(super) fn publish(&mut self, world: u64, changes: &BTreeMap<Arc<str>, Changes>) -> Streams {
-        let mut concerned = Streams::new();
+    pub(super) fn publish(&mut self, world: u64, changes: &BTreeMap<Arc<str>, Changes>) -> Concerned {
+        let mut concerned = Concerned::new();
         for (mesh, changes) in changes.iter().filter(|(_, changes)| !changes.topics.is_empty()) {
             let of_mesh = self.meshes.entry(mesh.clone()).or_default();
-            for stream in changes.topics.iter().filter_map(|topic| of_mesh.by_topic.get(topic)).flatten() {
-                concerned.extend(of_mesh.read.get(stream).map(|(state, _)| (*stream, state.clone())));
+            for topic in &changes.topics {
+                let stale = Stale::by(topic, world);
+                for stream in of_mesh.by_topic.get(topic).into_iter().flatten() {
+                    let Some((state, _)) = of_mesh.read.get(stream) else { continue };
+                    let (_, known) = concerned.entry(*stream).or_insert_with(|| (state.clone(), stale));
+                    *known = stale.max(*known);
+                }
             }
             of_mesh.recent.push_back((world, Arc::new(changes.topics.clone())));
             if of_mesh.recent.len() > REMEMBERED
@@ -120,7 +132,7 @@ mod tests {
         Topic::Behind(name.into())
     }
 
-    fn numbers(streams: Streams) -> Vec<u64> {
+    fn numbers(streams: Concerned) -> Vec<u64> {
         streams.into_keys().collect()
     }
 
@@ -129,7 +141,7 @@ mod tests {
         let (mesh, mut interests) = (Arc::from("default"), Interests::default());
         let state = Arc::default();
         let note = |interests: &mut Interests, stream, read: &[Topic], built| {
-            interests.note(&mesh, (stream, &state), read.iter().cloned().collect(), built)
+            interests.note(&mesh, (stream, &state), read.iter().cloned().collect(), built) != Stale::Nothing
         };
         assert!(!note(&mut interests, 1, &[workload("a"), Topic::Everything], 4));
         assert!(!note(&mut interests, 2, &[workload("b"), Topic::Everything], 4));
@@ -153,7 +165,21 @@ mod tests {
             interests.publish(world, &changes(&[workload("a")]));
         }
         let state = Arc::default();
-        assert!(interests.note(&mesh, (1, &state), [workload("b")].into(), 1));
-        assert!(!interests.note(&mesh, (1, &state), [workload("b")].into(), 200));
+        assert_eq!(interests.note(&mesh, (1, &state), [workload("b")].into(), 1), Stale::All);
+        assert_eq!(interests.note(&mesh, (1, &state), [workload("b")].into(), 200), Stale::Nothing);
+    }
+
+    #[test]
+    fn only_endpoints_are_stale_if_nothing_else_changed_that_was_read() {
+        let (mesh, mut interests, state) = (Arc::from("default"), Interests::default(), Arc::default());
+        let (called, other) = (Topic::Destination("a".into()), Topic::Destination("b".into()));
+        let read = BTreeSet::from([called.clone(), workload("a")]);
+        interests.note(&mesh, (1, &state), read.clone(), 1);
+        let endpoints = Stale::Endpoints { world: 2 };
+        assert_eq!(interests.publish(2, &changes(&[other, workload("a")]))[&1].1, endpoints);
+        assert_eq!(interests.note(&mesh, (2, &state), read.clone(), 1), endpoints);
+        assert_eq!(interests.publish(3, &changes(&[called, workload("a")]))[&1].1, Stale::All);
+        interests.publish(4, &changes(&[workload("a")]));
+        assert_eq!(interests.note(&mesh, (3, &state), read, 1), Stale::All);
     }
 }

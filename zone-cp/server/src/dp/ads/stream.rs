@@ -13,7 +13,7 @@ use ursa_traffic::cause::Revision;
 use ursa_zone_world::{
     phase::Phase,
     proxy::{Files, ProxyId},
-    world::MeshWorld,
+    world::{MeshWorld, World},
 };
 use ursa_zone_xds::{
     machine::{Action, Event, Machine, Report},
@@ -25,7 +25,7 @@ use ursa_zone_xds::{
 
 use super::{AdsServer, Left};
 use crate::{
-    connections::Registration,
+    connections::{Registration, Stale},
     dp::{
         insight::Count,
         progress::{Progress, in_words},
@@ -46,6 +46,8 @@ pub(super) struct StreamTask<'a> {
     told_at: Option<Arc<Files>>,
     machine: Machine,
     built: Option<Built>,
+    /// Names of the listeners of the proxy's inbounds.
+    inbounds: Vec<String>,
     /// Serial of the certificate shown last.
     certificate: String,
     /// KRIs of the MeshTrusts shown last.
@@ -58,8 +60,6 @@ pub(super) struct StreamTask<'a> {
 /// What was built last.
 struct Built {
     snapshot: Arc<ProxySnapshot>,
-    /// Names of the listeners of the proxy's inbounds.
-    inbounds: Vec<String>,
     /// The revision that it was built because of. `None`: it is the first one.
     change: Option<Revision>,
 }
@@ -87,6 +87,7 @@ impl<'a> StreamTask<'a> {
             told_at,
             machine: Machine::new(),
             built: None,
+            inbounds: Vec::new(),
             certificate: String::new(),
             trusts: Vec::new(),
             left_out: Vec::new(),
@@ -136,7 +137,8 @@ impl<'a> StreamTask<'a> {
     async fn news(&mut self) -> Result<(), Status> {
         // In this order: whatever changed up to that revision has left its mark by now.
         let (revision, global) = self.server.connections.published();
-        if !self.registration.take_stale()
+        let stale = self.registration.take_stale();
+        if stale == Stale::Nothing
             && let Some(built) = &mut self.built
         {
             self.progress.revision = revision;
@@ -159,9 +161,38 @@ impl<'a> StreamTask<'a> {
         }
         // Without its mesh a proxy keeps what it has.
         let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
-        let svid = world.svids.get(self.proxy);
+        // A newer world may have changed more than endpoints, and not have marked this stream yet.
+        let only_endpoints = match stale {
+            Stale::Endpoints { world: marked } => marked == world.number || (world.zone_revision, world.global) == (revision, global),
+            Stale::Nothing | Stale::All => false,
+        };
+        let before = self.built.as_ref().filter(|_| only_endpoints);
+        let snapshot = match before.and_then(|built| built.snapshot.with_endpoints_of(&world, mesh)) {
+            Some(snapshot) => {
+                self.server.metrics.built_only_endpoints();
+                snapshot
+            }
+            None => self.build(&world, mesh)?,
+        };
+        self.progress.revision = world.zone_revision;
+        self.server.metrics.built();
+        self.stage("built", snapshot.global);
+        let snapshot = Arc::new(snapshot);
+        let change = self
+            .built
+            .as_ref()
+            .map(|old| traffic::revision(&mesh.zone, &old.snapshot, &snapshot));
+        self.built = Some(Built {
+            snapshot: snapshot.clone(),
+            change,
+        });
+        self.handle(Event::Snapshot(snapshot)).await
+    }
+
+    /// Builds the whole configuration, and tells what is new in it.
+    fn build(&mut self, world: &World, mesh: &MeshWorld) -> Result<ProxySnapshot, Status> {
         let before = self.built.as_ref().map(|built| &*built.snapshot);
-        let Some((mut snapshot, reads)) = self.server.generator.generate(&world, self.proxy, before) else {
+        let Some((mut snapshot, reads)) = self.server.generator.generate(world, self.proxy, before) else {
             // Deleted under a connected proxy, whose next stream brings it again if it may.
             return Err(Status::unavailable("the Dataplane of this proxy is gone, connect again"));
         };
@@ -172,10 +203,9 @@ impl<'a> StreamTask<'a> {
             }
         }
         self.registration.built(reads, world.number);
-        self.progress.revision = world.zone_revision;
-        self.server.metrics.built();
+        self.inbounds = inbounds(mesh, self.proxy);
         let trusts = || mesh.trusts.iter().filter_map(|t| Kri::of(&t.resource)).map(|k| k.to_string());
-        match svid {
+        match world.svids.get(self.proxy) {
             Some(svid) if svid.serial != self.certificate => {
                 self.certificate.clone_from(&svid.serial);
                 self.trusts = trusts().collect();
@@ -190,20 +220,9 @@ impl<'a> StreamTask<'a> {
             }
             _ => {}
         }
-        self.stage("built", snapshot.global);
         self.tell_left_out(&snapshot.warnings);
-        let snapshot = Arc::new(snapshot);
         self.registration.renames(snapshot.names.as_deref());
-        let change = self
-            .built
-            .as_ref()
-            .map(|old| traffic::revision(&mesh.zone, &old.snapshot, &snapshot));
-        self.built = Some(Built {
-            snapshot: snapshot.clone(),
-            inbounds: inbounds(mesh, self.proxy),
-            change,
-        });
-        self.handle(Event::Snapshot(snapshot)).await
+        Ok(snapshot)
     }
 
     /// Logs and reports what is missing in the configuration, whenever that is something else than before.
@@ -247,7 +266,7 @@ impl<'a> StreamTask<'a> {
             self.registration.has_names(built.snapshot.names.as_ref());
             self.registration.has_metrics(&built.snapshot.metrics);
         }
-        if !self.progress.serving && self.progress.listens(&built.snapshot, &built.inbounds) {
+        if !self.progress.serving && self.progress.listens(&built.snapshot, &self.inbounds) {
             self.progress.serving = true;
             self.registration.serving();
         }
