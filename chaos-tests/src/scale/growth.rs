@@ -116,6 +116,14 @@ async fn measure(
         };
         policies.push(sidecars.effect(zone_cp, idle, LIMIT, policy).await?);
     }
+    // Now and then a stream sees a newer world than the one that woke it, and builds everything.
+    let alone = endpoints.iter().map(|effect| effect.only_endpoints).max().unwrap_or_default();
+    let of_policies = policies.iter().map(|effect| effect.only_endpoints).min().unwrap_or_default();
+    report.check(
+        &format!("with {proxies} proxies: only an endpoint's change builds endpoints alone"),
+        alone >= u64::try_from(CALLERS / 2)? && of_policies == 0,
+        format!("{alone} of {CALLERS} callers; {of_policies} for a policy"),
+    );
     let costs = [Cost::least(&endpoints), Cost::least(&policies)];
     for ((what, _), cost) in CHANGES.iter().zip(&costs) {
         let Cost { built, proxies, cpu_ms } = cost;

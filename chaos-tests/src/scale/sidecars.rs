@@ -47,6 +47,8 @@ pub struct Effect {
     pub responses: u64,
     /// Configurations of proxies that were worked out.
     pub built: u64,
+    /// Those of them in which only the endpoints were.
+    pub only_endpoints: u64,
     /// Processor time of the control plane, without what it uses anyway.
     pub cpu_s: f64,
     /// Nothing more came of it.
@@ -56,6 +58,7 @@ pub struct Effect {
 /// The counters of a zone control plane.
 struct Counted {
     built: u64,
+    only_endpoints: u64,
     responses: u64,
 }
 
@@ -63,6 +66,7 @@ impl Counted {
     async fn read(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
         Ok(Self {
             built: counter(zone_cp, "xds_configurations_built_total").await?,
+            only_endpoints: counter(zone_cp, "xds_endpoint_only_builds_total").await?,
             responses: counter(zone_cp, "xds_responses_sent_total").await?,
         })
     }
@@ -227,6 +231,7 @@ impl Sidecars {
             accepted,
             responses: now.responses.saturating_sub(counted.responses),
             built: now.built.saturating_sub(counted.built),
+            only_endpoints: now.only_endpoints.saturating_sub(counted.only_endpoints),
             cpu_s: (used - before - idle * (at - began).as_secs_f64()).max(0.0),
             is_over: quiet == QUIET_STEPS,
         })
