@@ -3,7 +3,7 @@
 //! Invariants, as in Envoy: clusters and listeners are asked for as a whole, the rest by the names that those refer to; listeners come once the clusters
 //! are in place; a stream that is opened again says what is there already.
 //! Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>, "Incremental xDS". Not here: connections ([`super::sidecar`]).
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -28,7 +28,7 @@ const NAMED: [&str; 3] = [ENDPOINT, SECRET, ROUTE];
 
 /// What resources refer to, by type, name and version: many proxies get the same ones, which are read once.
 #[derive(Debug, Default)]
-pub struct Known(Mutex<BTreeMap<(&'static str, Box<str>), Seen>>);
+pub struct Known(Mutex<HashMap<(&'static str, Box<str>), Seen>>);
 
 #[derive(Debug)]
 struct Seen {
@@ -121,24 +121,18 @@ impl Envoy {
     /// If a cluster or listener is none.
     pub fn take(&mut self, response: &DeltaDiscoveryResponse) -> Result<Vec<DeltaDiscoveryRequest>, DecodeError> {
         let mut requests = Vec::new();
-        if let Some(kind) = TYPES.into_iter().find(|kind| *kind == response.type_url) {
-            self.store(kind, response)?;
-            if matches!(kind, CLUSTER | LISTENER) {
-                requests.extend(NAMED.into_iter().filter_map(|kind| self.subscribe(kind)));
-            }
+        if let Some(kind) = TYPES.into_iter().find(|kind| *kind == response.type_url)
+            && self.store(kind, response)?
+        {
+            requests.extend(NAMED.into_iter().filter_map(|kind| self.subscribe(kind)));
         }
         requests.push(DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),
             ..DeltaDiscoveryRequest::default()
         });
-        let has_clusters = self.has_clusters();
-        if let Some(listeners) = self
-            .held
-            .get_mut(LISTENER)
-            .filter(|listeners| has_clusters && listeners.asked.is_none())
-        {
-            listeners.asked = Some(BTreeSet::new());
+        if self.held.get(LISTENER).is_some_and(|listeners| listeners.asked.is_none()) && self.has_clusters() {
+            self.held.entry(LISTENER).or_default().asked = Some(BTreeSet::new());
             requests.push(DeltaDiscoveryRequest {
                 type_url: LISTENER.to_owned(),
                 ..DeltaDiscoveryRequest::default()
@@ -158,8 +152,10 @@ impl Envoy {
         [CLUSTER, ENDPOINT, SECRET].into_iter().all(|kind| self.has_all(kind))
     }
 
-    fn store(&mut self, kind: &'static str, response: &DeltaDiscoveryResponse) -> Result<(), DecodeError> {
+    /// Returns whether something else is referred to now.
+    fn store(&mut self, kind: &'static str, response: &DeltaDiscoveryResponse) -> Result<bool, DecodeError> {
         let refers = matches!(kind, CLUSTER | LISTENER);
+        let mut differs = refers && !response.removed_resources.is_empty();
         let versions = self.held.entry(kind).or_default().versions.get_or_insert_default();
         for name in &response.removed_resources {
             versions.remove(name.as_str());
@@ -172,10 +168,11 @@ impl Envoy {
             if refers {
                 let encoded = resource.resource.as_ref().map_or(&[][..], |any| &any.value);
                 let references = self.known.references(kind, &resource.name, &resource.version, encoded)?;
-                self.references.insert((kind, resource.name.as_str().into()), references);
+                let before = self.references.insert((kind, resource.name.as_str().into()), references.clone());
+                differs |= before != Some(references);
             }
         }
-        Ok(())
+        Ok(differs)
     }
 
     /// Changes the subscription to what is referred to now. None if that is what it was.
