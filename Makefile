@@ -16,7 +16,7 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 # it dynamically.
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
-.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
+.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -137,6 +137,11 @@ bench-rollouts: prerequisites envoy ## roll out 60 bad and 60 good policies to r
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
 	@exec $(TARGET)/release/bench scale rollouts --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(BAD),--bad $(BAD)) $(if $(GOOD),--good $(GOOD)) \
 	  $(if $(BAKE),--bake $(BAKE))
+
+bench-calls: prerequisites envoy ## what a call from zone to zone costs, through three real Envoys; POLICY="a.yaml b.yaml" compares policies; report in target/bench
+	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
+	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
+	@exec $(TARGET)/release/bench scale calls --out $(TARGET)/bench --envoy "$(envoy_bin)" $(addprefix --policy ,$(POLICY))
 
 bench-start: prerequisites envoy ## how long an Envoy takes to start with 20, 200 and 1,000 services; report in target/bench
 	$(CARGO) build --locked --bin zone-cp

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
 use ursa_chaos_tests::bench::{Options, Part, member, run};
-use ursa_chaos_tests::scale::{self, cost, proxies, rollouts, traffic, watchers, zones};
+use ursa_chaos_tests::scale::{self, calls, cost, proxies, rollouts, traffic, watchers, zones};
 
 /// Measurements with real programs on loopback, beside the bare disk and a peer.
 #[derive(Debug, Parser)]
@@ -87,6 +87,18 @@ enum Scale {
         /// How long
         #[arg(long, value_name = "S", default_value_t = 30)]
         seconds: u32,
+    },
+    /// What a call from zone to zone costs, through three real Envoys
+    Calls {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
+        /// Also measure a mesh with this policy, YAML or JSON, of the mesh `default`; up to 20 times
+        #[arg(long, value_name = "FILE")]
+        policy: Vec<PathBuf>,
+        /// How often each mesh is measured, for a second each time
+        #[arg(long, value_name = "N", default_value_t = 10)]
+        rounds: usize,
     },
     /// How well rollouts tell bad policies from good ones, with real Envoys in three zones
     Rollouts {
@@ -274,6 +286,11 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             requests: requests.clamp(1, 10_000),
             writes: writes.clamp(1, 1000),
             seconds: seconds.clamp(1, 3600),
+        }),
+        Scale::Calls { envoy, policy, rounds } => scale::Part::Calls(calls::Options {
+            envoy,
+            policies: policy,
+            rounds: rounds.clamp(1, 1000),
         }),
         Scale::Rollouts {
             envoy,

@@ -8,6 +8,7 @@
 //! - [`growth`]: the short form for every change: a single change must not cost more because the zone is larger
 //! - [`start`]: how long a real Envoy takes to start with many services
 //! - [`traffic`]: what it costs to count calls, and how exact and how new the numbers are
+//! - [`calls`]: what a call from zone to zone costs, with real Envoys
 //! - [`rollouts`]: how well rollouts tell bad policies from good ones
 //! - [`cost`]: a mesh of two zones, beside a Kuma
 //! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
@@ -18,6 +19,7 @@
 //!
 //! Clients take processor time from the same machine; reports say how much.
 pub mod bootstrap;
+pub mod calls;
 pub mod cost;
 pub mod descriptors;
 pub mod envoy;
@@ -70,6 +72,8 @@ pub enum Part {
     Start(start::Options),
     /// See [`traffic`].
     Traffic(traffic::Options),
+    /// See [`calls`].
+    Calls(calls::Options),
     /// See [`rollouts`].
     Rollouts(rollouts::Options),
 }
@@ -85,6 +89,7 @@ impl Part {
             Self::Cost(_) => "scale-cost",
             Self::Start(_) => "scale-start",
             Self::Traffic(_) => "scale-traffic",
+            Self::Calls(_) => "scale-calls",
             Self::Rollouts(_) => "scale-rollouts",
         }
     }
@@ -98,7 +103,7 @@ impl Part {
             Self::Watchers(options) => options.watchers,
             Self::Growth => growth::LARGE,
             Self::Cost(options) => 2 * options.proxies,
-            Self::Start(_) | Self::Rollouts(_) => 1,
+            Self::Start(_) | Self::Calls(_) | Self::Rollouts(_) => 1,
             Self::Traffic(options) => (2 * most(&options.proxies)).max(4 * most(&options.services)),
         }
     }
@@ -123,6 +128,7 @@ pub async fn run(part: &Part, places: &Places) -> anyhow::Result<bool> {
         Part::Growth => growth::run(&places.bin, &data, &mut report).await,
         Part::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
         Part::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
+        Part::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
         Part::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,
         Part::Traffic(options) => Box::pin(traffic::run(options, &places.bin, &data, &mut report)).await,
     };

@@ -67,9 +67,7 @@ impl Caller {
         let addresses: Vec<SocketAddr> = (port::OUTBOUND..).take(services).map(|port| (ip, port).into()).collect();
         zone_cp.fleet().start(spec(zone_cp, zone, services, bin, envoy).await?)?;
         zone_cp.fleet().wait_ready(NAME, START).await?;
-        let pids = zone_cp.fleet().pids();
-        let (_, dataplane) = pids.iter().find(|(name, _)| name == NAME).context("the sidecar was not started")?;
-        let envoy = procfs::descendants(*dataplane).into_iter().find(|(_, command)| command == "envoy");
+        let (dataplane, envoy) = pids(zone_cp, NAME)?;
         // A connection alone is no call.
         for address in &addresses {
             let listens = async || Ok(Poll::Ready(TcpStream::connect(address).await?));
@@ -78,8 +76,8 @@ impl Caller {
         Ok(Self {
             outbounds: addresses.into_iter().map(|address| Api::new(Target::Tcp(address))).collect(),
             calls: AtomicU64::new(0),
-            dataplane: *dataplane,
-            envoy: envoy.context("the sidecar has no Envoy")?.0.pid,
+            dataplane,
+            envoy,
             _server: server,
         })
     }
@@ -154,23 +152,45 @@ async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, e
 /// # Errors
 /// If it gets no token, or `dataplane` is not built.
 pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
-    let (ip, name) = (zone_cp.ip, own["name"].as_str().context("a Dataplane has a name")?);
-    let file = |ending: &str| zone_cp.fleet().dir().join(format!("{name}.{ending}"));
+    let name = own["name"].as_str().context("a Dataplane has a name")?;
     let claims = json!({"mesh": MESH, "name": name, "workload": own["labels"]["kuma.io/workload"], "validFor": "24h"});
-    std::fs::write(file("token"), token(zone_cp.api(), "dataplane", &claims).await?)?;
-    std::fs::write(file("json"), own.to_string())?;
-    Ok(
-        Spec::new(name, bin.join("dataplane").canonicalize().context("dataplane is not built")?)
-            .arg("run")
-            .opt("--cp-address", format!("https://{ip}:{}", port::DP_SERVER))
-            .opt("--ca-cert-file", zone_cp.ca_file().display())
-            .opt("--dataplane-token-file", file("token").display())
-            .opt("--dataplane-file", file("json").display())
-            .opt("--envoy", envoy.display())
-            .opt("--concurrency", 1)
-            .opt("--work-dir", file("dp").display())
-            .opt("--readiness-address", ip)
-            .opt("--readiness-port", readiness)
-            .ready_at((ip, readiness).into(), "/ready"),
-    )
+    let token = token(zone_cp.api(), "dataplane", &claims).await?;
+    let file = zone_cp.fleet().dir().join(format!("{name}.json"));
+    std::fs::write(&file, own.to_string())?;
+    let spec = proxy(zone_cp, &bin.join("dataplane"), name, &token, readiness, envoy)?;
+    Ok(spec.opt("--dataplane-file", file.display()))
+}
+
+/// The process of a sidecar or an ingress at the address of its zone, with the options that both have.
+///
+/// # Errors
+/// If the program is not built.
+pub fn proxy(zone_cp: &ControlPlane, program: &Path, name: &str, token: &str, readiness: u16, envoy: &Path) -> anyhow::Result<Spec> {
+    let (ip, file) = (zone_cp.ip, |ending: &str| zone_cp.fleet().dir().join(format!("{name}.{ending}")));
+    std::fs::write(file("token"), token)?;
+    let built = program
+        .canonicalize()
+        .with_context(|| format!("{} is not built", program.display()))?;
+    Ok(Spec::new(name, built)
+        .arg("run")
+        .opt("--cp-address", format!("https://{ip}:{}", port::DP_SERVER))
+        .opt("--ca-cert-file", zone_cp.ca_file().display())
+        .opt("--dataplane-token-file", file("token").display())
+        .opt("--envoy", envoy.display())
+        .opt("--concurrency", 1)
+        .opt("--work-dir", file("dp").display())
+        .opt("--readiness-address", ip)
+        .opt("--readiness-port", readiness)
+        .ready_at((ip, readiness).into(), "/ready"))
+}
+
+/// The process ids of a proxy's program and of its Envoy.
+///
+/// # Errors
+/// If one of them does not run.
+pub fn pids(zone_cp: &ControlPlane, name: &str) -> anyhow::Result<(i32, i32)> {
+    let found = zone_cp.fleet().pids().into_iter().find(|(started, _)| started == name);
+    let (_, program) = found.with_context(|| format!("{name} was not started"))?;
+    let envoy = procfs::descendants(program).into_iter().find(|(_, command)| command == "envoy");
+    Ok((program, envoy.with_context(|| format!("{name} has no Envoy"))?.0.pid))
 }
