@@ -1,5 +1,5 @@
 //! ZoneInsights: what the global knows of each zone's connection, in the observed tier. Connects, disconnects and NACKs are visible at once, counters
-//! within [`COALESCE`], or two milliseconds for each zone if that is longer. Source: Kuma, `pkg/kds/status` and `api/system/v1alpha1/zone_insight.proto`.
+//! within [`COALESCE`], or a millisecond for each zone if that is longer. Source: Kuma, `pkg/kds/status` and `api/system/v1alpha1/zone_insight.proto`.
 
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
@@ -23,7 +23,7 @@ use crate::peer::{Features, Peer, ReleaseLine};
 const MAX_SUBSCRIPTIONS: usize = 10;
 /// Counters are written at most this often. No change waits for it.
 const COALESCE: Duration = Duration::from_millis(250);
-/// With many zones the pause is this long for each, and so is the time over which their insights are spread. To write one takes about a tenth of it.
+/// With many zones the pause is this long for each: to write an insight takes about a tenth of it.
 const COALESCE_EACH: Duration = Duration::from_millis(1);
 /// Insights that are written at a time. Streams wait for that when they count.
 const TOGETHER: usize = 32;
@@ -248,12 +248,10 @@ impl Insights {
         last
     }
 
-    /// Writes all changed insights, a few at a time. Those of 1,000 zones at once would hold up a change for as long as the change itself takes.
-    async fn flush(&self, cancel: &CancellationToken) {
-        let pause = COALESCE_EACH.saturating_mul(u32::try_from(TOGETHER).unwrap_or(u32::MAX));
+    async fn flush(&self) {
         let mut after = self.flush_some(None);
         while after.is_some() {
-            cancel.run_until_cancelled(Deadline::after(pause).passed()).await;
+            tokio::task::yield_now().await;
             after = self.flush_some(after);
         }
     }
@@ -271,10 +269,10 @@ impl Insights {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => break,
-                () = window.passed() => self.flush(&cancel).await,
+                () = window.passed() => self.flush().await,
             }
         }
-        self.flush(&cancel).await;
+        self.flush().await;
     }
 }
 
@@ -348,7 +346,7 @@ mod tests {
         assert!(insight.subscriptions.iter().all(|s| s.status.total.responses_sent == "1"));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn the_counters_of_all_zones_are_written() {
         let insights = Insights::new(Observed::default(), "a".into());
         let zones: Vec<ZoneName> = (0..=2 * TOGETHER).map(|n| format!("zone-{n}").parse().unwrap()).collect();
@@ -361,7 +359,7 @@ mod tests {
             zones.iter().all(|zone| sent(zone).is_empty()),
             "a zone that connects writes only its own"
         );
-        insights.flush(&CancellationToken::new()).await;
+        insights.flush().await;
         assert!(zones.iter().all(|zone| sent(zone) == "1"));
     }
 
