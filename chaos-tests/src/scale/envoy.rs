@@ -152,7 +152,7 @@ impl Envoy {
         [CLUSTER, ENDPOINT, SECRET].into_iter().all(|kind| self.has_all(kind))
     }
 
-    /// Returns whether something else is referred to now.
+    /// Returns whether the names that clusters and listeners refer to have changed.
     fn store(&mut self, kind: &'static str, response: &DeltaDiscoveryResponse) -> Result<bool, DecodeError> {
         let refers = matches!(kind, CLUSTER | LISTENER);
         let mut differs = refers && !response.removed_resources.is_empty();

@@ -47,7 +47,7 @@ pub struct Effect {
     pub responses: u64,
     /// Configurations of proxies that were worked out.
     pub built: u64,
-    /// Those of them in which only the endpoints were.
+    /// Builds among these that made only the endpoints.
     pub only_endpoints: u64,
     /// Processor time of the control plane, without what it uses anyway.
     pub cpu_s: f64,

@@ -64,7 +64,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         build_one(builder, outbound);
     }
     builder.plan.names = transparent::outbounds(builder);
-    // The outbounds that it has in common with others bring their endpoints.
+    // Outbounds that are shared with other proxies already contain their endpoints.
     if builder.plan.outbounds.is_none() {
         builder.endpoint_source = Some(eds::add_own(builder));
     }

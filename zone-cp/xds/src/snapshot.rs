@@ -102,12 +102,12 @@ pub struct ProxySnapshot {
     pub metrics: Arc<Settings>,
     /// What could not be built, in words, for the proxy's insight and the log.
     pub warnings: Vec<String>,
-    /// `None`: its endpoints are only made with all the rest.
+    /// Makes its endpoints again. `None`: that takes a whole build, as for an ingress or a gateway.
     pub endpoint_source: Option<Arc<dyn EndpointSource>>,
 }
 
 impl ProxySnapshot {
-    /// The configuration in a later world, where only endpoints differ of all that it was made from. `None`: it must be built as a whole.
+    /// A copy with the endpoints of a later world. Nothing else that it was made from may have changed. `None`: it must be built as a whole.
     pub fn with_endpoints_of(&self, world: &World, mesh: &MeshWorld) -> Option<Self> {
         let endpoints = self.endpoint_source.as_ref()?.endpoints(mesh)?;
         let mut next = Self {

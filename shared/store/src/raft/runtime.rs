@@ -3,7 +3,8 @@
 //! openraft collects reports of finished I/O for a microsecond. tokio's timers have a resolution of a millisecond, so this would delay each
 //! write by one or two milliseconds, many times its own duration. Here a sleep below that resolution first yields to the other tasks.
 //!
-//! No other sleep may end before its deadline. openraft's clock would tick again and again until the deadline has passed, and on simulated time for ever.
+//! The sleep before a tick must not end early. Otherwise openraft repeats the tick until the deadline has passed. On simulated time, which stands still
+//! while a task runs, that never ends.
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
