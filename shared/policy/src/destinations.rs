@@ -4,7 +4,7 @@
 //! Source: Kuma, `pkg/xds/context/{destination_index,backendref_normalization}.go`.
 
 use std::{
-    borrow::Cow,
+    borrow::{Borrow, Cow},
     collections::{BTreeMap, BTreeSet},
     hash::Hash,
     slice,
@@ -142,7 +142,10 @@ impl<K: Hash + Eq> Default for Index<K> {
 }
 
 impl<K: Hash + Eq> Index<K> {
-    fn get(&self, key: &K) -> &[Destination] {
+    fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> &[Destination]
+    where
+        K: Borrow<Q>,
+    {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }
 
@@ -297,6 +300,11 @@ impl Destinations {
         all.first()
     }
 
+    /// The destinations with this display name, oldest first.
+    pub fn named(&self, name: &str) -> &[Destination] {
+        self.by_display_name.get(name)
+    }
+
     /// The port with this KRI: by name, by number as text, or the only one if the KRI has no section.
     pub fn port(&self, kri: &Kri) -> Option<Backend<'_>> {
         let destination = self.get(kri)?;
@@ -310,7 +318,7 @@ impl Destinations {
     pub fn with_labels<'s, 'w>(&'s self, kind: Kind, wanted: &'w Labels) -> impl Iterator<Item = &'s Destination> + use<'s, 'w> {
         let name = wanted.get(labels::DISPLAY_NAME);
         let all = name.is_none().then(|| self.all.values());
-        let named = name.map_or(&[][..], |name| self.by_display_name.get(name));
+        let named = name.map_or(&[][..], |name| self.named(name));
         named
             .iter()
             .chain(all.into_iter().flatten())

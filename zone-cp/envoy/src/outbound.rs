@@ -12,7 +12,7 @@ use ursa_model::{
     labels,
 };
 use ursa_policy::{Backend, name_of_outbound, resolve_outbound};
-use ursa_zone_world::world::egress_zone;
+use ursa_zone_world::{services::scales_from_zero, world::egress_zone};
 
 use super::{
     Builder, CONNECT_TIMEOUT, Plan,
@@ -98,7 +98,7 @@ fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
 pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, source: Source) {
     let port = match &builder.ports {
         Some(ports) => ports.get(builder, backend),
-        None => Arc::new(CalledPort::new(builder, backend, &backend.kri())),
+        None => Arc::new(CalledPort::new(builder, backend)),
     };
     port.topics().for_each(|topic| builder.reads.add(topic));
     let listener = Listener {
@@ -145,7 +145,7 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
         for used in policy::http_route::clusters(&http) {
             if let Some(backend) = destinations.port(&used) {
                 build_cluster(builder, &backend);
-                may_hold |= holds::applies_to(backend.destination);
+                may_hold |= scales_from_zero(backend.destination);
             }
         }
         let manager = HttpManager {

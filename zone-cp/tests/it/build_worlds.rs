@@ -112,6 +112,20 @@ proptest! {
         }
     }
 
+    /// Therefore a change of it builds no proxy again. These zones have no service that scales from zero.
+    #[test]
+    fn no_configuration_depends_on_the_state_of_a_service(zone in any_zone()) {
+        let mut zone = zone;
+        let available = zone.world();
+        for service in available.mesh(MESH).into_iter().flat_map(|mesh| mesh.services.values()).map(|service| &service.resource) {
+            let mut spec = service.spec.to_value();
+            spec["state"] = "Unavailable".into();
+            zone.put_raw(Kind::MeshService, MESH, service.name(), service.labels.clone(), spec, service.status.clone());
+        }
+        let built = |world: &World| content(&all_snapshots(world, &Encoder::default()));
+        prop_assert_eq!(built(&available), built(&zone.world()));
+    }
+
     #[test]
     fn versions_depend_on_the_content_alone(zone in any_zone(), other in any_zone()) {
         let (mut zone, mut other) = (zone, other);

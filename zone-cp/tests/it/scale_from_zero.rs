@@ -73,6 +73,44 @@ fn a_service_that_stops_changes_no_listener() {
     assert_eq!(kinds, [XdsType::Route]);
 }
 
+#[test]
+fn the_state_of_a_service_that_does_not_scale_from_zero_concerns_no_proxy() {
+    let mut zone = zone_with_web("Available", "");
+    let before = zone.world();
+    put_web(&mut zone, "Unavailable", "");
+    assert_eq!(zone.next_world(&before).changes[MESH].topics, [].into());
+}
+
+#[test]
+fn requests_to_a_multi_zone_service_are_held_once_it_runs_in_no_zone() {
+    let mut zone = zone_with_web("Unavailable", "web");
+    let put_in_west = |zone: &mut Zone, state: &str| {
+        let labels = labels([(label::DISPLAY_NAME, "web"), (label::ORIGIN, "global"), (label::ZONE, "west")]);
+        let spec = json!({"state": state, "selector": {}, "ports": [{"port": 80, "appProtocol": "http"}]});
+        zone.put(Kind::MeshService, "web-west", labels, spec);
+    };
+    let outbound = json!({"port": 20001, "backendRef": {"kind": "MeshMultiZoneService", "name": "everywhere", "port": 80}});
+    zone.put_dataplane("caller-1", "caller", json!({"address": "10.0.0.8", "outbound": [outbound]}));
+    put_in_west(&mut zone, "Available");
+    let spec =
+        json!({"selector": {"meshService": {"matchLabels": {label::DISPLAY_NAME: "web"}}}, "ports": [{"port": 80, "appProtocol": "http"}]});
+    zone.put(
+        Kind::MeshMultiZoneService,
+        "everywhere",
+        labels([(label::DISPLAY_NAME, "everywhere")]),
+        spec,
+    );
+    let (before, encoder) = (zone.world(), Encoder::default());
+    let built = |world| build_tracked(world, &ProxyId::new(MESH, "caller-1"), &encoder).unwrap();
+    let (old, reads) = built(&before);
+
+    put_in_west(&mut zone, "Unavailable");
+    let after = zone.next_world(&before);
+    assert!(reads.is_concerned(&after.changes[MESH]));
+    let kinds: Vec<_> = changed(&old, &built(&after).0).into_iter().map(|(kind, _)| kind).collect();
+    assert_eq!(kinds, [XdsType::Route]);
+}
+
 struct Plane {
     starter: Starter,
     worlds: watch::Sender<Arc<World>>,

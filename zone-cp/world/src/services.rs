@@ -8,7 +8,7 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::Parsed;
+use ursa_policy::{Destination, Parsed};
 
 /// Label of a Service in a cluster. Its value is the Deployment that a request starts.
 const SCALE_FROM_ZERO: &str = "ursa.io/scale-from-zero";
@@ -17,6 +17,12 @@ const SCALE_FROM_ZERO: &str = "ursa.io/scale-from-zero";
 pub fn scaled_deployment(service: &Resource) -> Option<&str> {
     let is_of_cluster = || is_local(service) && service.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER);
     service.label(SCALE_FROM_ZERO).filter(|name| !name.is_empty() && is_of_cluster())
+}
+
+/// Whether requests to it are held while it has no ready Pod. Nothing else of a proxy's configuration depends on the `state` of a service.
+pub fn scales_from_zero(destination: &Destination) -> bool {
+    let mut members = destination.members().iter();
+    members.any(|service| scaled_deployment(&service.resource).is_some())
 }
 
 /// Whether a service belongs to this zone: no origin label, or `zone`.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use ursa_model::{Kri, ResourceKey, kind::mesh_service::Port};
+use ursa_model::{ResourceKey, kind::mesh_service::Port};
 use ursa_policy::Backend;
 use ursa_zone_world::{changes::Topic, world::Stamp};
 
@@ -29,7 +29,8 @@ pub(crate) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
 pub(crate) struct Ports {
     /// Of [`Topic::Everything`]. A set ends with it.
     stamp: Stamp,
-    known: Mutex<HashMap<Kri, Arc<CalledPort>>>,
+    /// By destination and port number.
+    known: Mutex<HashMap<(ResourceKey, u32), Arc<CalledPort>>>,
 }
 
 /// An outbound to one port, without its socket. It has lists instead of maps, whose nodes have room for eleven clusters each.
@@ -43,8 +44,8 @@ pub struct CalledPort {
     pub(crate) routes: Option<RouteConfig>,
     pub(super) warnings: Vec<String>,
     pub(super) eds_clusters: Vec<Arc<EdsCluster>>,
-    /// The destination and its port. Two of them can have the same KRI.
-    to: (ResourceKey, Port),
+    /// Two ports of a destination can have the same number.
+    port: Port,
     /// What it was made from.
     read: Vec<(Topic, Stamp)>,
     encoded: OnceLock<Vec<(XdsType, XdsResource)>>,
@@ -75,13 +76,13 @@ impl SharedPorts {
 
 impl Ports {
     pub(super) fn get(&self, proxy: &Builder<'_>, backend: &Backend<'_>) -> Arc<CalledPort> {
-        let kri = backend.kri();
-        let known = self.known.lock().get(&kri).cloned();
-        if let Some(known) = known.filter(|known| known.is_for(backend) && known.is_current(proxy)) {
+        let key = (backend.destination.resource().key.clone(), backend.port.port);
+        let known = self.known.lock().get(&key).cloned();
+        if let Some(known) = known.filter(|known| known.port == *backend.port && known.is_current(proxy)) {
             return known;
         }
         // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
-        let made = Arc::new(CalledPort::new(proxy, backend, &kri));
+        let made = Arc::new(CalledPort::new(proxy, backend));
         let mut known = self.known.lock();
         // Before the map grows, drop the ports of destinations that changed or are gone.
         if known.len() == known.capacity() {
@@ -89,13 +90,13 @@ impl Ports {
             let left = known.len();
             known.reserve(left);
         }
-        known.insert(kri, made.clone());
+        known.insert(key, made.clone());
         made
     }
 }
 
 impl CalledPort {
-    pub(super) fn new(proxy: &Builder<'_>, backend: &Backend<'_>, kri: &Kri) -> Self {
+    pub(super) fn new(proxy: &Builder<'_>, backend: &Backend<'_>) -> Self {
         let mut builder = Builder {
             plan: Plan::default(),
             used: BTreeMap::new(),
@@ -109,9 +110,10 @@ impl CalledPort {
             files: None,
             ..*proxy
         };
+        let kri = backend.kri();
         let name = kri.to_string();
         builder.reads.destination(backend.destination.resource());
-        let (handler, routes) = handler_to(&mut builder, backend, kri, &name);
+        let (handler, routes) = handler_to(&mut builder, backend, &kri, &name);
         let stamped = |topic: Topic| {
             let stamp = proxy.mesh.stamp(&topic);
             (topic, stamp)
@@ -123,14 +125,10 @@ impl CalledPort {
             routes,
             warnings: builder.plan.warnings,
             eds_clusters: builder.eds_clusters,
-            to: (backend.destination.resource().key.clone(), backend.port.clone()),
+            port: backend.port.clone(),
             read: builder.reads.into_topics().into_iter().map(stamped).collect(),
             encoded: OnceLock::new(),
         }
-    }
-
-    fn is_for(&self, backend: &Backend<'_>) -> bool {
-        self.to.0 == backend.destination.resource().key && self.to.1 == *backend.port
     }
 
     fn is_current(&self, proxy: &Builder<'_>) -> bool {

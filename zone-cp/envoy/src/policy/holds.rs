@@ -19,7 +19,6 @@ use envoy_types::{
     util::pack_any,
 };
 use ursa_model::kind::mesh_service::ServiceState;
-use ursa_policy::Destination;
 use ursa_zone_world::services::scaled_deployment;
 use ursa_zone_xds::holds::{Hold, LONGEST};
 
@@ -34,14 +33,6 @@ use crate::{
 const FILTER: &str = "ursa.scale_from_zero";
 /// The control plane answers before Envoy gives up.
 const PATIENCE: Duration = LONGEST.saturating_add(Duration::from_secs(5));
-
-/// Whether requests to it are held while it has no ready Pod.
-pub(crate) fn applies_to(destination: &Destination) -> bool {
-    destination
-        .members()
-        .iter()
-        .any(|service| scaled_deployment(&service.resource).is_some())
-}
 
 /// It is switched off until a route configures it.
 pub(crate) fn of_listener() -> Extension {

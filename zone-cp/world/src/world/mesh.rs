@@ -27,7 +27,7 @@ use crate::{
     changes::{Changes, Topic},
     directory::{Directory, Generators},
     given::{Given, IdTokens, KeySets},
-    services::takes_tls,
+    services::{scales_from_zero, takes_tls},
     trusted::Trusted,
 };
 
@@ -136,9 +136,16 @@ fn same_list<T>(a: &[Arc<Parsed<T>>], b: &[Arc<Parsed<T>>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
-/// Alike in everything that proxies depend on: what its status counts changes with every endpoint.
-fn means_the_same(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
-    a.spec == b.spec && a.resource.labels == b.resource.labels && a.resource.created == b.resource.created && takes_tls(a) == takes_tls(b)
+/// Alike in everything that proxies depend on, except for the state. What its status counts changes with every endpoint.
+fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
+    let in_same_state = MeshService {
+        state: a.spec.state,
+        ..b.spec.clone()
+    };
+    a.spec == in_same_state
+        && a.resource.labels == b.resource.labels
+        && a.resource.created == b.resource.created
+        && takes_tls(a) == takes_tls(b)
 }
 
 /// The workload whose proxies a policy is about, if it is about one.
@@ -390,15 +397,29 @@ impl MeshWorld {
         changes.topics.extend(names.into_iter().map(|name| Topic::Destination(name.into())));
     }
 
+    /// A service gets its first ready proxy, or loses its last one. For most callers that changes only endpoints, which have their own topics.
+    fn follow_state(&mut self, before: &Arc<Parsed<MeshService>>, after: &Arc<Parsed<MeshService>>, changes: &mut Changes) {
+        if before.spec.state == after.spec.state {
+            return;
+        }
+        let names = self.destinations.change(Some(before), Some(after));
+        if names.iter().flat_map(|name| self.destinations.named(name)).any(scales_from_zero) {
+            self.destinations_changed(names, changes);
+        }
+    }
+
     fn follow_destinations(&mut self, view: &View, touched: Option<&Touched>, changes: &mut Changes) {
         for (before, after) in self.update(view, Kind::MeshService, touched, |mesh| &mut mesh.services) {
             self.selection.change_service(before.as_ref(), after.as_ref(), &self.dataplanes);
             let named = before.as_ref().or(after.as_ref());
             changes.services.extend(named.map(|service| service.resource.name().into()));
-            if !matches!((&before, &after), (Some(before), Some(after)) if means_the_same(before, after)) {
-                let mut names = self.destinations.change(before.as_ref(), after.as_ref());
-                names.extend(self.call_by_name(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource)));
-                self.destinations_changed(names, changes);
+            match (&before, &after) {
+                (Some(before), Some(after)) if differs_at_most_in_state(before, after) => self.follow_state(before, after, changes),
+                _ => {
+                    let mut names = self.destinations.change(before.as_ref(), after.as_ref());
+                    names.extend(self.call_by_name(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource)));
+                    self.destinations_changed(names, changes);
+                }
             }
         }
         if is_touched(Kind::MeshMultiZoneService, touched) {
