@@ -294,8 +294,10 @@ impl Sender {
             let answered = progress.in_flight.drain(..=position).next_back();
             if let (Some((_, revision)), None) = (answered, &request.error_detail) {
                 progress.stored = Some(revision);
-                self.stored_up_to = Some(revision);
-                out.push(Action::Report(Report::StoredUpTo(revision)));
+                // The answer to a heartbeat's marker is no news.
+                if self.stored_up_to.replace(revision) != Some(revision) {
+                    out.push(Action::Report(Report::StoredUpTo(revision)));
+                }
             }
             // The usual case, for each of a thousand zones: no type needs a look.
             if let Some(content) = self.content.clone().filter(|_| self.flushed) {

@@ -477,5 +477,7 @@ fn a_marker_has_the_digests_of_its_round_and_after_a_heartbeat_all() {
     let last = marker(&mut bench);
     assert_eq!(names(&last), ["Mesh", "MeshTimeout"]);
     assert!(sent(bench.answer(&last, None)).is_empty());
-    assert_eq!(names(&sent(bench.sender.handle(Event::Heartbeat))[0]), ["Mesh", "MeshTimeout"]);
+    let of_heartbeat = sent(bench.sender.handle(Event::Heartbeat)).remove(0);
+    assert_eq!(names(&of_heartbeat), ["Mesh", "MeshTimeout"]);
+    assert_eq!(bench.answer(&of_heartbeat, None), [], "the peer has stored nothing new");
 }
