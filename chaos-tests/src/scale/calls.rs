@@ -125,8 +125,8 @@ fn tell(group: &str, direct: Measured, through: Vec<(&str, Measured)>, report: &
         );
         let figures = json!({"calls_per_s": rate, "ratio": ratio, "envoys_cpu_us": each_us});
         report.about(&format!("{group}: {name}"), figures);
-        // Each of them uses some, unless the calls take another way.
-        let passed = measured.cpu_s.iter().all(|cpu_s| *cpu_s > 0.0);
+        // During the direct calls, which take as long, the Envoys are idle.
+        let passed = measured.cpu_s.iter().zip(direct.cpu_s).all(|(busy, idle)| *busy > 2.0 * idle);
         report.check(&format!("{group}, {name}: calls pass all three Envoys"), passed, envoys.join(", "));
     }
     let row = |(name, measured): (&str, Measured)| Row {
