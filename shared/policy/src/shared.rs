@@ -67,7 +67,9 @@ impl SharedRules {
             let kinds = ALL.iter().filter(|kind| kind.descriptor().policy.is_some());
             kinds.map(|kind| (*kind, Sorted::of(policies.of(*kind)))).collect()
         });
-        let Some(sorted) = sorted.get(&kind) else { return Vec::new() };
+        let Some(sorted) = sorted.get(&kind).filter(|sorted| !sorted.all.is_empty()) else {
+            return Vec::new();
+        };
         let workload = dataplane.label(labels::WORKLOAD).unwrap_or_default();
         let own = sorted.by_workload.get(workload).into_iter().flatten();
         let mut places: Chosen = own.chain(&sorted.others).copied().collect();

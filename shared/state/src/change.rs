@@ -139,7 +139,7 @@ pub enum Op {
 tag_first!(Op, "op", Put(Put) = "put");
 
 /// Ops in parts of about `max_bytes` each, in order, so that what grows with a zone fits into log entries. A single op may be larger.
-pub fn pieces(ops: &[Op], max_bytes: usize) -> Vec<Vec<Op>> {
+pub fn pieces(ops: impl IntoIterator<Item = Op>, max_bytes: usize) -> Vec<Vec<Op>> {
     let mut out: Vec<Vec<Op>> = Vec::new();
     let mut size = usize::MAX;
     for op in ops {
@@ -150,7 +150,7 @@ pub fn pieces(ops: &[Op], max_bytes: usize) -> Vec<Vec<Op>> {
         }
         size += cost;
         if let Some(last) = out.last_mut() {
-            last.push(op.clone());
+            last.push(op);
         }
     }
     out

@@ -67,7 +67,7 @@ pub(super) fn changes<'a>(view: &View, made: impl Iterator<Item = &'a Arc<Resour
 /// `false`: try again.
 pub(super) async fn store(plane: &Plane, events: &Recorder, ops: &[Op]) -> bool {
     let mut is_done = true;
-    for part in pieces(ops, MAX_ENTRY) {
+    for part in pieces(ops.iter().cloned(), MAX_ENTRY) {
         let keys: Vec<ResourceKey> = part.iter().map(|op| op.key().clone()).collect();
         let set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);
         match plane.store.propose(set).await {

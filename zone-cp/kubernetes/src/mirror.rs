@@ -346,7 +346,7 @@ impl Mirror {
     }
 
     async fn store(&self, ops: Vec<Op>, global: Option<GlobalRevision>) -> Result<()> {
-        let mut parts = pieces(&ops, MAX_ENTRY);
+        let mut parts = pieces(ops, MAX_ENTRY);
         if parts.is_empty() && global.is_some() {
             parts.push(Vec::new());
         }

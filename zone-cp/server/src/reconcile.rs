@@ -135,7 +135,7 @@ impl Reconciler {
                 ops.extend(signing.look(&world, &view, OffsetDateTime::now_utc()));
                 ops.extend(leases.expired(&view, &now_connected, &touched));
                 self.tell_new(problems, &mut known_problems);
-                let failed = !ops.is_empty() && !self.store_derived(&ops).await;
+                let failed = !ops.is_empty() && !self.store_derived(ops).await;
                 if !failed {
                     backoff.reset();
                 }
@@ -185,7 +185,7 @@ impl Reconciler {
     }
 
     /// Stores derived resources, in as many changesets as their size asks for. Returns whether all of them are stored.
-    async fn store_derived(&self, ops: &[Op]) -> bool {
+    async fn store_derived(&self, ops: Vec<Op>) -> bool {
         for part in pieces(ops, MAX_ENTRY) {
             let count = part.len();
             let set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);

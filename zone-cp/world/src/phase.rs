@@ -48,10 +48,13 @@ impl Phase {
         }
     }
 
-    /// The spec of a Dataplane in this phase. `given`: what its proxy brought, or in the phase Serving what is stored.
+    /// The spec of a Dataplane in this phase. `given`: what its proxy brought, or in the phase Serving what is stored; both are canonical.
     /// `by_hand`: nobody will bring it again.
     pub fn apply(self, given: &Value, by_hand: bool) -> Value {
         let mut out = given.clone();
+        if self == Self::Serving {
+            return out;
+        }
         for inbound in entries(&mut out, "inbound") {
             let state = inbound.get("state").and_then(Value::as_str).unwrap_or("Ready");
             let is_off = inbound.get("health").is_some_and(|h| h.get("ready") != Some(&Value::Bool(true)));

@@ -75,7 +75,7 @@ impl Batch {
 
     /// The ops in parts: see [`pieces`].
     pub fn pieces(&self, max_bytes: usize) -> Vec<Vec<Op>> {
-        pieces(&self.ops, max_bytes)
+        pieces(self.ops.iter().cloned(), max_bytes)
     }
 }
 
