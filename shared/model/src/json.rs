@@ -27,8 +27,10 @@ pub struct Json(Arc<Inner>);
 struct Inner {
     /// Empty if the value is kept as a tree from the start.
     text: Box<str>,
+    /// The type that wrote the text, with the fields in its own order. `None`: a tree did, so they are sorted.
+    written_by: Option<&'static str>,
     tree: OnceLock<Value>,
-    length: u64,
+    length: OnceLock<u64>,
 }
 
 /// Length of the value as JSON, escapes aside. Replicas decide by it, so it must never change.
@@ -69,7 +71,27 @@ impl Json {
             Some(Ok(text)) => (text.as_str().into(), OnceLock::new()),
             _ => (Box::default(), value.into_owned().into()),
         };
-        Self(Arc::new(Inner { text, tree, length }))
+        Self(Arc::new(Inner {
+            text,
+            written_by: None,
+            tree,
+            length: length.into(),
+        }))
+    }
+
+    /// The JSON of a value, without making a tree first. Use it for specs that are written much more often than they are read.
+    ///
+    /// Equal values of `T` must give the same text, so `T` must not contain hash maps. It must be less than 127 levels deep.
+    ///
+    /// # Errors
+    /// The value has no JSON form.
+    pub fn of<T: Serialize>(value: &T) -> Result<Self, serde_json::Error> {
+        Ok(Self(Arc::new(Inner {
+            text: serde_json::to_string(value)?.as_str().into(),
+            written_by: Some(std::any::type_name::<T>()),
+            tree: OnceLock::new(),
+            length: OnceLock::new(),
+        })))
     }
 
     /// The tree, without keeping it.
@@ -92,7 +114,7 @@ impl Json {
 
     /// Its [`length`].
     pub fn length(&self) -> u64 {
-        self.0.length
+        *self.0.length.get_or_init(|| length(&self.value()))
     }
 
     /// Whether it takes the memory of a tree.
@@ -127,14 +149,15 @@ impl From<&Value> for Json {
 }
 
 impl PartialEq for Json {
-    /// As for the trees. Fields are sorted, so equal trees have the same text, except that `-0.0` equals `0.0`.
+    /// As for the trees. Equal values have the same text if the same type wrote both, except that `-0.0` equals `0.0`.
     fn eq(&self, other: &Self) -> bool {
         let (a, b) = (&*self.0.text, &*other.0.text);
         if Arc::ptr_eq(&self.0, &other.0) || (!a.is_empty() && a == b) {
             return true;
         }
         let text_decides = |text: &str| !text.is_empty() && !text.contains("-0.0");
-        !(text_decides(a) && text_decides(b)) && self.value() == other.value()
+        let texts_decide = self.0.written_by == other.0.written_by && text_decides(a) && text_decides(b);
+        !texts_decide && self.value() == other.value()
     }
 }
 
@@ -222,5 +245,23 @@ mod tests {
             Json::from(json!({"a": {"data": "x".repeat(2_000)}})).has_tree(),
             "text would save little"
         );
+    }
+
+    #[test]
+    fn the_json_of_a_type_equals_its_tree_in_any_order_of_fields() {
+        #[derive(Serialize)]
+        struct Unsorted {
+            z: u8,
+            a: Value,
+        }
+        let of = |z| Json::of(&Unsorted { z, a: json!({"b": 1}) }).unwrap();
+        let tree = json!({"a": {"b": 1}, "z": 1});
+        assert_eq!(of(1), Json::from(&tree));
+        assert_eq!(Json::from(&tree), of(1));
+        assert_eq!(of(1), of(1));
+        assert_ne!(of(1), of(2));
+        assert_ne!(of(2), Json::from(&tree));
+        assert_eq!(of(1).length(), length(&tree));
+        assert_eq!(serde_json::to_string(&of(1)).unwrap(), tree.to_string());
     }
 }

@@ -109,7 +109,7 @@ impl Memory {
         let all = ALL.iter().flat_map(|kind| view.list(*kind)).map(|r| Observation::Put {
             key: r.key.clone(),
             labels: r.labels.clone(),
-            spec: r.spec.to_value(),
+            spec: r.spec.clone(),
             status: r.status.clone(),
             owner: r.owner.clone(),
         });

@@ -121,7 +121,7 @@ impl ObservedView {
                 spec,
                 status,
                 owner,
-            } => self.put(at, key, labels, (spec.into(), status), owner),
+            } => self.put(at, key, labels, (spec, status), owner),
         }
     }
 
@@ -162,7 +162,7 @@ pub enum Observation {
     Put {
         key: ResourceKey,
         labels: Labels,
-        spec: Value,
+        spec: Json,
         status: Option<Value>,
         owner: Option<ResourceKey>,
     },

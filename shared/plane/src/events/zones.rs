@@ -267,7 +267,7 @@ mod tests {
         let put = Observation::Put {
             key: ResourceKey::new(kind, mesh, name).unwrap(),
             labels: Labels::from([("kuma.io/zone".to_owned(), "east".to_owned())]),
-            spec,
+            spec: spec.into(),
             status: None,
             owner: None,
         };

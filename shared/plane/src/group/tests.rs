@@ -105,7 +105,7 @@ impl TestNode {
         let put = Observation::Put {
             key: ResourceKey::new(Kind::Dataplane, "default", name).unwrap(),
             labels: Labels::new(),
-            spec: json!({ "value": value }),
+            spec: json!({ "value": value }).into(),
             status: None,
             owner: ResourceKey::new(Kind::Zone, "", zone).ok(),
         };

@@ -274,10 +274,10 @@ async fn deletes() {
         &[("kuma.io/origin", "zone"), ("kuma.io/zone", "west")],
         json!({}),
     );
-    let put = |kind, mesh, name, spec| Observation::Put {
+    let put = |kind, mesh, name, spec: Value| Observation::Put {
         key: ResourceKey::new(kind, mesh, name).unwrap(),
         labels: Default::default(),
-        spec,
+        spec: spec.into(),
         status: None,
         owner: None,
     };

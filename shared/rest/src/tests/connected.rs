@@ -48,10 +48,10 @@ async fn a_service_says_how_many_of_its_proxies_are_connected() {
         ),
         ("db-1", "east", "db", json!({"connectTime": "2026-01-01T00:00:00Z"})),
     ] {
-        let of = |kind, spec| Observation::Put {
+        let of = |kind, spec: Value| Observation::Put {
             key: ResourceKey::new(kind, "default", name).unwrap(),
             labels: of_zone(zone, workload),
-            spec,
+            spec: spec.into(),
             status: None,
             owner: None,
         };

@@ -56,7 +56,7 @@ async fn a_zone_that_is_online_is_replaced_only_if_that_was_asked_for() {
     server.memory.observe([Observation::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", "east").unwrap(),
         labels: Default::default(),
-        spec: insight,
+        spec: insight.into(),
         status: None,
         owner: None,
     }]);

@@ -39,7 +39,7 @@ async fn a_lost_proxy_is_listed_for_a_day_unless_it_came_back() {
     server.memory.observe([ursa_state::observed::Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "running").unwrap(),
         labels: Default::default(),
-        spec: json!({"networking": {"address": "192.0.2.1"}}),
+        spec: json!({"networking": {"address": "192.0.2.1"}}).into(),
         status: None,
         owner: None,
     }]);

@@ -247,7 +247,7 @@ async fn at_the_global_proxies_of_all_zones_are_inspected() {
     server.memory.observe([Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "frontend-abc").unwrap(),
         labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
-        spec: json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 8080}]}}),
+        spec: json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 8080}]}}).into(),
         status: None,
         owner: None,
     }]);

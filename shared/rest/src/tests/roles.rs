@@ -72,7 +72,7 @@ async fn a_role_may_allow_one_of_the_questions_to_a_proxy() {
     server.memory.observe([Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "dp-1").unwrap(),
         labels: Default::default(),
-        spec: json!({"networking": {"address": "127.0.0.1"}}),
+        spec: json!({"networking": {"address": "127.0.0.1"}}).into(),
         status: None,
         owner: None,
     }]);

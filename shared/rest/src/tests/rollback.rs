@@ -224,7 +224,7 @@ async fn what_would_be_refused_today_is_refused_by_name() {
     server.memory.observe([Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "busy", "d").unwrap(),
         labels: Default::default(),
-        spec: a_dataplane("d"),
+        spec: a_dataplane("d").into(),
         status: None,
         owner: None,
     }]);

@@ -111,10 +111,10 @@ async fn overviews_join_what_is_known() {
             .await
             .is(201);
     }
-    let put = |kind, mesh, name, spec| Observation::Put {
+    let put = |kind, mesh, name, spec: Value| Observation::Put {
         key: ResourceKey::new(kind, mesh, name).unwrap(),
         labels: Default::default(),
-        spec,
+        spec: spec.into(),
         status: None,
         owner: None,
     };

@@ -249,7 +249,7 @@ async fn what_is_observed_is_watched_without_positions() {
     let seen = |name: &str, port: u16| Observation::Put {
         key: key(name),
         labels: Default::default(),
-        spec: json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": port}]}}),
+        spec: json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": port}]}}).into(),
         status: None,
         owner: None,
     };

@@ -252,7 +252,7 @@ fn progress(server: &Server, zone: &str, stored: Option<u64>, instance: &str) {
     server.memory.observe([Observation::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
         labels: Default::default(),
-        spec,
+        spec: spec.into(),
         status: None,
         owner: None,
     }]);

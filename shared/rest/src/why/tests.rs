@@ -111,7 +111,7 @@ impl Mesh {
         self.memory.observe([Observation::Put {
             key: key(kind, name),
             labels,
-            spec,
+            spec: spec.into(),
             status: None,
             owner: None,
         }]);

@@ -155,7 +155,7 @@ impl Mesh {
             [Observation::Put {
                 key,
                 labels,
-                spec,
+                spec: spec.into(),
                 status,
                 owner,
             }],

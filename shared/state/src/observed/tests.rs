@@ -34,7 +34,7 @@ fn put(zone: &str, name: &str, value: u32) -> Observation {
     Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", &format!("{zone}-{name}")).unwrap(),
         labels: Labels::new(),
-        spec: json!({ "value": value }),
+        spec: json!({ "value": value }).into(),
         status: None,
         owner: Some(zone_key(zone)),
     }
@@ -44,7 +44,7 @@ fn insight(zone: &str, spec: serde_json::Value) -> Observation {
     Observation::Put {
         key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
         labels: Labels::new(),
-        spec,
+        spec: spec.into(),
         status: None,
         owner: Some(zone_key(zone)),
     }
@@ -229,7 +229,7 @@ fn what_no_zone_owns_stays_here() {
     let mine = Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "default", "mine").unwrap(),
         labels: Labels::new(),
-        spec: json!({}),
+        spec: json!({}).into(),
         status: None,
         owner: None,
     };
@@ -246,7 +246,7 @@ fn a_zone_that_nobody_sees_is_shown_offline_with_its_proxies() {
     let proxy = Observation::Put {
         key: ResourceKey::new(Kind::DataplaneInsight, "default", "a").unwrap(),
         labels: Labels::new(),
-        spec: open.clone(),
+        spec: open.clone().into(),
         status: None,
         owner: Some(zone_key("east")),
     };

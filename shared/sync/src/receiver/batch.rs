@@ -223,7 +223,7 @@ fn put(batch: &mut Batch, site: &Site, catalog: &Catalog, stored: Option<&Resour
         batch.observations.push(Observation::Put {
             key,
             labels,
-            spec,
+            spec: spec.into(),
             status,
             owner,
         });

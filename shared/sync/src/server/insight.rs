@@ -3,11 +3,11 @@
 
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use ursa_model::{
-    Kind, Labels, ResourceKey, Timestamp, ZoneName,
+    Json, Kind, Labels, ResourceKey, Timestamp, ZoneName,
     kind::zone_insight::{
         HealthCheck, KdsStats, KdsStream, KdsStreams, KdsSubscription, KdsSubscriptionStatus, KumaCpVersion, UrsaProgress, ZoneInsight,
         ZoneVersion,
@@ -23,9 +23,9 @@ use crate::peer::{Features, Peer, ReleaseLine};
 const MAX_SUBSCRIPTIONS: usize = 10;
 /// Counters are written at most this often. No change waits for it.
 const COALESCE: Duration = Duration::from_millis(250);
-/// With many zones the pause is this long for each: to write an insight takes about a tenth of it.
+/// With many zones the pause is this long for each: to write an insight takes less than a tenth of it.
 const COALESCE_EACH: Duration = Duration::from_millis(1);
-/// Insights that are written at a time. Streams wait for that when they count.
+/// Insights that are written at a time. Streams that begin or end wait for that.
 const TOGETHER: usize = 32;
 /// How often the time of the last health check is updated: as often as Kuma's zones call.
 const HEALTH: Duration = Duration::from_secs(300);
@@ -50,7 +50,10 @@ pub(super) enum Stream {
 pub(super) struct Insights {
     observed: Observed,
     instance: String,
-    zones: Mutex<BTreeMap<ZoneName, Zone>>,
+    /// Each zone has its own lock, so a stream that counts does not wait while the insights of other zones are written.
+    zones: RwLock<BTreeMap<ZoneName, Mutex<Zone>>>,
+    /// Held from when an insight is taken until it is in the observed tier: otherwise an older one could be written over a newer one. Lock it first.
+    writing: Mutex<()>,
     dirty: Notify,
 }
 
@@ -73,7 +76,8 @@ impl Insights {
         Self {
             observed,
             instance,
-            zones: Mutex::default(),
+            zones: RwLock::default(),
+            writing: Mutex::default(),
             dirty: Notify::new(),
         }
     }
@@ -187,13 +191,9 @@ impl Insights {
 
     /// A health check arrived. Ursa's zones send them often; the time that is shown is updated every [`HEALTH`].
     pub(super) fn health(&self, zone: &ZoneName) {
-        {
-            let zones = self.zones.lock();
-            if let Some(known) = zones.get(zone)
-                && known.health.is_some_and(|fresh| !fresh.has_passed())
-            {
-                return;
-            }
+        let is_recent = |known: &Mutex<Zone>| known.lock().health.is_some_and(|fresh| !fresh.has_passed());
+        if self.zones.read().get(zone).is_some_and(is_recent) {
+            return;
         }
         let time = Some(Timestamp::now().rfc3339());
         self.change(zone, false, |z| {
@@ -203,8 +203,13 @@ impl Insights {
     }
 
     fn change(&self, zone: &ZoneName, at_once: bool, change: impl FnOnce(&mut Zone)) {
-        let mut zones = self.zones.lock();
-        let entry = zones.entry(zone.clone()).or_default();
+        if !at_once && let Some(mut entry) = self.zones.read().get(zone).map(Mutex::lock).filter(|entry| entry.open) {
+            change(&mut entry);
+            return self.write_later(&mut entry);
+        }
+        let _writing = self.writing.lock();
+        let mut zones = self.zones.write();
+        let entry = zones.entry(zone.clone()).or_default().get_mut();
         // The zone is not connected here and may have been at another node in the meantime.
         if !entry.open && !entry.dirty {
             entry.insight = self.stored(zone);
@@ -213,14 +218,21 @@ impl Insights {
         if at_once {
             let now = Timestamp::now();
             self.observed.apply(now, entry.observation(zone, now));
-        } else if !std::mem::replace(&mut entry.dirty, true) {
+        } else {
+            self.write_later(entry);
+        }
+    }
+
+    fn write_later(&self, zone: &mut Zone) {
+        if !std::mem::replace(&mut zone.dirty, true) {
             self.dirty.notify_one();
         }
     }
 
     /// The zone's process, if a subscription of it is open at any node.
     pub(super) fn process(&self, zone: &ZoneName) -> Option<String> {
-        let here = self.zones.lock().get(zone).filter(|z| z.open).map(|z| z.insight.clone());
+        let if_open = |z: &Zone| z.open.then(|| z.insight.clone());
+        let here = self.zones.read().get(zone).and_then(|z| if_open(&z.lock()));
         let insight = here.unwrap_or_else(|| self.stored(zone));
         let open = insight.subscriptions.into_iter().rev().find(|s| s.disconnect_time.is_none())?;
         Some(open.zone_instance_id).filter(|id| !id.is_empty())
@@ -236,12 +248,12 @@ impl Insights {
 
     /// Writes the next few changed insights after the zone `after`. Returns the last of them; `None` if there was none.
     fn flush_some(&self, after: Option<ZoneName>) -> Option<ZoneName> {
-        let now = Timestamp::now();
-        let mut zones = self.zones.lock();
-        let later = zones.range_mut((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let _writing = self.writing.lock();
+        let (now, zones) = (Timestamp::now(), self.zones.read());
+        let later = zones.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         let (mut last, mut batch) = (None, Vec::new());
-        for (name, zone) in later.filter(|(_, zone)| zone.dirty).take(TOGETHER) {
-            batch.extend(zone.observation(name, now));
+        for (name, zone) in later.filter(|(_, zone)| zone.lock().dirty).take(TOGETHER) {
+            batch.extend(zone.lock().observation(name, now));
             last = Some(name.clone());
         }
         self.observed.apply(now, batch);
@@ -264,7 +276,7 @@ impl Insights {
                 () = cancel.cancelled() => break,
                 () = self.dirty.notified() => {}
             }
-            let zones = u32::try_from(self.zones.lock().len()).unwrap_or(u32::MAX);
+            let zones = u32::try_from(self.zones.read().len()).unwrap_or(u32::MAX);
             let window = Deadline::after(COALESCE.max(COALESCE_EACH.saturating_mul(zones)));
             tokio::select! {
                 biased;
@@ -300,7 +312,7 @@ impl Zone {
         Some(Observation::Put {
             key: ResourceKey::new(Kind::ZoneInsight, "", name.as_str()).ok()?,
             labels: Labels::new(),
-            spec: serde_json::to_value(&self.insight).ok()?,
+            spec: Json::of(&self.insight).ok()?,
             status: None,
             owner: ResourceKey::new(Kind::Zone, "", name.as_str()).ok(),
         })
@@ -361,6 +373,23 @@ mod tests {
         );
         insights.flush().await;
         assert!(zones.iter().all(|zone| sent(zone) == "1"));
+    }
+
+    #[test]
+    fn a_stream_counts_while_insights_are_written() {
+        let insights = Insights::new(Observed::default(), "a".into());
+        let zone: ZoneName = "east".parse().unwrap();
+        insights.opened(&zone, &peer(Features::PROGRESS), false);
+        let (counted, has_counted) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            let _as_flush_some = (insights.writing.lock(), insights.zones.read());
+            scope.spawn(|| {
+                insights.count(&zone, Kind::Mesh, Count::Sent);
+                counted.send(())
+            });
+            has_counted.recv_timeout(Duration::from_secs(30)).expect("the stream waits");
+        });
+        assert_eq!(shown(&insights, &zone).subscriptions[0].status.total.responses_sent, "1");
     }
 
     #[test]

@@ -105,7 +105,7 @@ mod tests {
         let put = Observation::Put {
             key: ResourceKey::new(Kind::ZoneInsight, "", zone).unwrap(),
             labels: Labels::new(),
-            spec,
+            spec: spec.into(),
             status: None,
             owner: None,
         };

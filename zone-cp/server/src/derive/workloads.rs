@@ -47,7 +47,7 @@ pub fn seen(world: &World, mesh: &Arc<str>, name: &str, proxies: Option<Dataplan
     Some(Observation::Put {
         labels: computed(Site::Zone(world.zone.as_str()), Kind::Workload, mesh, name, managed, None),
         key,
-        spec: json!({}),
+        spec: json!({}).into(),
         status: serde_json::to_value(status).ok(),
         owner: None,
     })

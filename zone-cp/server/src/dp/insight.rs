@@ -8,10 +8,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use ursa_model::{
-    Kind, Labels, ResourceKey, Timestamp, ZoneName,
+    Json, Kind, Labels, ResourceKey, Timestamp, ZoneName,
     kind::dataplane_insight::{DataplaneInsight, DpVersion, Mtls, Subscription, XdsStats},
     labels::{ENV, K8S_NAMESPACE, Site, computed},
 };
@@ -22,8 +24,8 @@ use ursa_zone_xds::snapshot::XdsType;
 
 /// How often changed counters are written. Nothing waits for them.
 const FLUSH: Duration = Duration::from_secs(1);
-/// Most proxies whose counters are written each time, those that waited longest first. To write one takes 60 µs, and as much again to send it to the
-/// global: after a policy for all 10,000 proxies that must not compete with the policy itself.
+/// Most proxies whose counters are written each time, those that waited longest first. Each is also sent to the global. After a policy for all
+/// 10,000 proxies, that must not compete with the policy itself.
 const FLUSHED: usize = 500;
 /// Of these, so many are written at a time. Streams wait for that when they count.
 const TOGETHER: usize = 25;
@@ -43,12 +45,21 @@ struct Entry {
     /// Without the metadata.
     insight: DataplaneInsight,
     /// The metadata of the proxy's node as JSON text, which takes a third of the memory.
-    metadata: Box<str>,
+    metadata: Option<Box<RawValue>>,
     /// Display name and labels of the Dataplane that the insight is of, as they were last seen.
     named: Option<(String, Labels)>,
     counts: BTreeMap<XdsType, Counts>,
     /// It changed since it was written.
     dirty: bool,
+}
+
+/// The spec of an insight.
+#[derive(Serialize)]
+struct Spec<'a> {
+    #[serde(flatten)]
+    insight: &'a DataplaneInsight,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<&'a RawValue>,
 }
 
 #[derive(Debug, Default)]
@@ -102,7 +113,7 @@ impl Insights {
                 open.disconnect_time = Some(now.rfc3339());
             }
             entry.counts.clear();
-            entry.metadata = metadata.to_string().into();
+            entry.metadata = to_raw_value(metadata).ok();
             entry.insight.subscriptions.push(Subscription {
                 id: subscription.to_owned(),
                 control_plane_instance_id: self.instance.as_ref().to_owned(),
@@ -234,14 +245,14 @@ impl Insights {
             given,
             None,
         );
-        let mut spec = serde_json::to_value(&entry.insight).ok()?;
-        if let (Some(fields), Ok(metadata)) = (spec.as_object_mut(), serde_json::from_str(&entry.metadata)) {
-            fields.insert("metadata".to_owned(), metadata);
-        }
+        let spec = Spec {
+            insight: &entry.insight,
+            metadata: entry.metadata.as_deref(),
+        };
         Some(Observation::Put {
             key,
             labels,
-            spec,
+            spec: Json::of(&spec).ok()?,
             status: None,
             owner,
         })

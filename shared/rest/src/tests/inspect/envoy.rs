@@ -49,7 +49,7 @@ async fn at_global() -> Server {
         observed.push(Observation::Put {
             key: ResourceKey::new(Kind::Dataplane, "default", name).unwrap(),
             labels: labels.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect(),
-            spec: spec.clone(),
+            spec: spec.clone().into(),
             status: None,
             owner: None,
         });

@@ -142,7 +142,7 @@ impl Link {
                         [Observation::Put {
                             key,
                             labels,
-                            spec,
+                            spec: spec.into(),
                             status: None,
                             owner: None,
                         }],
