@@ -62,8 +62,9 @@ demo-names: prerequisites ## show how an application calls services by name, in 
 
 # The simulation is a build of its own: its store has hooks for faults, which no program has.
 test: prerequisites envoy ## run all tests, without those of make nightly
-	ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --no-fail-fast
-	$(CARGO) test --locked --no-fail-fast -p ursa-simulation
+	failed=0; ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --no-fail-fast || failed=1; \
+	  $(CARGO) test --locked --no-fail-fast -p ursa-simulation || failed=1; \
+	  exit $$failed
 
 nightly: ## what takes too long for every change, three hours: all chaos scenarios, 3000 simulated seeds, a quiet hour, an hour of fuzzing, renewals, programs from cargo install
 	@$(MAKE) --no-print-directory chaos
