@@ -128,6 +128,10 @@ reasons! {
     ScaledFromZero: Normal,
     /// Requests were held for a service that did not start.
     ScaleFromZeroFailed: Warning,
+    /// A zone has written its Kubernetes admission webhooks again, after somebody removed or changed them.
+    WebhooksRestored: Warning,
+    /// A zone cannot register its Kubernetes admission webhooks, so new Pods may get no sidecar.
+    WebhooksMissing: Warning,
     /// Events were not kept.
     EventsLost: Warning,
 }
