@@ -3,7 +3,7 @@
 //!
 //! - An acknowledged changeset survives `kill -9` and a simultaneous power loss of all nodes.
 //! - Damage is reported with file and offset, and never repaired by guesswork.
-//! - Only this crate uses openraft and sled. `chaos-tests/tests/it/fences.rs` checks it.
+//! - Only this crate uses openraft and sled. `chaos-tests/fences` checks it.
 //!
 //! Modules:
 //! - [`store`]: opening, proposing, reading. [`log`]: the journal on disk. [`snapshot`]: files of the whole state.

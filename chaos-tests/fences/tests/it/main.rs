@@ -1,7 +1,7 @@
 //! Rules about the structure of the workspace, as tests: which crate may depend on which, and what may be used where.
 //!
-//! They read `cargo metadata` and the sources. A failure names the crate, or the file and line. A program of its own, so that `make lint` can
-//! build it without the other tests.
+//! They read `cargo metadata` and the sources. A failure names the crate, or the file and line. The fences are a crate without
+//! dependencies on ours, so `make check` and `make lint` build them in seconds.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests may")]
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,7 +21,8 @@ const MAX_MAIN_LINES: usize = 60;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
+        .ancestors()
+        .nth(2)
         .expect("the crate lies in the workspace")
         .to_owned()
 }
@@ -133,7 +134,8 @@ impl Graph {
                 let program = PROGRAMS.contains(&dep.as_str());
                 let allowed = match member.as_str() {
                     "ursa-proto" => false,
-                    "ursa-chaos-tests" => true,
+                    "ursa-test-kit" => false,
+                    "ursa-chaos-tests" | "ursa-features" => true,
                     _ => !program && dep != "ursa-chaos-tests",
                 };
                 if !allowed {
@@ -163,7 +165,25 @@ fn only_the_zone_compiles_the_types_of_envoy() {
 /// Otherwise a change of one policy compiles more than its crate and `main.rs`.
 #[test]
 fn only_the_program_depends_on_the_effects_of_policies() {
-    assert_eq!(Graph::read().dependents_of("ursa-zone-envoy"), ["ursa-chaos-tests", "ursa-zone-cp"]);
+    assert_eq!(
+        Graph::read().dependents_of("ursa-zone-envoy"),
+        ["ursa-chaos-tests", "ursa-features", "ursa-zone-cp"]
+    );
+}
+
+/// Otherwise a change of the GUI compiles the libraries of the control planes.
+#[test]
+fn only_programs_depend_on_the_gui() {
+    assert_eq!(Graph::read().dependents_of("ursa-gui"), ["ursa-global-cp", "ursa-zone-cp"]);
+}
+
+/// Otherwise a change of a page compiles the crate, and every crate that depends on it.
+#[test]
+fn no_library_or_program_includes_a_page_of_the_manual() {
+    let mut includes = named_outside(&["include_str!", "include_bytes!"], &[]);
+    assert!(!includes.is_empty(), "the sources were not understood");
+    includes.retain(|line| line.contains("docs/") || line.contains(concat!(".", "md\"")));
+    assert_eq!(includes, NONE);
 }
 
 #[test]
@@ -250,6 +270,16 @@ fn what_others_wrote_is_built_once() {
     }
 }
 
+/// `make check` tests single crates together with `ursa-features`. If this fails, add the named package to that crate's dependencies.
+#[test]
+fn testing_one_crate_compiles_no_dependency_again() {
+    let by_tests = compiled(&[]);
+    let built = compiled(&["-p", "ursa-features"]);
+    assert!(built.len() > 200, "only {} packages", built.len());
+    let again = built.difference(&by_tests).filter(|(package, _)| !package.starts_with("ursa-"));
+    assert_eq!(again.collect::<Vec<_>>(), Vec::<&(String, String)>::new());
+}
+
 #[test]
 fn the_graph_fences_see_a_breach() {
     let package = |name: &str| serde_json::json!({"id": format!("{name} 1"), "name": name});
@@ -334,7 +364,12 @@ fn sources() -> Vec<Source> {
         .take_while(|l| !l.starts_with(']'));
     let mut files = Vec::new();
     for member in members {
-        walk(&root.join(member.trim().trim_matches([',', '"'])).join("src"), &mut files);
+        let folder = root.join(member.trim().trim_matches([',', '"']));
+        assert!(folder.is_dir(), "{member} is no folder");
+        // The fences and `ursa-features` have no library.
+        if folder.join("src").is_dir() {
+            walk(&folder.join("src"), &mut files);
+        }
     }
     assert!(
         files.len() > 50,
