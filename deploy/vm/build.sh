@@ -5,7 +5,7 @@
 #
 # In:    PROGRAMS, the folder with the programs of Ursa; Go, and the Go module proxy once, for nfpm, which writes packages.
 # Out:   OUT/ursa-VERSION-linux-ARCH.tar.gz, whose path is the last line.
-# Note:  VERSION is that of Cargo.toml; VERSION=0.2.0~test makes another one. KINDS="deb rpm" are its packages. nfpm is kept in ~/.cache/ursa.
+# Note:  VERSION is that of Cargo.toml; VERSION=0.2.0~test makes another one. KINDS="deb rpm" are its packages.
 #        ARCH=arm64 and STRIP=aarch64-linux-gnu-strip are for cross-built programs. With SOURCE_DATE_EPOCH, the same programs give the same bytes.
 set -euo pipefail
 [ $# = 3 ] || { sed -n '2,/^set/s/^# \{0,1\}//p' "$0"; exit 2; }
@@ -13,7 +13,6 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 programs=$1 envoy=$3
 mkdir -p "$2"
 out=$(cd "$2" && pwd)
-PATH=$PATH:/usr/local/go/bin
 : "${KINDS:=deb rpm}" "${VERSION:=$(sed -n 's/^version = "\(.*\)"/\1/p' "$here/../../Cargo.toml" | head -1)}"
 # The oldest C library that the package may ask for: that of RHEL 9 and Ubuntu 22.04. nfpm.yaml says it too.
 GLIBC=2.34
@@ -24,16 +23,7 @@ case ${ARCH:-$(uname -m)} in
   arm64 | aarch64) arch=arm64 machine=aarch64 ;;
   *) die "there are packages for amd64 and arm64, not for ${ARCH:-$(uname -m)}" ;;
 esac
-command -v go >/dev/null || die "Go is missing: https://go.dev/doc/install"
-
-tools=${XDG_CACHE_HOME:-$HOME/.cache}/ursa/tools
-nfpm=$tools/nfpm-$(sed -n 's/.*goreleaser\/nfpm\/v2 v\([^ ]*\).*/\1/p' "$here/nfpm/go.mod")
-if [ ! -x "$nfpm" ]; then
-  echo "Building nfpm. The first time this takes about two minutes."
-  mkdir -p "$tools"
-  (cd "$here/nfpm" && CGO_ENABLED=0 go build -mod=readonly -buildvcs=false -trimpath -o "$nfpm.$$" github.com/goreleaser/nfpm/v2/cmd/nfpm)
-  mv "$nfpm.$$" "$nfpm"
-fi
+nfpm=$("$here/nfpm.sh")
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

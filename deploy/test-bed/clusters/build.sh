@@ -4,20 +4,17 @@
 #   build.sh
 #
 # In:    what `.ci/prerequisites clusters` looks for; the Go module proxy, once.
-# Out:   $TOP/bin (kube and its links, kubectl, coredns, helm, probe), $TOP/images/*.tar. Exit 3 if this machine cannot make them; the last line says why.
+# Out:   $TOP/bin (kube and its links, kubectl, coredns, helm, probe), $TOP/images/*.tar. Exit 3 if this machine cannot have test clusters; the last line says why.
 # Note:  nothing is done if nothing has changed. It may be ended at any time: what was compiled is kept, in Go's own cache.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 export CGO_ENABLED=0 GOFLAGS="-buildvcs=false -mod=readonly"
 repository=$HERE/../../..
 image=$repository/deploy/images/image.py
+source "$repository/.ci/lib.sh"
 
-cannot() { printf 'no test clusters on this machine: %s\n' "$*" >&2; exit 3; }
-[ "$(uname -m)" = x86_64 ] || cannot "they are for x86-64"
-missing=$("$repository/.ci/prerequisites" clusters 2>&1) || cannot "$(xargs <<<"$missing")"
-root=()
-[ "$(id -u)" = 0 ] || root=(sudo ${CI:+-n})
-"${root[@]}" unshare --mount --net true || cannot "that takes root, who may make namespaces"
+"$HERE/../possible.sh" clusters
+"$repository/.ci/prerequisites" clusters
 
 mkdir -p "$BIN" "$IMAGES"
 exec 9>"$TOP/lock"
@@ -29,7 +26,7 @@ rm -f "$TOP/built"
 echo "Building Kubernetes, etcd, CoreDNS and Helm in $TOP. The first time this takes about 7 minutes on two cores."
 cd "$HERE/build"
 programs=(kube=./cmd/kube kubectl=./cmd/kubectl coredns=./cmd/coredns probe=./cmd/probe helm=helm.sh/helm/v4/cmd/helm)
-packages=$(go list -deps "${programs[@]#*=}" | wc -l) || cannot "Go modules cannot be fetched"
+packages=$(download go list -deps "${programs[@]#*=}" | sort -u | wc -l) || die "the Go modules cannot be read or fetched"
 # A Go module cannot know the release it is built as; without it the API server calls itself v0.0.0.
 release=$(go list -m -f '{{.Version}}' k8s.io/kubernetes)
 minor=${release#v1.}

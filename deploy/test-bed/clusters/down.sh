@@ -28,7 +28,7 @@ for n in "${all[@]}"; do
 done
 
 # The network between them goes with the last one, unless somebody else has joined it.
-if [ -e "/run/netns/$LAN_NS" ] && ! ip -n "$LAN_NS" -o link | grep -qvE ': (lo|lan): ' && [ -z "$(ip netns pids "$LAN_NS")" ]; then
+if [ -e "/run/netns/$LAN_NS" ] && links=$(ip -n "$LAN_NS" -o link show master lan) && [ -z "$links" ] && [ -z "$(ip netns pids "$LAN_NS")" ]; then
   ip netns del "$LAN_NS"
   ip route del unreachable "$RANGE" 2>/dev/null || true
   rmdir /tmp/hostpath_pv 2>/dev/null || true   # node.sh mounts something there

@@ -9,18 +9,25 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 : "${PACKAGES:=}"
+source "$HERE/../../../.ci/lib.sh"
+"$HERE/../possible.sh" machines
 as_root "$@"
-
-tools=(mmdebstrap nftables iproute2 procps util-linux)
-if ! dpkg-query -W "${tools[@]}" >/dev/null 2>&1; then
-  apt-get update -q
-  # A new machine installs its updates for minutes.
-  DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=900 install -qy --no-install-recommends "${tools[@]}"
-fi
+"$HERE/../../../.ci/prerequisites" machines
 
 # What a cloud's image has, as far as an installer or a mesh can notice; and rpm.
 packages=(systemd systemd-sysv dbus libnss-systemd libpam-systemd apt ca-certificates curl iproute2 iputils-ping kmod less
   netcat-openbsd nftables iptables openssl procps python3 sudo rpm $PACKAGES)
+
+# make_root SUITE FOLDER
+make_root() {
+  rm -rf --one-file-system "$2"
+  # Without a network the daily timers of apt can only fail, or hold its lock when somebody else wants it.
+  mmdebstrap --mode=root --variant=minbase --include="$(IFS=,; echo "${packages[*]}")" \
+    --dpkgopt=force-unsafe-io --dpkgopt=path-exclude='/usr/share/doc/*' --dpkgopt=path-exclude='/usr/share/locale/*' \
+    --customize-hook='systemctl --root="$1" mask apt-daily.timer apt-daily-upgrade.timer' \
+    --customize-hook='rm -f "$1/etc/hostname" "$1/etc/resolv.conf" && : >"$1/etc/machine-id"' \
+    "$1" "$2" http://deb.debian.org/debian
+}
 
 mkdir -p "$ROOTS"
 exec 9>"$TOP/lock"
@@ -29,13 +36,7 @@ for suite in "${@:-bookworm}"; do
   [[ $suite =~ ^[a-z]+$ ]] || die "'$suite' is no suite of Debian"
   root=$ROOTS/$suite
   [ ! -e "$root" ] || continue
-  rm -rf --one-file-system "$root.new"
-  # Without a network the daily timers of apt can only fail, or hold its lock when somebody else wants it.
-  mmdebstrap --mode=root --variant=minbase --include="$(IFS=,; echo "${packages[*]}")" \
-    --dpkgopt=force-unsafe-io --dpkgopt=path-exclude='/usr/share/doc/*' --dpkgopt=path-exclude='/usr/share/locale/*' \
-    --customize-hook='systemctl --root="$1" mask apt-daily.timer apt-daily-upgrade.timer' \
-    --customize-hook='rm -f "$1/etc/hostname" "$1/etc/resolv.conf" && : >"$1/etc/machine-id"' \
-    "$suite" "$root.new" http://deb.debian.org/debian
+  download make_root "$suite" "$root.new"
   mv "$root.new" "$root"
   echo "$suite: $(du -sh "$root" | cut -f1), $(chroot "$root" systemctl --version | head -1)"
 done

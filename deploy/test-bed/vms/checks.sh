@@ -4,7 +4,7 @@
 programs=$(cd "$1" && pwd) envoy=$2
 mkdir -p "$3"
 out=$(cd "$3" && pwd)
-: "${PATIENCE:=60}"
+: "${SLACK:=1}" "${PATIENCE:=$((60 * SLACK))}"
 all=("$zone" "$other" "${more[@]}")
 passed=0 failed=0
 source "$HERE/mesh.sh"

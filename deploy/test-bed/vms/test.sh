@@ -6,7 +6,7 @@
 # In:    PROGRAMS, the folder with the programs of Ursa, global-cp among them; what build.sh made. SUITE, as for up.sh.
 # Out:   a line for each check; last line `N passed, N failed`. Exit 0 if nothing failed. Logs are in OUT.
 # Note:  machines, their network and the global control plane are its own, and removed at the end. KEEP=1 leaves them.
-#        PATIENCE=60 seconds is how long it waits for what must come.
+#        Each wait lasts at most 60 seconds; SLACK=n multiplies that.
 set -uo pipefail
 # A network of its own: other machines and clusters may run at the same time.
 : "${LAN_NS:=vm-test}" "${LAN:=198.18.99}"
@@ -96,19 +96,26 @@ check "and is reached through its sidecar" "called by 127.0.0.6.*exit 0" comes t
 check "both call each other by name" "called by.*called by.*exit 0" bash -c "$(declare -f on by_name comes); HERE='$HERE' PATIENCE=$PATIENCE; comes by_name '$zone' db 9000 && comes by_name '$other' web 8080"
 check "the doctor finds nothing wrong" "ursa-zone-cp.service is ready.*exit 0" on "$zone" ursactl vm doctor
 check "on the other machine neither" "ursa-sidecar@db.service is ready.*exit 0" on "$other" ursactl vm doctor
-# Nobody else can take its calls, so it gets them until it ends. 20 calls a second.
+# No other instance can take its calls, so the sidecar serves them through a short drain. Calls fail only between its end and the next start.
+# Each line of $out/restart has the status of a call and the time of its end; there are about 20 a second.
 restarted() {
-  local began=$EPOCHREALTIME calls
-  on "$other" sh -c 'touch /run/calls; while [ -e /run/calls ]; do curl -s -m 3 -o /dev/null -w "%{http_code}\n" http://web.svc.mesh.local:8080/; sleep 0.05; done' >"$out/restart" &
+  local calls drained
+  : >"$out/restart"
+  on "$other" sh -c 'touch /run/calls; while [ -e /run/calls ]; do echo "$(curl -s -m 3 -o /dev/null -w "%{http_code}" http://web.svc.mesh.local:8080/) $(date +%s.%N)"; sleep 0.05; done' >"$out/restart" &
   calls=$!
+  comes grep -q '^200' "$out/restart"
   on "$zone" systemctl restart ursa-sidecar@web
-  echo "restarted in $(awk "BEGIN { print int($EPOCHREALTIME - $began) }") s"
   comes by_name "$other" web 8080
   on "$other" rm /run/calls
   wait "$calls"
-  echo "failed: $(grep -cv '^200$' "$out/restart") of $(wc -l <"$out/restart")"
+  on "$zone" journalctl --sync
+  on "$zone" journalctl -u ursa-sidecar@web -o short-unix | grep drain | tee "$out/drain"
+  drained=$(awk '/drain time is over|drained: nobody/ { at = $1 } END { print at }' "$out/drain")
+  # The journal stamps a line when it reads it, so half a second is allowed for.
+  awk -v drained="${drained:?}" -v most=$((29 * SLACK)) '$1 != 200 { failed++; early += $2 < drained - 0.5 }
+    END { printf "failed: %d of %d; during the drain: %d\n", failed, NR, early; exit early > 0 || failed > most }' "$out/restart"
 }
-check "the only sidecar of a service restarts within seconds, and few calls fail" "restarted in [0-7] s.*failed: [0-2]?[0-9] of" restarted
+check "the only sidecar of a service drains briefly, and few calls fail" "the drain is short.*exit 0" restarted
 check "tokens are renewed" "zone.token has a new token.*zone-ingress.token has.*workload-web.token has.*exit 0" on "$zone" ursactl vm renew --all
 check "also that of a service elsewhere" "workload-db.token has a new token.*exit 0" on "$other" ursactl vm renew --all
 check "which is not done before it is time" "^exit 0" on "$zone" ursactl vm renew
