@@ -4,10 +4,15 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-export PATH := $(PATH):$(HOME)/.cargo/bin
+export PATH := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/ursa/tools/bin:$(HOME)/.cargo/bin:$(PATH):/usr/sbin:/sbin
+# A first build is quicker this way, and writes gigabytes less. `make check` builds incrementally; CARGO_INCREMENTAL=1 does so for the other targets.
+export CARGO_INCREMENTAL ?= 0
 
 CARGO ?= cargo
 TARGET := $(or $(CARGO_TARGET_DIR),target)
+# With PROGRAMS=folder, as `make programs` fills it, the demo and the checks of the whole system run those programs and compile nothing.
+BIN := $(or $(PROGRAMS),$(TARGET)/debug)
+unless_given = $(if $(PROGRAMS),@: )
 # Envoy: yours if ENVOY_BIN is set, otherwise the pinned one, installed into a folder of this repository.
 ENVOY_DIR := .env-tools/envoy
 envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
@@ -16,7 +21,7 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 # it dynamically.
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
-.PHONY: help basics prerequisites build demo-programs envoy demo demo-names manual test nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -26,16 +31,30 @@ basics:
 	@.ci/prerequisites demo
 
 prerequisites:
-	@.ci/prerequisites
+	@.ci/prerequisites test
+
+lint-tools:
+	@.ci/prerequisites lint
+	@.ci/tools cargo-nextest cargo-deny ruff mypy
 
 # Without --workspace: the root's default members, which leave out the simulation (Cargo.toml says why).
 build: basics ## build every program
 	$(CARGO) build --locked --bins
 
+# Copies, because a later build replaces the programs in $(TARGET)/debug while a check may be running them.
+programs: build ## build every program, and copy them into target/programs for PROGRAMS=target/programs
+	$(call static_plugin)
+	@rm -rf $(TARGET)/programs && mkdir $(TARGET)/programs
+	@find $(TARGET)/debug -maxdepth 1 -type f -executable -exec cp -t $(TARGET)/programs {} +
+
+build-tests: prerequisites
+	@.ci/build-tests
+	@.ci/build-tests -p ursa-simulation
+
 # What the demo runs, and no more.
 demo-programs: basics
-	@[ -x $(TARGET)/debug/demo ] || echo "Building the programs. The first time this takes about 12 minutes on two cores, later seconds."
-	@$(CARGO) build --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursactl -p ursa-chaos-tests \
+	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes about 12 minutes on two cores, later seconds."
+	@$(unless_given)$(CARGO) build --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursactl -p ursa-chaos-tests \
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin ursactl --bin demo --bin echo-workload
 
 envoy: basics ## install the pinned Envoy into .env-tools
@@ -43,28 +62,40 @@ ifeq ($(ENVOY_BIN),)
 	@deploy/envoy/install.sh "$(CURDIR)/$(ENVOY_DIR)"
 endif
 
-demo: ## run a mesh of two zones on loopback, say what to try, stay up until Ctrl-C; CHECK=1: kill and test it, write target/demo/report.json, exit 0 or 1; SLACK=n on a busy machine
-	@$(MAKE) --no-print-directory -j2 envoy demo-programs
+demo: $(if $(filter-out 0,$(CHECK)),prerequisites,basics) ## run a mesh of two zones on loopback, say what to try, stay up until Ctrl-C; CHECK=1: kill and test it, write target/demo/report.json, exit 0 or 1; SLACK=n on a busy machine
 ifeq ($(filter-out 0,$(CHECK)),)
-	@exec $(TARGET)/debug/demo --envoy "$(envoy_bin)" --out $(TARGET)/demo $(if $(SLACK),--slack $(SLACK))
+	@$(MAKE) --no-print-directory -j2 envoy demo-programs
+	@exec $(BIN)/demo --envoy "$(envoy_bin)" --out $(TARGET)/demo $(if $(SLACK),--slack $(SLACK))
 else
-	@$(TARGET)/debug/demo --envoy "$(envoy_bin)" --out $(TARGET)/demo --check $(if $(SLACK),--slack $(SLACK))
+	@$(MAKE) --no-print-directory demo-check
 	@$(MAKE) --no-print-directory manual
 endif
 
+demo-check: prerequisites
+	@$(MAKE) --no-print-directory -j2 envoy demo-programs
+	@exec $(BIN)/demo --envoy "$(envoy_bin)" --out $(TARGET)/demo --check $(if $(SLACK),--slack $(SLACK))
+
 manual: prerequisites ## run the commands of the manual beside a demo, write target/manual/report.json, exit 0 or 1
 	@$(MAKE) --no-print-directory -j2 envoy demo-programs
-	@exec $(TARGET)/debug/demo --envoy "$(envoy_bin)" --out $(TARGET)/manual --manual docs $(if $(SLACK),--slack $(SLACK))
+	@exec $(BIN)/demo --envoy "$(envoy_bin)" --out $(TARGET)/manual --manual docs $(if $(SLACK),--slack $(SLACK))
 
 demo-names: prerequisites ## show how an application calls services by name, in a network of its own, and stay up; CHECK=1 as for demo
 	@$(MAKE) --no-print-directory -j2 envoy demo-programs
-	@exec $(TARGET)/debug/demo --by-name --envoy "$(envoy_bin)" --out $(TARGET)/names $(if $(filter-out 0,$(CHECK)),--check) $(if $(SLACK),--slack $(SLACK))
+	@exec $(BIN)/demo --by-name --envoy "$(envoy_bin)" --out $(TARGET)/names $(if $(filter-out 0,$(CHECK)),--check) $(if $(SLACK),--slack $(SLACK))
 
 # The simulation is a build of its own: its store has hooks for faults, which no program has.
-test: prerequisites envoy ## run all tests, without those of make nightly
-	failed=0; ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --no-fail-fast || failed=1; \
-	  $(CARGO) test --locked --no-fail-fast -p ursa-simulation || failed=1; \
+# nextest does not run the examples in doc comments.
+test: prerequisites envoy ## run all tests, without those of make nightly; SLACK=n on a busy machine
+	@.ci/tools cargo-nextest
+	@failed=0; ENVOY_BIN="$(envoy_bin)" $(CARGO) nextest run --locked || failed=1; \
+	  $(CARGO) nextest run --locked -p ursa-simulation || failed=1; \
+	  $(CARGO) test --locked --quiet --no-fail-fast --doc -p ursa-features -p ursa-runtime -p ursa-store || failed=1; \
 	  exit $$failed
+
+check: lint-tools envoy ## format, lints, and the tests of the crates that have changed: BASE=commit to compare with, or CRATES="ursa-policy ursactl"
+	$(CARGO) fmt --all --check
+	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
+	@ENVOY_BIN="$(envoy_bin)" .ci/check
 
 nightly: ## what takes too long for every change, three hours: all chaos scenarios, 3000 simulated seeds, a quiet hour, an hour of fuzzing, renewals, programs from cargo install
 	@$(MAKE) --no-print-directory chaos
@@ -76,8 +107,8 @@ nightly: ## what takes too long for every change, three hours: all chaos scenari
 
 # PARSER=name for one, with INPUT=file for a single input. Without -p: of a single package, cargo would build half of the workspace again.
 fuzz: basics ## give our parsers changed inputs, for a minute: DURATION=1h SEED=n (1) PARSER=name INPUT=file; what is wrong is in target/fuzz
-	@$(CARGO) build --locked --bin fuzz
-	@exec $(TARGET)/debug/fuzz $(if $(INPUT),one $(PARSER) --input "$(INPUT)",search $(PARSER) --seed $(or $(SEED),1) --duration $(or $(DURATION),1m) --out $(TARGET)/fuzz)
+	@$(unless_given)$(CARGO) build --locked --bin fuzz
+	@exec $(BIN)/fuzz $(if $(INPUT),one $(PARSER) --input "$(INPUT)",search $(PARSER) --seed $(or $(SEED),1) --duration $(or $(DURATION),1m) --out $(TARGET)/fuzz)
 
 chaos_run = $(TARGET)/debug/chaos run --envoy "$(envoy_bin)" --out $(TARGET)/chaos $(if $(SEED),--seed $(SEED)) $(if $(SLACK),--slack $(SLACK))
 
@@ -168,7 +199,6 @@ kube-check-zones: ## join two clusters in one mesh, KUBECONFIGS="one two", and c
 BED := deploy/test-bed/clusters
 
 clusters: ## start two real Kubernetes clusters on this machine, without a container engine; the first time they are built, 7 minutes
-	@.ci/prerequisites clusters
 	@$(BED)/build.sh
 	@$(BED)/up.sh 1 2
 	@printf '%s\n' "" "They are called c1 and c2, and have a network of their own:" \
@@ -178,14 +208,12 @@ clusters-down: ## end the clusters of make clusters
 	@$(BED)/down.sh 1 2
 
 test-kubernetes: envoy ## check both charts in the clusters of make clusters, which it starts and ends: CHECKS="global docs cni zone zones"
-	@.ci/prerequisites clusters
 	@$(BED)/build.sh
-	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin chaos
-	$(call static_plugin)
-	@$(if $(CHECKS),CHECKS="$(CHECKS)") $(BED)/test.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/test-kubernetes
+	$(unless_given)$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin chaos
+	$(unless_given)$(call static_plugin)
+	@$(if $(CHECKS),CHECKS="$(CHECKS)") $(BED)/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-kubernetes
 
 test-gateway-api: envoy ## run the conformance suite of the Gateway API in a test cluster: TEST=name for one test, SIDECARS=1 with backends in the mesh
-	@.ci/prerequisites clusters
 	@$(BED)/build.sh
 	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	$(call static_plugin)
@@ -194,7 +222,6 @@ test-gateway-api: envoy ## run the conformance suite of the Gateway API in a tes
 # KUBECONFIGS="one two" IMAGE=registry.example.com/ursa:0.1.0 SIDECAR=registry.example.com/ursa-proxy:0.1.0 SHELL_IMAGE=busybox:1
 demo-kubernetes: envoy ## show a mesh over two clusters and a machine, and stay up; CHECK=1 as for demo; in clusters of yours: KUBECONFIGS="one two"
 ifeq ($(KUBECONFIGS),)
-	@.ci/prerequisites clusters
 	@$(BED)/build.sh
 endif
 	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin echo-workload
@@ -205,10 +232,11 @@ endif
 test-providers: prerequisites envoy ## get certificates from real programs: vault, spire-server and spire-agent must be on the PATH; ONLY=vault or spire
 	ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --test it -- --ignored providers::$(ONLY)
 
-test-monitoring: prerequisites envoy ## check alerts and dashboards: their queries, in a real Prometheus beside a demo that it starts and ends
+test-monitoring: ## check alerts and dashboards: their queries, in a real Prometheus beside a demo that it starts and ends
+	@.ci/prerequisites monitoring
 ifeq ($(METRICS),)
-	@$(MAKE) --no-print-directory demo-programs
-	@deploy/monitoring/test.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/test-monitoring
+	@$(MAKE) --no-print-directory envoy demo-programs
+	@deploy/monitoring/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-monitoring
 else
 	@deploy/monitoring/check.py $(METRICS)
 endif
@@ -228,17 +256,18 @@ simulate-defects: prerequisites ## seeded defects in the store, until the simula
 renewals: prerequisites envoy build ## certificates of 30 s under traffic for five minutes: no failed handshake
 	ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked -p ursa-zone-cp --test it envoy_life -- --ignored --nocapture
 
-# The fences without -p: of a single package, cargo would build half of the workspace again, with fewer features.
-lint: prerequisites ## format, clippy, dependencies (if cargo-deny is installed) and the fences of the code, without writing anything
+lint: lint-tools ## format, clippy, scripts, dependencies and the fences of the code, without changing a source
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --all-targets --locked -- -D warnings
 	$(CARGO) clippy -p ursa-simulation --all-targets --locked -- -D warnings
-	@$(MAKE) --no-print-directory lint-dependencies
-	$(CARGO) test --locked --test fences
+	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
+	$(CARGO) test --locked -p ursa-features -p ursa-fences
 
-lint-dependencies:
-	@if $(CARGO) deny --version >/dev/null 2>&1; then $(CARGO) deny --offline check bans licenses sources; \
-	  else echo "cargo-deny is not installed: deny.toml is not checked (cargo install --locked cargo-deny)"; fi
+lint-scripts: lint-tools
+	@.ci/lint-scripts
+
+lint-dependencies: lint-tools
+	$(CARGO) deny --locked check --deny unmatched-skip --deny unnecessary-skip bans licenses sources
 
 fix: prerequisites ## format, and let clippy repair what it can
 	$(CARGO) fmt --all
@@ -256,8 +285,8 @@ vm-bundle: envoy ## make packages and installer for virtual machines, in target/
 	@$(if $(VERSION),VERSION="$(VERSION)") deploy/vm/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/vm "$(envoy_bin)"
 
 test-vm: prerequisites envoy ## check the installer on virtual machines with Debian 12 and 13, which it starts and ends; the first time these are made, 4 minutes; SUITE=trixie for one
-	$(CARGO) build --locked --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
-	@deploy/test-bed/vms/all.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/test-vm
+	$(unless_given)$(CARGO) build --locked --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
+	@deploy/test-bed/vms/all.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-vm
 
 demo-vm: prerequisites envoy ## show a mesh over two zones of virtual machines, which it starts and ends, and stay up; CHECK=1 as for demo
 	@deploy/test-bed/vms/build.sh $(SUITE)
