@@ -1,4 +1,37 @@
-//! What the tests of all crates share.
+//! What the tests of all crates share. This crate depends on no other crate of Ursa, so every crate's tests can use it.
+//!
+//! - [`network`]: a network namespace for each test, in which fixed loopback addresses and ports are free.
+//! - [`wait`]: waits for a condition, and reports the last state when it gives up.
+//! - [`patience`]: the deadlines, which the environment variable `SLACK` scales.
+//! - [`envoy`] and [`programs`]: find Envoy and Ursa's own programs, or [`skip`] the test.
+//! - [`links`]: network links with delay, loss and NAT.
+//! - [`workloads`]: servers and clients for HTTP, gRPC and TCP.
+//!
+//! The functions panic when they fail, because a panic fails the test.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the bans are for product code; tests poll, spawn tasks and read the real clock"
+)]
+use std::io::Write;
 
+pub mod envoy;
 pub mod links;
+pub mod network;
+pub mod patience;
+pub mod programs;
+pub mod wait;
 pub mod workloads;
+
+/// Reports that the calling test is skipped, and why. The caller then returns from the test.
+///
+/// # Panics
+/// If the environment variable `CI` is set: a skipped test would hide a defect there.
+#[track_caller]
+pub fn skip(reason: &str) {
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("a test");
+    assert!(std::env::var_os("CI").is_none(), "{test} must not be skipped in CI: {reason}");
+    // `eprintln!` would be captured, and `cargo test` shows no captured output of a test that passes.
+    let _ = std::io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes());
+}

@@ -1,0 +1,20 @@
+//! Finds the built programs of other packages, which cargo does not build for a package's tests.
+use std::path::Path;
+
+/// Returns the folder of the built programs, after checking that it has all of `names`.
+///
+/// `own_program` is `env!("CARGO_BIN_EXE_<name>")` for any program of the test's package. The path of the test itself does not
+/// lead there when cargo has a separate build directory. If a program is missing, this reports the test as
+/// [skipped](crate::skip) and returns `None`.
+///
+/// # Panics
+/// If a program is missing and `CI` is set.
+#[track_caller]
+pub fn beside<'a>(own_program: &'a str, names: &[&str]) -> Option<&'a Path> {
+    let folder = Path::new(own_program).parent().expect("a program is in a folder");
+    if let Some(missing) = names.iter().map(|name| folder.join(name)).find(|path| !path.is_file()) {
+        crate::skip(&format!("{} is not built; run `make build`", missing.display()));
+        return None;
+    }
+    Some(folder)
+}
