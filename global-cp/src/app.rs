@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use tracing::info;
 use ursa_plane::{Host, HostConfig};
-use ursa_rest::{Info, Site};
+use ursa_rest::{GuiFiles, Info, Site};
 use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,
@@ -21,11 +21,11 @@ use crate::config::Config;
 /// How often zones should report their state. The connections are checked by HTTP/2 keepalive; this only updates the time that is shown.
 const HEALTH_CHECK: Duration = Duration::from_secs(10);
 
-/// Runs until told to stop.
+/// Runs until told to stop. The API serves `gui` to browsers.
 ///
 /// # Errors
 /// The program cannot start; the message says what to do.
-pub fn run(config: Config) -> BoxFuture<'static, Result<ExitStatus>> {
+pub fn run(config: Config, gui: GuiFiles) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         log_effective(&config);
         let host_config = HostConfig {
@@ -41,13 +41,13 @@ pub fn run(config: Config) -> BoxFuture<'static, Result<ExitStatus>> {
             addresses: vec![config.api.address, config.kds.address],
         };
         let (host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
-        let starting = Box::pin(serve(&host, &config, serving));
+        let starting = Box::pin(serve(&host, &config, gui, serving));
         host.run_from(starting, config.shutdown_grace).await
     })
 }
 
 /// The start after the store is open: default resources, then the servers.
-async fn serve(host: &Host, config: &Config, serving: ReadinessGuard) -> Result<()> {
+async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGuard) -> Result<()> {
     host.keep_history(&config.history);
     host.ensure_defaults(&Site::Global).await?;
 
@@ -94,6 +94,7 @@ async fn serve(host: &Host, config: &Config, serving: ReadinessGuard) -> Result<
         Site::Global,
         &config.reported_version,
         shown,
+        gui,
     )
     .await?;
     serving.ready();

@@ -45,7 +45,7 @@ fn main() -> ExitCode {
         tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?
-            .block_on(app::run(config))?
+            .block_on(app::run(config, ursa_gui::FILES))?
             .exit()
     })
 }

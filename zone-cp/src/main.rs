@@ -32,10 +32,14 @@ fn main() -> ExitCode {
         }
         telemetry::init(&config.telemetry);
         tls::install_provider();
+        let parts = app::Parts {
+            generator: Arc::new(Encoder::default()),
+            gui: ursa_gui::FILES,
+        };
         tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?
-            .block_on(app::run(config, Arc::new(Encoder::default())))?
+            .block_on(app::run(config, parts))?
             .exit()
     })
 }

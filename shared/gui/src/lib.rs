@@ -1,1 +1,82 @@
-//! The files of the GUI.
+//! The files of the GUI, embedded for the control plane programs. `ursa-rest` serves them.
+//!
+//! Only the programs depend on this crate: their `main` hands [`FILES`] down. So a change of a page compiles no shared library.
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_bytes!(concat!("../files/", $name)))),*]
+    };
+}
+
+/// The name and the content of each file in `files/`.
+pub const FILES: &[(&str, &[u8])] = files![
+    "alarms.js",
+    "api.js",
+    "callers.js",
+    "cause.js",
+    "chart.js",
+    "conditions.js",
+    "difference.js",
+    "edges.js",
+    "editor.js",
+    "health.js",
+    "history.js",
+    "icon.svg",
+    "index.html",
+    "keyboard.js",
+    "lists.js",
+    "live.js",
+    "lost.js",
+    "main.js",
+    "matrix.js",
+    "mesh.js",
+    "numbers.js",
+    "overview.js",
+    "parts.js",
+    "plan.js",
+    "preact.js",
+    "resource.js",
+    "revisions.js",
+    "rollouts.js",
+    "services.js",
+    "squares.js",
+    "states.js",
+    "style.css",
+    "takeback.js",
+    "timeline.js",
+    "traffic.js",
+    "why.js",
+    "yaml.js",
+    "zones.js",
+];
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, fs};
+
+    use super::FILES;
+
+    #[test]
+    fn every_file_of_the_folder_is_embedded() {
+        let folder = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/files")).unwrap();
+        let found: BTreeSet<String> = folder.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        let embedded: BTreeSet<String> = FILES.iter().map(|(name, _)| (*name).to_owned()).collect();
+        assert_eq!(embedded, found);
+    }
+
+    #[test]
+    fn every_file_that_a_page_needs_is_embedded() {
+        let has = |name: &str| FILES.iter().any(|(known, _)| *known == name);
+        assert!(has("index.html"));
+        for (name, content) in FILES {
+            let named = str::from_utf8(content)
+                .unwrap()
+                .split(['\'', '"'])
+                .filter(|part| !part.contains([' ', '/']) || part.starts_with("./"));
+            let endings = [".js", ".css", ".svg"];
+            for named in named.filter(|part| endings.iter().any(|ending| part.ends_with(ending) && part.len() > ending.len())) {
+                assert!(has(named.trim_start_matches("./")), "{name} needs {named}");
+            }
+        }
+    }
+}

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 use ursa_model::Kind;
-use ursa_rest::{Api, Backend, Entrance, Info, Site, bootstrap, provider::Provider};
+use ursa_rest::{Api, Backend, Entrance, GuiFiles, Info, Site, bootstrap, provider::Provider};
 use ursa_runtime::{
     Backoff, CancellationToken, Readiness, ReadinessGuard, SharedRegistry, Stages, descriptors,
     diagnostics::{self, new_registry_of},
@@ -375,6 +375,7 @@ impl Host {
         site: Site,
         version: &'a str,
         config: serde_json::Value,
+        gui: GuiFiles,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let info = Info {
@@ -392,6 +393,7 @@ impl Host {
                 ca_pem: self.tls.ca_pem().into(),
                 port: entrance,
             });
+            api.gui = gui;
             api.events = self.events.clone();
             api.access.anonymous_reads = self.login.anonymous_reads;
             api.provider = self.login.oidc.clone().map(Provider::new).transpose().context("login.oidc")?;

@@ -18,58 +18,17 @@ pub(crate) const PATH: &str = "/gui";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
-macro_rules! files {
-    ($($name:literal),* $(,)?) => {
-        &[$(($name, include_bytes!(concat!("../gui/", $name)))),*]
-    };
-}
+/// The name and the content of each file of the GUI. The programs take them from `ursa-gui`, so that a changed page does not compile this crate.
+pub type GuiFiles = &'static [(&'static str, &'static [u8])];
 
-const FILES: &[(&str, &[u8])] = files![
-    "alarms.js",
-    "api.js",
-    "callers.js",
-    "cause.js",
-    "chart.js",
-    "conditions.js",
-    "difference.js",
-    "edges.js",
-    "editor.js",
-    "health.js",
-    "history.js",
-    "icon.svg",
-    "index.html",
-    "keyboard.js",
-    "lists.js",
-    "live.js",
-    "lost.js",
-    "main.js",
-    "matrix.js",
-    "mesh.js",
-    "numbers.js",
-    "overview.js",
-    "parts.js",
-    "plan.js",
-    "preact.js",
-    "resource.js",
-    "revisions.js",
-    "rollouts.js",
-    "services.js",
-    "squares.js",
-    "states.js",
-    "style.css",
-    "takeback.js",
-    "timeline.js",
-    "traffic.js",
-    "why.js",
-    "yaml.js",
-    "zones.js",
-];
-
-pub(crate) fn router() -> Router {
+pub(crate) fn router(files: GuiFiles) -> Router {
     Router::new()
         .route(PATH, get(async || Redirect::to("gui/")))
-        .route("/gui/", get(async || file("index.html")))
-        .route("/gui/{file}", get(async |Parameter(name): Parameter<String>| file(&name)))
+        .route("/gui/", get(async move || file(files, "index.html")))
+        .route(
+            "/gui/{file}",
+            get(async move |Parameter(name): Parameter<String>| file(files, &name)),
+        )
 }
 
 /// Whether a browser shows the answer to a person.
@@ -78,8 +37,8 @@ pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
     accepted.is_some_and(|accepted| accepted.starts_with("text/html"))
 }
 
-fn file(name: &str) -> Response {
-    let Some((_, content)) = FILES.iter().find(|(known, _)| *known == name) else {
+fn file(files: GuiFiles, name: &str) -> Response {
+    let Some((_, content)) = files.iter().find(|(known, _)| *known == name) else {
         return (StatusCode::NOT_FOUND, "there is no such page; the GUI begins at /gui/").into_response();
     };
     let kind = match Path::new(name).extension().and_then(|ending| ending.to_str()) {

@@ -70,6 +70,7 @@ pub use auth::{ADMIN, Access, Caller, User};
 pub use backend::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, Unavailable};
 pub use call::{HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, STALE_HEADER};
 pub use error::Error;
+pub use gui::GuiFiles;
 pub use routes::{router, router_with};
 pub use wait::{APPLIED_HEADER, WAIT_HEADER};
 
@@ -174,6 +175,8 @@ pub struct Api {
     pub events: Recorder,
     /// By which people log in. `None`: only by tokens of this control plane.
     pub provider: Option<provider::Provider>,
+    /// The files that are served at `/gui/`. Default: none.
+    pub gui: GuiFiles,
 }
 
 /// How a machine that has enrolled reaches this control plane.
@@ -200,6 +203,7 @@ impl Api {
             entrance: None,
             events: Recorder::default(),
             provider: None,
+            gui: &[],
         }
     }
 

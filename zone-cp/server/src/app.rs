@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_model::ZoneName;
 use ursa_plane::{Host, HostConfig};
-use ursa_rest::{Info, Site};
+use ursa_rest::{GuiFiles, Info, Site};
 use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,
@@ -60,15 +60,24 @@ const MONITORING: u16 = 5676;
 /// Largest report of health, in bytes: its first message has the node's metadata.
 const MAX_HDS_MESSAGE: usize = 4 * 1024 * 1024;
 
-/// Runs until told to stop. `generator` makes the configurations of proxies.
+/// The parts that `main` supplies, so that a change of them does not compile this crate.
+#[derive(Clone)]
+pub struct Parts {
+    /// Makes the configurations of proxies.
+    pub generator: Arc<dyn Generator>,
+    /// The files that the API serves to browsers.
+    pub gui: GuiFiles,
+}
+
+/// Runs until told to stop.
 ///
 /// # Errors
 /// What keeps the program from starting, with the way out.
-pub fn run(config: Config, generator: Arc<dyn Generator>) -> BoxFuture<'static, Result<ExitStatus>> {
+pub fn run(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         log_effective(&config);
         loop {
-            let ended = run_once(config.clone(), generator.clone()).await?;
+            let ended = run_once(config.clone(), parts.clone()).await?;
             if !standby::stands_by(&ended) {
                 return Ok(ended);
             }
@@ -77,7 +86,7 @@ pub fn run(config: Config, generator: Arc<dyn Generator>) -> BoxFuture<'static, 
 }
 
 /// Until told to stop, or until another node of the zone is active.
-fn run_once(config: Config, generator: Arc<dyn Generator>) -> BoxFuture<'static, Result<ExitStatus>> {
+fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         let zone: ZoneName = config.zone.parse().context("zone")?;
         let site = Site::Zone {
@@ -104,7 +113,7 @@ fn run_once(config: Config, generator: Arc<dyn Generator>) -> BoxFuture<'static,
             false => None,
         };
         let (host, serving) = Host::open_in(host_config, config.cluster.clone(), config.diagnostics.address).await?;
-        let starting = Box::pin(serve(&host, &config, zone, site, cluster.as_ref(), generator, serving));
+        let starting = Box::pin(serve(&host, &config, zone, site, cluster.as_ref(), parts, serving));
         let status = host.run_from(starting, config.shutdown_grace).await?;
         if let Some(cluster) = &cluster {
             cluster.release().await;
@@ -120,7 +129,7 @@ async fn serve(
     zone: ZoneName,
     site: Site,
     cluster: Option<&Cluster>,
-    generator: Arc<dyn Generator>,
+    Parts { generator, gui }: Parts,
     serving: ReadinessGuard,
 ) -> Result<()> {
     let serving = standby::turn(host, &[config.api.address, config.dp_server.address], serving).await?;
@@ -220,6 +229,7 @@ async fn serve(
         site,
         &config.reported_version,
         shown,
+        gui,
     )
     .await?;
     if let Some(client) = global {

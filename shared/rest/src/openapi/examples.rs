@@ -3,21 +3,12 @@
 use serde_json::{Value, json};
 use ursa_model::Kind;
 
-const PAGES: [&str; 6] = [
-    include_str!("../../../../docs/policies.md"),
-    include_str!("../../../../docs/services.md"),
-    include_str!("../../../../docs/identity.md"),
-    include_str!("../../../../docs/names.md"),
-    include_str!("../../../../docs/access.md"),
-    include_str!("../../../../docs/gateway.md"),
-];
+/// A copy of the documentation's examples. To include the pages themselves would compile the control planes after each change of a page.
+const COPIED: &str = include_str!("examples.yaml");
 
 pub(super) fn of(kind: Kind) -> Option<Value> {
-    let blocks = PAGES
-        .iter()
-        .flat_map(|page| page.split("\n```").filter_map(|block| block.strip_prefix("yaml\n")));
     let begin = format!("type: {kind}\n");
-    let text = blocks.flat_map(|block| block.split("---\n")).find(|text| text.starts_with(&begin));
+    let text = COPIED.split("---\n").find(|text| text.starts_with(&begin));
     text.and_then(|text| ursa_runtime::document::from_yaml(text).ok())
         .or_else(|| other(kind))
 }
@@ -45,4 +36,38 @@ fn other(kind: Kind) -> Option<Value> {
         more["mesh"] = json!("default");
     }
     Some(more)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, fs, path::Path};
+
+    use super::*;
+
+    const PAGES: [&str; 6] = ["policies", "services", "identity", "names", "access", "gateway"];
+
+    #[test]
+    fn the_examples_are_those_of_the_documentation() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let pages = PAGES.map(|page| fs::read_to_string(root.join(format!("../../docs/{page}.md"))).unwrap());
+        let blocks = pages
+            .iter()
+            .flat_map(|page| page.split("\n```").filter_map(|block| block.strip_prefix("yaml\n")));
+        let mut first = BTreeMap::new();
+        for text in blocks.flat_map(|block| block.split("---\n")) {
+            if let Some(kind) = text.strip_prefix("type: ").and_then(|rest| rest.lines().next()) {
+                first.entry(kind).or_insert(text.trim_end_matches('\n'));
+            }
+        }
+        let mut expected = "# The first example of each kind in docs/. A test of examples.rs writes this file.\n".to_owned();
+        expected.extend(first.values().flat_map(|text| ["---\n", text, "\n"]));
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            fs::write(root.join("src/openapi/examples.yaml"), expected).unwrap();
+            return;
+        }
+        assert!(
+            COPIED == expected,
+            "an example in docs/ has changed: run `UPDATE_DOCS=1 cargo test -p ursa-rest --lib openapi::examples` and commit examples.yaml"
+        );
+    }
 }

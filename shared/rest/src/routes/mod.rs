@@ -135,6 +135,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
         }
     }
     let no_method = async || Error::no_method();
+    let gui = gui::router(shared.api.gui);
     // Their handlers cannot work with provisional views.
     let more = more
         .method_not_allowed_fallback(no_method)
@@ -145,7 +146,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .fallback(async |uri: Uri| absent::explain(uri.path()))
         .layer(middleware::from_fn_with_state(shared, gate::gate_early))
         .merge(more)
-        .merge(gui::router())
+        .merge(gui)
 }
 
 type Routes = Router<Arc<Shared>>;

@@ -1,8 +1,13 @@
-//! The files of the GUI. What they show is tried in a browser by `chaos-tests/tests/it/gui.rs`.
-
-use std::{collections::BTreeSet, path::Path};
+//! Serving the files of the GUI. The real pages are tested in a browser by `chaos-tests/tests/it/gui.rs`.
 
 use super::*;
+
+pub(super) const FILES: crate::GuiFiles = &[
+    ("index.html", b"a page"),
+    ("main.js", b"a script"),
+    ("style.css", b"a style"),
+    ("icon.svg", b"a picture"),
+];
 
 async fn file(server: &Server, name: &str) -> Got {
     let request = Request::get(format!("/gui/{name}")).header(header::AUTHORIZATION, "Bearer ended");
@@ -10,26 +15,16 @@ async fn file(server: &Server, name: &str) -> Got {
 }
 
 #[tokio::test]
-async fn every_file_that_a_page_needs_is_served() {
+async fn files_are_served_with_their_type_and_without_a_valid_token() {
     let server = Server::global().await;
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("gui");
-    let all: BTreeSet<String> = std::fs::read_dir(folder)
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect();
-    for name in &all {
+    let types = ["text/html", "text/javascript", "text/css", "image/svg+xml"];
+    for ((name, content), kind) in FILES.iter().zip(types) {
         let got = file(&server, name).await.is(200);
+        assert_eq!(got.bytes, *content);
+        assert!(got.header("content-type").starts_with(kind), "{name}");
         assert!(got.header("content-security-policy").starts_with("default-src 'none'"), "{name}");
-        let text = got.text();
-        let named = text
-            .split(['\'', '"'])
-            .filter(|part| !part.contains([' ', '/']) || part.starts_with("./"));
-        let endings = [".js", ".css", ".svg"];
-        for named in named.filter(|part| endings.iter().any(|ending| part.ends_with(ending) && part.len() > ending.len())) {
-            assert!(all.contains(named.trim_start_matches("./")), "{name} needs {named}");
-        }
     }
-    assert!(file(&server, "").await.is(200).text().contains("main.js"));
+    assert_eq!(file(&server, "").await.is(200).text(), "a page");
     file(&server, "Cargo.toml").await.is(404);
 }
 

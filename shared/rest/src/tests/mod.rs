@@ -150,6 +150,7 @@ impl Server {
             port: 5685,
         });
         api.provider = provider;
+        api.gui = gui::FILES;
         Self {
             router: router(api),
             memory,

@@ -140,6 +140,12 @@ async function change(path, { body, type, dryRun }) {
   return { ...answer.body, everywhere: answer.headers.get('ursa-applied') === 'true' };
 }
 
+/** Whether the write of this dry run aborts a rollout. */
+export const abortsRollout = (seen) => Boolean(seen?.dryRun && seen.abortsRollouts?.length);
+
+/** A forced dry run names the rollouts in the way. The write is forced only if the user has seen such a rollout. */
+const forced = (dryRun, seen) => (dryRun || abortsRollout(seen)) && { force: true };
+
 /**
  * Makes resources what YAML documents say, all or none; `{"delete": [{type, mesh, name}]}` deletes. `dryRun`: only tells what would change. `waits`: for the
  * zones, which a global control plane can. `seen`: an answer with a revision and its history; what somebody else has changed after it stays as it is.
@@ -149,6 +155,7 @@ export function apply(yaml, { dryRun, waits, seen, plan }) {
   const query = new URLSearchParams({
     ...(dryRun && { dryRun }),
     ...(plan && { plan }),
+    ...forced(dryRun, seen),
     ...(waits && !dryRun && { wait: '10s' }),
     ...(seen && { unchangedSince: seen.revision, history: seen.history }),
   });
@@ -159,9 +166,10 @@ export function apply(yaml, { dryRun, waits, seen, plan }) {
 export const post = (path, body) => change(path, { body: body && JSON.stringify(body), type: 'application/json' });
 
 /** Brings resources back to a revision. `wanted`: `{to, history, type, mesh, name}`; without a type, all resources. Only for administrators. */
-export function rollBack(wanted, { dryRun, waits }) {
+export function rollBack(wanted, { dryRun, waits, seen }) {
+  const query = new URLSearchParams({ ...(waits && !dryRun && { wait: '10s' }), ...forced(dryRun, seen) });
   const body = JSON.stringify({ ...wanted, dryRun });
-  return change(`/_rollback${waits && !dryRun ? '?wait=10s' : ''}`, { body, type: 'application/json', dryRun });
+  return change(`/_rollback?${query}`, { body, type: 'application/json', dryRun });
 }
 
 /** Path and query of a list's next page. */

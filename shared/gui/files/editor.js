@@ -1,6 +1,6 @@
 // Changes resources by their YAML: first shows what would become different, then applies it and tells which zones have it.
 import { html, useState } from './preact.js';
-import { apply } from './api.js';
+import { abortsRollout, apply } from './api.js';
 import { Changes } from './difference.js';
 import { Button } from './keyboard.js';
 import { Problem, useAnswer } from './parts.js';
@@ -31,15 +31,16 @@ export function Editor({ text: given, read }) {
     set({});
   };
   const { answer, error, isBusy, took } = state;
-  const isSeen = answer?.dryRun && answer.changes.length > 0;
+  const aborts = abortsRollout(answer);
+  const isSeen = aborts || (answer?.dryRun && answer.changes.length > 0);
   return html`
     <textarea spellcheck="false" aria-label="YAML" rows=${Math.min(40, text.split('\n').length + 2)} value=${text} onInput=${edit}></textarea>
     <p class="tools">
       <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true)}>Show what would change<//>
       <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true, true)}>Show what proxies would get<//>
-      <button class="main" disabled=${isBusy || !isSeen} onClick=${() => run(false, answer.plan?.hash)}>Apply</button>
+      <button class="main" disabled=${isBusy || !isSeen} onClick=${() => run(false, answer.plan?.hash)}>${aborts ? 'Abort the rollout and apply' : 'Apply'}</button>
     </p>
-    ${isSeen && waits && html`<${StartRollout} changes=${answer.changes} plan=${answer.plan?.hash} />`}
+    ${isSeen && waits && !aborts && html`<${StartRollout} changes=${answer.changes} plan=${answer.plan?.hash} />`}
     <${Problem} error=${error} />
     ${error?.status === 412 && html`<p>${origin ? 'Copy what you need of your text, then close this and change what is there now.' : 'Look again at what would change.'}</p>`}
     ${answer?.warnings?.map((warning) => html`<p class="problem">${warning}</p>`)}

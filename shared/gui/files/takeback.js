@@ -1,6 +1,6 @@
 // Takes changes back: first shows what would change, then asks, then does it and says how it went.
 import { html, useEffect, useRef, useState } from './preact.js';
-import { apply, rollBack } from './api.js';
+import { abortsRollout, apply, rollBack } from './api.js';
 import { Changes, nameOf } from './difference.js';
 import { Button } from './keyboard.js';
 import { Problem, useAnswer } from './parts.js';
@@ -18,7 +18,9 @@ const Skipped = ({ skipped = [] }) => skipped.length > 0 && html`<details><summa
 const VERBS = { create: 'make', update: 'change', delete: 'delete' };
 
 /** "This would change 1 and delete 12 resources:" */
-function effect(changes) {
+function effect(seen) {
+  const { changes } = seen;
+  if (!changes.length && abortsRollout(seen)) return 'This would abort a rollout.';
   const counts = Object.entries(VERBS).map(([operation, verb]) => [changes.filter((change) => change.operation === operation).length, verb]);
   const parts = counts.filter(([count]) => count).map(([count, verb]) => `${verb} ${count}`);
   return parts.length ? `This would ${parts.join(' and ')} ${changes.length === 1 ? 'resource' : 'resources'}:` : 'This would change nothing.';
@@ -53,13 +55,14 @@ function Careful({ title, verb, kind, ask, onDone }) {
   return html`<div class="careful" tabindex="-1" ref=${place}>
     ${!done && html`<${Button} class=${seen ? '' : kind} isBusy=${isBusy} aria-expanded=${Boolean(seen)} onClick=${seen ? close : look}>${title}<//>`}
     <${Problem} error=${error} />
-    <div role="status">${seen && html`<p>${effect(seen.changes)}</p>`}</div>
+    <div role="status">${seen && html`<p>${effect(seen)}</p>`}</div>
     ${seen && html`<div class="plan">
       <${Changes} changes=${seen.changes} isShort />
       <${Skipped} skipped=${seen.skipped} />
       ${seen.warnings?.map((warning) => html`<p class="problem">${warning}</p>`)}
       <p class="tools">
-        ${seen.changes.length > 0 && html`<${Button} class="main" isBusy=${isBusy} onClick=${() => run('done', { seen })}>${verb}<//>`}
+        ${(seen.changes.length > 0 || abortsRollout(seen)) && html`
+          <${Button} class="main" isBusy=${isBusy} onClick=${() => run('done', { seen })}>${verb}<//>`}
         <${Button} isBusy=${isBusy} onClick=${close}>Leave it as it is<//>
       </p>
     </div>`}
@@ -82,7 +85,8 @@ export function TakeBack({ changes, onDone }) {
 }
 
 /** What a dry run would change, as one text. */
-const planOf = ({ changes }) => JSON.stringify(changes.map(({ type, mesh, name, before }) => [type, mesh, name, before && written(before)]));
+const planOf = ({ changes, abortsRollouts }) =>
+  JSON.stringify([abortsRollouts, changes.map(({ type, mesh, name, before }) => [type, mesh, name, before && written(before)])]);
 
 /** Brings everything back to a revision, or only what `type`, `mesh` and `name` say. */
 export function RollBack({ revision, history, only }) {
@@ -92,7 +96,7 @@ export function RollBack({ revision, history, only }) {
     if (seen && planOf(seen) !== planOf(await rollBack(wanted, { dryRun: true }))) {
       throw new Error('Something has changed meanwhile. Look again at what would change.');
     }
-    return rollBack(wanted, { dryRun, waits });
+    return rollBack(wanted, { dryRun, waits, seen });
   };
   return html`<${Careful} title="Roll back to here…" verb="Roll back now" ask=${ask} />`;
 }

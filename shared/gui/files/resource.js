@@ -90,7 +90,8 @@ async function drop(kind, { mesh, name }, title) {
   const wanted = JSON.stringify({ delete: [{ type: kind.name, mesh, name }] });
   const seen = await apply(wanted, { dryRun: true });
   const more = others(seen.changes.filter((change) => change.type !== kind.name || change.name !== name));
-  if (!window.confirm(`Delete ${kind.singularDisplayName} ${title}?${more && `\n\nThis is deleted with it: ${more}`}`)) return false;
+  const lines = [`Delete ${kind.singularDisplayName} ${title}?`, more && `This is deleted with it: ${more}`, ...(seen.warnings ?? [])];
+  if (!window.confirm(lines.filter(Boolean).join('\n\n'))) return false;
   await apply(wanted, { seen });
   return true;
 }
