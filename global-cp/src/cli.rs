@@ -9,7 +9,7 @@ use crate::{backup, config::Overrides, encryption, kubernetes, member, pending_d
 
 /// The global control plane of Ursa: keeps the meshes' resources and syncs them to the zones.
 #[derive(Parser)]
-#[command(version = version::TEXT, arg_required_else_help = true)]
+#[command(name = "global-cp", version = version::TEXT, arg_required_else_help = true)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,

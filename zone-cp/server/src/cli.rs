@@ -8,7 +8,7 @@ use ursa_runtime::version;
 
 /// The zone control plane of Ursa: configures the zone's Envoys by what the global control plane sends.
 #[derive(Parser)]
-#[command(version = version::TEXT, arg_required_else_help = true)]
+#[command(name = "zone-cp", version = version::TEXT, arg_required_else_help = true)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
