@@ -1,9 +1,11 @@
 //! `ursactl apply` and `diff`: make the control plane's resources what the files say, or show what that would change.
+use std::collections::BTreeSet;
+
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::rollout::InWaves;
+use super::rollout::{self, InWaves};
 use crate::access::InMesh;
 use crate::client::{Answer, Client};
 use crate::difference;
@@ -60,6 +62,8 @@ struct Step {
     before: Option<Value>,
     /// What the control plane would make of the document. `None`: it was not asked, or cannot say it.
     after: Option<Value>,
+    /// The active rollout that changes or deletes the stored resource. Zones in its waves do not have `before`.
+    rollout: Option<String>,
 }
 
 impl Step {
@@ -81,6 +85,11 @@ impl Step {
         self.present().is_some_and(|present| present == self.wanted())
     }
 
+    /// Whether the control plane must get the document. During a rollout it must, even if the document equals the stored resource.
+    fn needs_write(&self) -> bool {
+        !self.is_same() || self.rollout.is_some()
+    }
+
     fn difference(&self, paint: Paint) -> Result<String> {
         difference::lines(self.present().as_ref(), Some(&self.wanted()), paint)
     }
@@ -93,8 +102,8 @@ struct Steps {
     preview: Option<Result<Value>>,
 }
 
-/// `is_dry`: what new resources would become is wanted too, with the warnings about them.
-fn steps(client: &mut Client, files: &Files, mesh: &str, is_dry: bool) -> Result<Steps> {
+/// `is_dry`: what new resources would become is wanted too, with the warnings about them. `force`: the write may abort rollouts.
+fn steps(client: &mut Client, files: &Files, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
     if files.files.is_empty() {
         return Err(Error::usage("name the files: -f FILE, a folder, or - for standard input"));
     }
@@ -106,21 +115,46 @@ fn steps(client: &mut Client, files: &Files, mesh: &str, is_dry: bool) -> Result
             document,
             before,
             after: None,
+            rollout: None,
         })
     };
     let mut all = documents.into_iter().map(step).collect::<Result<Vec<_>>>()?;
-    let asked = all.iter_mut().filter(|step| !step.is_same() && (is_dry || step.before.is_some()));
-    let preview = preview(client, asked.collect())?;
+    if kinds.all().iter().any(|kind| kind.name == "Rollout") {
+        find_rollouts(client, &mut all)?;
+    }
+    let asked = all
+        .iter_mut()
+        .filter(|step| step.needs_write() && (is_dry || step.before.is_some()));
+    let preview = preview(client, asked.collect(), force)?;
     Ok(Steps { all, preview })
 }
 
+/// Sets [`Step::rollout`] for each stored resource that a rollout changes.
+fn find_rollouts(client: &mut Client, steps: &mut [Step]) -> Result<()> {
+    let stored = steps.iter().filter(|step| step.before.is_some() && step.document.kind.is_in_mesh());
+    let meshes: BTreeSet<String> = stored.map(|step| step.document.mesh.clone()).collect();
+    for mesh in meshes {
+        let active = rollout::active(client, &mesh)?;
+        for step in steps.iter_mut().filter(|step| step.before.is_some() && step.document.mesh == mesh) {
+            step.rollout = rollout::changing(&active, &step.document.kind.name, &step.document.name);
+        }
+    }
+    Ok(())
+}
+
+/// The end of a query that has other parameters before it.
+fn and_force(force: bool) -> &'static str {
+    if force { "&force=true" } else { "" }
+}
+
 /// Asks the control plane what it would make of documents.
-fn preview(client: &mut Client, mut asked: Vec<&mut Step>) -> Result<Option<Result<Value>>> {
+fn preview(client: &mut Client, mut asked: Vec<&mut Step>, force: bool) -> Result<Option<Result<Value>>> {
     if asked.is_empty() {
         return Ok(None);
     }
     let documents: Vec<&Value> = asked.iter().map(|step| &step.document.value).collect();
-    let answer = match client.call(Method::POST, "/changesets?dryRun=true", Some(&json!(documents))) {
+    let path = format!("/changesets?dryRun=true{}", and_force(force));
+    let answer = match client.call(Method::POST, &path, Some(&json!(documents))) {
         Ok(answer) => answer.body,
         // Who may only read sees the words of the files instead.
         Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Denied) => return Ok(None),
@@ -143,12 +177,12 @@ impl Apply {
         let (mut client, mesh) = self.place.open()?;
         let shows_plan = self.plan.as_deref() == Some("");
         let is_dry = shows_plan || self.dry_run.as_deref().is_some_and(|how| how == "client");
-        let Steps { all: steps, preview } = steps(&mut client, &self.files, &mesh, is_dry)?;
+        let Steps { all: steps, preview } = steps(&mut client, &self.files, &mesh, is_dry, self.waves.force)?;
         // What would be refused is refused again when it is written.
         if let Some(preview) = preview.filter(|_| is_dry) {
             warnings(&preview?);
         }
-        let new: Vec<&Document> = steps.iter().filter(|step| !step.is_same()).map(|step| &step.document).collect();
+        let new: Vec<&Document> = steps.iter().filter(|step| step.needs_write()).map(|step| &step.document).collect();
         if let Some(first) = new.first().filter(|_| !is_dry && self.waves.rollout.is_some()) {
             let mesh = if first.mesh.is_empty() { &mesh } else { &first.mesh };
             return self.waves.start(&mut client, mesh, json!({"put": values(&new), "plan": self.plan}));
@@ -161,7 +195,7 @@ impl Apply {
         for step in &steps {
             let done = if is_dry {
                 Ok((step.plan(), step.shown()?))
-            } else if step.is_same() {
+            } else if !step.needs_write() {
                 Ok(("unchanged", String::new()))
             } else if is_written {
                 step.outcome(&mut client)
@@ -181,7 +215,7 @@ impl Apply {
             }
         }
         if shows_plan && !new.is_empty() {
-            show_plan(&mut client, &new)?;
+            show_plan(&mut client, &new, self.waves.force)?;
         }
         if last.revision > 0 && !is_dry {
             self.wait.after(&mut client, &last)?;
@@ -223,8 +257,9 @@ fn values(documents: &[&Document]) -> Value {
     documents.iter().map(|document| document.value.clone()).collect()
 }
 
-fn show_plan(client: &mut Client, new: &[&Document]) -> Result<()> {
-    let answer = client.call(Method::POST, "/changesets?plan=true", Some(&values(new)))?.body;
+fn show_plan(client: &mut Client, new: &[&Document], force: bool) -> Result<()> {
+    let path = format!("/changesets?plan=true{}", and_force(force));
+    let answer = client.call(Method::POST, &path, Some(&values(new)))?.body;
     let hash = safe(text(&answer, "/plan/hash"));
     print(&format!("{}\nPlan: {hash}\n", plan::lines(&answer["plan"], Paint::stdout())))?;
     note(&format!(
@@ -237,6 +272,7 @@ impl Step {
     fn plan(&self) -> &'static str {
         match (&self.before, self.is_same()) {
             (None, _) => "would be created",
+            (_, true) if self.rollout.is_some() => "would be restored",
             (_, true) => "unchanged",
             (_, false) => "would be changed",
         }
@@ -267,7 +303,20 @@ impl Step {
         // What the control plane made of it, which may have other words for the same.
         let after = client.find(&path)?.map(|after| written(&after, Some(&self.document.value)));
         let shown = difference::lines(Some(&before), after.as_ref(), Paint::stdout())?;
-        Ok((if shown.is_empty() { "unchanged" } else { "changed" }, shown))
+        if !shown.is_empty() {
+            return Ok(("changed", shown));
+        }
+        if self.rollout.is_none() {
+            return Ok(("unchanged", shown));
+        }
+        // A control plane of an earlier release accepts this write and lets the rollout go on.
+        let Document { kind, mesh, name, .. } = &self.document;
+        match rollout::changing(&rollout::active(client, mesh)?, &kind.name, name) {
+            Some(rollout) => Err(Error::failed(format!(
+                "rollout {rollout} is still changing it: end the rollout with `ursactl rollout abort {rollout} --mesh {mesh}`"
+            ))),
+            None => Ok(("restored", shown)),
+        }
     }
 }
 
@@ -311,7 +360,16 @@ impl Diff {
                 );
             }
         } else {
-            let Steps { all, preview } = steps(&mut client, &self.files, &mesh, false)?;
+            // With force, a rollout does not keep the control plane from showing what it would make of the files.
+            let Steps { all, preview } = steps(&mut client, &self.files, &mesh, false, true)?;
+            for step in &all {
+                if let Some(rollout) = &step.rollout {
+                    warn(&format!(
+                        "rollout {rollout} is changing {}: this compares the stored resource, and some zones have another one",
+                        step.title()
+                    ));
+                }
+            }
             if let Some(Err(refusal)) = preview {
                 warn(&format!("the control plane would refuse it: {refusal}"));
             }

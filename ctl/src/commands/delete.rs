@@ -6,6 +6,7 @@ use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::apply::warnings;
 use super::rollout::InWaves;
 use crate::access::InMesh;
 use crate::client::{Answer, Client};
@@ -81,6 +82,7 @@ impl Delete {
             let title = safe(&kind.title(mesh, name));
             match client.call(Method::DELETE, &(kind.item(mesh, name) + self.waves.query()), None) {
                 Ok(answer) => {
+                    warnings(&answer.body);
                     last = answer;
                     print_step(&format!("{title} deleted\n"))?;
                 }

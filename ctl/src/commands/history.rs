@@ -49,6 +49,9 @@ pub struct Rollback {
     /// Do not ask
     #[arg(short, long)]
     yes: bool,
+    /// Abort a rollout that is changing one of the resources
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -118,7 +121,8 @@ impl Rollback {
                 body["name"] = json!(name);
             }
         }
-        let plan = client.call(Method::POST, "/_rollback", Some(&body))?.body;
+        let path = if self.force { "/_rollback?force=true" } else { "/_rollback" };
+        let plan = client.call(Method::POST, path, Some(&body))?.body;
         let paint = Paint::stdout();
         let changes = items(&plan, "/changes");
         let mut shown = String::new();
@@ -132,14 +136,20 @@ impl Rollback {
         for skipped in items(&plan, "/skipped") {
             note(&format!("{} stays as it is: {}", identity(skipped), text(skipped, "/reason")));
         }
-        if changes.is_empty() {
+        warnings(&plan);
+        let aborts = !items(&plan, "/abortsRollouts").is_empty();
+        if changes.is_empty() && !aborts {
             note("There is nothing to change.");
             return Ok(());
         }
         if self.dry_run {
             return Ok(());
         }
-        if !self.yes && !confirm(&format!("Roll back {} of the resources?", changes.len()), "--yes")? {
+        let question = match changes.len() {
+            0 => "Abort the rollout?".to_owned(),
+            count => format!("Roll back {count} of the resources?"),
+        };
+        if !self.yes && !confirm(&question, "--yes")? {
             note("Nothing was changed.");
             return Ok(());
         }
@@ -147,7 +157,7 @@ impl Rollback {
         body["to"] = plan["to"].clone();
         body["history"] = plan["history"].clone();
         body["dryRun"] = json!(false);
-        let done = client.call(Method::POST, "/_rollback", Some(&body))?;
+        let done = client.call(Method::POST, path, Some(&body))?;
         warnings(&done.body);
         note(&format!(
             "Rolled back to revision {}, as revision {}.",

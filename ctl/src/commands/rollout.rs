@@ -135,6 +135,22 @@ fn is_active(rollout: &Value) -> bool {
     matches!(text(rollout, "/status/phase"), "Running" | "Paused")
 }
 
+/// The running and paused rollouts of a mesh. Empty if the control plane has no rollouts.
+pub(crate) fn active(client: &mut Client, mesh: &str) -> Result<Vec<Value>> {
+    match client.list(&collection(mesh), usize::MAX) {
+        Ok(all) => Ok(all.into_iter().filter(is_active).collect()),
+        Err(error) if error.exit() == Exit::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error.about(format!("the rollouts of mesh {mesh}"))),
+    }
+}
+
+/// The name of the rollout that changes a resource. `rollouts` are those of the resource's mesh.
+pub(crate) fn changing(rollouts: &[Value], kind: &str, name: &str) -> Option<String> {
+    let is_meant = |change: &Value| text(change, "/type") == kind && text(change, "/name") == name;
+    let found = rollouts.iter().find(|rollout| items(rollout, "/spec/changes").iter().any(is_meant));
+    found.map(|rollout| safe(text(rollout, "/name")))
+}
+
 /// The name that was given, or that of the only active rollout.
 fn chosen(client: &mut Client, mesh: &str, name: Option<&String>) -> Result<String> {
     if let Some(name) = name {

@@ -17,6 +17,10 @@ pub struct Api {
     pub revision: u64,
     /// It takes several resources at once.
     pub has_changesets: bool,
+    /// The rollouts of the mesh `default`, if it knows that type. As in earlier releases, no write is refused because of them.
+    pub rollouts: Option<Vec<Value>>,
+    /// A write with `force=true` ends the rollouts.
+    pub aborts: bool,
     /// Answers that are given before anything is looked at.
     pub first: Vec<(StatusCode, Value)>,
     /// What those who watch a list are sent, a connection each.
@@ -72,9 +76,19 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
         )
             .into_response()
     };
+    if api.aborts && uri.query() == Some("force=true") {
+        api.rollouts = Some(Vec::new());
+    }
     let (status, value) = match (method.as_str(), path.as_str()) {
         ("GET", "/") => (StatusCode::OK, json!({"product": "Kuma", "version": "1"})),
         ("GET", "/who-am-i") => (StatusCode::OK, json!({"name": "me", "groups": []})),
+        ("GET", "/_resources") if api.rollouts.is_some() => {
+            let mut types = types();
+            let rollout = json!({"name": "Rollout", "scope": "Mesh", "path": "rollouts"});
+            types["resources"].as_array_mut().unwrap().push(rollout);
+            (StatusCode::OK, types)
+        }
+        ("GET", "/meshes/default/rollouts") => (StatusCode::OK, json!({"items": api.rollouts})),
         ("GET", "/_resources") => (StatusCode::OK, types()),
         ("GET", "/events") => (StatusCode::OK, json!({"items": [], "next": null})),
         ("GET", "/zones/_applied") => {

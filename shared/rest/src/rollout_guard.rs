@@ -1,8 +1,13 @@
 //! Who may steer a rollout, and which writes it keeps away from its resources.
+//!
+//! While a rollout runs, the store has the old resources and zones have the new ones. So a write that changes nothing in the store still contradicts
+//! the rollout. Every write path must keep an op for each resource of a rollout that the request names, even if that op changes nothing.
 
-use ursa_model::{Resource, Timestamp, kind::rollout::Rollout};
-use ursa_rollout::{Active, Step, start};
-use ursa_state::Op;
+use std::collections::BTreeSet;
+
+use ursa_model::{Resource, ResourceKey, Timestamp, kind::rollout::Rollout};
+use ursa_rollout::{Active, Step};
+use ursa_state::{Catalog, Change, Expect, Op, Put};
 
 use crate::{call::Call, error::Error};
 
@@ -20,30 +25,108 @@ pub(crate) fn require_all(call: &Call, stored: &Resource) -> Result<(), Error> {
     Ok(())
 }
 
-/// Keeps other writes away from the resources of active rollouts. With `force=true`, adds the ops that abort these rollouts.
-pub(crate) fn guard(call: &Call, ops: &mut Vec<Op>) -> Result<(), Error> {
-    let mut aborts = Vec::new();
-    for rollout in Active::all(&call.catalog.durable) {
-        let is_own_step = ops.first().is_some_and(|op| *op.key() == rollout.resource.key);
-        let hit = ops
-            .iter()
-            .find(|op| rollout.changes(op.key()) && !start::changes_nothing(op, &call.catalog));
-        let Some(key) = hit.map(Op::key).filter(|_| !is_own_step) else {
-            continue;
-        };
-        if !call.query.flag("force")? {
-            let why = rollout.in_the_way_of(key);
-            return Err(Error::conflict(format_args!(
-                "{why}. With --force (force=true at the API) this write aborts it"
-            )));
-        }
-        require_all(call, &rollout.resource)?;
-        aborts.extend(rollout.ops(
-            &Step::Abort(format!("{key} was changed with force")),
-            &call.catalog,
-            Timestamp::now(),
-        ));
+/// Whether an active rollout creates, changes or deletes the resource.
+pub(crate) fn is_in_rollout(catalog: &Catalog, key: &ResourceKey) -> bool {
+    Active::all(&catalog.durable).any(|rollout| rollout.changes(key))
+}
+
+/// An op that leaves a resource as it is stored, or leaves it absent.
+pub(crate) fn keep(catalog: &Catalog, key: ResourceKey) -> Op {
+    match catalog.get(&key) {
+        Some(stored) => Op::Put(Put {
+            key,
+            labels: stored.labels.clone(),
+            spec: stored.spec.to_value(),
+            status: stored.status.clone(),
+            owner: stored.owner.clone(),
+            expect: Expect::Version(stored.version),
+        }),
+        None => Op::Delete {
+            key,
+            expect: Expect::Absent,
+        },
     }
-    ops.extend(aborts);
-    Ok(())
+}
+
+/// The rollouts that a forced write aborts, each with the first of its resources that the write names.
+pub(crate) struct Aborts(Vec<(Active, ResourceKey)>);
+
+impl Aborts {
+    /// Finds the active rollouts whose resources `ops` name. Fails with 409 if there is one and the request lacks `force=true`.
+    pub(crate) fn of(call: &Call, ops: &[Op]) -> Result<Self, Error> {
+        let mut aborts = Vec::new();
+        for rollout in Active::all(&call.catalog.durable) {
+            let is_own_step = ops.first().is_some_and(|op| *op.key() == rollout.resource.key);
+            let Some(op) = ops.iter().find(|op| !is_own_step && rollout.changes(op.key())) else {
+                continue;
+            };
+            if !call.query.flag("force")? {
+                return Err(refusal(&rollout, op));
+            }
+            require_all(call, &rollout.resource)?;
+            aborts.push((rollout, op.key().clone()));
+        }
+        Ok(Self(aborts))
+    }
+
+    /// The names of the rollouts, as `mesh/name`.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let rollouts = self.0.iter().map(|(rollout, _)| &rollout.resource);
+        rollouts.map(|stored| format!("{}/{}", stored.mesh(), stored.name())).collect()
+    }
+
+    /// One warning for each rollout, for the answer to the write or to its dry run.
+    pub(crate) fn warnings(&self, dry_run: bool) -> Vec<String> {
+        let verb = if dry_run { "would be" } else { "is" };
+        let warning = |(rollout, key): &(Active, ResourceKey)| {
+            let name = rollout.resource.name();
+            format!("rollout {name} {verb} aborted, because it changes {key}: all its changes are undone in all zones")
+        };
+        self.0.iter().map(warning).collect()
+    }
+
+    /// The changes that zones get: `changes` of the store, and the stored version of every other resource of the rollouts.
+    pub(crate) fn at_zones(&self, catalog: &Catalog, mut changes: Vec<Change>) -> Vec<Change> {
+        let mut keys: BTreeSet<ResourceKey> = self.0.iter().flat_map(|(rollout, _)| rollout.keys()).collect();
+        for change in &changes {
+            keys.remove(&change.key);
+        }
+        changes.extend(keys.into_iter().map(|key| Change {
+            before: catalog.get(&key).cloned(),
+            after: catalog.get(&key).cloned(),
+            key,
+        }));
+        changes
+    }
+
+    /// Appends the ops that abort the rollouts.
+    pub(crate) fn append_to(&self, ops: &mut Vec<Op>, catalog: &Catalog) {
+        for (rollout, key) in &self.0 {
+            // The deletion of a mesh deletes its rollouts too, and an abort after it would fail.
+            let owner = rollout.resource.owner.as_ref();
+            if !ops.iter().any(|op| matches!(op, Op::Delete { key, .. } if Some(key) == owner)) {
+                let step = Step::Abort(format!("{key} was changed with force"));
+                ops.extend(rollout.ops(&step, catalog, Timestamp::now()));
+            }
+        }
+    }
+}
+
+/// The 409 for an op on a resource of a rollout, with the ways out.
+fn refusal(rollout: &Active, op: &Op) -> Error {
+    let (mesh, name) = (rollout.resource.mesh(), rollout.resource.name());
+    let mut changes = rollout.spec.changes.iter();
+    let change = changes.find(|change| change.key(mesh).as_ref() == Some(op.key()));
+    let is_same = change.is_some_and(|change| match op {
+        Op::Put(put) => change.spec.as_ref() == Some(&put.spec) && change.labels == put.labels,
+        Op::Delete { .. } => change.spec.is_none(),
+    });
+    let promote = match is_same {
+        true => format!(". The rollout makes the same change: `ursactl rollout promote {name} --all --mesh {mesh}` finishes it now"),
+        false => String::new(),
+    };
+    let why = rollout.in_the_way_of(op.key());
+    Error::conflict(format_args!(
+        "{why}. With --force (force=true at the API) this write aborts it{promote}"
+    ))
 }

@@ -18,7 +18,7 @@ use crate::{
     backend::{Freshness, NotEarly, ProposeError},
     call::{Call, REQUEST_ID_HEADER, json, set_revision},
     error::Error,
-    rollout_guard,
+    rollout_guard::Aborts,
     wait::{self, APPLIED_HEADER, Wait},
 };
 
@@ -179,14 +179,15 @@ async fn try_commit(
         id,
         wait,
     } = write;
-    if let Err(error) = rollout_guard::guard(call, &mut ops) {
-        return match call.term {
-            // The rollout may have ended in a view that is newer than the provisional one.
-            Some(_) => Err(Again { doubt: false }),
-            None if doubt => Ok(unknown(call, &subject, id).into_response()),
-            None => Ok(error.into_response()),
-        };
-    }
+    let aborts = match Aborts::of(call, &ops) {
+        Ok(aborts) => aborts,
+        // The rollout may have ended in a view that is newer than the provisional one.
+        Err(_) if call.term.is_some() => return Err(Again { doubt: false }),
+        Err(_) if doubt => return Ok(unknown(call, &subject, id).into_response()),
+        Err(error) => return Ok(error.into_response()),
+    };
+    aborts.append_to(&mut ops, &call.catalog);
+    warnings.extend(aborts.warnings(false));
     let mut set = Changeset::atomic(id.store, Timestamp::now(), ops);
     set.actor = call.caller.user.name.clone();
     let backend = &call.api().backend;

@@ -58,6 +58,12 @@ pub enum Error {
 /// # Errors
 /// [`Error`].
 pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp) -> Result<(Active, Vec<Op>), Error> {
+    // A write that equals the stored resource is no change of the new rollout, but it contradicts a rollout that is changing the resource.
+    for other in Active::all(&catalog.durable) {
+        if let Some(key) = writes.iter().map(Op::key).find(|key| other.changes(key)) {
+            return Err(Error::Conflict(other.in_the_way_of(key)));
+        }
+    }
     let mut found = Violations::default();
     let changes = changes(&request.mesh, writes, catalog, &mut found);
     let waves = waves::parse(&request.waves, &catalog.durable).unwrap_or_else(|why| {
@@ -153,7 +159,7 @@ fn changes(mesh: &str, writes: &[Op], catalog: &Catalog, found: &mut Violations)
 }
 
 /// Whether the store has the resource already as a write would leave it.
-pub fn changes_nothing(write: &Op, catalog: &Catalog) -> bool {
+fn changes_nothing(write: &Op, catalog: &Catalog) -> bool {
     match (write, catalog.get(write.key())) {
         (Op::Put(put), Some(stored)) => put.spec == stored.spec && put.labels == stored.labels,
         (Op::Delete { .. }, None) => true,
@@ -164,9 +170,6 @@ pub fn changes_nothing(write: &Op, catalog: &Catalog) -> bool {
 fn check_others(new: &Active, catalog: &Catalog) -> Result<(), String> {
     let others: Vec<Active> = Active::all(&catalog.durable).collect();
     for other in &others {
-        if let Some(key) = new.keys().find(|key| other.changes(key)) {
-            return Err(other.in_the_way_of(&key));
-        }
         if other.resource.key == new.resource.key {
             return Err(format!(
                 "a rollout with the name {} runs already: choose another name",

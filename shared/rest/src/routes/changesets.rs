@@ -30,6 +30,7 @@ use crate::{
     call::{Call, json},
     error::Error,
     past, plan,
+    rollout_guard::{Aborts, is_in_rollout, keep},
     rules::Document,
     wait,
     write::{NO_VERSION, Write, WriteId, commit_with, now_ns, rejected},
@@ -73,6 +74,9 @@ struct Done<T> {
     warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<plan::Plan>,
+    /// In a dry run with `force=true`: the rollouts that the write would abort, as `mesh/name`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    aborts_rollouts: Vec<String>,
 }
 
 impl Request {
@@ -212,7 +216,10 @@ impl Plan {
         for key in all.into_iter().rev() {
             call.require_change(&key, None)?;
             let Some(existing) = call.catalog.get(&key) else {
-                self.warnings.push(format!("{key} is not there: nothing to delete"));
+                match is_in_rollout(&call.catalog, &key) {
+                    true => self.ops.push(keep(&call.catalog, key)),
+                    false => self.warnings.push(format!("{key} is not there: nothing to delete")),
+                }
                 continue;
             };
             if let Err(error) = may_delete(call.api(), &call.catalog, existing) {
@@ -293,10 +300,12 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     let received_ns = now_ns();
 
     let subject = format!("{} resources", request.put.len() + request.delete.len());
-    let (mut ops, warnings) = request.plan(&call, DEFAULT_MESH, TITLE).await?;
+    let (mut ops, mut warnings) = request.plan(&call, DEFAULT_MESH, TITLE).await?;
+    let aborts = Aborts::of(&call, &ops)?;
     let mut outdated = changed_since(&call, &ops)?.map(|key| format!("{key} has changed since you read it: read it again"));
     if outdated.is_none() && !planned.is_empty() {
-        outdated = plan::Plan::differs(&call, &preview(&call, ops.clone())?, planned).await?;
+        let changes = aborts.at_zones(&call.catalog, preview(&call, ops.clone())?);
+        outdated = plan::Plan::differs(&call, &changes, planned).await?;
     }
     if let Some(why) = &outdated {
         // The first try of this request may be the cause. Only the store knows that.
@@ -311,7 +320,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     if dry_run {
         let changes = preview(&call, ops)?;
         let plan = match shows_plan {
-            true => Some(plan::Plan::of(&call, &changes).await?),
+            true => Some(plan::Plan::of(&call, &aborts.at_zones(&call.catalog, changes.clone())).await?),
             false => None,
         };
         let shown = changes.iter().filter(|change| !change.key.kind().descriptor().internal);
@@ -321,10 +330,12 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
             false => Valued::of(change).without_values(),
         });
         let revision = call.catalog.durable.revision();
+        warnings.extend(aborts.warnings(true));
         return Ok(json(
             StatusCode::OK,
             &Done {
                 plan,
+                aborts_rollouts: aborts.names(),
                 ..done(&call, revision, true, shown.collect(), warnings)
             },
         ));
@@ -368,5 +379,6 @@ fn done<T>(call: &Call, revision: u64, dry_run: bool, changes: Vec<T>, warnings:
         changes,
         warnings,
         plan: None,
+        aborts_rollouts: Vec::new(),
     }
 }

@@ -16,6 +16,7 @@ use crate::{
     envelope::{Overview, insight_of},
     error::Error,
     past::{self, Point},
+    rollout_guard::{is_in_rollout, keep},
     rules::{self, Document},
     wait::{self, Wait},
     warnings,
@@ -207,7 +208,7 @@ pub(super) struct Plan {
 pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Plan, Error> {
     let existing = key(kind, mesh, name).and_then(|k| catalog.get(&k).cloned());
     if let Some(stored) = existing.as_ref().filter(|stored| is_export_of_zone_s(&api.site, stored, document)) {
-        return Ok(unchanged(stored));
+        return Ok(unchanged(catalog, stored));
     }
     let title = if existing.is_some() { check::UPDATE } else { check::CREATE };
     let credentials = credentials(kind, mesh, name, document).await?;
@@ -259,20 +260,12 @@ fn is_export_of_zone_s(site: &Site, stored: &Resource, document: &Document) -> b
 }
 
 /// Changes nothing. `kumactl apply` would stop at a refusal, in the middle of a file.
-fn unchanged(stored: &Resource) -> Plan {
-    let put = Put {
-        key: stored.key.clone(),
-        labels: stored.labels.clone(),
-        spec: stored.spec.to_value(),
-        status: stored.status.clone(),
-        owner: stored.owner.clone(),
-        expect: Expect::Version(stored.version),
-    };
+fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
     let zone = stored.zone().unwrap_or_default();
     Plan {
         subject: stored.key.clone(),
         title: check::UPDATE,
-        ops: vec![Op::Put(put)],
+        ops: vec![keep(catalog, stored.key.clone())],
         warnings: vec![format!("left as it is: zone {zone} makes it, and sends it here")],
     }
 }
@@ -334,15 +327,17 @@ fn decide_delete(call: &Call, request: &Request, repeat: bool) -> Result<Decisio
     let mesh = call.mesh()?.to_owned();
     let subject = key(kind, &mesh, call.param("name")).ok_or(Error::not_found(DELETE))?;
     call.require_change(&subject, None)?;
-    match call.catalog.get(&subject).cloned() {
-        Some(existing) => may_delete(call.api(), &call.catalog, &existing)?,
+    let expect = match call.catalog.get(&subject) {
+        Some(existing) => may_delete(call.api(), &call.catalog, existing).map(|()| Expect::Present)?,
+        // A rollout creates it: zones have it, although it is not stored.
+        None if is_in_rollout(&call.catalog, &subject) => Expect::Absent,
         // When a delete is retried, the resource is gone already. Only the store knows the answer to the first request.
-        None if repeat => {}
+        None if repeat => Expect::Present,
         None => return Err(Error::not_found(DELETE)),
-    }
+    };
     let ops = vec![Op::Delete {
         key: subject.clone(),
-        expect: asked_for(call, &subject, repeat)?.unwrap_or(Expect::Present),
+        expect: asked_for(call, &subject, repeat)?.unwrap_or(expect),
     }];
     let write = request.write(&subject, ops, Vec::new());
     Ok(Decision {

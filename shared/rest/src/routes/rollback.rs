@@ -11,7 +11,8 @@ use axum::{
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use ursa_model::{Kind, ResourceKey};
-use ursa_state::{Applied, Catalog, Change, LogEntry, OpResult, Wanted};
+use ursa_rollout::Active;
+use ursa_state::{Applied, Catalog, Change, LogEntry, Op, OpResult, Wanted};
 
 use super::{
     Answer,
@@ -23,6 +24,7 @@ use crate::{
     error::Error,
     past::{self, Point, PointText, Selection},
     rollback::{self, Plan, Skipped},
+    rollout_guard::{Aborts, keep},
     wait,
     write::{Write, WriteId, commit_with, now_ns, rejected},
 };
@@ -59,6 +61,9 @@ struct Done<'a, T> {
     skipped: Vec<Left<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// In a dry run with `force=true`: the rollouts that the write would abort, as `mesh/name`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    aborts_rollouts: Vec<String>,
 }
 
 /// A resource that differs and was skipped.
@@ -101,7 +106,9 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         }
         let differences = differences(&catalog, &selection, to)?;
         let unknown = shared.api.backend.unknown_zones();
-        Ok((to, rollback::plan(&shared.api, &catalog, &unknown, differences, named)))
+        let mut plan = rollback::plan(&shared.api, &catalog, &unknown, differences, named);
+        undo_rollouts(&mut plan, &catalog, &selection, to);
+        Ok((to, plan))
     })
     .await?;
     let Plan {
@@ -116,7 +123,12 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     let newest = call.catalog.durable.revision();
     if request.dry_run {
         let values: Vec<Valued<'_>> = changes.iter().map(Valued::of).collect();
-        return Ok(json(StatusCode::OK, &done(&call, to, newest, true, values, &skipped, Vec::new())));
+        let aborts = Aborts::of(&call, &ops)?;
+        let answer = Done {
+            aborts_rollouts: aborts.names(),
+            ..done(&call, to, newest, true, values, &skipped, aborts.warnings(true))
+        };
+        return Ok(json(StatusCode::OK, &answer));
     }
     let write = Write {
         subject: format!("{subject} to revision {to}"),
@@ -129,6 +141,20 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     // Proposed even if there is nothing to do: only the store knows whether this is a retry.
     let answer = |applied: &Applied, after: Option<&Catalog>, warnings| answer(&call, to, applied, after, &skipped, warnings);
     Ok(commit_with(&call, write, answer).await)
+}
+
+/// Adds an op for the selected resources of each rollout that began after `to`. They differ from that revision in zones, even if not in the store.
+fn undo_rollouts(plan: &mut Plan, catalog: &Catalog, selection: &Selection, to: u64) {
+    for rollout in Active::all(&catalog.durable).filter(|rollout| rollout.resource.create_revision > to) {
+        let Some(key) = rollout.keys().find(|key| selection.has(key)) else {
+            continue;
+        };
+        // The rollback aborts the rollout or is refused, so the rollout is not skipped.
+        plan.skipped.retain(|skipped| skipped.key != rollout.resource.key);
+        if !plan.ops.iter().map(Op::key).any(|key| rollout.changes(key)) {
+            plan.ops.insert(0, keep(catalog, key));
+        }
+    }
 }
 
 /// What differs between now and `to`, as far as the caller may read it.
@@ -187,6 +213,7 @@ fn done<'a, T>(
             })
             .collect(),
         warnings,
+        aborts_rollouts: Vec::new(),
     }
 }
 

@@ -120,10 +120,141 @@ async fn other_writes_of_its_resources_need_force() {
     for got in writes {
         assert!(got.is(409).text().contains("`ursactl rollout abort slow --mesh default`"));
     }
-    server.put(SLOW, slow("old")).await.is(200);
     let forced = server.put(&format!("{SLOW}?force=true"), slow("other")).await.is(200).revision();
     let progress = server.admin_get(&format!("{ROLLOUTS}/slow/_progress")).await.json();
     assert_eq!((&progress["phase"], &progress["revision"]), (&json!("Aborted"), &json!(forced)));
+}
+
+const FRESH: &str = "/meshes/default/meshtimeouts/fresh";
+
+/// A global whose rollout `slow` changes the policy `slow` and creates `fresh`, and the revision before that rollout.
+async fn rolling_out() -> (Server, u64) {
+    let server = prepared(Server::global().await).await;
+    let request = json!({"name": "slow", "waves": "east", "put": [slow("new"), timeout("default", "fresh", "new")]});
+    let revision = server.post(ROLLOUTS, request).await.is(201).revision();
+    (server, revision - 1)
+}
+
+/// Writes that ask for the stored state of a resource of [`rolling_out`]. Each path ends where a query parameter can follow.
+fn reverts(before: u64) -> Vec<(Method, String, Value)> {
+    let post = |path: &str, body| (Method::POST, format!("{path}?"), body);
+    vec![
+        (Method::PUT, format!("{SLOW}?"), slow("old")),
+        (Method::DELETE, format!("{FRESH}?"), Value::Null),
+        post("/changesets", json!([slow("old"), timeout("default", "unrelated", "a")])),
+        post("/changesets", json!({"delete": [{"type": "MeshTimeout", "name": "fresh"}]})),
+        post("/_rollback", json!({"to": before})),
+        post(
+            "/_rollback",
+            json!({"to": before, "type": "MeshTimeout", "mesh": "default", "name": "slow"}),
+        ),
+        post(
+            "/_rollback",
+            json!({"to": before, "type": "MeshTimeout", "mesh": "default", "name": "fresh"}),
+        ),
+    ]
+}
+
+async fn phase(server: &Server) -> Value {
+    server.admin_get(&format!("{ROLLOUTS}/slow")).await.is(200).json()["status"]["phase"].take()
+}
+
+#[tokio::test]
+async fn a_write_of_the_stored_state_is_refused_or_aborts_the_rollout() {
+    for number in 0..reverts(0).len() {
+        let (server, before) = rolling_out().await;
+        let (method, path, body) = reverts(before).remove(number);
+        let refusal = server.admin(method.clone(), &path, &body).await.is(409).text();
+        assert!(refusal.contains("--force") && !refusal.contains("promote"), "{refusal}");
+        assert_eq!(phase(&server).await, "Running", "{path} {body}");
+
+        let answer = server.admin(method, &format!("{path}force=true"), &body).await.is(200).json();
+        assert!(answer["warnings"].to_string().contains("rollout slow is aborted"), "{answer}");
+        assert!(answer["skipped"].as_array().is_none_or(Vec::is_empty), "{answer}");
+        assert_eq!(phase(&server).await, "Aborted", "{path} {body}");
+        assert_eq!(server.stored_app().await, "old");
+        server.admin_get(FRESH).await.is(404);
+    }
+}
+
+#[tokio::test]
+async fn a_dry_run_predicts_the_refusal_and_the_abort() {
+    let (server, before) = rolling_out().await;
+    for (path, body) in [
+        ("/changesets?dryRun=true&", slow("old")),
+        ("/changesets?plan=true&", slow("old")),
+        (
+            "/changesets?dryRun=true&",
+            json!({"delete": [{"type": "MeshTimeout", "name": "fresh"}]}),
+        ),
+        ("/_rollback?", json!({"to": before, "dryRun": true})),
+    ] {
+        server.post(path, body.clone()).await.is(409);
+        let answer = server.post(&format!("{path}force=true"), body).await.is(200).json();
+        assert_eq!(
+            (&answer["abortsRollouts"], &answer["changes"]),
+            (&json!(["default/slow"]), &json!([]))
+        );
+        assert!(answer["warnings"].to_string().contains("rollout slow would be aborted"), "{answer}");
+    }
+    assert_eq!(phase(&server).await, "Running");
+}
+
+#[tokio::test]
+async fn the_hash_of_a_plan_covers_the_abort() {
+    let (server, _) = rolling_out().await;
+    let plan = async || {
+        let answer = server.post("/changesets?plan=true&force=true", slow("old")).await.is(200).json();
+        format!("/changesets?force=true&plan={}", answer["plan"]["hash"].as_str().unwrap())
+    };
+    let with_abort = plan().await;
+    server.post(&with_abort, slow("old")).await.is(200);
+    assert_eq!(phase(&server).await, "Aborted");
+    assert_ne!(plan().await, with_abort);
+}
+
+#[tokio::test]
+async fn a_second_rollout_cannot_name_the_stored_state() {
+    let (server, _) = rolling_out().await;
+    let other = timeout("default", "other", "a");
+    for request in [
+        json!({"waves": "east", "put": [slow("old")]}),
+        json!({"waves": "east", "put": [other, slow("old")]}),
+        json!({"waves": "east", "put": [other], "delete": [{"type": "MeshTimeout", "name": "fresh"}]}),
+    ] {
+        let refusal = server.post(ROLLOUTS, request).await.is(409).text();
+        assert!(refusal.contains("rollout slow is changing"), "{refusal}");
+    }
+}
+
+#[tokio::test]
+async fn unrelated_writes_leave_a_rollout_running() {
+    let (server, before) = rolling_out().await;
+    let (path, other) = ("/meshes/default/meshtimeouts/other?force=true", timeout("default", "other", "a"));
+    server.delete(path).await.is(404);
+    server.put(path, other.clone()).await.is(201);
+    server.put(path, other).await.is(200);
+    for rollback in [json!({"to": before, "type": "MeshRetry"}), json!({"to": before + 1})] {
+        server.post("/_rollback?force=true", rollback).await.is(200);
+    }
+    assert_eq!(phase(&server).await, "Running");
+}
+
+#[tokio::test]
+async fn the_new_version_does_not_skip_the_waves_without_force() {
+    let (server, _) = rolling_out().await;
+    let refusal = server.put(SLOW, slow("new")).await.is(409).text();
+    assert!(refusal.contains("`ursactl rollout promote slow --all --mesh default`"), "{refusal}");
+    server.put(&format!("{SLOW}?force=true"), slow("new")).await.is(200);
+    assert_eq!((phase(&server).await, server.stored_app().await), (json!("Aborted"), json!("new")));
+}
+
+#[tokio::test]
+async fn a_forced_write_can_delete_the_mesh_of_a_rollout() {
+    let (server, _) = rolling_out().await;
+    let both = json!({"delete": [{"type": "MeshTimeout", "name": "fresh"}, {"type": "Mesh", "name": "default"}]});
+    server.post("/changesets?force=true", both).await.is(200);
+    assert_eq!(server.admin_get("/rollouts").await.is(200).json()["total"], 0);
 }
 
 #[tokio::test]

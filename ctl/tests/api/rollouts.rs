@@ -1,0 +1,50 @@
+//! `apply` and `diff` of the stored version of a resource that a rollout changes. `make manual` runs this against real control planes.
+use serde_json::json;
+
+use crate::{TIMEOUTS, bed::Bed};
+
+/// A control plane that has the resources of the returned file. A running rollout changes `b`, and an ended one has changed `c`.
+fn rolling_out() -> (Bed, String) {
+    let bed = Bed::new();
+    let file = bed.file("all.yaml", TIMEOUTS);
+    assert_eq!(bed.run(&["apply", "-f", &file]).code, 0);
+    let rollout = |name: &str, phase: &str| {
+        let changes = json!([{"type": "MeshTimeout", "name": name}]);
+        json!({"name": format!("of-{name}"), "spec": {"changes": changes}, "status": {"phase": phase}})
+    };
+    let mut api = bed.api.lock().unwrap();
+    api.rollouts = Some(vec![rollout("b", "Running"), rollout("c", "Aborted")]);
+    api.seen.clear();
+    drop(api);
+    (bed, file)
+}
+
+#[test]
+fn only_the_resource_of_the_rollout_is_written_again() {
+    let (bed, file) = rolling_out();
+    bed.api.lock().unwrap().aborts = true;
+    let done = bed.run(&["apply", "-f", &file, "--force"]);
+    assert_eq!((done.code, done.out.matches("unchanged").count()), (0, 3), "{}", done.err);
+    assert!(done.out.contains("MeshTimeout default/b restored"), "{}", done.out);
+    let paths: Vec<String> = bed.seen("PUT").into_iter().map(|(path, _)| path).collect();
+    assert_eq!(paths, ["/meshes/default/meshtimeouts/b?force=true"]);
+}
+
+#[test]
+fn apply_fails_if_the_control_plane_lets_the_rollout_go_on() {
+    let (bed, file) = rolling_out();
+    let done = bed.run(&["apply", "-f", &file, "--force"]);
+    assert!(
+        done.code == 1 && done.err.contains("`ursactl rollout abort of-b --mesh default`"),
+        "{}",
+        done.err
+    );
+}
+
+#[test]
+fn diff_names_the_rollout() {
+    let (bed, file) = rolling_out();
+    let done = bed.run(&["diff", "-f", &file]);
+    assert!(done.err.contains("rollout of-b is changing MeshTimeout default/b"), "{}", done.err);
+    assert!(!done.err.contains("of-c"), "{}", done.err);
+}
