@@ -1,4 +1,4 @@
-//! Keeps the mesh as the HTTPRoutes of the Gateway API say ([`super::routes`]), and tells in their status what became of them. A cluster without the Gateway
+//! Keeps the mesh as the HTTPRoutes and GRPCRoutes of the Gateway API say ([`super::routes`]), and tells in their status what became of them. A cluster without the Gateway
 //! API has none, and may get it later.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -20,7 +20,10 @@ use ursa_state::{Change, Op, View, events::Recorder};
 use super::{
     made,
     objects::Place,
-    routes::{self, Made, OWNER, Services},
+    routes::{
+        self, Made, OWNER, Services,
+        rules::{GRPC_ROUTE, HTTP_ROUTE},
+    },
     watch::{Told, Watch},
 };
 
@@ -32,7 +35,8 @@ const GONE: u16 = 404;
 type Objects = BTreeMap<(String, String), DynamicObject>;
 
 enum Heard {
-    Routes(Told<DynamicObject>),
+    HttpRoutes(Told<DynamicObject>),
+    GrpcRoutes(Told<DynamicObject>),
     Grants(Told<DynamicObject>),
 }
 
@@ -41,18 +45,26 @@ fn resource(version: &str, kind: &str, plural: &str) -> ApiResource {
 }
 
 /// Routes, and who may refer to what is in another namespace.
+/// Each is `None` until its first list has arrived.
 #[derive(Default)]
 struct Gateway {
-    routes: Objects,
-    grants: Objects,
+    http_routes: Option<Objects>,
+    grpc_routes: Option<Objects>,
+    grants: Option<Objects>,
+}
+
+fn route_resource(kind: &str) -> ApiResource {
+    resource("v1", kind, &format!("{}s", kind.to_ascii_lowercase()))
 }
 
 impl Gateway {
     fn hear(&mut self, heard: Heard) {
         let (all, told) = match heard {
-            Heard::Routes(told) => (&mut self.routes, told),
+            Heard::HttpRoutes(told) => (&mut self.http_routes, told),
+            Heard::GrpcRoutes(told) => (&mut self.grpc_routes, told),
             Heard::Grants(told) => (&mut self.grants, told),
         };
+        let all = all.get_or_insert_default();
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
         match told {
             Told::All(objects, _) => *all = objects.into_iter().map(|object| (name(&object), object)).collect(),
@@ -61,17 +73,23 @@ impl Gateway {
         }
     }
 
+    /// Whether all kinds were listed. Before that, objects would look as if they were deleted.
+    fn is_complete(&self) -> bool {
+        self.http_routes.is_some() && self.grpc_routes.is_some() && self.grants.is_some()
+    }
+
     /// What brings the mesh to what the routes say, and what follows from each.
     fn wanted(&self, view: &View, place: &Place) -> (Vec<Op>, Vec<(&DynamicObject, Made)>) {
+        let grants: Vec<&DynamicObject> = self.grants.iter().flat_map(BTreeMap::values).collect();
         // Most clusters have no routes, and services change often.
-        let services = (!self.routes.is_empty()).then(|| Services::of(view, place));
-        let grants: Vec<&DynamicObject> = self.grants.values().collect();
-        let read = |services| {
-            let grants = &grants;
-            let routes = self.routes.values();
-            routes.map(move |route| (route, routes::of_route(route, services, grants, place)))
-        };
-        let mut made: Vec<(&DynamicObject, Made)> = services.iter().flat_map(read).collect();
+        let mut services = None;
+        let mut made = Vec::new();
+        for (kind, all) in [(GRPC_ROUTE, &self.grpc_routes), (HTTP_ROUTE, &self.http_routes)] {
+            for route in all.iter().flat_map(BTreeMap::values) {
+                let services = services.get_or_insert_with(|| Services::of(view, place));
+                made.push((route, routes::of_route(kind, route, services, &grants, place)));
+            }
+        }
         routes::settle(&mut made);
         let stored = view.list(Kind::MeshHTTPRoute);
         let ours = stored.filter(|stored| stored.label(OWNER).is_some() && stored.zone() == Some(&place.zone));
@@ -82,23 +100,26 @@ impl Gateway {
 /// Starts to follow the routes of the cluster.
 pub(super) fn start(client: &Client, place: Place, host: &Host) {
     let (to, heard) = mpsc::channel(256);
-    let routes = resource("v1", "HTTPRoute", "httproutes");
-    let watch = |resource: &ApiResource| Watch::<DynamicObject> {
-        what: resource.kind.clone(),
-        api: Api::all_with(client.clone(), resource),
-        labels: None,
-        name: None,
-        may_be_missing: true,
+    let follow = |task: &'static str, resource: ApiResource, tell: fn(Told<DynamicObject>) -> Heard| {
+        let watch = Watch::<DynamicObject> {
+            what: resource.kind.clone(),
+            api: Api::all_with(client.clone(), &resource),
+            labels: None,
+            name: None,
+            may_be_missing: true,
+        };
+        let to = to.clone();
+        host.tasks.spawn(task, OnExit::Ignore, move |cancel| watch.run(to, tell, cancel));
     };
-    let (all, grants) = (watch(&routes), watch(&resource("v1beta1", "ReferenceGrant", "referencegrants")));
-    let also = to.clone();
-    host.tasks
-        .spawn("gateway-routes", OnExit::Ignore, |cancel| all.run(to, Heard::Routes, cancel));
-    host.tasks
-        .spawn("gateway-grants", OnExit::Ignore, |cancel| grants.run(also, Heard::Grants, cancel));
+    follow("gateway-routes", route_resource(HTTP_ROUTE), Heard::HttpRoutes);
+    follow("gateway-grpc-routes", route_resource(GRPC_ROUTE), Heard::GrpcRoutes);
+    follow(
+        "gateway-grants",
+        resource("v1beta1", "ReferenceGrant", "referencegrants"),
+        Heard::Grants,
+    );
     let keeper = Keeper {
         client: client.clone(),
-        resource: routes,
         plane: host.plane.clone(),
         events: host.events.clone(),
         place,
@@ -109,8 +130,6 @@ pub(super) fn start(client: &Client, place: Place, host: &Host) {
 
 struct Keeper {
     client: Client,
-    /// What an HTTPRoute is in the API.
-    resource: ApiResource,
     plane: Plane,
     events: Recorder,
     place: Place,
@@ -133,8 +152,6 @@ impl Keeper {
     fn run(self, mut heard: mpsc::Receiver<Heard>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (mut gateway, mut is_stale) = (Gateway::default(), false);
-            // Before everything was read, all would look as if it were gone.
-            let (mut has_routes, mut has_grants) = (false, false);
             let mut views = self.plane.store.subscribe();
             let mut looked = views.borrow().revision();
             let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
@@ -146,7 +163,7 @@ impl Keeper {
                 };
                 looked = view.revision();
                 let mut failed = false;
-                if is_stale && has_routes && has_grants {
+                if is_stale && gateway.is_complete() {
                     let (ops, made) = gateway.wanted(&view, &self.place);
                     failed = !made::store(&self.plane, &self.events, &ops).await;
                     for (route, made) in made {
@@ -167,8 +184,6 @@ impl Keeper {
                 let Some(mut next) = next else { return };
                 // What came together is looked at together.
                 loop {
-                    has_routes |= matches!(next, Heard::Routes(Told::All(..)));
-                    has_grants |= matches!(next, Heard::Grants(Told::All(..)));
                     gateway.hear(next);
                     is_stale = true;
                     match heard.try_recv() {
@@ -183,7 +198,7 @@ impl Keeper {
     /// Writes the status of a route, if it says something else. `false`: try again.
     async fn tell(&self, route: &DynamicObject, made: &Made) -> bool {
         match made.status(route, &routes::status::now()) {
-            Some(parents) => write_status(&self.client, &self.resource, route, json!({"parents": parents})).await,
+            Some(parents) => write_status(&self.client, &route_resource(made.kind), route, json!({"parents": parents})).await,
             None => true,
         }
     }

@@ -1,10 +1,12 @@
 //! Runs the Gateways of the Gateway API whose class names this controller. Each becomes a Deployment and a Service in its namespace ([`workload`]), and
 //! a MeshGateway with its routes and Secrets in the zone ([`translate`]). The task here follows the cluster ([`inventory`]), and writes all this and the
 //! status of each object.
-//! Invariant: a Gateway that is not accepted keeps what was made of it before, so that a typo takes no site down.
+//! Invariant: a Gateway that is not accepted keeps its last accepted settings and listeners ([`last_accepted`]), so that a typo takes no site down.
+//! Changes of routes, ReferenceGrants, Secrets and backends still apply to it.
 
 mod backends;
 mod inventory;
+mod last_accepted;
 mod listeners;
 mod routes;
 mod settings;

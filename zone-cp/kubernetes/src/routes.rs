@@ -1,10 +1,11 @@
-//! What an HTTPRoute of the Gateway API is in the mesh: a MeshHTTPRoute for each service that it is attached to, and what its status says. Pure.
+//! What an HTTPRoute or GRPCRoute of the Gateway API is in the mesh: a MeshHTTPRoute for each service that it is attached to, and what its status says. Pure.
 //!
 //! A route in the namespace of its service holds for all who call the service, one in another namespace for callers in that namespace alone.
 //! Sources: <https://gateway-api.sigs.k8s.io/mesh/>, <https://gateway-api.sigs.k8s.io/reference/spec/>; Kuma,
 //! `pkg/plugins/runtime/k8s/controllers/gatewayapi`.
 
 mod grants;
+mod matches;
 pub(super) mod rules;
 mod services;
 pub(super) mod status;
@@ -26,7 +27,7 @@ use ursa_model::{
 };
 use ursa_state::{Expect, Put};
 
-use self::rules::{Read, Reader, Rule, without_effect};
+use self::rules::{GRPC_ROUTE, ParentKind, Reader, Rules, UNSUPPORTED, items};
 pub(super) use self::{
     grants::Referrer,
     services::{Named, Services},
@@ -46,60 +47,53 @@ const MAX_LABEL: usize = 63;
 /// Longest name of a resource.
 const MAX_NAME: usize = 253;
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Route {
-    parent_refs: Vec<Value>,
-    rules: Vec<Rule>,
-}
-
 /// What follows from a route.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Made {
+    /// HTTPRoute or GRPCRoute.
+    pub(super) kind: &'static str,
     pub(super) policies: Vec<Put>,
     parents: Vec<Parent>,
 }
 
-/// Reads a route. `grants`: the ReferenceGrants of the cluster.
-pub(super) fn of_route(route: &DynamicObject, services: &Services<'_>, grants: &[&DynamicObject], place: &Place) -> Made {
+/// Translates a route of this `kind`, HTTPRoute or GRPCRoute. `grants` are the ReferenceGrants of the cluster.
+pub(super) fn of_route(
+    kind: &'static str,
+    route: &DynamicObject,
+    services: &Services<'_>,
+    grants: &[&DynamicObject],
+    place: &Place,
+) -> Made {
     let (namespace, spec) = (route.namespace().unwrap_or_default(), &route.data["spec"]);
-    let Ok(read) = Route::deserialize(spec) else {
-        return Made::default();
-    };
     let reader = Reader {
         route: Referrer {
-            kind: "HTTPRoute",
+            kind,
             namespace: &namespace,
             grants,
         },
         services,
     };
-    let rules: Result<Vec<Read>, Why> = read.rules.iter().map(|rule| rule.read(|backend| reader.backend(backend))).collect();
+    let mut rules = None;
     let mut found: BTreeMap<String, (ResourceKey, Value)> = BTreeMap::new();
     let mut parents = Vec::new();
-    for reference in &read.parent_refs {
+    for reference in items(&spec["parentRefs"]) {
         let Ok(named) = Named::deserialize(reference) else { continue };
-        // Others are for gateways.
-        if !named.is("", "Service") && !named.is(GATEWAY_API, "Service") && !named.is(KUMA, "MeshService") {
+        // Linkerd's examples write the group `core`. Other parents are for gateways.
+        if !["", "core", GATEWAY_API].iter().any(|group| named.is(group, "Service")) && !named.is(KUMA, "MeshService") {
             continue;
         }
-        let (accepted, resolved) = match &rules {
-            Err(why) => (Err(why.clone()), Ok(())),
-            Ok(rules) => {
-                let accepted = attach(route, &named, services, rules, &mut found);
-                let missing = rules.iter().find_map(|rule| rule.missing.clone());
-                (accepted.map(|()| without_effect(&read.rules)), missing.map_or(Ok(()), Err))
-            }
-        };
+        let rules = rules.get_or_insert_with(|| Rules::read(kind, spec, ParentKind::Service, |backend| reader.backend(backend)));
         parents.push(Parent {
             reference: reference.clone(),
-            accepted,
-            resolved,
+            accepted: attach(route, kind, &named, services, &rules.rules, &mut found).and_then(|()| rules.accepted()),
+            resolved: rules.resolved.clone(),
+            partially_invalid: rules.partially_invalid(),
         });
     }
     let owner = owner(&namespace, &route.name_any());
     let policies = found.into_values().map(|(key, spec)| put(key, spec, &[(OWNER, &owner)], place));
     Made {
+        kind,
         policies: policies.collect(),
         parents,
     }
@@ -108,9 +102,10 @@ pub(super) fn of_route(route: &DynamicObject, services: &Services<'_>, grants: &
 /// Adds what a route says of one service.
 fn attach(
     route: &DynamicObject,
+    kind: &str,
     named: &Named,
     services: &Services<'_>,
-    rules: &[Read],
+    rules: &[Value],
     found: &mut BTreeMap<String, (ResourceKey, Value)>,
 ) -> Result<(), Why> {
     let own = route.namespace().unwrap_or_default();
@@ -131,7 +126,7 @@ fn attach(
         false => json!({"kind": "Dataplane", "labels": {labels::K8S_NAMESPACE: own}}),
     };
     let of_section = |section: String| {
-        let mut rules: Vec<Value> = rules.iter().map(|read| read.rule.clone()).collect();
+        let mut rules = rules.to_vec();
         // Others are HTTP only as far as a route leads somewhere.
         if service.takes_http(&section) {
             rules.push(together::unmatched());
@@ -142,8 +137,13 @@ fn attach(
     let to: Vec<Value> = sections.into_iter().map(of_section).collect();
     // No part but the first has dots.
     let name = format!("{}.{own}.{}.{namespace}", route.name_any(), named.name);
-    let name = if name.len() > MAX_NAME { hashed("", &name, &[]) } else { name };
-    let unusable = |why: String| Why("UnsupportedValue", why);
+    let name = match kind {
+        // An HTTPRoute may have the same name.
+        GRPC_ROUTE => hashed("", &name, &[GRPC_ROUTE]),
+        _ if name.len() > MAX_NAME => hashed("", &name, &[]),
+        _ => name,
+    };
+    let unusable = |why: String| Why(UNSUPPORTED, why);
     let key = ResourceKey::new(Kind::MeshHTTPRoute, service.resource.key.mesh(), &name).map_err(|error| unusable(error.to_string()))?;
     // The route may name several ports of one service.
     let mut spec = found
@@ -167,7 +167,8 @@ pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: 
         (labels::MANAGED_BY, OF_CLUSTER),
     ];
     let role = key.kind().descriptor().policy.map(|_| (labels::POLICY_ROLE, role::SYSTEM));
-    let given = fixed.iter().chain(&role).chain(marks);
+    // A resource that is in no mesh has no mesh label.
+    let given = fixed.iter().filter(|(_, value)| !value.is_empty()).chain(&role).chain(marks);
     let given = given.map(|(label, value)| ((*label).to_owned(), (*value).to_owned())).collect();
     Put {
         labels: computed(Site::Zone(&place.zone), key.kind(), key.mesh(), key.name(), given, None),

@@ -74,6 +74,13 @@ fn dataplane_of(target: &Value, namespace: &str) -> Option<String> {
     check_stored_name(&name).is_ok().then_some(name)
 }
 
+/// Whether a MeshGateway can hold a backend. One invalid backend would block every change of its Gateway.
+fn is_valid(backend: &GatewayBackend) -> bool {
+    let proxies = json!({"kind": "Dataplane", "labels": {ursa_model::labels::WORKLOAD: "gateway"}});
+    let spec = json!({"targetRef": proxies, "backends": [backend]});
+    ursa_model::Kind::MeshGateway.written(&spec).is_ok()
+}
+
 /// Finds the backends of one route.
 pub(super) struct Backends<'a> {
     pub(super) context: &'a Context<'a>,
@@ -144,7 +151,13 @@ impl Backends<'_> {
         let http2 = self.route.kind == Type::GrpcRoute.kind() || matches!(protocol.as_str(), "kubernetes.io/h2c" | "http2" | "grpc");
         let name = hashed("", &named.name, &[&format!("/{namespace}/{number}/{http2}")]);
         let reference = json!({"kind": "GatewayBackend", "sectionName": name});
-        self.direct.insert(name.clone(), GatewayBackend { name, http2, endpoints });
+        if !self.direct.contains_key(&name) {
+            let backend = GatewayBackend { name, http2, endpoints };
+            if !is_valid(&backend) {
+                return Err("has too many endpoints, or one whose address is not that of a server");
+            }
+            self.direct.insert(backend.name.clone(), backend);
+        }
         Ok(reference)
     }
 }

@@ -12,6 +12,7 @@ use kube::{
 use serde::Deserialize;
 use serde_json::Value;
 use ursa_model::{
+    Kind,
     hash::hashed,
     kind::{
         common::{DataSourceKind, SecretRef, SecureDataSource},
@@ -25,7 +26,7 @@ use super::{
 };
 use crate::{
     inject::READINESS,
-    routes::{GATEWAY_API, Named, Referrer, Why},
+    routes::{GATEWAY_API, Named, Referrer, Why, rules::items},
 };
 
 /// In `tls.options`, with the value `true`.
@@ -80,9 +81,9 @@ pub(super) struct Listener {
     pub(super) attached_routes: usize,
 }
 
-pub(super) fn of(gateway: &DynamicObject, context: &Context<'_>) -> Vec<Listener> {
-    let specs = gateway.data["spec"]["listeners"].as_array().into_iter().flatten();
-    let specs = specs.filter_map(|spec| Spec::deserialize(spec).ok());
+/// Reads `specs`, the present or the last accepted listeners of a Gateway.
+pub(super) fn of(gateway: &DynamicObject, specs: &Value, context: &Context<'_>) -> Vec<Listener> {
+    let specs = items(specs).iter().filter_map(|spec| Spec::deserialize(spec).ok());
     let mut all: Vec<Listener> = specs.map(|spec| Listener::new(spec, gateway, context)).collect();
     let usable = all.iter().filter(|listener| listener.accepted.is_ok());
     let usable: Vec<mesh_gateway::Listener> = usable.map(|listener| listener.model.clone()).collect();
@@ -216,7 +217,16 @@ fn certificate(named: &Named, gateway: &DynamicObject, context: &Context<'_>) ->
     if !named.group.as_deref().unwrap_or_default().is_empty() || named.kind.as_deref().is_some_and(|kind| kind != "Secret") {
         return Err(invalid(format!("{namespace}/{name} must be a Secret")));
     }
+    let place = format!("/{own}/{}/{namespace}/{name}", gateway.name_any());
+    let copy = hashed("", "gateway-certificate", &[&place]);
     let Some(secret) = context.inventory.get(Type::Secret, namespace, name) else {
+        // The chart no longer names the Gateway's namespace. The Gateway is frozen, and its own Secrets are unreadable but not withdrawn.
+        if namespace == own
+            && !context.zone.runs_gateways_in(namespace)
+            && let Some(stored) = context.view.list(Kind::Secret).find(|stored| stored.name() == copy)
+        {
+            return Ok((copy, stored.spec.to_value()));
+        }
         let why = format!(
             "there is no Secret {namespace}/{name} with tls.crt, or its namespace is not in gateway.namespaces of the zone's chart"
         );
@@ -225,6 +235,5 @@ fn certificate(named: &Named, gateway: &DynamicObject, context: &Context<'_>) ->
     if let Some(why) = secret.data["problem"].as_str() {
         return Err(invalid(format!("Secret {namespace}/{name}: {why}")));
     }
-    let place = format!("/{own}/{}/{namespace}/{name}", gateway.name_any());
-    Ok((hashed("", "gateway-certificate", &[&place]), secret.data.clone()))
+    Ok((copy, secret.data.clone()))
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kube::{ResourceExt, api::DynamicObject};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use ursa_model::{Kind, ResourceKey, duration::GoDuration, hash::hashed, hostname, kind::mesh_gateway::ROUTE_ORDER};
+use ursa_model::{Kind, ResourceKey, Violations, hash::hashed, hostname, kind::mesh_gateway::ROUTE_ORDER};
 
 use super::{
     OWNER,
@@ -16,19 +16,11 @@ use super::{
 };
 use crate::routes::{
     GATEWAY_API, Named, Parent, Referrer, Why, put,
-    rules::{Rule, without_effect},
+    rules::{ParentKind, Rules, UNSUPPORTED, items},
 };
 
 /// Most characters of a namespace in [`ROUTE_ORDER`], which is a label.
 const ORDER_NAMESPACE: usize = 50;
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    parent_refs: Vec<Value>,
-    hostnames: Vec<String>,
-    rules: Vec<Rule>,
-}
 
 pub(super) struct Route<'a> {
     pub(super) kind: Type,
@@ -39,29 +31,27 @@ pub(super) struct Route<'a> {
 
 /// Adds a route to the Gateways that take it. They are sorted by namespace and name.
 pub(super) fn attach<'a>(kind: Type, object: &'a DynamicObject, gateways: &mut [Gateway<'_>], context: &Context<'_>) -> Route<'a> {
-    let mut spec = Spec::deserialize(&object.data["spec"]).unwrap_or_default();
+    let spec = &object.data["spec"];
     let namespace = object.namespace().unwrap_or_default();
     // By Gateway: the references to it. A route may name several of its listeners.
     let mut wanted: BTreeMap<usize, Vec<(Value, Named)>> = BTreeMap::new();
-    for reference in std::mem::take(&mut spec.parent_refs) {
-        let Ok(named) = Named::deserialize(&reference) else { continue };
+    for reference in items(&spec["parentRefs"]) {
+        let Ok(named) = Named::deserialize(reference) else { continue };
         let is_gateway =
             named.group.as_deref().unwrap_or(GATEWAY_API) == GATEWAY_API && named.kind.as_deref().unwrap_or("Gateway") == "Gateway";
         let name = (named.namespace.as_deref().unwrap_or(&namespace), named.name.as_str());
         if let (true, Ok(at)) = (is_gateway, gateways.binary_search_by(|gateway| gateway.name().cmp(&name))) {
-            wanted.entry(at).or_default().push((reference, named));
+            wanted.entry(at).or_default().push((reference.clone(), named));
         }
     }
-    if kind == Type::GrpcRoute {
-        spec.rules.iter_mut().flat_map(|rule| &mut rule.matches).for_each(grpc_match);
-    }
-    let timeouts: Vec<_> = spec.rules.iter_mut().map(|rule| request_timeout(rule.timeouts.take())).collect();
     let draft = Draft {
         kind,
         object,
         namespace: &namespace,
-        spec: &spec,
-        timeouts: &timeouts,
+        hostnames: items(&spec["hostnames"])
+            .iter()
+            .map(|host| host.as_str().unwrap_or_default())
+            .collect(),
     };
     let mut parents = Vec::new();
     for (at, references) in wanted {
@@ -77,9 +67,7 @@ struct Draft<'a> {
     kind: Type,
     object: &'a DynamicObject,
     namespace: &'a str,
-    spec: &'a Spec,
-    /// One for each rule.
-    timeouts: &'a [Option<GoDuration>],
+    hostnames: Vec<&'a str>,
 }
 
 impl Draft<'_> {
@@ -89,7 +77,7 @@ impl Draft<'_> {
             .map(|(_, named)| self.listeners(gateway, named, context))
             .collect();
         let sections: BTreeSet<&String> = found.iter().flatten().flatten().collect();
-        let mesh = gateway.mesh().to_owned();
+        let mesh = gateway.mesh.clone();
         let mut backends = Backends {
             context,
             route: Referrer {
@@ -100,28 +88,29 @@ impl Draft<'_> {
             mesh: &mesh,
             direct: BTreeMap::new(),
         };
-        let mut resolved = Ok(());
-        let made = self
-            .rules(&mut backends, &mut resolved)
-            .and_then(|rules| self.policy(gateway, &sections, &rules));
-        if let (Ok((key, spec)), false) = (&made, sections.is_empty()) {
+        let spec = &self.object.data["spec"];
+        let mut rules = Rules::read(self.kind.kind(), spec, ParentKind::Gateway, |named| backends.find(named));
+        if let Some(problem) = self.hostnames.iter().find_map(|host| hostname_problem(host)) {
+            rules.fail_all(problem);
+        }
+        let made = self.policy(gateway, &sections, &rules.rules);
+        let accepted = made.as_ref().map_err(Clone::clone).and_then(|_| rules.accepted());
+        // A route whose rules are all invalid is not accepted. It is stored all the same, so that no other route serves its requests.
+        if let (Ok((key, spec)), false) = (made, sections.is_empty()) {
             let marks = [(OWNER, gateway.owner.as_str()), (ROUTE_ORDER, &self.order())];
-            gateway.routes.push(put(key.clone(), spec.clone(), &marks, &context.zone.place));
+            gateway.routes.push(put(key, spec, &marks, &context.zone.place));
             gateway.backends.extend(backends.direct);
             let listeners = gateway
                 .listeners
                 .iter_mut()
-                .filter(|listener| sections.contains(&listener.model.name));
+                .filter(|listener| accepted.is_ok() && sections.contains(&listener.model.name));
             listeners.for_each(|listener| listener.attached_routes += 1);
         }
-        let parent = |((reference, _), found): ((Value, Named), &Result<_, Why>)| Parent {
+        let parent = |((reference, _), found): ((Value, Named), &Result<Vec<String>, Why>)| Parent {
             reference,
-            accepted: found
-                .as_ref()
-                .and(made.as_ref())
-                .map(|_| without_effect(&self.spec.rules))
-                .map_err(Clone::clone),
-            resolved: resolved.clone(),
+            accepted: found.as_ref().and(accepted.as_ref()).cloned().map_err(Clone::clone),
+            resolved: rules.resolved.clone(),
+            partially_invalid: rules.partially_invalid(),
         };
         references.into_iter().zip(&found).map(parent).collect()
     }
@@ -148,7 +137,7 @@ impl Draft<'_> {
             );
             return Err(Why("NotAllowedByListeners", why));
         }
-        let hosts = &self.spec.hostnames;
+        let hosts = &self.hostnames;
         left.retain(|listener| {
             hosts.is_empty()
                 || hosts
@@ -164,49 +153,32 @@ impl Draft<'_> {
         Ok(left.into_iter().map(|listener| listener.model.name.clone()).collect())
     }
 
-    /// The rules as the mesh's route has them. `resolved` gets the first reference that leads nowhere.
-    fn rules(&self, backends: &mut Backends<'_>, resolved: &mut Result<(), Why>) -> Result<Vec<Value>, Why> {
-        let mut rules = Vec::new();
-        for (rule, timeout) in self.spec.rules.iter().zip(self.timeouts) {
-            let mut read = rule.read(|named| backends.find(named))?;
-            if let Some(why) = read.missing.filter(|_| resolved.is_ok()) {
-                *resolved = Err(why);
-            }
-            if let Some(timeout) = timeout {
-                read.rule["default"]["requestTimeout"] = json!(timeout);
-            }
-            rules.push(match self.kind {
-                Type::TlsRoute => json!({"default": read.rule["default"]}),
-                _ => read.rule,
-            });
-        }
-        Ok(rules)
-    }
-
     fn policy(&self, gateway: &Gateway<'_>, sections: &BTreeSet<&String>, rules: &[Value]) -> Result<(ResourceKey, Value), Why> {
         let kind = if self.kind == Type::TlsRoute {
             Kind::MeshTCPRoute
         } else {
             Kind::MeshHTTPRoute
         };
+        let hostnames: Option<Vec<String>> = self.hostnames.iter().map(|host| valid_pattern(host)).collect();
+        let hostnames = hostnames.unwrap_or_default();
         let item = |section: Option<&String>| {
             let mut target = json!({"kind": "MeshGateway", "labels": {OWNER: gateway.owner}});
             if let Some(section) = section {
                 target["sectionName"] = json!(section);
             }
-            json!({"targetRef": target, "hostnames": self.spec.hostnames, "rules": rules})
+            json!({"targetRef": target, "hostnames": hostnames, "rules": rules})
         };
         // Without a listener it is still checked, for its status.
         let to: Vec<Value> = match sections.is_empty() || sections.len() == gateway.listeners.len() {
             true => vec![item(None)],
             false => sections.iter().map(|section| item(Some(section))).collect(),
         };
-        let unusable = |why: String| Why("UnsupportedValue", why);
+        let unusable = |why: String| Why(UNSUPPORTED, why);
         let spec = kind
             .written(&json!({"targetRef": gateway.proxies(), "to": to}))
             .map_err(|found| unusable(found.to_string()))?;
         let place = format!("/{}/{}/{}", self.kind.kind(), self.namespace, gateway.owner);
-        let key = ResourceKey::new(kind, gateway.mesh(), &hashed("", &self.object.name_any(), &[&place]));
+        let key = ResourceKey::new(kind, &gateway.mesh, &hashed("", &self.object.name_any(), &[&place]));
         Ok((key.map_err(|why| unusable(why.to_string()))?, spec.spec))
     }
 
@@ -223,27 +195,16 @@ impl Draft<'_> {
     }
 }
 
-/// Without retries of the route's own, the time for the backend is the time for the request. Zero means no limit.
-fn request_timeout(timeouts: Option<Value>) -> Option<GoDuration> {
-    let timeouts = timeouts?;
-    let given = ["request", "backendRequest"]
+/// Returns the narrowest valid pattern that covers a host name: the name itself if it is valid, `*.2.3.4` for the address `1.2.3.4`.
+/// `None` stands for all hosts.
+fn valid_pattern(host: &str) -> Option<String> {
+    hostname::covering(host)
         .into_iter()
-        .filter_map(|field| GoDuration::deserialize(&timeouts[field]).ok());
-    given.min_by_key(|timeout| (timeout.0.is_zero(), timeout.0))
+        .find(|pattern| hostname_problem(pattern).is_none())
 }
 
-/// Turns the match of a GRPCRoute into that of an HTTPRoute. A call's path is `/service/method`.
-fn grpc_match(matching: &mut Value) {
-    let Some(method) = matching.as_object_mut().and_then(|fields| fields.remove("method")) else {
-        return;
-    };
-    let part = |field: &str| method[field].as_str().filter(|part| !part.is_empty());
-    let group = |part: Option<&str>| format!("(?:{})", part.unwrap_or("[^/]+"));
-    let (kind, value) = match (part("service"), part("method")) {
-        (Some(service), Some(name)) if method["type"] != "RegularExpression" => ("Exact", format!("/{service}/{name}")),
-        (Some(service), None) if method["type"] != "RegularExpression" => ("PathPrefix", format!("/{service}")),
-        // The exact name of a method has only letters, digits and `_`.
-        (service, name) => ("RegularExpression", format!("/{}/{}", group(service), group(name))),
-    };
-    matching["path"] = json!({"type": kind, "value": value});
+fn hostname_problem(host: &str) -> Option<String> {
+    let mut found = Violations::default();
+    hostname::validate(&format!("host name {host}"), host, &mut found);
+    found.into_result().err().map(|found| found.to_string())
 }

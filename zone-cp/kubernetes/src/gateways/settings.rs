@@ -2,13 +2,12 @@
 
 use kube::{ResourceExt, api::DynamicObject};
 use ursa_model::{
-    ResourceKey, Violations,
-    kind::mesh_gateway::{AddressSource, ClientAddress},
+    Resource, ResourceKey, Violations,
+    kind::mesh_gateway::{AddressSource, ClientAddress, MeshGateway},
 };
 use ursa_state::View;
 
 use super::{
-    ALL_NAMESPACES,
     inventory::{Inventory, Type},
     translate::Zone,
 };
@@ -30,6 +29,15 @@ fn invalid<T>(why: String) -> Result<T, Why> {
 }
 
 impl Settings {
+    /// Returns the settings that a stored MeshGateway was made with. It does not hold the type of the Service, which a frozen Gateway never writes.
+    pub(super) fn last_accepted(stored: &Resource) -> Self {
+        Self {
+            mesh: stored.key.mesh().to_owned(),
+            client_address: stored.spec::<MeshGateway>().ok().and_then(|spec| spec.client_address),
+            service_type: SERVICE_TYPES[0],
+        }
+    }
+
     /// # Errors
     /// Why the Gateway is not accepted.
     pub(super) fn of(gateway: &DynamicObject, inventory: &Inventory, view: &View, zone: &Zone) -> Result<Self, Why> {
@@ -40,11 +48,7 @@ impl Settings {
                 "namespace {namespace} is the control plane's: make the Gateway in another one"
             ));
         }
-        if !zone
-            .namespaces
-            .iter()
-            .any(|allowed| *allowed == namespace || allowed == ALL_NAMESPACES)
-        {
+        if !zone.runs_gateways_in(&namespace) {
             return invalid(format!("add namespace {namespace} to gateway.namespaces of the zone's chart"));
         }
         unsupported(gateway)?;

@@ -135,7 +135,7 @@ fn running(gateway: &Gateway<'_>, inventory: &Inventory) -> Result<(), Why> {
     if gateway.settings.is_err() {
         return Err(Why(
             "Invalid",
-            "it is not accepted; its last accepted configuration stays in force".into(),
+            "it is not accepted; its last accepted settings and listeners stay in force".into(),
         ));
     }
     if let Some(why) = &gateway.failure {

@@ -1,5 +1,7 @@
 //! What the conformance suite does not look at: mistakes, namespaces that the chart does not name, and what is kept.
 
+mod fail_closed;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
@@ -124,6 +126,14 @@ fn http() -> Value {
     json!([{"name": "http", "port": 80, "protocol": "HTTP"}])
 }
 
+/// Builds a Secret with a new certificate and its key.
+fn certificate() -> Value {
+    let now = time::OffsetDateTime::now_utc();
+    let ca = ClusterCa::load(&ClusterCa::generate(&"outside".parse().unwrap(), now).unwrap()).unwrap();
+    let issued = ca.issue(1, &["shop.test".into()], time::Duration::HOUR, now).unwrap();
+    json!({"data": {"tls.crt": STANDARD.encode(&issued.cert_pem), "tls.key": STANDARD.encode(&issued.key_pem)}})
+}
+
 fn route(backend: &str) -> Value {
     json!({"spec": {"parentRefs": [{"name": "edge"}], "rules": [{"backendRefs": [{"name": backend, "port": 80}]}]}})
 }
@@ -201,10 +211,7 @@ fn what_cannot_be_done_is_refused_with_the_way_out() {
 
 #[test]
 fn only_the_certificates_of_listeners_are_copied_into_the_zone() {
-    let now = time::OffsetDateTime::now_utc();
-    let ca = ClusterCa::load(&ClusterCa::generate(&"outside".parse().unwrap(), now).unwrap()).unwrap();
-    let issued = ca.issue(1, &["shop.test".into()], time::Duration::HOUR, now).unwrap();
-    let secret = json!({"data": {"tls.crt": STANDARD.encode(&issued.cert_pem), "tls.key": STANDARD.encode(&issued.key_pem)}});
+    let secret = certificate();
     let mut cluster = Cluster::new();
     for (namespace, name) in [("shop", "used"), ("shop", "unused"), ("bank", "foreign")] {
         cluster.put(Type::Secret, namespace, name, secret.clone());

@@ -1,16 +1,17 @@
 //! What follows from the cluster's Gateways and routes: resources of the zone, workloads, and what statuses are made of. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeMap, sync::Arc};
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
-use ursa_model::{Kind, ResourceKey, kind::mesh_gateway::GatewayBackend, labels};
+use ursa_model::{Kind, Resource, ResourceKey, kind::mesh_gateway::GatewayBackend, labels};
 use ursa_state::{Op, Put, View};
 
 use super::{
-    CONTROLLER, OWNER,
+    ALL_NAMESPACES, CONTROLLER, OWNER,
     backends::Slices,
     inventory::{Inventory, Type},
+    last_accepted,
     listeners::{self, Listener},
     routes::{self, Route},
     settings::Settings,
@@ -23,12 +24,24 @@ use crate::{
     routes::{Services, Why, owner, put},
 };
 
+/// Maximum number of backends in a MeshGateway. Routes answer 500 for further ones, and the proxy's events name them.
+const MAX_BACKENDS: usize = 4096;
+
 /// What is the same for all Gateways.
 pub(super) struct Zone {
     pub(super) place: Place,
     pub(super) sidecar: Sidecar,
     /// Where Gateways may be.
     pub(super) namespaces: Vec<String>,
+}
+
+impl Zone {
+    /// Whether the chart allows Gateways in a namespace, and lets the control plane read its Secrets.
+    pub(super) fn runs_gateways_in(&self, namespace: &str) -> bool {
+        self.namespaces
+            .iter()
+            .any(|allowed| allowed == namespace || allowed == ALL_NAMESPACES)
+    }
 }
 
 /// What references are resolved in.
@@ -48,6 +61,10 @@ pub(super) struct Gateway<'a> {
     pub(super) owner: String,
     /// `Err`: it is not accepted.
     pub(super) settings: Result<Settings, Why>,
+    /// The mesh in which the backends of its routes must be.
+    pub(super) mesh: String,
+    /// The part of the spec that `listeners` were read from.
+    listener_specs: Value,
     pub(super) listeners: Vec<Listener>,
     pub(super) routes: Vec<Put>,
     pub(super) backends: BTreeMap<String, GatewayBackend>,
@@ -74,27 +91,32 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
         slices: Slices::of(inventory),
         grants: inventory.all(Type::Grant).collect(),
     };
-    let (mut gateways, mut abandoned, mut unchanged) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let is_made = |stored: &&Arc<Resource>| is_ours(stored, &zone.place) && stored.label(OWNER).is_some();
+    let served: BTreeMap<&str, &Arc<Resource>> = view
+        .list(Kind::MeshGateway)
+        .filter(is_made)
+        .filter_map(|stored| Some((stored.label(OWNER)?, stored)))
+        .collect();
+    let served = |object: &DynamicObject| served.get(owner_of(object).as_str()).copied();
+    let (mut gateways, mut abandoned, mut unaccepted) = (Vec::new(), Vec::new(), Vec::new());
     for object in inventory.all(Type::Gateway) {
         let class = object.data["spec"]["gatewayClassName"].as_str().unwrap_or_default();
         match inventory.get(Type::Class, "", class) {
-            Some(class) if class.data["spec"]["controllerName"] == CONTROLLER => gateways.push(Gateway::new(object, &context)),
+            Some(class) if class.data["spec"]["controllerName"] == CONTROLLER => {
+                let settings = Settings::of(object, inventory, view, zone);
+                let listeners = object.data["spec"]["listeners"].clone();
+                gateways.push(Gateway::new(object, settings, listeners, served(object), &context));
+            }
             Some(_) => abandoned.extend(
                 [Type::Deployment, Type::Service]
                     .into_iter()
                     .filter_map(|kind| Some((kind, made_of(object, inventory, kind)?))),
             ),
             // The class is missing while the chart is installed anew.
-            None => drop(unchanged.insert(owner_of(object))),
+            None => unaccepted.push(object),
         }
     }
-    gateways.sort_by(|a, b| a.name().cmp(&b.name()));
-    let routes = Type::ROUTES
-        .into_iter()
-        .flat_map(|kind| inventory.all(kind).map(move |object| (kind, object)));
-    let routes = routes
-        .map(|(kind, object)| routes::attach(kind, object, &mut gateways, &context))
-        .collect();
+    let routes = attach_routes(&mut gateways, inventory, &context);
     let mut wanted = Vec::new();
     for gateway in &mut gateways {
         match gateway.resources(&zone.place) {
@@ -103,19 +125,47 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
         }
         match &gateway.settings {
             Ok(settings) => gateway.workload = workload::objects(gateway, settings, &zone.sidecar),
-            Err(_) => drop(unchanged.insert(gateway.owner.clone())),
+            Err(_) => unaccepted.push(gateway.object),
         }
     }
-    let stored = [Kind::MeshGateway, Kind::MeshHTTPRoute, Kind::MeshTCPRoute, Kind::Secret]
-        .into_iter()
-        .flat_map(|kind| view.list(kind));
-    let ours = stored.filter(|stored| is_ours(stored, &zone.place) && stored.label(OWNER).is_some_and(|owner| !unchanged.contains(owner)));
+    // Each of these is translated once more, from its last accepted settings and the present routes, grants and Secrets.
+    let mut frozen = Vec::new();
+    for object in unaccepted {
+        if let Some(stored) = served(object) {
+            let (settings, listeners) = (Settings::last_accepted(stored), last_accepted::listeners(object, stored, view));
+            frozen.push(Gateway::new(object, Ok(settings), listeners, Some(stored), &context));
+        }
+    }
+    attach_routes(&mut frozen, inventory, &context);
+    // One that is invalid even so serves nothing.
+    wanted.extend(
+        frozen
+            .iter_mut()
+            .flat_map(|gateway| gateway.resources(&zone.place).unwrap_or_default()),
+    );
+    let kinds = [
+        Kind::MeshGateway,
+        Kind::MeshHTTPRoute,
+        Kind::MeshTCPRoute,
+        Kind::Secret,
+        Kind::Config,
+    ];
+    let ours = kinds.into_iter().flat_map(|kind| view.list(kind)).filter(is_made);
     Translated {
         ops: made::changes(view, ours, wanted.iter()),
         gateways,
         routes,
         abandoned,
     }
+}
+
+/// Sorts the Gateways, and attaches all routes of the cluster to them.
+fn attach_routes<'a>(gateways: &mut [Gateway<'_>], inventory: &'a Inventory, context: &Context<'_>) -> Vec<Route<'a>> {
+    gateways.sort_by(|a, b| a.name().cmp(&b.name()));
+    let all = Type::ROUTES
+        .into_iter()
+        .flat_map(|kind| inventory.all(kind).map(move |object| (kind, object)));
+    all.map(|(kind, object)| routes::attach(kind, object, gateways, context)).collect()
 }
 
 fn owner_of(gateway: &DynamicObject) -> String {
@@ -129,12 +179,22 @@ fn made_of<'a>(gateway: &DynamicObject, inventory: &'a Inventory, kind: Type) ->
 }
 
 impl<'a> Gateway<'a> {
-    fn new(object: &'a DynamicObject, context: &Context<'_>) -> Self {
+    /// `stored` is its MeshGateway, if it was accepted before.
+    fn new(
+        object: &'a DynamicObject,
+        settings: Result<Settings, Why>,
+        listener_specs: Value,
+        stored: Option<&Arc<Resource>>,
+        context: &Context<'_>,
+    ) -> Self {
+        let last_mesh = stored.map_or("default", |stored| stored.key.mesh());
         Self {
             object,
             owner: owner_of(object),
-            settings: Settings::of(object, context.inventory, context.view, context.zone),
-            listeners: listeners::of(object, context),
+            mesh: settings.as_ref().map_or(last_mesh, |settings| settings.mesh.as_str()).to_owned(),
+            settings,
+            listeners: listeners::of(object, &listener_specs, context),
+            listener_specs,
             routes: Vec::new(),
             backends: BTreeMap::new(),
             workload: Vec::new(),
@@ -151,10 +211,6 @@ impl<'a> Gateway<'a> {
         )
     }
 
-    pub(super) fn mesh(&self) -> &str {
-        self.settings.as_ref().map_or("default", |settings| &settings.mesh)
-    }
-
     pub(super) fn made<'i>(&self, inventory: &'i Inventory, kind: Type) -> Option<&'i DynamicObject> {
         made_of(self.object, inventory, kind)
     }
@@ -165,7 +221,7 @@ impl<'a> Gateway<'a> {
         json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: workload::name(name), labels::K8S_NAMESPACE: namespace}})
     }
 
-    /// Its Secrets, its MeshGateway and its routes.
+    /// Its Secrets, its MeshGateway, the record of its listeners, and its routes.
     fn resources(&mut self, place: &Place) -> Result<Vec<Put>, Why> {
         let settings = self.settings.as_ref().map_err(Clone::clone)?;
         if self.listeners.iter().all(|listener| listener.accepted.is_err()) {
@@ -178,7 +234,7 @@ impl<'a> Gateway<'a> {
             // For `kubectl port-forward`, too.
             "allAddresses": true,
             "listeners": usable().map(|listener| &listener.model).collect::<Vec<_>>(),
-            "backends": self.backends.values().collect::<Vec<_>>(),
+            "backends": self.backends.values().take(MAX_BACKENDS).collect::<Vec<_>>(),
         });
         let invalid = |why: String| Why("Invalid", why);
         let spec = Kind::MeshGateway.written(&spec).map_err(|found| invalid(found.to_string()))?.spec;
@@ -192,6 +248,7 @@ impl<'a> Gateway<'a> {
         let mut all = secrets
             .chain([resource(Kind::MeshGateway, &self.owner, &spec)])
             .collect::<Result<Vec<Put>, Why>>()?;
+        all.extend(last_accepted::record(&self.owner, &self.listener_specs, place));
         all.append(&mut self.routes);
         Ok(all)
     }

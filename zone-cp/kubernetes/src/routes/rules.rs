@@ -1,36 +1,129 @@
-//! What a rule of an HTTPRoute is in a MeshHTTPRoute: most fields have the same names in both.
+//! Translates the rules of an HTTPRoute, GRPCRoute or TLSRoute into those of a MeshHTTPRoute or MeshTCPRoute.
+//! Invariant: an invalid rule keeps its matches and answers 500. If it were left out, another rule would serve its requests without its filters.
+//! Source: Gateway API, `HTTPRouteFilter.type` in `apis/v1/httproute_types.go`, and `RouteConditionPartiallyInvalid` in `shared_types.go`.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use ursa_model::kind::mesh_http_route::UNRESOLVED;
-use ursa_model::labels;
+use ursa_model::{Kind, duration::GoDuration, kind::mesh_http_route::UNRESOLVED, labels};
 
 use super::{
-    KUMA, Referrer, Why,
+    KUMA, Referrer, Why, matches,
     services::{Named, Services},
 };
 
-#[derive(Debug, Default, Deserialize)]
+pub(crate) const HTTP_ROUTE: &str = "HTTPRoute";
+pub(crate) const GRPC_ROUTE: &str = "GRPCRoute";
+const TLS_ROUTE: &str = "TLSRoute";
+/// The reason of a condition for a value that Ursa does not support.
+pub(crate) const UNSUPPORTED: &str = "UnsupportedValue";
+/// Maximum characters about one rule in a condition. A route has 16 rules at most, and a message 32,768 characters.
+const MAX_PROBLEM: usize = 500;
+
+/// The kind of parent that a route is attached to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ParentKind {
+    Service,
+    Gateway,
+}
+
+/// The translated rules of a route, and the facts for its status.
+pub(crate) struct Rules {
+    /// Valid rules for the mesh's route.
+    pub(crate) rules: Vec<Value>,
+    /// The first reference that does not resolve.
+    pub(crate) resolved: Result<(), Why>,
+    /// One sentence for each invalid rule.
+    problems: Vec<String>,
+    /// Names the fields that have no effect.
+    notes: String,
+    is_tls: bool,
+}
+
+/// The lists of a rule that say what happens to a request.
+#[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Rule {
-    pub(crate) matches: Vec<Value>,
+struct Actions {
     filters: Vec<Value>,
     backend_refs: Vec<Value>,
-    pub(crate) timeouts: Option<Value>,
-    pub(crate) retry: Option<Value>,
-    pub(crate) session_persistence: Option<Value>,
 }
 
-/// A rule in the words of a MeshHTTPRoute, and the first reference in it that leads nowhere.
-pub(crate) struct Read {
-    pub(crate) rule: Value,
-    pub(crate) missing: Option<Why>,
-}
+impl Rules {
+    /// Translates the rules in the `spec` of a route of this `kind`.
+    ///
+    /// `backend` resolves a reference. A reference that does not resolve stays in its rule, and its share of the requests fails.
+    pub(crate) fn read(kind: &str, spec: &Value, parent: ParentKind, mut backend: impl FnMut(&Named) -> Result<Value, Why>) -> Self {
+        let given = items(&spec["rules"]);
+        let mut all = Self {
+            rules: Vec::new(),
+            resolved: Ok(()),
+            problems: Vec::new(),
+            notes: without_effect(given, parent),
+            is_tls: kind == TLS_ROUTE,
+        };
+        for (index, given) in given.iter().enumerate() {
+            let mut rule = json!({});
+            if !all.is_tls {
+                rule["matches"] = matches::of_rule(given, kind == GRPC_ROUTE).into();
+            }
+            let checked = all.actions(given, parent, &mut backend).and_then(|actions| {
+                rule["default"] = actions;
+                all.validate(&rule, parent)
+            });
+            if let Err(problem) = checked {
+                let problem: String = problem.chars().take(MAX_PROBLEM).collect();
+                all.problems.push(format!("spec.rules[{index}]: {problem}"));
+                fail(&mut rule);
+            }
+            all.rules.push(rule);
+        }
+        if all.is_tls && all.rules.len() > 1 {
+            all.rules.truncate(1);
+            all.fail_all("a TLSRoute must have one rule".into());
+        }
+        all
+    }
 
-impl Rule {
-    /// `backend` says where a reference leads. One that leads nowhere stays, as the Gateway API wants it: its share of the requests fails.
-    pub(crate) fn read(&self, mut backend: impl FnMut(&Named) -> Result<Value, Why>) -> Result<Read, Why> {
-        let mut missing = None;
+    /// Makes every rule answer with an error, because the route as a whole is invalid.
+    pub(crate) fn fail_all(&mut self, problem: String) {
+        self.rules.iter_mut().for_each(fail);
+        self.problems = vec![problem; self.rules.len().max(1)];
+    }
+
+    /// Returns the message of the condition `Accepted`. A route is accepted unless all of its rules are invalid.
+    pub(crate) fn accepted(&self) -> Result<String, Why> {
+        if self.problems.is_empty() || self.problems.len() < self.rules.len() {
+            return Ok(self.notes.clone());
+        }
+        let mut problems = self.problems.clone();
+        problems.dedup();
+        let effect = if self.is_tls {
+            "The route's connections are closed"
+        } else {
+            "The route's requests get status 500"
+        };
+        Err(Why(UNSUPPORTED, format!("{}. {effect}", problems.join("; "))))
+    }
+
+    /// Returns the message of the condition `PartiallyInvalid`, if a rule is invalid. The Gateway API prescribes its first words.
+    pub(crate) fn partially_invalid(&self) -> Option<String> {
+        let problems = (!self.problems.is_empty()).then(|| self.problems.join("; "))?;
+        Some(format!(
+            "Dropped Rule {problems}. Requests that match a dropped rule get status 500"
+        ))
+    }
+
+    /// Translates the filters, backends and timeout of a rule into its `default`.
+    fn actions(
+        &mut self,
+        given: &Value,
+        parent: ParentKind,
+        backend: &mut impl FnMut(&Named) -> Result<Value, Why>,
+    ) -> Result<Value, String> {
+        let actions = Actions::deserialize(given).map_err(|error| error.to_string())?;
+        if !given["matches"].is_null() && !given["matches"].as_array().is_some_and(|all| all.iter().all(Value::is_object)) {
+            return Err("matches must be a list of objects".into());
+        }
+        let mut missing = actions.filters.iter().find_map(unknown_extension);
         let mut refer = |reference: &Value| {
             let named = Named::deserialize(reference).unwrap_or_default();
             backend(&named).unwrap_or_else(|why| {
@@ -39,35 +132,65 @@ impl Rule {
                 to
             })
         };
-        let mut filters = Vec::new();
-        for filter in &self.filters {
-            filters.push(filter_of(filter, &mut refer)?);
-        }
-        let mut backends = Vec::new();
-        for reference in &self.backend_refs {
-            if reference["filters"].as_array().is_some_and(|filters| !filters.is_empty()) {
-                return Err(unsupported("filters of a backendRef are not supported: put them into the rule"));
-            }
+        let filters: Result<Vec<Value>, String> = actions.filters.iter().map(|filter| filter_of(filter, &mut refer)).collect();
+        let weighted = |reference: &Value| {
             let mut to = refer(reference);
             to["weight"] = reference.get("weight").cloned().unwrap_or_else(|| json!(1));
-            backends.push(to);
+            to
+        };
+        let backends: Vec<Value> = actions.backend_refs.iter().map(weighted).collect();
+        if let Some(why) = missing.filter(|_| self.resolved.is_ok()) {
+            self.resolved = Err(why);
         }
-        let mut matches: Vec<Value> = self.matches.iter().map(match_of).collect();
-        if matches.is_empty() {
-            matches.push(match_of(&json!({})));
+        if actions.backend_refs.iter().any(|to| !items(&to["filters"]).is_empty()) {
+            return Err("filters of a backendRef are not supported: put them into the rule".into());
         }
         let mut conf = json!({});
-        if !filters.is_empty() {
-            conf["filters"] = filters.into();
+        for (field, list) in [("filters", filters?), ("backendRefs", backends)] {
+            if !list.is_empty() {
+                conf[field] = list.into();
+            }
         }
-        if !backends.is_empty() {
-            conf["backendRefs"] = backends.into();
+        if let Some(timeout) = request_timeout(&given["timeouts"]).filter(|_| parent == ParentKind::Gateway) {
+            conf["requestTimeout"] = json!(timeout);
         }
-        Ok(Read {
-            rule: json!({"matches": matches, "default": conf}),
-            missing,
-        })
+        Ok(conf)
     }
+
+    /// Validates one rule alone, so that its mistakes leave the other rules working.
+    fn validate(&self, rule: &Value, parent: ParentKind) -> Result<(), String> {
+        let kind = if self.is_tls { Kind::MeshTCPRoute } else { Kind::MeshHTTPRoute };
+        let target = match parent {
+            ParentKind::Service => "MeshService",
+            ParentKind::Gateway => "MeshGateway",
+        };
+        let spec = json!({"to": [{"targetRef": {"kind": target, "labels": {"a": "b"}}, "rules": [rule]}]});
+        // The message names the fields as the user wrote them.
+        let within_rule = |text: String| text.replace("to[0].rules[0].default.", "").replace("to[0].rules[0].", "");
+        kind.written(&spec).map(drop).map_err(|found| within_rule(found.to_string()))
+    }
+}
+
+/// Makes a translated rule valid, and lets all of its requests fail.
+fn fail(rule: &mut Value) {
+    if let Some(all) = rule.get_mut("matches") {
+        *all = items(all).iter().flat_map(matches::widen).collect();
+    }
+    rule["default"] = json!({"backendRefs": [nowhere(UNSUPPORTED, "500")]});
+}
+
+/// Ursa has no custom filters, so no `ExtensionRef` resolves.
+fn unknown_extension(filter: &Value) -> Option<Why> {
+    let kind = filter["extensionRef"]["kind"].as_str()?;
+    Some(Why("InvalidKind", format!("filters of kind {kind} are not supported")))
+}
+
+/// Without retries of the route's own, the time for the backend is the time for the request. Zero means no limit.
+fn request_timeout(timeouts: &Value) -> Option<GoDuration> {
+    let given = ["request", "backendRequest"]
+        .into_iter()
+        .filter_map(|field| GoDuration::deserialize(timeouts.get(field)?).ok());
+    given.min_by_key(|timeout| (timeout.0.is_zero(), timeout.0))
 }
 
 /// Finds the backends of a route in the mesh.
@@ -105,58 +228,24 @@ pub(crate) fn nowhere(reason: &str, name: &str) -> Value {
     json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: name, UNRESOLVED: reason}})
 }
 
-fn unsupported(why: &str) -> Why {
-    Why("UnsupportedValue", why.to_owned())
-}
-
-/// Fills in what the Gateway API's schema does, too.
-fn or(value: &mut Value, field: &str, default: &str) {
-    if value[field].is_null() {
-        value[field] = default.into();
-    }
-}
-
 /// Names of headers are lower case in a MeshHTTPRoute.
-fn lower_name(value: &mut Value) {
+pub(super) fn lower_name(value: &mut Value) {
     if let Some(name) = value["name"].as_str().map(str::to_ascii_lowercase) {
         value["name"] = name.into();
     }
 }
 
-fn parts<'a>(value: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
+pub(super) fn parts<'a>(value: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
     value.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-/// A match has the same fields in both.
-fn match_of(given: &Value) -> Value {
-    let mut out = given.clone();
-    if out["path"].is_null() {
-        out["path"] = json!({});
-    }
-    let path = &mut out["path"];
-    or(path, "type", "PathPrefix");
-    or(path, "value", "/");
-    // `/abc/` stands for the same as `/abc`.
-    if path["type"] == "PathPrefix"
-        && let Some(short) = path["value"]
-            .as_str()
-            .and_then(|value| value.strip_suffix('/'))
-            .filter(|value| !value.is_empty())
-    {
-        path["value"] = short.to_owned().into();
-    }
-    for header in parts(&mut out, "headers") {
-        or(header, "type", "Exact");
-        lower_name(header);
-    }
-    for parameter in parts(&mut out, "queryParams") {
-        or(parameter, "type", "Exact");
-    }
-    out
+/// Returns the items of a list; none if the value is no list.
+pub(crate) fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// A filter has nearly the same fields in both.
-fn filter_of(given: &Value, refer: &mut impl FnMut(&Value) -> Value) -> Result<Value, Why> {
+fn filter_of(given: &Value, refer: &mut impl FnMut(&Value) -> Value) -> Result<Value, String> {
     let kind = given["type"].as_str().unwrap_or_default();
     let field = match kind {
         "RequestHeaderModifier" => "requestHeaderModifier",
@@ -165,7 +254,7 @@ fn filter_of(given: &Value, refer: &mut impl FnMut(&Value) -> Value) -> Result<V
         "URLRewrite" => "urlRewrite",
         "RequestMirror" => "requestMirror",
         "CORS" => "cors",
-        other => return Err(unsupported(&format!("a filter of type {other} is not supported"))),
+        other => return Err(format!("a filter of type {other} is not supported")),
     };
     let mut of_kind = given[field].clone();
     match kind {
@@ -209,20 +298,18 @@ fn filter_of(given: &Value, refer: &mut impl FnMut(&Value) -> Value) -> Result<V
     Ok(json!({"type": kind, field: of_kind}))
 }
 
-/// What a MeshHTTPRoute cannot say.
-pub(crate) fn without_effect(rules: &[Rule]) -> String {
-    let said = [
-        ("timeouts", rules.iter().any(|rule| rule.timeouts.is_some()), "a MeshTimeout"),
-        ("retry", rules.iter().any(|rule| rule.retry.is_some()), "a MeshRetry"),
-        (
-            "sessionPersistence",
-            rules.iter().any(|rule| rule.session_persistence.is_some()),
-            "a MeshLoadBalancingStrategy",
-        ),
+/// Names the fields of the rules that a MeshHTTPRoute cannot express.
+fn without_effect(rules: &[Value], parent: ParentKind) -> String {
+    let fields = [
+        ("timeouts", "a MeshTimeout"),
+        ("retry", "a MeshRetry"),
+        ("sessionPersistence", "a MeshLoadBalancingStrategy"),
     ];
-    let said = said.into_iter().filter(|(_, is_said, _)| *is_said);
-    let texts: Vec<String> = said
-        .map(|(field, _, instead)| format!("{field} has no effect here, write {instead}"))
+    let texts: Vec<String> = fields
+        .into_iter()
+        .filter(|(field, _)| *field != "timeouts" || parent == ParentKind::Service)
+        .filter(|(field, _)| rules.iter().any(|rule| !rule[*field].is_null()))
+        .map(|(field, instead)| format!("{field} has no effect here, write {instead}"))
         .collect();
     texts.join("; ")
 }

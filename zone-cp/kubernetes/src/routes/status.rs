@@ -5,6 +5,8 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
+use super::rules::UNSUPPORTED;
+
 /// Why a condition is false: a reason of the Gateway API, and a sentence.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Why(pub(crate) &'static str, pub(crate) String);
@@ -17,6 +19,8 @@ pub(crate) struct Parent {
     /// `Ok`: it is; the text says what of the route has no effect.
     pub(crate) accepted: Result<String, Why>,
     pub(crate) resolved: Result<(), Why>,
+    /// The message about invalid rules. It appears in the status only if the route is accepted.
+    pub(crate) partially_invalid: Option<String>,
 }
 
 /// The time as conditions have it.
@@ -65,10 +69,15 @@ pub(crate) fn parents(route: &DynamicObject, controller: &str, parents: &[Parent
             before: known.map_or(&Value::Null, |known| &known["conditions"]),
             now,
         };
-        json!({"parentRef": parent.reference, "controllerName": controller, "conditions": [
+        let mut all = vec![
             conditions.of("Accepted", parent.accepted.as_deref()),
             conditions.of("ResolvedRefs", parent.resolved.as_ref().map(|()| "")),
-        ]})
+        ];
+        // The Gateway API allows this condition only when it is true.
+        if let (Ok(_), Some(message)) = (&parent.accepted, &parent.partially_invalid) {
+            all.push(conditions.stated("PartiallyInvalid", true, UNSUPPORTED, message));
+        }
+        json!({"parentRef": parent.reference, "controllerName": controller, "conditions": all})
     };
     let wanted: Vec<Value> = parents.iter().map(entry).collect();
     // The order of the controllers does not count: each would put its entries last, for ever.

@@ -1,3 +1,5 @@
+mod invalid;
+
 use ursa_model::Timestamp;
 use ursa_state::{Changeset, Command, HistoryId, Op, RequestId, State};
 
@@ -54,7 +56,7 @@ fn route(namespace: &str, parent: Value, rule: Value) -> DynamicObject {
 
 fn read(route: &DynamicObject, grants: &[&DynamicObject]) -> Made {
     let state = state();
-    of_route(route, &Services::of(state.view(), &place()), grants, &place())
+    of_route("HTTPRoute", route, &Services::of(state.view(), &place()), grants, &place())
 }
 
 /// Reasons of both conditions.
@@ -115,7 +117,6 @@ fn a_backend_in_another_namespace_takes_a_grant() {
 
 #[test]
 fn what_cannot_be_followed_is_said_and_others_words_stay() {
-    let rule = |filter: &str| json!({"filters": [{"type": filter}]});
     let cases = [
         (
             json!({"group": "", "kind": "Service", "name": "nobody"}),
@@ -126,12 +127,6 @@ fn what_cannot_be_followed_is_said_and_others_words_stay() {
             json!({"group": "", "kind": "Service", "name": "web", "port": 81}),
             json!({}),
             "NoMatchingParent",
-        ),
-        (web(), rule("ExtensionRef"), "UnsupportedValue"),
-        (
-            web(),
-            json!({"matches": [{"path": {"type": "RegularExpression", "value": "("}}]}),
-            "UnsupportedValue",
         ),
     ];
     for (parent, rule, reason) in cases {
@@ -199,7 +194,7 @@ fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() 
         let services = Services::of(state.view(), &place());
         let mut made: Vec<_> = routes
             .iter()
-            .map(|route| (route, of_route(route, &services, &[], &place())))
+            .map(|route| (route, of_route("HTTPRoute", route, &services, &[], &place())))
             .collect();
         settle(&mut made);
         made.iter().map(|(_, made)| paths(made)).collect()
@@ -209,17 +204,20 @@ fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() 
         made_at("b", "2026-01-01T00:00:00Z", &["/v1"], "web"),
         made_at("a", "2026-01-02T00:00:00Z", &["/v1", "/v2"], "next"),
     );
-    let rest = leads("/", "NoMatchingRule404");
+    let rest = leads("", "NoMatchingRule404");
     assert_eq!(
         settled(&[new.clone(), old.clone()]),
         [vec![leads("/v1", "web"), rest.clone()], vec![leads("/v2", "next")]]
     );
     let all = made_at("c", "2026-01-03T00:00:00Z", &["/"], "next");
-    assert_eq!(settled(&[old.clone(), all]), [vec![leads("/v1", "web")], vec![leads("/", "next")]]);
+    assert_eq!(
+        settled(&[old.clone(), all]),
+        [vec![leads("/v1", "web"), rest], vec![leads("/", "next")]]
+    );
     // One that has nothing left says so.
     let same = made_at("c", "2026-01-03T00:00:00Z", &["/v1"], "next");
     let services = Services::of(state.view(), &place());
-    let mut made = [&same, &old].map(|route| (route, of_route(route, &services, &[], &place())));
+    let mut made = [&same, &old].map(|route| (route, of_route("HTTPRoute", route, &services, &[], &place())));
     settle(&mut made);
     let (route, made) = &made[1];
     assert!(made.policies.is_empty(), "{made:?}");

@@ -9,10 +9,10 @@ use ursa_model::kind::mesh_http_route::{NO_MATCHING_RULE, UNRESOLVED};
 
 use super::{Made, rules::nowhere};
 
-/// The last rule of a route: for what no other matches.
+/// The last rule of a route: for what no other matches. Its match has no path, because the prefix `/` would win against every regular expression.
 pub(super) fn unmatched() -> Value {
     let backend = nowhere(NO_MATCHING_RULE, "404");
-    json!({"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"backendRefs": [backend]}})
+    json!({"matches": [{}], "default": {"backendRefs": [backend]}})
 }
 
 fn is_unmatched(rule: &Value) -> bool {
