@@ -6,27 +6,21 @@
 //!
 //! Source: <https://kubernetes.io/docs/reference/access-authn-authz/extensible-admission-controllers/>.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use anyhow::Result;
 use axum::{Json, Router, extract::State, routing::post};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::Namespace;
-use kube::{
-    Api, Client,
-    api::{ApiResource, DynamicObject, Patch, PatchParams},
-    core::GroupVersionKind,
-};
+use kube::{Api, Client, api::DynamicObject};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tracing::warn;
 use ursa_model::{Kind, Origin, labels};
 use ursa_plane::Host;
-use ursa_runtime::{Backoff, error::Chain, tasks::OnExit, tls::Versions};
+use ursa_runtime::{error::Chain, tls::Versions};
 use ursa_state::View;
 
 use super::{
-    MANAGER,
     inject::{self, Sidecar},
     objects::{self, Place},
     patches::ContainerPatches,
@@ -54,7 +48,7 @@ struct Webhooks {
     patches: ContainerPatches,
 }
 
-/// Serves the questions, and has the API server ask them.
+/// Serves the webhooks. [`super::webhooks`] registers them.
 ///
 /// # Errors
 /// The port is taken.
@@ -80,29 +74,11 @@ pub(super) async fn serve(client: &Client, config: &Config, sidecar: Sidecar, pl
         Versions::Tls12AndTls13,
     )
     .await?;
-    for (kind, wanted) in registrations(config, host.tls.ca_pem()) {
-        let kind = GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind);
-        let api: Api<DynamicObject> = Api::all_with(client.clone(), &ApiResource::from_gvk(&kind));
-        // Whoever waits until this Pod is ready makes Pods then, which are to have sidecars.
-        let mut registering = Some(host.readiness.guard("webhooks"));
-        host.tasks.spawn("webhooks-registration", OnExit::Ignore, |cancel| async move {
-            let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-            let name = wanted["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-            while let Err(error) = api.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&wanted)).await {
-                warn!(kind = kind.kind, error = %Chain(&error), "a webhook cannot be registered: trying again");
-                registering = None;
-                if !backoff.wait(&cancel).await {
-                    return;
-                }
-            }
-            drop(registering);
-        });
-    }
     Ok(())
 }
 
 /// What makes the API server ask: by kind.
-fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Value); 2] {
+pub(super) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Value); 2] {
     let ours = format!(
         "request.userInfo.username != 'system:serviceaccount:{}:{}'",
         config.namespace, config.account

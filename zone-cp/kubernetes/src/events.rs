@@ -82,18 +82,26 @@ fn about(subject: &Subject, view: &View, place: &Place) -> Option<About> {
     })
 }
 
-/// Tells from now on.
-pub(super) fn start(client: &Client, place: Place, host: &Host) {
+/// Places an event about the zone's webhooks on the control plane's Service, because the webhook objects may be deleted.
+fn about_webhooks(event: &Event, place: &Place, service: &str) -> Option<About> {
+    let reasons = [Reason::WebhooksRestored, Reason::WebhooksMissing].map(Reason::name);
+    let about = || About::new(ApiResource::erase::<Service>(&()), &place.namespace, service);
+    reasons.contains(&event.reason.as_str()).then(about)
+}
+
+/// Tells from now on. `service` is the name of the control plane's Service.
+pub(super) fn start(client: &Client, place: Place, service: String, host: &Host) {
     let Some(events) = host.plane.events() else { return };
     let (client, plane) = (client.clone(), host.plane.clone());
-    host.tasks.spawn("kubernetes-events", OnExit::Ignore, |cancel| {
-        tell(events, move |subject| about(subject, &plane.store.view(), &place), client, cancel)
-    });
+    let object =
+        move |event: &Event| about_webhooks(event, &place, &service).or_else(|| about(&event.subject, &plane.store.view(), &place));
+    host.tasks
+        .spawn("kubernetes-events", OnExit::Ignore, |cancel| tell(events, object, client, cancel));
 }
 
 fn tell(
     events: Arc<dyn Events>,
-    about: impl Fn(&Subject) -> Option<About> + Send + 'static,
+    about: impl Fn(&Event) -> Option<About> + Send + 'static,
     client: Client,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
@@ -113,7 +121,7 @@ fn tell(
                 continue;
             };
             for event in page {
-                let Some(about) = about(&event.subject) else { continue };
+                let Some(about) = about(&event) else { continue };
                 // One after the other: a flood here is none in the cluster. What happens again meanwhile is one event.
                 let posted = tokio::select! {
                     biased;

@@ -7,11 +7,12 @@
 //! - [`objects`]: a resource as an object, and back. - [`sides`]: what differs, and which side follows the other. - [`watch`]: what the cluster has.
 //! - [`mirror`]: reads and writes. - [`admission`]: refuses what cannot be used while somebody writes it. - [`crds`]: the kinds. - [`authority`]: the CA
 //!   that proxies trust.
+//! - [`webhooks`]: keeps the admission webhooks registered.
 //! - [`active`]: which of several Pods does all this.
 //! - [`inject`]: gives Pods their sidecars, as [`patches`] want them. - [`identity`]: and these their tokens. - [`pods`] and [`services`]: what those are in the mesh.
 //! - [`cert_manager`]: has the zone's CAs signed. - [`scale`]: starts a Deployment that has no replicas.
 //! - [`events`]: tells what went wrong with them.
-//! - [`gateway`] and [`routes`]: what HTTPRoutes of the Gateway API are in the mesh. - [`gateways`]: runs its Gateways.
+//! - [`gateway`] and [`routes`]: what HTTPRoutes and GRPCRoutes of the Gateway API are in the mesh. - [`gateways`]: runs its Gateways.
 //!
 //! Only this crate talks to Kubernetes.
 #![cfg_attr(
@@ -40,6 +41,7 @@ mod scale;
 mod services;
 mod sides;
 mod watch;
+mod webhooks;
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -126,7 +128,7 @@ impl Cluster {
             let own = |service: &str| format!("https://{service}.{}.svc:5678", self.config.namespace);
             let addresses = [own(&self.config.service), own(SERVICE)];
             pods::start(&self.client, place.clone(), &addresses, host);
-            events::start(&self.client, place.clone(), host);
+            events::start(&self.client, place.clone(), self.config.service.clone(), host);
             gateway::start(&self.client, place.clone(), host);
             let address = own(if self.has_service().await { SERVICE } else { &self.config.service });
             let sidecar = inject::Sidecar {
@@ -137,7 +139,9 @@ impl Cluster {
                 ca_pem: host.tls.ca_pem().to_owned(),
             };
             gateways::start(&self.client, &self.config.gateway_namespaces, place.clone(), sidecar.clone(), host);
-            admission::serve(&self.client, &self.config, sidecar, place, is_federated, host).await
+            admission::serve(&self.client, &self.config, sidecar, place, is_federated, host).await?;
+            webhooks::start(&self.client, &self.config, zone, self.active.until(), host);
+            Ok(())
         })
     }
 

@@ -21,8 +21,8 @@ metadata:
   name: {{ $name }}
   labels: {{- include "labels" $ | nindent 4 }}
 rules:
-  - { apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses, gateways, grpcroutes, tlsroutes], verbs: [get, list, watch] }
-  - { apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses/status, gateways/status, grpcroutes/status, tlsroutes/status], verbs: [patch] }
+  - { apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses, gateways, tlsroutes], verbs: [get, list, watch] }
+  - { apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses/status, gateways/status, tlsroutes/status], verbs: [patch] }
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -16,8 +16,8 @@ rules:
   - { apiGroups: [kuma.io], resources: ["*"], verbs: [get, list, watch, create, update, delete] }
   - { apiGroups: [""], resources: [pods, services, namespaces, nodes], verbs: [get, list, watch] }
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
-  - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes, referencegrants], verbs: [get, list, watch] }
-  - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status], verbs: [patch] }
+  - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, referencegrants], verbs: [get, list, watch] }
+  - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status, grpcroutes/status], verbs: [patch] }
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
   {{- if (.Values.scaleFromZero).enabled }}
   - { apiGroups: [apps], resources: [deployments/scale], verbs: [get, patch] }
@@ -25,7 +25,7 @@ rules:
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations, mutatingwebhookconfigurations]
     resourceNames: [{{ $name }}.{{ .Release.Namespace }}]
-    verbs: [get, patch, update]
+    verbs: [get, list, watch, patch, update]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -58,7 +58,7 @@ metadata:
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects: [{ kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }]
 ---
-{{- /* The control plane fills these in. They are here so that they go with the chart, and so that the account may change these two alone. */}}
+{{- /* The control plane fills these in, and does so again if they are replaced. They are here so that they go with the chart, and so that the account may change these two alone. */}}
 {{- range list "Validating" "Mutating" }}
 ---
 apiVersion: admissionregistration.k8s.io/v1

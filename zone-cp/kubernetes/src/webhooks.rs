@@ -1,0 +1,222 @@
+//! Keeps the webhooks of [`super::admission`] registered. The chart creates both webhook configurations empty, so `kubectl replace` empties them again,
+//! and the API server then creates Pods without sidecars.
+//!
+//! Invariants:
+//! - After the first write, only a webhook that is missing or no longer leads here causes another. Selectors and other settings may change: AKS adds to
+//!   every `namespaceSelector`, and would undo each correction (<https://github.com/Azure/AKS/issues/1771>).
+//! - Only the Pod that holds the Lease restores webhooks, and it pauses longer after each restoration in a row.
+//! - A deleted object is reported, and never created again: it would outlive `helm uninstall`, and block all new Pods of the mesh.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use kube::{
+    Api, Client, Error,
+    api::{ApiResource, DynamicObject, Patch, PatchParams},
+    core::GroupVersionKind,
+};
+use serde_json::Value;
+use tokio::sync::{mpsc, watch};
+use tracing::warn;
+use ursa_model::ZoneName;
+use ursa_plane::Host;
+use ursa_runtime::{
+    Backoff, CancellationToken, ReadinessGuard,
+    error::Chain,
+    heartbeat,
+    lease::{Deadline, passed, within},
+    tasks::OnExit,
+};
+use ursa_state::events::{Reason, Recorder, Report, Subject};
+
+use super::{MANAGER, admission, routes::rules::items, watch::Watch};
+use crate::Config;
+
+/// Interval of the check that needs no watch. Older charts do not allow one, and an open watch does not notice a lost permission.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum wait for one answer of the API server.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A problem is reported once it has lasted this long. `kubectl replace --force` deletes the object for a moment.
+const GRACE: Duration = Duration::from_secs(3);
+/// First and longest delay after a failure, and between restorations in a row.
+const DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
+/// Restorations count as "in a row" unless this much time lies between them.
+const CALM: Duration = Duration::from_secs(120);
+
+/// Registers the webhooks, and keeps them registered. `lease` says until when this Pod may write; `None` means always.
+pub(super) fn start(client: &Client, config: &Config, zone: &ZoneName, lease: Option<watch::Receiver<Deadline>>, host: &Host) {
+    for (kind, wanted) in admission::registrations(config, host.tls.ca_pem()) {
+        let keeper = Keeper::new(client, kind, wanted, zone.as_str(), lease.clone(), host.events.clone());
+        // Whoever waits until this Pod is ready makes Pods then, which are to have sidecars.
+        let starting = host.readiness.guard("webhooks");
+        host.tasks
+            .spawn("webhooks-registration", OnExit::Ignore, |cancel| keeper.run(starting, cancel));
+    }
+}
+
+/// Keeps one webhook configuration.
+struct Keeper {
+    api: Api<DynamicObject>,
+    kind: &'static str,
+    name: String,
+    wanted: Value,
+    zone: Subject,
+    lease: Option<watch::Receiver<Deadline>>,
+    events: Recorder,
+    /// Whether this process has written the object.
+    is_registered: bool,
+}
+
+/// The result of one check.
+enum Outcome {
+    Intact,
+    Restored,
+    /// The webhooks may be missing, and this Pod cannot change that. The text is for users.
+    Failed(String),
+    /// The API server did not answer, or this Pod's Lease has expired.
+    Unknown,
+}
+
+/// Whether every wanted webhook exists, has rules, and calls this control plane.
+fn is_intact(found: &Value, wanted: &Value) -> bool {
+    items(&wanted["webhooks"]).iter().all(|ours| {
+        items(&found["webhooks"]).iter().any(|webhook| {
+            webhook["name"] == ours["name"] && webhook["clientConfig"] == ours["clientConfig"] && !items(&webhook["rules"]).is_empty()
+        })
+    })
+}
+
+/// Whether the API server refused a request, so that a retry alone will not help.
+fn is_refused(error: &Error) -> bool {
+    matches!(error, Error::Api(status) if matches!(status.code, 400 | 401 | 403 | 404 | 422))
+}
+
+impl Keeper {
+    fn new(
+        client: &Client,
+        kind: &'static str,
+        wanted: Value,
+        zone: &str,
+        lease: Option<watch::Receiver<Deadline>>,
+        events: Recorder,
+    ) -> Self {
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("admissionregistration.k8s.io", "v1", kind));
+        Self {
+            api: Api::all_with(client.clone(), &resource),
+            kind,
+            name: wanted["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
+            wanted,
+            zone: Subject::zone(zone),
+            lease,
+            events,
+            is_registered: false,
+        }
+    }
+
+    /// Runs until cancelled. `starting` is dropped after the first attempt, also if that fails.
+    fn run(self, starting: ReadinessGuard, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        let watch = Watch {
+            what: self.kind.to_owned(),
+            api: self.api.clone(),
+            labels: None,
+            name: Some(self.name.clone()),
+            may_be_missing: true,
+        };
+        // The watch only wakes the check. It cannot tell a deleted object from one that it may not list.
+        let (to, changes) = mpsc::channel(8);
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = watch.run(to, drop, cancel.clone()) => {}
+                () = Box::pin(self.keep(changes, starting, &cancel)) => {}
+            }
+        })
+    }
+
+    async fn keep(mut self, mut changes: mpsc::Receiver<()>, starting: ReadinessGuard, cancel: &CancellationToken) {
+        let mut starting = Some(starting);
+        let mut ticker = heartbeat::every(CHECK_INTERVAL, cancel);
+        let (mut retry, mut pause) = (Backoff::new(DELAYS.0, DELAYS.1), Backoff::new(DELAYS.0, DELAYS.1));
+        let mut calm = Deadline::after(CALM);
+        let mut grace: Option<Deadline> = None;
+        loop {
+            while changes.try_recv().is_ok() {}
+            let outcome = Box::pin(self.check()).await;
+            drop(starting.take());
+            let is_done = matches!(outcome, Outcome::Intact | Outcome::Restored);
+            if is_done {
+                grace = None;
+                retry.reset();
+            }
+            match outcome {
+                Outcome::Intact | Outcome::Unknown => {}
+                Outcome::Restored => {
+                    let what = "had lost its webhooks, or they did not lead to this control plane. They are registered again";
+                    self.report(Reason::WebhooksRestored, what);
+                    if calm.has_passed() {
+                        pause.reset();
+                    }
+                    calm.renew(CALM);
+                    pause.wait(cancel).await;
+                }
+                Outcome::Failed(why) => {
+                    if grace.get_or_insert_with(|| Deadline::after(GRACE)).has_passed() {
+                        self.report(Reason::WebhooksMissing, &why);
+                    }
+                }
+            }
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => return,
+                Some(()) = changes.recv() => {}
+                () = passed(grace.as_ref().filter(|grace| !grace.has_passed())) => {}
+                _ = retry.wait(cancel), if !is_done => {}
+                _ = ticker.tick(), if is_done => {}
+            }
+        }
+    }
+
+    /// Writes the webhooks if this process has not done so yet, or if they are broken.
+    async fn check(&mut self) -> Outcome {
+        let found = within(TIMEOUT, self.api.get_opt(&self.name)).await;
+        let deleted = || Outcome::Failed("does not exist: run `helm upgrade` for the zone's chart".into());
+        let is_deleted = matches!(found, Ok(Ok(None)));
+        if self.is_registered {
+            match found {
+                Ok(Ok(Some(object))) if is_intact(&object.data, &self.wanted) => return Outcome::Intact,
+                Ok(Ok(Some(_))) if self.lease.as_ref().is_some_and(|lease| lease.borrow().has_passed()) => return Outcome::Unknown,
+                Ok(Ok(Some(_))) => {}
+                Ok(Ok(None)) => return deleted(),
+                Ok(Err(error)) if is_refused(&error) => return Outcome::Failed(format!("cannot be read: {}", Chain(&error))),
+                _ => return Outcome::Unknown,
+            }
+        }
+        let (params, patch) = (PatchParams::apply(MANAGER).force(), Patch::Apply(&self.wanted));
+        match within(TIMEOUT, self.api.patch(&self.name, &params, &patch)).await {
+            Ok(Ok(_)) if std::mem::replace(&mut self.is_registered, true) => Outcome::Restored,
+            Ok(Ok(_)) => Outcome::Intact,
+            _ if is_deleted => deleted(),
+            Ok(Err(error)) if self.is_registered || is_refused(&error) => Outcome::Failed(format!("cannot be written: {}", Chain(&error))),
+            Err(_) if self.is_registered => Outcome::Failed("cannot be written: the API server does not respond".into()),
+            _ => {
+                warn!(kind = self.kind, "the API server did not register the webhooks: trying again");
+                Outcome::Unknown
+            }
+        }
+    }
+
+    fn report(&self, reason: Reason, what: &str) {
+        let effect = match (self.kind.starts_with("Mutating"), reason) {
+            (true, Reason::WebhooksRestored) => "Restart the Pods that were created in between: they may have no sidecar",
+            (true, _) => "Without its webhooks, new Pods get no sidecar",
+            (false, Reason::WebhooksRestored) => "Policies that were written in between were not validated on admission",
+            (false, _) => "Without its webhooks, the API server accepts invalid policies",
+        };
+        let message = format!("{} {} {what}. {effect}", self.kind, self.name);
+        warn!("{message}");
+        self.events.record(Report::new(reason, self.zone.clone(), message));
+    }
+}
