@@ -28,7 +28,6 @@ finish() {
 trap finish EXIT
 
 s() { kubectl -n "$shop" "$@"; }
-has() { "${@:2}" | grep -q -- "$1"; }
 install() {
   helm upgrade --install ursa "$here/../charts/ursa-zone" -n "$NAMESPACE" --create-namespace --wait "$@" \
     --set "image.repository=${IMAGE%:*},image.tag=${IMAGE##*:},controlPlane.zone=east,controlPlane.replicas=1,ingress.enabled=false" \
@@ -41,7 +40,8 @@ api() {
 }
 # issuing: the fingerprint of the CA, once all three sidecars have a certificate of it.
 issuing() { api _authorities | jq -er '.zones[0] | select(.behind.count == 0) | .identities[0] | select(.certificates == 3) | .ca.fingerprint'; }
-is_renewed() { local now && now=$(issuing) && [ "$now" != "$first" ]; }
+note_first_ca() { first=$(issuing); }
+is_renewed() { local now && now=$(issuing) && [ -n "$first" ] && [ "$now" != "$first" ]; }
 calls() { s exec client -c app -- wget -q -O- http://web/; }
 trusts_root() { [ "$(api meshtrusts | jq -r '.items[0].spec.caBundles[0].pem.value' | tr -d '\r\n')" = "$(tr -d '\n' <"$out/root.crt")" ]; }
 
@@ -78,12 +78,11 @@ check "  and Pods go on as before" calls
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN=Company -keyout "$out/root.key" -out "$out/root.crt" 2>/dev/null
 k create secret tls company --cert "$out/root.crt" --key "$out/root.key" >/dev/null
 k apply -f - >/dev/null <<<'{"apiVersion": "cert-manager.io/v1", "kind": "Issuer", "metadata": {"name": "company"}, "spec": {"ca": {"secretName": "company"}}}'
-check "with it, all sidecars get certificates" issuing
-first=$(issuing || true)
+check "with it, all sidecars get certificates" note_first_ca
 check "  whose root is the Issuer's" trusts_root
 check "  and Pods call each other" calls
 check "the zone renews its CA" is_renewed
 check "  and Pods call each other" calls
-check "no CertificateRequest stays" sh -c "[ -z \"\$(kubectl -n $NAMESPACE get certificaterequests -o name)\" ]"
+check "no CertificateRequest stays" lacks . k get certificaterequests -o name
 check "the signed CA is kept in the cluster" has company-signed-ca k get secrets -o name
 result

@@ -30,10 +30,10 @@ finish() {
 trap finish EXIT
 
 s() { kubectl -n shop "$@"; }
-has() { "${@:2}" | grep -- "$1" >/dev/null; }
-refused() { ! "${@:2}" >"$out/refusal" 2>&1 && grep -q -- "$1" "$out/refusal"; }
 chained() { grep -q ursa-cni /etc/cni/net.d/*; }
-unchained() { ! chained; }
+unchained() { lacks ursa-cni cat /etc/cni/net.d/*.conflist; }
+# is_static PROGRAM: it needs no library, and runs. For some static programs, ldd exits with 1.
+is_static() { has 'statically linked\|not a dynamic executable' sh -c "LC_ALL=C ldd '$1' 2>&1 || true" && "$1"; }
 agent_log() { kubectl -n kube-system logs daemonset/east-cni; }
 redirected_by() { agent_log | grep "$2.shop" | grep "$1"; }
 # agents yes|no: whether the DaemonSet selects this node.
@@ -91,7 +91,7 @@ pod probe true >"$out/probe.yaml"
 check "without the plugin, a Pod gets kuma-init" has kuma-init s apply -f "$out/probe.yaml" --dry-run=server -o yaml
 check "the commands of the manual switch the plugin on" manual
 check "  which is in the node's configuration" chained
-check "  and needs no library of the node" sh -c '! ldd /opt/cni/bin/ursa-cni | grep "=>" && /opt/cni/bin/ursa-cni'
+check "  and needs no library of the node" is_static /opt/cni/bin/ursa-cni
 check "the level restricted takes a Pod with its sidecar" has ursa.io/redirect s apply -f "$out/probe.yaml" --dry-run=server -o yaml
 
 {

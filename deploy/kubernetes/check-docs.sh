@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Runs the commands of docs/kubernetes.md that make a mesh of an empty cluster, as they stand there, and checks that its applications call each other.
-# Then it runs those of docs/scale-to-zero.md and docs/gateway-api.md.
+# Then it runs those of docs/scale-to-zero.md and docs/gateway-api.md, and checks that the Gateway fails closed.
 #
 #   check-docs.sh [OUT]
 #
 # In:    kubectl and helm; KUBECONFIG names a cluster without a mesh. The images are IMAGE (localhost/ursa:0.1.0), SIDECAR (localhost/ursa-proxy:0.1.0) and
 #        SHELL_IMAGE (busybox:1). VALUES="--set a=b" are for the global.
 # Out:   OUT/docs.out, what the commands print; one line for each check, and a count. Exit 0 if nothing failed.
-# Note:  it removes the namespaces ursa-system and shop and the kinds of the mesh, first and last; KEEP=1 leaves them.
+# Note:  it removes the namespaces ursa-system and shop (and the Service ursa-check of default), and the kinds of the mesh, first and last; KEEP=1 leaves them.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -18,6 +18,7 @@ source "$here/lib.sh"
 
 clean() {
   kubectl delete namespace shop --ignore-not-found --wait >/dev/null
+  kubectl -n default delete service ursa-check --ignore-not-found >/dev/null
   helm uninstall -n "$NAMESPACE" --ignore-not-found east ursa >/dev/null 2>&1 || true
   kubectl delete namespace "$NAMESPACE" --ignore-not-found --wait >/dev/null
   kubectl get crd -o name | grep '\.kuma\.io$' | xargs -r kubectl delete >/dev/null || true
@@ -25,7 +26,8 @@ clean() {
 }
 finish() { [ "${KEEP:-}" ] || clean; }
 
-if kubectl get crd -o name | grep -q '\.kuma\.io$' && ! kubectl get namespace "$NAMESPACE" >/dev/null 2>&1; then
+installed=$(kubectl get crd -o name)
+if grep -q '\.kuma\.io$' <<<"$installed" && ! kubectl get namespace "$NAMESPACE" >/dev/null 2>&1; then
   echo "check-docs.sh: this cluster has a mesh already (kubectl get kuma --all-namespaces): take another one" >&2
   exit 2
 fi
@@ -48,7 +50,7 @@ export -f helm
 export IMAGE SIDECAR VALUES
 
 answers() { [ "$(tail -n 1 "$out/docs.out")" = hello ]; }
-refused() { { kubectl -n shop exec deployment/client -- wget -S -O- http://web 2>&1 || true; } | grep 403; }
+is_denied() { { kubectl -n shop exec deployment/client -- wget -S -O- http://web 2>&1 || true; } | grep 403; }
 
 # run_page PAGE: runs its commands, which are in docs.sh.
 run_page() {
@@ -69,15 +71,14 @@ run_page docs/kubernetes.md
 run_whole_page docs/scale-to-zero.md
 PATIENCE=0 check "  and the Deployment has one replica" has_replicas 1
 kubectl -n shop delete meshtrafficpermission web >/dev/null
-check "  and without the permission there is none" refused
+check "  and without the permission there is none" is_denied
 
 kubectl get crd gateways.gateway.networking.k8s.io >/dev/null 2>&1 || kubectl apply -f "$here/gateway-api.yaml" >/dev/null
 kubectl wait --for condition=Established crd/gateway{,classe}s.gateway.networking.k8s.io >/dev/null
 kubectl label namespace shop pod-security.kubernetes.io/enforce=restricted >/dev/null 2>&1
 run_whole_page docs/gateway-api.md
 may_read_secrets() { kubectl auth can-i list secrets -n "$1" --as "system:serviceaccount:$NAMESPACE:east-zone-cp"; }
-only_in_shop() { may_read_secrets shop && ! may_read_secrets default; }
-no_secret_copies() { [ -z "$(k get secrets -l ursa.io/gateway -o name)" ]; }
+only_in_shop() { may_read_secrets shop && refused '^no' may_read_secrets default; }
 check "  and the control plane reads Secrets only where the chart says" only_in_shop
 check "  and has copied the certificate" test "$(k get secrets -l ursa.io/gateway -o name | wc -l)" = 1
 # Twenty requests at once, without retries.
@@ -90,8 +91,52 @@ kubectl label namespace shop pod-security.kubernetes.io/enforce- >/dev/null
 kubectl -n shop scale deployment web --replicas 0 >/dev/null
 kubectl -n shop wait --for delete pod -l app=web --timeout=2m >/dev/null
 PATIENCE=0 check "the gateway holds requests until a Pod has started" all_answered
+
+address=$(kubectl -n shop get gateway edge -o 'jsonpath={.status.addresses[0].value}')
+# status_at PATH: prints the HTTP status with which the gateway answers.
+status_at() { curl -sS --max-time 10 -o /dev/null -w '%{http_code}\n' --cacert "$out/shop.crt" --connect-to "::$address:" "https://shop.example.com$1"; }
+# The Service in `default` has no endpoints: its requests get 503 with the grant, and 500 without. `web` answers 404 to both paths.
+kubectl apply -f - >/dev/null <<YAML
+apiVersion: v1
+kind: Service
+metadata: { name: ursa-check, namespace: default }
+spec: { clusterIP: None, ports: [{ port: 80 }] }
+---
+apiVersion: gateway.networking.k8s.io/v1beta1
+kind: ReferenceGrant
+metadata: { name: ursa-check, namespace: default }
+spec:
+  from: [{ group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: shop }]
+  to: [{ group: "", kind: Service, name: ursa-check }]
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: { name: more, namespace: shop }
+spec:
+  parentRefs: [{ name: edge }]
+  rules:
+    - matches: [{ path: { type: PathPrefix, value: /admin } }]
+      filters: [{ type: ExtensionRef, extensionRef: { group: example.com, kind: BasicAuth, name: admins } }]
+      backendRefs: [{ name: web, port: 80 }]
+    - matches: [{ path: { type: PathPrefix, value: /granted } }]
+      backendRefs: [{ name: ursa-check, namespace: default, port: 80 }]
+YAML
+check "a rule with an unsupported filter answers 500, though another route has /" has 500 status_at /admin
+check "  and the route's other rule works" has 503 status_at /granted
+check "  as its status says" has "^Dropped Rule" \
+  kubectl -n shop get httproute more -o "jsonpath={.status.parents[0].conditions[?(@.type=='PartiallyInvalid')].message}"
+kubectl -n shop patch gateway edge --type merge -p '{"spec": {"listeners": [{"name": "typo", "port": 443, "protocol": "UDP"}]}}' >/dev/null
+check "a Gateway without a valid listener is not accepted" kubectl -n shop wait --for condition=Accepted=False gateway/edge --timeout 5s
+check "  and its last listeners are stored in the cluster" has shop-tls k get configmaps -l ursa.io/gateway -o 'jsonpath={.items[*].data.config}'
+k delete pod -l ursa.io/active=east-zone-cp >/dev/null
+kubectl -n default delete referencegrant ursa-check >/dev/null
+check "  and the next control plane withdraws a deleted grant" has 500 status_at /granted
+kubectl -n shop delete httproute more >/dev/null
+check "  and a deleted route" has 404 status_at /admin
+check "  and still serves the rest" has 200 status_at /
+
 kubectl -n shop delete gateway edge >/dev/null
-check "the copy of the certificate goes with the Gateway" no_secret_copies
+check "the copy of the certificate goes with the Gateway" lacks . k get secrets,configmaps -l ursa.io/gateway -o name
 check "  as does its Deployment" kubectl -n shop wait --for delete deployment/edge-ursa --timeout 5s
 kubectl -n shop delete pod -l ursa.io/gateway --grace-period 1 --wait=false >/dev/null
 result

@@ -4,7 +4,7 @@
 #
 #   check-zone.sh [OUT]        `make kube-check` calls it
 #
-# In:    as for check.sh, and addresses of Services (ClusterIP) are reached from here, as on a node. STOP_API and START_API, if given, are commands that
+# In:    as for check.sh, and jq. Addresses of Services (ClusterIP) are reached from here, as on a node. STOP_API and START_API, if given, are commands that
 #        make the API server silent and let it go on.
 #        The cluster has the image SIDECAR (localhost/ursa-proxy:0.1.0), and gets SHELL_IMAGE (busybox:1) for the Pods that call each other.
 # Out:   one line for each check, and a count. Exit 0 if nothing failed.
@@ -33,7 +33,8 @@ clean() {
   kubectl delete crd -l ursa.io/check=true --ignore-not-found >/dev/null
 }
 
-if [ "$(definitions no)" ]; then
+installed=$(definitions no)
+if [ "$installed" ]; then
   echo "check-zone.sh: this cluster has a mesh already (kubectl get kuma --all-namespaces): take another one" >&2
   exit 2
 fi
@@ -54,7 +55,6 @@ api() { curl -sSf --max-time 20 -k -H "authorization: Bearer $token" "$@"; }
 at_global() { api "https://$global:5682$1"; }
 at_zone() { token=$zone_token api "https://$local:5682$1"; }
 address() { kubectl -n "$1" get service "$2" -o 'jsonpath={.spec.clusterIP}'; }
-has() { "${@:2}" | grep -q -- "$1"; }
 put_timeout() {
   api -X PUT -H 'content-type: application/json' "https://$global:5682/meshes/default/meshtimeouts/$1" \
     -d "{\"type\":\"MeshTimeout\",\"mesh\":\"default\",\"name\":\"$1\",\"spec\":{\"to\":[{\"targetRef\":{\"kind\":\"Mesh\"},\"default\":{\"idleTimeout\":\"$2\"}}]}}"
@@ -68,8 +68,6 @@ metadata: { name: slow, namespace: $shop, labels: { kuma.io/mesh: default } }
 spec: { to: [{ targetRef: { kind: Mesh }, $1: { idleTimeout: $2 } }] }
 YAML
 }
-# refused WHY COMMAND...: it fails, for this reason.
-refused() { ! "${@:2}" >"$out/refusal" 2>&1 && grep -q -- "$1" "$out/refusal"; }
 synced() { kubectl -n "$zone" get meshtimeouts -o 'jsonpath={range .items[*]}{.metadata.name}={.spec.to[0].default.idleTimeout}{"\n"}{end}'; }
 count() { [ "$(synced | grep -c "^many-.*=$1\$")" = 60 ]; }
 # Only made by Helm and not installed: the cluster does not have the kinds of the Prometheus operator.
@@ -148,7 +146,7 @@ local=$(address "$zone" ursa-zone-cp)   # a new Service. Not asked for at each c
 check "  has what changed at the global" has "^all-.*=46s" synced
 check "  and what changed in the cluster" has '"idleTimeout":"55s"' at_global /meshes/default/meshtimeouts
 kubectl -n "$shop" delete meshtimeout slow >/dev/null
-check "what is deleted in the cluster goes at the global" sh -c "! curl -sk -H 'authorization: Bearer $token' https://$global:5682/meshes/default/meshtimeouts | grep -q 55s"
+check "what is deleted in the cluster goes at the global" lacks 55s at_global /meshes/default/meshtimeouts
 
 # --- Pods --------------------------------------------------------------------------------------------------------------
 
@@ -156,12 +154,16 @@ s() { kubectl -n "$shop" "$@"; }
 # call [TIMES]: how many calls of the client to the Service fail. Without a number, one that must not.
 call() { s exec client -c app -- sh -c "n=0; for i in \$(seq ${1:-1}); do wget -q -O- http://web/ >/dev/null 2>&1 || n=\$((n+1)); done; echo \$n"; }
 calls() { [ "$(call)" = 0 ]; }
+# all_answer: every Pod of web lets the client in. The calls go to the Pods in turn.
+all_answer() { [ "$(call 20)" = 0 ]; }
+# response PATH: prints the status line and the headers with which web answers the client.
+response() { s exec client -c app -- sh -c "wget -S -O- http://web$1 2>&1 || true"; }
 # calls_pod: at the port of the Service, which is not that of the Pod.
 calls_pod() { s exec client -c app -- wget -q -O- "http://$(s get pods -l app=web -o 'jsonpath={.items[0].status.podIP}')/"; }
 # stands_in: another Pod than before is active, and answers.
 stands_in() {
   local now
-  now=$(kubectl -n "$zone" get lease ursa-zone-cp -o 'jsonpath={.spec.holderIdentity}') && [ "$now" != "$active" ] && at_zone /meshes >/dev/null
+  now=$(kubectl -n "$zone" get lease ursa-zone-cp -o 'jsonpath={.spec.holderIdentity}') && [ -n "$now" ] && [ "$now" != "$active" ] && at_zone /meshes >/dev/null
 }
 no_refusals() { local refused; refused=$(s get events --field-selector reason=ConfigRefused -o 'jsonpath={.items[*].message}') && echo "$refused" && [ -z "$refused" ]; }
 pods_ready() { [ "$(s get pods -l app=web --field-selector status.phase=Running --no-headers | grep -c ' 2/2 ')" -ge "$1" ]; }
@@ -178,6 +180,28 @@ YAML
 probe() { s run probe --image "$SHELL_IMAGE" --annotations "kuma.io/container-patches=$1" --dry-run=server -o yaml; }
 check "  which a ContainerPatch changes" has 1234Mi probe larger
 check "    if there is one" refused "there is no ContainerPatch none" probe none
+
+# The chart has the webhook objects without webhooks, and `kubectl replace` of its files makes them so again.
+webhooks=ursa-zone-cp.$zone
+for kind in mutating validating; do
+  kubectl get "${kind}webhookconfiguration" "$webhooks" -o json |
+    jq 'del(.webhooks) | .metadata |= {name, labels, annotations}' >"$out/$kind.json"
+done
+# webhook_events REASON: prints the messages of the control plane's events.
+webhook_events() { kubectl -n "$zone" get events --field-selector "reason=$1" -o 'jsonpath={.items[*].message}'; }
+kubectl -n "$zone" delete events --field-selector involvedObject.kind=Service >/dev/null
+check "the control plane may watch its webhooks" kubectl auth can-i watch "mutatingwebhookconfigurations/$webhooks" \
+  --as "system:serviceaccount:$zone:ursa-zone-cp"
+kubectl replace -f "$out/mutating.json" -f "$out/validating.json" >/dev/null
+check "  and says that it has restored them after kubectl replace" has MutatingWebhook webhook_events WebhooksRestored
+check "    in both objects" has ValidatingWebhook webhook_events WebhooksRestored
+check "    so a Pod would get a sidecar" has 1234Mi probe larger
+check "    and a typo is refused" refused 'did you mean "default"' apply defualt 20s --dry-run=server
+kubectl delete -f "$out/mutating.json" >/dev/null
+check "  and tells of a deleted object" has "MutatingWebhookConfiguration $webhooks does not exist" webhook_events WebhooksMissing
+kubectl create -f "$out/mutating.json" >/dev/null
+check "    which it fills in when it is back" has 1234Mi probe larger
+
 web hello | s apply -f - >/dev/null
 s apply -f - >/dev/null <<YAML
 apiVersion: v1
@@ -193,7 +217,7 @@ kind: MeshIdentity
 metadata: { name: identity, labels: { kuma.io/mesh: default } }
 spec: { selector: { dataplane: { matchLabels: {} } }, provider: { type: Bundled, bundled: { insecureAllowSelfSigned: true, autogenerate: { enabled: true } } } }
 YAML
-check "with identities nobody may call without a permission" has 403 s exec client -c app -- sh -c "wget -S -O- http://web/ 2>&1 || true"
+check "with identities nobody may call without a permission" has "HTTP/1.1 403" response /
 # permit NAMESPACE: everybody may call whoever this namespace may decide about.
 permit() {
   kubectl -n "$1" apply -f - <<YAML
@@ -203,11 +227,9 @@ metadata: { name: all, labels: { kuma.io/mesh: default } }
 spec: { rules: [{ default: { allow: [{ spiffeID: { type: Prefix, value: "spiffe://default.east.mesh.local" } }] } }] }
 YAML
 }
-permit "$NAMESPACE" >/dev/null
-check "  nor by one of another namespace" has '"name":"all.' at_zone /meshes/default/meshtrafficpermissions
-check "    which is about its own Pods" has 403 s exec client -c app -- sh -c "wget -S -O- http://web/ 2>&1 || true"
-check "  nor past the sidecar, through the port for probes" has 404 s exec client -c app -- sh -c "wget -S -O- http://$(s get pods -l app=web -o 'jsonpath={.items[0].status.podIP}'):9001/8080/index.html 2>&1 || true"
-s apply -f - >/dev/null <<YAML
+# permit_web: everybody may call web.
+permit_web() {
+  s apply -f - >/dev/null <<YAML
 apiVersion: kuma.io/v1alpha1
 kind: MeshTrafficPermission
 metadata: { name: web, labels: { kuma.io/mesh: default } }
@@ -215,7 +237,17 @@ spec:
   targetRef: { kind: Dataplane, labels: { app: web } }
   rules: [{ default: { allow: [{ spiffeID: { type: Prefix, value: "spiffe://default.east.mesh.local" } }] } }]
 YAML
-check "  and with one it may" calls
+}
+check "  nor past the sidecar, through the port for probes" has 404 s exec client -c app -- sh -c "wget -S -O- http://$(s get pods -l app=web -o 'jsonpath={.items[0].status.podIP}'):9001/8080/index.html 2>&1 || true"
+permit_web
+check "  and with one it may" all_answer
+# The permission of another namespace changes nothing that could be waited for. The deletion after it does: an Envoy that turns to 403 has both changes.
+permit "$NAMESPACE" >/dev/null
+check "a permission in another namespace reaches the zone" has '"name":"all.' at_zone /meshes/default/meshtrafficpermissions
+s delete meshtrafficpermission web >/dev/null
+check "  and is only about its own Pods" has "HTTP/1.1 403" response /
+permit_web
+check "  so web needs its own again" all_answer
 s rollout restart deployment/web >/dev/null
 (call 400 >"$out/failed") &
 check "a roll-out" s rollout status deployment/web --timeout 5s
@@ -240,7 +272,7 @@ metadata: { name: once }
 spec: { template: { spec: { restartPolicy: Never, containers: [{ name: app, image: $SHELL_IMAGE, command: [sh, -c, "until wget -q -O- http://web/; do sleep 1; done"] }] } } }
 YAML
 check "a Job of the mesh ends" s wait --for=condition=complete job/once --timeout 5s
-check "  and leaves no Dataplane" sh -c "! kubectl -n $shop get dataplanes -o name | grep once"
+check "  and leaves no Dataplane" lacks once s get dataplanes -o name
 
 # --- What Pods may be like -----------------------------------------------------------------------------------------------
 # The Service leads to a native sidecar, by the name of its port, and says that it speaks what the mesh does not know.
@@ -291,7 +323,7 @@ gated() { s get pod odd -o 'jsonpath={.status.conditions[?(@.type=="ContainersRe
 check "the kubelet reaches a Pod whose probes stay as they are" has "True False" gated
 check "  which is in the mesh, where its node is" has "$(s get pod odd -o 'jsonpath={.spec.nodeName}')" \
   s get dataplane odd -o 'jsonpath={.metadata.labels.kubernetes\.io/hostname}'
-PATIENCE=0 check "  and gets no calls until Kubernetes calls it ready" refused "" odd
+PATIENCE=0 check "  and gets no calls until Kubernetes calls it ready" refused "command terminated with exit code" odd
 s patch pod odd --subresource status -p '{"status": {"conditions": [{"type": "example.com/gate", "status": "True"}]}}' >/dev/null
 check "  and then does, at the port of a native sidecar" has odd odd
 check "a Pod with hooks by HTTP runs" s wait --for=condition=Ready pod/hooks --timeout 5s
@@ -321,6 +353,31 @@ route nobody >/dev/null
 check "  which also tells of a backend that is not there" has BackendNotFound condition ResolvedRefs
 s delete httproute marked >/dev/null
 check "  and without it calls go on as before" calls
+# guarded KIND MATCH: a route whose first rule has a filter that Ursa does not know. Its second rule takes all other calls.
+guarded() {
+  s apply -f - <<YAML
+apiVersion: gateway.networking.k8s.io/v1
+kind: $1
+metadata: { name: guarded }
+spec:
+  parentRefs: [{ group: "", kind: Service, name: web }]
+  rules:
+    - matches: [$2]
+      filters: [{ type: ExtensionRef, extensionRef: { group: example.com, kind: BasicAuth, name: admins } }]
+    - backendRefs: [{ name: web, port: 80 }]
+YAML
+}
+for kind in HTTPRoute GRPCRoute; do
+  # Each has a path of its own, to which the application would answer 404.
+  match="{ path: { type: PathPrefix, value: /$kind } }"
+  [ "$kind" = HTTPRoute ] || match="{ method: { service: $kind } }"
+  check "a route of kind $kind with an unsupported filter is taken" guarded "$kind" "$match"
+  check "  and that rule answers 500" has "HTTP/1.1 500" response "/$kind/Call"
+  check "  and its other rule works" calls
+  check "  as its status says" has "^Dropped Rule" \
+    s get "$kind" guarded -o "jsonpath={.status.parents[0].conditions[?(@.type=='PartiallyInvalid')].message}"
+  s delete "$kind" guarded >/dev/null
+done
 
 # --- What comes before its mesh ------------------------------------------------------------------------------------------
 s apply -f - >/dev/null <<YAML
@@ -339,7 +396,7 @@ check "no Envoy has refused its configuration" no_refusals
 
 # --- The control plane comes back ----------------------------------------------------------------------------------------
 planes() { kubectl -n "$zone" get pods -l app.kubernetes.io/name=ursa-zone -o 'jsonpath={.items[*].metadata.uid}'; }
-is_replaced() { ready && [ "$(planes | tr ' ' '\n' | grep -cFf <(tr ' ' '\n' <<<"$before"))" = 0 ]; }
+is_replaced() { ready && lacks "${before// /\\|}" planes; }
 kubectl label namespace "$zone" kuma.io/sidecar-injection=enabled >/dev/null
 before=$(planes)
 kill_zone

@@ -22,7 +22,7 @@ zone=$NAMESPACE-zone shop=$NAMESPACE-shop image=image.repository=${IMAGE%:*},ima
 
 # on KUBECONFIG COMMAND...
 on() { KUBECONFIG=$1 "${@:2}"; }
-definitions() { kubectl get crd -o name | grep '\.kuma\.io$' || true; }
+definitions() { kubectl get crd -o name | sed -n '/\.kuma\.io$/p'; }
 
 clean() {
   local at
@@ -35,7 +35,8 @@ clean() {
 }
 
 for at in "$first" "$second"; do
-  if [ -n "$(on "$at" definitions)" ] && ! on "$at" kubectl get namespace "$zone" >/dev/null 2>&1; then
+  installed=$(on "$at" definitions)
+  if [ -n "$installed" ] && ! on "$at" kubectl get namespace "$zone" >/dev/null 2>&1; then
     echo "check-zones.sh: the cluster of $at has a mesh already: take another one" >&2
     exit 2
   fi

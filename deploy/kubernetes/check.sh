@@ -117,7 +117,7 @@ grep -E "longest time without|without an answer" "$out/writer.log" || true
 k delete pod -l app.kubernetes.io/instance=ursa --wait=false >/dev/null
 check "all Pods are deleted at once, and the resource is there" kept
 helm uninstall ursa -n "$NAMESPACE" --wait >/dev/null
-check "nothing runs after uninstalling" sh -c "! kubectl -n '$NAMESPACE' get pods -o name | grep ."
+check "nothing runs after uninstalling" lacks . k get pods -o name
 helm_ install >"$out/helm.log"
 check "an installation in the same place goes on" access
 check "  with the resource" kept

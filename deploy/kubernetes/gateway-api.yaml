@@ -20,6 +20,23 @@ spec:
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  name: grpcroutes.gateway.networking.k8s.io
+  labels: { ursa.io/check: "true" }
+  annotations: { api-approved.kubernetes.io: "unapproved, for a test" }
+spec:
+  group: gateway.networking.k8s.io
+  scope: Namespaced
+  names: { kind: GRPCRoute, listKind: GRPCRouteList, plural: grpcroutes, singular: grpcroute }
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      subresources: { status: {} }
+      schema: { openAPIV3Schema: { type: object, x-kubernetes-preserve-unknown-fields: true } }
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
   name: referencegrants.gateway.networking.k8s.io
   labels: { ursa.io/check: "true" }
   annotations: { api-approved.kubernetes.io: "unapproved, for a test" }

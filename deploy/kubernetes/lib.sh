@@ -24,6 +24,31 @@ check() {
   printf 'passed  %s (%s s)\n' "$what" $((SECONDS - begun))
 }
 
+# has PATTERN COMMAND...: the command succeeds, and a line of its output matches.
+has() {
+  local output
+  output=$("${@:2}") || return
+  grep -q -- "$1" <<<"$output" || { echo "$output"; return 1; }
+}
+
+# lacks PATTERN COMMAND...: the command succeeds, and no line of its output matches. A negated pipe into grep would also pass when the command fails.
+lacks() {
+  local output status=0
+  output=$("${@:2}") || return
+  grep -- "$1" <<<"$output" || status=$?
+  [ "$status" = 1 ]
+}
+
+# refused WHY COMMAND...: the command fails, and its output matches WHY.
+refused() {
+  local output
+  if output=$("${@:2}" 2>&1); then
+    echo "it succeeded: $output"
+    return 1
+  fi
+  has "$1" echo "$output"
+}
+
 # web TEXT: a Service `web` and its Pods, which answer TEXT; for kubectl apply.
 web() {
   cat <<YAML
