@@ -1,7 +1,7 @@
 # What the checks of both charts have in common. To be sourced; needs NAMESPACE, PATIENCE, $out, and SHELL_IMAGE for web.
 passed=0 failed=0
 # SLACK=n stretches every wait on a busy machine.
-PATIENCE=$((PATIENCE * ${SLACK:-1}))
+PATIENCE=$((${PATIENCE:-60} * ${SLACK:-1}))
 mkdir -p "$out"
 
 k() { kubectl -n "$NAMESPACE" "$@"; }
