@@ -203,13 +203,19 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
     );
     add(
         &"Send the frontend's calls to the other zone. Now \"backend-east\" answers:",
-        &[format!("ursactl apply -f {}", resource("mesh-http-route-0-100.yaml")), call.clone()],
+        &[
+            format!("ursactl apply -f {} --wait", resource("mesh-http-route-0-100.yaml")),
+            call.clone(),
+        ],
     );
     add(
         &"Take the frontend's permission away. Now the answer is \"RBAC: access denied\":",
-        &["ursactl delete meshtrafficpermission allow-frontend".to_owned(), call],
+        &["ursactl delete meshtrafficpermission allow-frontend --wait".to_owned(), call],
     );
-    add(&"Give it back:", &[format!("ursactl apply -f {}", resource("allow-frontend.yaml"))]);
+    add(
+        &"Give it back:",
+        &[format!("ursactl apply -f {} --wait", resource("allow-frontend.yaml"))],
+    );
     add(
         &"Roll out a timeout that is too short, while calls run. It reaches one zone, and Ursa takes it back:",
         &[

@@ -2,6 +2,10 @@
 //!
 //! The `sh` blocks of a page run from top to bottom in one shell, which ends at the first command that fails. What they have changed is rolled
 //! back before the next page. `ursactl apply --dry-run` must accept each resource in a `yaml` block.
+//!
+//! A line of the form `COMMAND # expect: TEXT` also fails unless the command prints the text. The command runs in a subshell.
+//! A write before such a `curl` must have `--wait`. That waits for the zones, and on a busy machine a proxy can follow after the call. So only a
+//! `curl` is repeated until it prints the text.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -21,6 +25,21 @@ const ELSEWHERE: [&str; 6] = ["install", "vm", "kubernetes", "cni", "gateway-api
 const LONGEST: Duration = Duration::from_secs(120);
 /// Ends at the first failure, and names the command.
 const STRICT: &str = "set -e; trap 'echo \"failed: $BASH_COMMAND\"' ERR";
+/// Separates a command from the text that it must print.
+const EXPECT: &str = " # expect: ";
+/// Maximum number of tries of a `curl` line with [`EXPECT`], 0.1 s apart.
+const CURL_TRIES: u32 = 50;
+/// The shell function `expect COMMAND TEXT TRIES`, which runs a line with [`EXPECT`].
+const EXPECT_FUNCTION: &str = r#"expect() {
+  local output try
+  for ((try = 1; ; try++)); do
+    output=$(eval "$1" 2>&1) || { printf '%s\n' "$output" "failed: $1"; exit 1; }
+    printf '%s\n' "$output"
+    [[ $output == *"$2"* ]] && return
+    ((try < $3)) || { echo "failed: $1 did not print $2"; exit 1; }
+    sleep 0.1
+  done
+}"#;
 /// What a terminal with the demo has read, in the words of the manual.
 const ENV: &str = "source target/demo/env";
 
@@ -118,15 +137,35 @@ impl Page {
                 continue;
             };
             let block: Vec<&str> = lines.by_ref().take_while(|line| line.trim_start() != "```").collect();
-            let block = block.join("\n") + "\n";
             match language {
-                "sh" => page.commands += &block,
-                "yaml" if block.starts_with("type: ") => page.resources.push(block),
+                "sh" => page.commands += &script(&block),
+                "yaml" if block.first().is_some_and(|line| line.starts_with("type: ")) => page.resources.push(block.join("\n") + "\n"),
                 _ => {}
             }
         }
         page
     }
+}
+
+/// The lines of an `sh` block as the shell gets them.
+fn script(block: &[&str]) -> String {
+    let quoted = |text: &str| format!("'{}'", text.trim().replace('\'', r"'\''"));
+    let mut script = String::new();
+    let mut write_without_wait = None;
+    for line in block {
+        if line.starts_with("ursactl apply ") || line.starts_with("ursactl delete ") {
+            write_without_wait = Some(line).filter(|line| !line.contains(" --wait") && !line.contains(" --rollout"));
+        }
+        script += &match (line.split_once(EXPECT), line.starts_with("curl "), write_without_wait) {
+            (None, ..) => format!("{line}\n"),
+            (Some(_), true, Some(write)) => format!("echo failed: {} needs --wait; exit 1\n", quoted(write)),
+            (Some((command, text)), is_curl, _) => {
+                let tries = if is_curl { CURL_TRIES } else { 1 };
+                format!("expect {} {} {tries}\n", quoted(command), quoted(text))
+            }
+        };
+    }
+    script
 }
 
 /// A terminal beside the demo.
@@ -143,7 +182,7 @@ impl Terminal {
     /// Runs the commands. Returns the last lines that they print if one of them fails.
     async fn types(&self, name: &str, commands: &str) -> anyhow::Result<Option<String>> {
         let source = format!("source '{}'", self.env.display());
-        let script = format!("{STRICT}\n{source}\n{}", commands.replace(ENV, &source));
+        let script = format!("{STRICT}\n{EXPECT_FUNCTION}\n{source}\n{}", commands.replace(ENV, &source));
         let path = self.out.join(format!("{name}.txt"));
         let printed = File::create(&path)?;
         let mut shell = Command::new("bash")
@@ -181,5 +220,34 @@ mod tests {
             Page::read("# A\n```sh\none\n```\ntext\n```bash\nnever\n```\n```yaml\ntype: Mesh\n```\n```yaml\na: 1\n```\n```sh\ntwo\n```\n");
         assert_eq!(page.commands, "one\ntwo\n");
         assert_eq!(page.resources, ["type: Mesh\n"]);
+    }
+
+    #[tokio::test]
+    async fn a_command_must_print_what_the_page_expects() {
+        let dir = tempfile::tempdir().unwrap();
+        let terminal = Terminal {
+            here: dir.path().to_owned(),
+            env: "/dev/null".into(),
+            out: dir.path().to_owned(),
+            patience: LONGEST,
+        };
+        for (line, problem) in [
+            (r#"echo "it's" 'west'   # expect: it's west"#, None),
+            ("echo refused >&2 # expect: refused", None),
+            ("echo west # expect: east", Some("echo west did not print east")),
+            ("echo west # expect: w*", Some("did not print w*")),
+            (
+                "ursactl() { :; }\nursactl apply -f a\ncurl a # expect: b",
+                Some("-f a needs --wait"),
+            ),
+            ("curl() { echo -n x >> calls; cat calls; }\ncurl a # expect: xxx", None),
+            ("echo -n x >> writes; cat writes # expect: xx", Some("did not print xx")),
+            ("echo west; false # expect: west", Some("failed: echo west; false")),
+        ] {
+            let page = Page::read(&format!("```sh\n{line}\ntrue\n```\n"));
+            let found = terminal.types("page", &page.commands).await.unwrap();
+            assert_eq!(found.is_some(), problem.is_some(), "{line}: {found:?}");
+            assert!(found.unwrap_or_default().contains(problem.unwrap_or_default()), "{line}");
+        }
     }
 }
