@@ -1,1 +1,106 @@
-//! Links with distance.
+//! Hosts on one machine, joined by links with a round trip, loss and a rate, and by NATs that forget connections.
+//!
+//! Each host is an anonymous network namespace with a TUN device. A thread of the test carries IPv4 packets between the devices, so no packet
+//! reaches another network, and tests that run at the same time do not meet. The kernel removes the namespaces when the test ends or is killed.
+//!
+//! ```ignore
+//! let mut network = Network::new(SEED);
+//! let (east, west) = (network.add_host(), network.add_host());
+//! network.set_link(&east, &west, Link::new(Duration::from_millis(80)).loss(0.02).megabits(20));
+//! let listener = west.run(TcpListener::bind(west.socket(80))).await?;
+//! let program = east.start(command).await?;
+//! ```
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::time::Duration;
+
+pub use self::host::Host;
+use self::host::Namespace;
+pub use self::link::Link;
+use self::router::Router;
+use self::worker::Worker;
+
+mod host;
+mod link;
+mod nat;
+mod router;
+mod worker;
+
+/// A set of hosts and the links between them. Dropping it ends the hosts' tasks and kills their programs.
+pub struct Network {
+    namespaces: Vec<Namespace>,
+    router: Arc<Mutex<Router>>,
+    /// Carries the packets. It has its own thread, so that a test that blocks does not stall the links.
+    carrier: Worker,
+}
+
+impl Network {
+    /// Creates a network without hosts. With the same `seed`, each link loses the same packets, counted from its first.
+    ///
+    /// Call it at the start of the test: it calls [`isolate`](crate::network::isolate), which gives an ordinary user the right to create hosts.
+    pub fn new(seed: u64) -> Self {
+        crate::network::isolate();
+        let (carrier, ()) = Worker::start("links", || ());
+        Self {
+            namespaces: Vec::new(),
+            router: Arc::new(Mutex::new(Router::new(seed))),
+            carrier,
+        }
+    }
+
+    /// Adds a host: the first has the address 10.77.0.1, the second 10.77.0.2. Its links to all other hosts start as [`Link::default`].
+    ///
+    /// # Panics
+    /// If the user may not open `/dev/net/tun`, or the program `ip` is missing.
+    pub fn add_host(&mut self) -> Host {
+        let number = u8::try_from(self.namespaces.len() + 1).ok().filter(|number| *number < u8::MAX);
+        let address = Ipv4Addr::new(10, 77, 0, number.expect("a network has at most 254 hosts"));
+        let (namespace, device) = Namespace::create(address, self.carrier.handle());
+        router::attach(&self.router, address, device, self.carrier.handle());
+        let host = namespace.host();
+        self.namespaces.push(namespace);
+        host
+    }
+
+    /// Sets both directions of the link between two hosts. Packets that are on their way keep their arrival time, and a cut link stays cut.
+    pub fn set_link(&self, a: &Host, b: &Host, link: Link) {
+        self.router.lock().change(a.address(), b.address(), |path| path.link = link);
+    }
+
+    /// Cuts the link between two hosts. It silently drops new packets until [`Network::restore`]. Those on their way still arrive.
+    pub fn cut(&self, a: &Host, b: &Host) {
+        self.router.lock().change(a.address(), b.address(), |path| path.is_cut = true);
+    }
+
+    /// Restores a link that was cut, with the settings that it had.
+    pub fn restore(&self, a: &Host, b: &Host) {
+        self.router.lock().change(a.address(), b.address(), |path| path.is_cut = false);
+    }
+
+    /// Puts hosts behind a NAT: only they can open TCP connections and UDP flows through it. The NAT forgets a connection that has had no
+    /// packet for `idle_timeout`, and then drops its packets silently. It does not know connections that are older than itself.
+    ///
+    /// The NAT tracks connections but does not rewrite addresses. It drops other protocols, such as ICMP.
+    pub fn add_nat(&self, inside: &[&Host], idle_timeout: Duration) -> Nat {
+        let inside = inside.iter().map(|host| host.address()).collect();
+        Nat {
+            index: self.router.lock().add_nat(nat::Table::new(inside, idle_timeout)),
+            router: self.router.clone(),
+        }
+    }
+}
+
+/// Controls a NAT of a [`Network`]. The NAT stays when this handle is dropped.
+pub struct Nat {
+    router: Arc<Mutex<Router>>,
+    index: usize,
+}
+
+impl Nat {
+    /// Makes the NAT forget all connections now, as if they had been idle for too long.
+    pub fn forget_connections(&self) {
+        self.router.lock().nat(self.index).clear();
+    }
+}

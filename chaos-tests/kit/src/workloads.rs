@@ -1,1 +1,53 @@
-//! Workloads.
+//! Applications for tests of a mesh: servers that fail on command, and callers that record each result.
+//!
+//! A [`Server`] is one named instance. A [`Caller`] makes a [`Call`], once or steadily, and records an [`Outcome`] for each. The call says how
+//! large and how slow its answer is; a [`Fault`] of the server says how it fails. Callers never retry.
+//!
+//! Servers and callers stay on the runtime that started them. Start one with [`Host::run`](crate::links::Host::run), and it stays on that host.
+//!
+//! ```ignore
+//! let server = west.run(Server::start("backend-1", Protocol::Grpc, west.socket(9000))).await;
+//! let caller = east.run(Caller::start(Protocol::Grpc, server.address())).await;
+//! server.fail(Fault::GrpcStatus(Code::Internal));
+//! assert_eq!(caller.call(Call::default()).await.grpc_status, Some(Code::Internal));
+//! ```
+pub use tonic::Code;
+
+pub use self::call::{Body, Call, Failure, Outcome};
+pub use self::caller::{Caller, SteadyCalls};
+pub use self::instance::{Fault, Request};
+pub use self::server::Server;
+
+mod call;
+mod caller;
+mod connection;
+mod http_server;
+mod instance;
+mod server;
+mod tcp_server;
+mod wire;
+
+/// The protocol of a server or a caller. A server of any of the first three also answers the other two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// HTTP/1.1.
+    Http1,
+    /// HTTP/2 without TLS, with prior knowledge.
+    Http2,
+    /// gRPC. Each chunk of a [`Body`] is one message, so a body with several chunks makes a streaming call.
+    Grpc,
+    /// TCP, where the client speaks first.
+    Tcp,
+    /// TCP, where the client waits for the server's greeting, as in MySQL or SMTP.
+    TcpServerFirst,
+}
+
+impl Protocol {
+    /// All protocols, for tests that go through them.
+    pub const ALL: [Self; 5] = [Self::Http1, Self::Http2, Self::Grpc, Self::Tcp, Self::TcpServerFirst];
+
+    /// Returns whether the protocol is plain TCP, which has no headers and no status.
+    pub fn is_tcp(self) -> bool {
+        matches!(self, Self::Tcp | Self::TcpServerFirst)
+    }
+}

@@ -1,0 +1,133 @@
+//! The description of a call, and its result as the caller saw it.
+use http::{HeaderMap, HeaderName, Method};
+use tokio::time::{Duration, Instant};
+use tonic::Code;
+
+use crate::patience;
+
+/// The size and pace of a request's or an answer's body. Its bytes are zeroes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Body {
+    pub(super) chunks: usize,
+    pub(super) chunk_size: usize,
+    pub(super) pause: Duration,
+}
+
+impl Body {
+    /// Describes a body of `size` bytes that is sent at once. In gRPC it is one message.
+    pub fn bytes(size: usize) -> Self {
+        Self::chunks(1, size, Duration::ZERO)
+    }
+
+    /// Describes a body of several chunks, with a pause before each. In gRPC each chunk is one message of a stream.
+    pub fn chunks(chunks: usize, chunk_size: usize, pause: Duration) -> Self {
+        Self { chunks, chunk_size, pause }
+    }
+
+    pub(super) fn size(self) -> usize {
+        self.chunks * self.chunk_size
+    }
+}
+
+/// Describes a call. The default is a GET, a unary gRPC call or one TCP exchange, with an answer of 16 bytes.
+#[derive(Clone, Debug)]
+pub struct Call {
+    pub(super) method: Method,
+    pub(super) path: Option<String>,
+    pub(super) headers: HeaderMap,
+    pub(super) upload: Body,
+    pub(super) download: Body,
+    pub(super) deadline: Duration,
+}
+
+impl Default for Call {
+    fn default() -> Self {
+        Self {
+            method: Method::GET,
+            path: None,
+            headers: HeaderMap::new(),
+            upload: Body::bytes(0),
+            download: Body::bytes(16),
+            deadline: patience::deadline(),
+        }
+    }
+}
+
+impl Call {
+    /// Describes a call that sends a body: in HTTP a POST.
+    pub fn post(upload: Body) -> Self {
+        Self {
+            method: Method::POST,
+            upload,
+            ..Self::default()
+        }
+    }
+
+    /// Asks the server to answer with this body.
+    pub fn download(self, download: Body) -> Self {
+        Self { download, ..self }
+    }
+
+    /// Sets the path. Servers answer all paths. Default: `/`, in gRPC `/ursa.test.Workload/Call`. A TCP caller refuses a call with a path.
+    pub fn path(self, path: &str) -> Self {
+        let path = Some(path.to_owned());
+        Self { path, ..self }
+    }
+
+    /// Adds a header, or gRPC metadata. `host` sets the authority. A TCP caller refuses a call with headers.
+    pub fn header(mut self, name: &str, value: &str) -> Self {
+        let name: HeaderName = name.parse().expect("a valid header name");
+        self.headers.append(name, value.parse().expect("a valid header value"));
+        self
+    }
+
+    /// Sets the time after which the caller gives up, from connecting to the answer's last byte. Default: [`patience::deadline`].
+    pub fn deadline(self, deadline: Duration) -> Self {
+        Self { deadline, ..self }
+    }
+}
+
+/// The reason why a caller got no complete answer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Failure {
+    /// The connection was refused.
+    Refused,
+    /// The call's deadline passed.
+    Timeout,
+    /// The peer reset the TCP connection before the answer began.
+    Reset,
+    /// The peer closed the connection or the HTTP/2 stream before the answer began.
+    Closed,
+    /// The answer began and broke off, or its body did not have the size that the call asked for.
+    Incomplete,
+    /// Any other error, with its message: for example no route to the host, or an answer in another protocol.
+    Other(String),
+}
+
+/// The result of one call, as the caller saw it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The name of the server that answered. `None` if nobody or a proxy answered.
+    pub instance: Option<String>,
+    /// The HTTP status, also of a gRPC call. `None` in TCP, and if no headers arrived.
+    pub status: Option<u16>,
+    /// The gRPC status, from the headers or the trailers.
+    pub grpc_status: Option<Code>,
+    /// The reason why no complete answer arrived. An answer with an error status is complete.
+    pub failure: Option<Failure>,
+    /// The bytes of the answer's body that arrived. In gRPC: the payload of its complete messages.
+    pub bytes: usize,
+    /// The time at which the call began.
+    pub started: Instant,
+    /// The time from the beginning to the last byte or the failure.
+    pub duration: Duration,
+}
+
+impl Outcome {
+    /// Returns whether the call succeeded: the whole answer arrived, with no status other than 2xx and gRPC's OK.
+    pub fn is_ok(&self) -> bool {
+        self.failure.is_none()
+            && self.status.is_none_or(|status| (200..300).contains(&status))
+            && self.grpc_status.is_none_or(|code| code == Code::Ok)
+    }
+}

@@ -1,0 +1,148 @@
+//! A caller: single calls, steady calls in the background, and the record of their results.
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::{Duration, Instant, MissedTickBehavior, interval, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::connection::Connection;
+use super::{Call, Failure, Outcome, Protocol};
+
+/// Calls one address in one protocol, and records the result of each call. Clones share the record and the connections.
+#[derive(Clone)]
+pub struct Caller {
+    protocol: Protocol,
+    address: SocketAddr,
+    runtime: Handle,
+    /// The connections that later calls may use. `None` if each call opens its own.
+    pool: Option<Arc<Mutex<Vec<Connection>>>>,
+    outcomes: Arc<Mutex<Vec<Outcome>>>,
+}
+
+impl Caller {
+    /// Creates a caller that opens a new connection for each call. Its calls run on the runtime that awaits this function.
+    pub async fn start(protocol: Protocol, address: SocketAddr) -> Self {
+        Self {
+            protocol,
+            address,
+            runtime: Handle::current(),
+            pool: None,
+            outcomes: Arc::default(),
+        }
+    }
+
+    /// Makes the caller keep its connections for later calls. In HTTP/2 and gRPC, concurrent calls share one connection, and a timeout cancels
+    /// only its stream. In HTTP/1.1 and TCP, a failure closes the connection.
+    pub fn reuse_connections(self) -> Self {
+        let pool = Some(Arc::default());
+        Self { pool, ..self }
+    }
+
+    /// Makes one call, and records and returns its result. Dropping the future cancels the call, which then has no record.
+    pub async fn call(&self, call: Call) -> Outcome {
+        self.check(&call);
+        let task = AbortOnDropHandle::new(self.runtime.spawn(self.clone().call_and_record(call)));
+        task.await.expect("the call's task ends without a panic")
+    }
+
+    /// Starts a call now and then one in each `period`, also while earlier ones wait for their answers. A stalled machine skips calls.
+    pub fn call_steadily(&self, call: Call, period: Duration) -> SteadyCalls {
+        self.check(&call);
+        assert!(!period.is_zero(), "steady calls need a period");
+        let (stop, mut stopped) = oneshot::channel::<()>();
+        let caller = self.clone();
+        let task = self.runtime.spawn(async move {
+            let (mut ticks, mut calls, mut outcomes) = (interval(period), JoinSet::new(), Vec::new());
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+            loop {
+                tokio::select! {
+                    biased;
+                    _ = &mut stopped => break,
+                    Some(outcome) = calls.join_next() => outcomes.push(outcome.expect("the call's task ends without a panic")),
+                    _ = ticks.tick() => drop(calls.spawn(caller.clone().call_and_record(call.clone()))),
+                }
+            }
+            outcomes.extend(calls.join_all().await);
+            outcomes.sort_by_key(|outcome| outcome.started);
+            outcomes
+        });
+        let task = AbortOnDropHandle::new(task);
+        SteadyCalls { stop, task }
+    }
+
+    /// Returns the results of all calls that have ended, in the order in which they ended.
+    pub fn outcomes(&self) -> Vec<Outcome> {
+        self.outcomes.lock().clone()
+    }
+
+    fn check(&self, call: &Call) {
+        let needs_http = call.path.is_some() || !call.headers.is_empty();
+        assert!(!(needs_http && self.protocol.is_tcp()), "a TCP call has no path and no headers");
+    }
+
+    async fn call_and_record(self, call: Call) -> Outcome {
+        let mut outcome = Outcome {
+            instance: None,
+            status: None,
+            grpc_status: None,
+            failure: None,
+            bytes: 0,
+            started: Instant::now(),
+            duration: Duration::ZERO,
+        };
+        let result = timeout(call.deadline, Box::pin(self.exchange(&call, &mut outcome))).await;
+        outcome.failure = result.unwrap_or(Err(Failure::Timeout)).err();
+        outcome.duration = outcome.started.elapsed();
+        self.outcomes.lock().push(outcome.clone());
+        outcome
+    }
+
+    async fn exchange(&self, call: &Call, outcome: &mut Outcome) -> Result<(), Failure> {
+        let mut connection = self.connection().await?;
+        connection.call(self.protocol, self.address, call, outcome).await?;
+        if let (Some(pool), None) = (&self.pool, connection.share()) {
+            pool.lock().push(connection);
+        }
+        Ok(())
+    }
+
+    /// Returns a connection of the pool, or a new one. An HTTP/2 connection stays in the pool during its calls.
+    async fn connection(&self) -> Result<Connection, Failure> {
+        while let Some(mut connection) = self.take_from_pool() {
+            if connection.ready().await {
+                return Ok(connection);
+            }
+        }
+        let connection = Connection::open(self.protocol, self.address).await?;
+        if let (Some(pool), Some(shared)) = (&self.pool, connection.share()) {
+            *pool.lock() = vec![shared];
+        }
+        Ok(connection)
+    }
+
+    fn take_from_pool(&self) -> Option<Connection> {
+        let mut pool = self.pool.as_ref()?.lock();
+        pool.retain(Connection::is_open);
+        let shared = pool.last()?.share();
+        shared.or_else(|| pool.pop())
+    }
+}
+
+/// Calls that run in the background. Dropping this handle cancels them; [`SteadyCalls::stop`] lets them end.
+#[must_use = "the calls end when this handle is dropped"]
+pub struct SteadyCalls {
+    stop: oneshot::Sender<()>,
+    task: AbortOnDropHandle<Vec<Outcome>>,
+}
+
+impl SteadyCalls {
+    /// Starts no more calls, waits for those in progress, and returns all results in the order in which the calls began.
+    pub async fn stop(self) -> Vec<Outcome> {
+        drop(self.stop);
+        self.task.await.expect("the task of the steady calls ends without a panic")
+    }
+}

@@ -1,0 +1,111 @@
+//! The state of one server in any protocol: its fault, the requests that it has received, and the decision how to answer.
+use std::net::SocketAddr;
+
+use http::{HeaderMap, Method};
+use parking_lot::Mutex;
+use tokio::time::{Duration, Instant, sleep};
+use tonic::Code;
+
+use super::{Call, Caller, Protocol};
+
+/// A way in which a [`Server`](super::Server) fails. The server reads and records each request first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Answers with this HTTP status and no body.
+    Status(u16),
+    /// Answers with this gRPC status in the headers, and no message.
+    GrpcStatus(Code),
+    /// Sends all messages, then this gRPC status in the trailers.
+    GrpcStatusInTrailers(Code),
+    /// Answers correctly after this delay.
+    Delay(Duration),
+    /// Never answers. With [`Protocol::TcpServerFirst`], new connections get no greeting.
+    Hang,
+    /// Resets the TCP connection without an answer. In HTTP/2 this ends all calls on the connection.
+    Reset,
+    /// Closes the TCP connection without an answer. In HTTP/2 this ends all calls on the connection.
+    Close,
+    /// Sends the headers and half of the body, then closes the TCP connection.
+    CutBody,
+}
+
+/// A request, as a [`Server`](super::Server) received it.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// The protocol in which the request arrived.
+    pub protocol: Protocol,
+    /// The other end of the connection. Requests on one connection have the same peer.
+    pub peer: SocketAddr,
+    /// The HTTP method. `None` in TCP.
+    pub method: Option<Method>,
+    /// The path and query. `None` in TCP.
+    pub path: Option<String>,
+    /// The HTTP headers. Empty in TCP.
+    pub headers: HeaderMap,
+    /// The bytes of the body that have arrived so far. In gRPC: the payload of its complete messages.
+    pub bytes: usize,
+    /// The time at which the request began to arrive.
+    pub received: Instant,
+}
+
+impl Request {
+    pub(super) fn new(protocol: Protocol, peer: SocketAddr) -> Self {
+        Self {
+            protocol,
+            peer,
+            method: None,
+            path: None,
+            headers: HeaderMap::new(),
+            bytes: 0,
+            received: Instant::now(),
+        }
+    }
+}
+
+/// The way in which a server ends a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Close,
+    Reset,
+}
+
+/// The state that a [`Server`](super::Server) shares with its connections.
+pub(super) struct Instance {
+    pub(super) name: String,
+    pub(super) protocol: Protocol,
+    pub(super) fault: Mutex<Option<Fault>>,
+    pub(super) dependency: Mutex<Option<(Caller, Call)>>,
+    pub(super) requests: Mutex<Vec<Request>>,
+}
+
+impl Instance {
+    /// Records a request. Returns a function that adds bytes of its body to the record.
+    pub(super) fn record(&self, request: Request) -> impl Fn(usize) + Send + Sync + '_ {
+        let mut requests = self.requests.lock();
+        let index = requests.len();
+        requests.push(request);
+        move |bytes| self.requests.lock()[index].bytes += bytes
+    }
+
+    pub(super) fn fault(&self) -> Option<Fault> {
+        *self.fault.lock()
+    }
+
+    /// Does the work of a request: waits out a delay and calls the dependency. Returns the fault to answer with, which is never a delay.
+    pub(super) async fn work(&self, protocol: Protocol, fault: Option<Fault>) -> Option<Fault> {
+        match fault {
+            Some(Fault::Delay(delay)) => sleep(delay).await,
+            Some(fault) => return Some(fault),
+            None => {}
+        }
+        let (caller, call) = self.dependency.lock().clone()?;
+        if caller.call(call).await.is_ok() {
+            return None;
+        }
+        Some(match protocol {
+            Protocol::Http1 | Protocol::Http2 => Fault::Status(502),
+            Protocol::Grpc => Fault::GrpcStatus(Code::Unavailable),
+            Protocol::Tcp | Protocol::TcpServerFirst => Fault::Close,
+        })
+    }
+}

@@ -1,0 +1,158 @@
+//! A server: its listener, its connections, and the commands that a test gives it.
+use std::io;
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+
+use http::StatusCode;
+use parking_lot::Mutex;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::instance::{Ending, Instance};
+use super::wire::TcpEnd;
+use super::{Call, Caller, Fault, Protocol, Request, http_server, tcp_server};
+
+/// One named instance of an application. Each answer carries its name. Dropping the server stops it.
+///
+/// Any HTTP client can call it. Without a [`Call`]'s description of the answer, the body is empty.
+pub struct Server {
+    instance: Arc<Instance>,
+    address: SocketAddr,
+    runtime: Handle,
+    running: Option<Running>,
+}
+
+struct Running {
+    stop: oneshot::Sender<()>,
+    task: AbortOnDropHandle<()>,
+}
+
+impl Server {
+    /// Starts a server on the current runtime. Port 0 chooses a free port.
+    ///
+    /// # Panics
+    /// If the server cannot listen at `address`.
+    pub async fn start(name: impl Into<String>, protocol: Protocol, address: SocketAddr) -> Self {
+        let instance = Instance {
+            name: name.into(),
+            protocol,
+            fault: Mutex::default(),
+            dependency: Mutex::default(),
+            requests: Mutex::default(),
+        };
+        let mut server = Self {
+            instance: Arc::new(instance),
+            address,
+            runtime: Handle::current(),
+            running: None,
+        };
+        server.start_again().await;
+        server
+    }
+
+    /// Returns the name that callers see in [`Outcome::instance`](super::Outcome::instance).
+    pub fn name(&self) -> &str {
+        &self.instance.name
+    }
+
+    /// Returns the address at which the server listens.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Makes all requests that arrive from now on fail in this way, until [`Server::recover`].
+    ///
+    /// # Panics
+    /// If the server's protocol has no such status.
+    pub fn fail(&self, fault: Fault) {
+        let protocol = self.instance.protocol;
+        let fits = match fault {
+            Fault::Status(status) => !protocol.is_tcp() && StatusCode::from_u16(status).is_ok_and(|status| !status.is_informational()),
+            Fault::GrpcStatus(_) | Fault::GrpcStatusInTrailers(_) => protocol == Protocol::Grpc,
+            Fault::Delay(_) | Fault::Hang | Fault::Reset | Fault::Close | Fault::CutBody => true,
+        };
+        assert!(fits, "a server of {protocol:?} cannot fail with {fault:?}");
+        *self.instance.fault.lock() = Some(fault);
+    }
+
+    /// Makes the server answer new requests correctly again. Requests that hang keep hanging.
+    pub fn recover(&self) {
+        *self.instance.fault.lock() = None;
+    }
+
+    /// Makes the server call another service for each request. If that call fails, the server answers with 502 in HTTP and UNAVAILABLE in
+    /// gRPC, and closes the connection in TCP.
+    pub fn depend_on(&self, caller: &Caller, call: Call) {
+        *self.instance.dependency.lock() = Some((caller.clone(), call));
+    }
+
+    /// Returns all requests so far, in the order of their arrival. A request counts as soon as its headers have arrived.
+    pub fn requests(&self) -> Vec<Request> {
+        self.instance.requests.lock().clone()
+    }
+
+    /// Stops the server as if its process died: it closes the listener and all connections, also those with a call in progress.
+    pub async fn stop(&mut self) {
+        let Running { stop, task } = self.running.take().expect("only a running server can stop");
+        drop(stop);
+        task.await.expect("the server's task ends without a panic");
+    }
+
+    /// Starts a stopped server at the same address. It keeps its fault and its record of requests.
+    pub async fn start_again(&mut self) {
+        assert!(self.running.is_none(), "{} is running", self.name());
+        // The runtime's thread decides in which network namespace the socket is.
+        let listener = self.runtime.spawn(TcpListener::bind(self.address)).await;
+        let listener = listener.expect("the server's runtime is running");
+        let listener = listener.unwrap_or_else(|error| panic!("{} cannot listen at {}: {error}", self.name(), self.address));
+        self.address = listener.local_addr().expect("a listener has an address");
+        let (stop, stopped) = oneshot::channel();
+        let task = AbortOnDropHandle::new(self.runtime.spawn(accept(self.instance.clone(), listener, stopped)));
+        self.running = Some(Running { stop, task });
+    }
+}
+
+async fn accept(instance: Arc<Instance>, listener: TcpListener, mut stopped: oneshot::Receiver<()>) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            _ = &mut stopped => break,
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept() => {
+                let (stream, peer) = accepted.expect("the server accepts a connection");
+                connections.spawn(serve(instance.clone(), stream, peer));
+            }
+        }
+    }
+    // A process that another thread is starting holds a copy of the socket until its `exec`. A shutdown ends the listening for all copies.
+    let _ = duplicate(&listener).and_then(|socket| socket.shutdown(Shutdown::Both));
+    connections.shutdown().await;
+}
+
+async fn serve(instance: Arc<Instance>, stream: TcpStream, peer: SocketAddr) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    // Hyper takes the stream and cannot reset it. This copy decides how the connection ends.
+    let socket = duplicate(&stream).expect("the server has a free file descriptor");
+    let ending = if instance.protocol.is_tcp() {
+        tcp_server::serve(&instance, TcpEnd::new(stream), peer).await?
+    } else {
+        http_server::serve(instance, stream, peer).await
+    };
+    let mut socket = TcpStream::from_std(socket)?;
+    if ending == Ending::Reset {
+        return socket.set_zero_linger();
+    }
+    // Closing a socket with unread bytes would reset the connection.
+    socket.shutdown().await?;
+    TcpEnd::new(socket).drain().await;
+    Ok(())
+}
+
+fn duplicate(socket: &impl AsFd) -> io::Result<std::net::TcpStream> {
+    Ok(socket.as_fd().try_clone_to_owned()?.into())
+}
