@@ -193,8 +193,7 @@ impl Authentication {
                     requirement_type: (*need != TokenNeed::Ignored).then(|| RequirementType::Requires(self.requirement(*need, of))),
                 })
                 .collect(),
-            // A browser sends these without a token.
-            bypass_cors_preflight: true,
+            // `bypass_cors_preflight` stays off: Envoy would forward any OPTIONS request with two headers, and its body, without a token.
             ..JwtAuthentication::default()
         })
     }
