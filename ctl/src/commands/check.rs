@@ -19,6 +19,7 @@ use crate::terminal::{Colour, Paint, print, print_data, width};
 mod credentials;
 mod mesh;
 mod planes;
+mod retries;
 
 /// Names that are listed in one finding.
 const NAMES: usize = 5;
@@ -35,7 +36,7 @@ pub struct Check {
 /// One check: its name, and what it finds. None: there is nothing of the kind here.
 type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
 
-const CHECKS: [Row; 14] = [
+const CHECKS: [Row; 15] = [
     ("nodes", planes::nodes),
     ("leader", planes::leader),
     ("members", planes::members),
@@ -50,10 +51,11 @@ const CHECKS: [Row; 14] = [
     ("connections", mesh::connections),
     ("configuration", mesh::configuration),
     ("versions", mesh::versions),
+    (retries::NAME, retries::old_defaults),
 ];
 
 /// What is asked for, once each. Lists are read whole.
-const PATHS: [&str; 10] = [
+const PATHS: [&str; 11] = [
     "/",
     "/cluster",
     "/zones/_overview",
@@ -61,6 +63,7 @@ const PATHS: [&str; 10] = [
     "/held-removals",
     "/meshidentities",
     "/meshtrusts",
+    "/meshretries",
     "/dataplanes/_overview",
     "/events?type=Warning&reason=ProxyRefused&since=1h",
     "/events?type=Warning&reason=CertificateNotIssued&since=1h",
@@ -74,11 +77,13 @@ struct Facts {
     /// Each node by its address, and why it does not answer.
     nodes: Vec<(String, Option<String>)>,
     context: Context,
+    /// The flags that chose the control plane. A printed command repeats them.
+    access: Access,
     now: Option<OffsetDateTime>,
 }
 
 impl Facts {
-    fn read(context: Context) -> Result<Self> {
+    fn read(context: Context, access: Access) -> Result<Self> {
         let mut client = Client::new(&context)?;
         let nodes: Vec<(String, Option<String>)> = context
             .addresses
@@ -102,6 +107,7 @@ impl Facts {
             answers,
             nodes,
             context,
+            access,
             now: Some(OffsetDateTime::now_utc()),
         })
     }
@@ -120,8 +126,8 @@ impl Facts {
 }
 
 /// All findings, each with the name of its check.
-fn look(context: Context) -> Result<Vec<(&'static str, Finding)>> {
-    let facts = Facts::read(context)?;
+fn look(context: Context, access: Access) -> Result<Vec<(&'static str, Finding)>> {
+    let facts = Facts::read(context, access)?;
     let of_row = |(name, check): &Row| {
         let name = *name;
         check(&facts).into_iter().map(move |finding| (name, finding))
@@ -131,14 +137,14 @@ fn look(context: Context) -> Result<Vec<(&'static str, Finding)>> {
 
 /// What is not as it should be, for the end of an installation.
 pub(crate) fn problems(context: Context) -> Result<String> {
-    let mut found = look(context)?;
+    let mut found = look(context, Access::default())?;
     found.retain(|(_, finding)| finding.verdict != Verdict::Ok);
     Ok(text(&found))
 }
 
 impl Check {
     pub fn run(&self) -> Result<()> {
-        let found = look(self.access.resolve()?)?;
+        let found = look(self.access.resolve()?, self.access.clone())?;
         let has_failed = found.iter().any(|(_, finding)| finding.verdict == Verdict::Failed);
         match self.output {
             Form::Json => {
@@ -161,7 +167,9 @@ impl Check {
 
 fn text(found: &[(&str, Finding)]) -> String {
     let (width, paint) = (width(), Paint::stdout());
-    let lines: String = found.iter().map(|(_, finding)| finding.render(width, paint)).collect();
+    // A line break would cut a command in two.
+    let render = |(name, finding): &(&str, Finding)| finding.render(width.filter(|_| *name != retries::NAME), paint);
+    let lines: String = found.iter().map(render).collect();
     let count = |verdict: Verdict| found.iter().filter(|(_, finding)| finding.verdict == verdict).count();
     let (failed, warnings) = (count(Verdict::Failed), count(Verdict::Warning));
     let result = match (failed, warnings) {

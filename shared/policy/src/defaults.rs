@@ -2,7 +2,29 @@
 //! There is no default MeshTrafficPermission: with an identity, and until someone allows it, nobody may call.
 
 use serde_json::{Value, json};
-use ursa_model::Kind;
+use ursa_model::{Kind, Resource};
+
+/// `http.retryOn` of a new mesh's MeshRetry: Kuma's conditions, for the idempotent methods only (RFC 9110, 9.2.2). Kuma and earlier versions
+/// accept these values too. `ursactl check` prints the same list.
+pub const HTTP_RETRY_ON: [&str; 9] = [
+    "GatewayError",
+    "ConnectFailure",
+    "RefusedStream",
+    "HttpMethodGet",
+    "HttpMethodHead",
+    "HttpMethodOptions",
+    "HttpMethodTrace",
+    "HttpMethodPut",
+    "HttpMethodDelete",
+];
+
+/// The name of a mesh's default MeshRetry, before `-<mesh>`.
+const RETRY_NAME: &str = "mesh-retry-all";
+
+/// Whether `retry_on` is [`HTTP_RETRY_ON`] in the default MeshRetry of a mesh.
+pub(crate) fn is_default_retry_on(policy: &Resource, retry_on: &Value) -> bool {
+    policy.display_name() == format!("{RETRY_NAME}-{}", policy.mesh()) && *retry_on == json!(HTTP_RETRY_ON)
+}
 
 /// Kind, name and spec of the policies to create with the mesh, in a fixed order. `skip` is the Mesh's
 /// `skipCreatingInitialPolicies`: names of kinds, or `*` for all.
@@ -23,8 +45,9 @@ pub fn initial_policies(mesh: &str, skip: &[String]) -> Vec<(Kind, String, Value
         "http": {"requestTimeout": "0s", "streamIdleTimeout": "30m0s"}
     });
     let limits = json!({"connectionLimits": {"maxConnections": 1024, "maxPendingRequests": 1024, "maxRequests": 1024}});
-    let requests = json!({"numRetries": 5, "backOff": {"baseInterval": "25ms", "maxInterval": "250ms"}});
-    let retry = json!({"tcp": {"maxConnectAttempt": 5}, "http": requests, "grpc": requests});
+    // There is no `grpc` section: every value of its `retryOn`, and the default too, repeats calls that the application has received.
+    let http = json!({"numRetries": 5, "backOff": {"baseInterval": "25ms", "maxInterval": "250ms"}, "retryOn": HTTP_RETRY_ON});
+    let retry = json!({"tcp": {"maxConnectAttempt": 5}, "http": http});
 
     let to_mesh = |conf: Value| json!({"targetRef": target, "to": [{"targetRef": target, "default": conf}]});
     let all = [
@@ -35,7 +58,7 @@ pub fn initial_policies(mesh: &str, skip: &[String]) -> Vec<(Kind, String, Value
         ),
         (Kind::MeshTimeout, "mesh-timeout-to-all", to_mesh(outbound_timeout)),
         (Kind::MeshCircuitBreaker, "mesh-circuit-breaker-all", to_mesh(limits)),
-        (Kind::MeshRetry, "mesh-retry-all", to_mesh(retry)),
+        (Kind::MeshRetry, RETRY_NAME, to_mesh(retry)),
     ];
     all.into_iter()
         .filter(|(kind, ..)| !skip.iter().any(|s| s == "*" || s == kind.name()))
@@ -46,6 +69,7 @@ pub fn initial_policies(mesh: &str, skip: &[String]) -> Vec<(Kind, String, Value
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{MESH, matched, policy as one, west};
 
     #[test]
     fn each_is_valid_and_canonical() {
@@ -62,6 +86,22 @@ mod tests {
         );
         for (kind, _, spec) in made {
             assert_eq!((kind.descriptor().canonical)(spec.clone()), Ok(spec));
+        }
+    }
+
+    #[test]
+    fn a_users_retry_conditions_win_over_the_default_whatever_the_name() {
+        let own = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"retryOn": ["5xx"]}}}]});
+        let merged = |name: Option<&str>| {
+            let defaults = initial_policies(MESH, &[]).into_iter();
+            let all = defaults.chain(name.map(|name| (Kind::MeshRetry, name.to_owned(), own.clone())));
+            let got = matched(&all.map(|(kind, name, spec)| one(kind, &name, &[], spec)).collect());
+            let http = &got.outbound[&Kind::MeshRetry].get(&west()).unwrap().conf["http"];
+            (http["retryOn"].clone(), http["numRetries"].clone())
+        };
+        assert_eq!(merged(None), (json!(HTTP_RETRY_ON), json!(5)));
+        for name in ["a", "z"] {
+            assert_eq!(merged(Some(name)), (json!(["5xx"]), json!(5)), "{name}");
         }
     }
 

@@ -20,8 +20,9 @@ use ursa_model::{
 };
 
 use crate::{
+    defaults::is_default_retry_on,
     destinations::Destinations,
-    merge::{merge_confs, merge_rules},
+    merge::{merge_confs, merge_patch, merge_rules},
     order::Rank,
     policy::{Policies, Policy, ToItem},
     text,
@@ -186,6 +187,7 @@ pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Polic
         let merged = match is_routes {
             true if kri.short == Kind::MeshGateway.descriptor().short => Some(gateway_routes(relevant)),
             true => routes(&relevant),
+            false if kind == Kind::MeshRetry => retries(&relevant),
             false => fields(&relevant),
         };
         rules.extend(merged.map(|rule| ((*kri).clone(), rule)));
@@ -201,6 +203,20 @@ fn fields(items: &[&Item<'_>]) -> Option<ResourceRule> {
         of_rules: Vec::new(),
         typed: Typed::default(),
     })
+}
+
+/// Merges items of MeshRetry like [`fields`], but the default `http.retryOn` never replaces a user's. Otherwise a policy for the whole mesh would
+/// lose its conditions if its name sorts after that of the default policy.
+fn retries(items: &[&Item<'_>]) -> Option<ResourceRule> {
+    let mut rule = fields(items)?;
+    let of_user = items.iter().rev().find_map(|i| {
+        let retry_on = i.item.conf.pointer("/http/retryOn")?;
+        (!is_default_retry_on(&i.policy.resource, retry_on)).then_some(retry_on)
+    });
+    if let Some(of_user) = of_user.filter(|own| rule.conf.pointer("/http/retryOn") != Some(*own)) {
+        merge_patch(Arc::make_mut(&mut rule.conf), &json!({"http": {"retryOn": of_user}}));
+    }
+    Some(rule)
 }
 
 /// Items in rising precedence, whose rules are one list keyed by their matches.

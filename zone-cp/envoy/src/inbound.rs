@@ -143,6 +143,7 @@ pub(super) fn made_for(matched: &Matched, section: &str, way: Way) -> policy::In
             deny_by_default: tls.is_some(),
             remember_caller: tls.is_some(),
             grpc_stats: protocol == HttpProtocol::Grpc,
+            marks_undelivered: true,
             filters: policy::inbound_filters(),
             ..HttpManager::new(&name)
         }),

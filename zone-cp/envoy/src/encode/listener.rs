@@ -7,8 +7,8 @@ use envoy_types::{
         envoy::{
             config::{
                 accesslog::v3::{
-                    AccessLog as LogMessage, AccessLogFilter, ExtensionFilter, access_log, access_log_filter::FilterSpecifier,
-                    extension_filter,
+                    AccessLog as LogMessage, AccessLogFilter, ExtensionFilter, ResponseFlagFilter, access_log,
+                    access_log_filter::FilterSpecifier, extension_filter,
                 },
                 core::v3::{
                     BackoffStrategy, Http1ProtocolOptions, Http2ProtocolOptions, HttpProtocolOptions, TrafficDirection, TransportSocket,
@@ -26,7 +26,7 @@ use envoy_types::{
                     listener::tls_inspector::v3::TlsInspector,
                     network::{
                         http_connection_manager::v3::{
-                            HttpConnectionManager, HttpFilter, Rds,
+                            HttpConnectionManager, HttpFilter, LocalReplyConfig, Rds, ResponseMapper,
                             http_connection_manager::{
                                 CodecType, ForwardClientCertDetails, InternalAddressConfig, PathWithEscapedSlashesAction, RouteSpecifier,
                                 SetCurrentClientCertDetails, Tracing as TracingMessage, UpgradeConfig,
@@ -57,10 +57,15 @@ use super::{
     cluster::ALPN,
     common::{address, ads, boolean, duration, mesh_tls, metadata, range, text, uint},
     gateway, rbac,
+    route::header_options,
 };
-use crate::plan::{
-    Listener, Target, TextMatch,
-    listener::{AccessLog, Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy, Tracing},
+use crate::{
+    plan::{
+        Listener, Target, TextMatch,
+        listener::{AccessLog, Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy, Tracing},
+        route::HeaderEdits,
+    },
+    policy::retry::safe::{UNDELIVERED_FLAGS, UNDELIVERED_HEADER},
 };
 
 /// Addresses that Envoy calls internal: Kuma's default without the IPv6 ranges, which an Envoy refuses on a machine without IPv6.
@@ -272,11 +277,33 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
         request_headers_timeout: (!http.request_headers_timeout.is_zero()).then(|| duration(http.request_headers_timeout)),
         access_log: http.logs.iter().map(log).collect(),
         tracing: http.tracing.as_ref().map(tracing),
+        local_reply_config: http.marks_undelivered.then(mark_undelivered),
         ..HttpConnectionManager::default()
     };
     match &http.public {
         Some(public) => gateway::manager(manager, public),
         None => manager,
+    }
+}
+
+/// Adds [`UNDELIVERED_HEADER`] to Envoy's own responses. Envoy does this after the routes have removed headers.
+fn mark_undelivered() -> LocalReplyConfig {
+    let flags = ResponseFlagFilter {
+        flags: UNDELIVERED_FLAGS.map(str::to_owned).into(),
+    };
+    let mapper = ResponseMapper {
+        filter: Some(AccessLogFilter {
+            filter_specifier: Some(FilterSpecifier::ResponseFlagFilter(flags)),
+        }),
+        headers_to_add: header_options(&HeaderEdits {
+            set: vec![(UNDELIVERED_HEADER.into(), "true".into())],
+            ..HeaderEdits::default()
+        }),
+        ..ResponseMapper::default()
+    };
+    LocalReplyConfig {
+        mappers: vec![mapper],
+        body_format: None,
     }
 }
 

@@ -51,7 +51,10 @@ use crate::{
         RouteConfig, Target, TextMatch, gateway,
         route::{Action, Forward, HeaderEdits, PathMatch, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
     },
-    policy::retry::{HostPredicate, RetryPolicy},
+    policy::retry::{
+        HostPredicate, RetryPolicy,
+        safe::{IDEMPOTENT_METHODS, UNDELIVERED_HEADER},
+    },
 };
 
 pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
@@ -60,11 +63,12 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
         // A cluster may arrive a moment later; refusing the routes for that would hold up every other change in them.
         validate_clusters: Some(boolean(false)),
         request_headers_to_remove: config.strip_request_headers.clone(),
+        response_headers_to_remove: vec![UNDELIVERED_HEADER.into()],
         virtual_hosts: match config.hosts.as_slice() {
             [] => vec![VirtualHost {
                 name: name.into(),
                 domains: vec!["*".into()],
-                routes: config.routes.iter().map(route).collect(),
+                routes: config.routes.iter().flat_map(routes).collect(),
                 ..VirtualHost::default()
             }],
             hosts => hosts.iter().map(host).collect(),
@@ -84,12 +88,37 @@ fn host(plan: &gateway::VirtualHost) -> VirtualHost {
     VirtualHost {
         name: plan.domain.clone(),
         domains: vec![plan.domain.clone()],
-        routes: plan.routes.iter().map(route).collect(),
+        routes: plan.routes.iter().flat_map(routes).collect(),
         typed_per_filter_config: filters.chain(plan.guards.iter().map(|name| (name.clone(), on.clone()))).collect(),
         request_headers_to_add: header_options(&plan.request_headers),
         request_headers_to_remove: plan.request_headers.remove.clone(),
         response_headers_to_add: header_options(&plan.response_headers),
         ..VirtualHost::default()
+    }
+}
+
+/// Encodes a route. If its retries depend on the method, it becomes two: for idempotent methods, then for all others.
+fn routes(plan: &Route) -> Vec<RouteMessage> {
+    let mut idempotent = route(plan);
+    let policy = match &plan.action {
+        Action::Forward(forward) => forward.retry.as_ref().filter(|policy| policy.idempotent_only),
+        Action::Redirect(_) | Action::Respond { .. } => None,
+    };
+    let Some(policy) = policy else { return vec![idempotent] };
+    let mut others = idempotent.clone();
+    if let Some(route::Action::Route(action)) = &mut others.action {
+        action.retry_policy = Some(retry(&policy.undelivered_only()));
+    }
+    match plan.matcher.method.as_deref() {
+        Some(method) if IDEMPOTENT_METHODS.contains(&method) => vec![idempotent],
+        Some(_) => vec![others],
+        None => {
+            idempotent.r#match.get_or_insert_default().headers.push(header(&HeaderMatch {
+                kind: HeaderMatchType::RegularExpression,
+                ..method(&IDEMPOTENT_METHODS.join("|"))
+            }));
+            vec![idempotent, others]
+        }
     }
 }
 

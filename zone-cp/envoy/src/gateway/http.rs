@@ -91,6 +91,8 @@ pub(super) fn chain(
     let mut chain = first?;
     if let Handler::Http(http) = &mut chain.handler {
         http.forward_client_cert = false;
+        // A gateway retries, so an earlier attempt may have been delivered.
+        http.marks_undelivered = false;
         http.clear_paths_only = clear_paths_only;
         http.filters.splice(0..0, filters::of_listener());
         // After the log-in, so that strangers start nothing.

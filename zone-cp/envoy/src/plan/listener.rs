@@ -235,6 +235,7 @@ impl HttpManager {
             deny_by_default: false,
             remember_caller: false,
             grpc_stats: false,
+            marks_undelivered: false,
             guards: Vec::new(),
             filters: Vec::new(),
             request_headers_timeout: Duration::ZERO,
@@ -282,6 +283,9 @@ pub struct HttpManager {
     /// does not change the listener.
     pub remember_caller: bool,
     pub grpc_stats: bool,
+    /// Tell the caller's proxy when a request was not sent on, so that it can retry any method.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub marks_undelivered: bool,
     /// Filters of policies that every request passes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub guards: Vec<Extension>,

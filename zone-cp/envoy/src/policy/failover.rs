@@ -4,21 +4,19 @@
 //! Each part is needed. A request is repeated elsewhere, and every second attempt leaves the zones that failed; endpoints that fail are left out at
 //! once, all of a zone if need be; and a machine that went silent is noticed, whose connections never close. By Envoy's own defaults three
 //! requests may be repeated at a time, which is too few just when all of them need it, and one endpoint in ten is left out.
+//! Which requests may be repeated is decided in `retry/safe.rs`.
 //! The panic threshold stays Envoy's: when nothing is left, everything is tried again, so that a single endpoint is back as soon as it works.
 
 use std::time::Duration;
 
 use super::{
     circuit_breaker::{CircuitBreakerConf, Outliers},
-    retry::{BackOff, HostPredicate, RetryPolicy},
+    retry::{BackOff, HostPredicate, RetryPolicy, safe::NUM_RETRIES},
 };
 use crate::plan::{cluster::Pings, listener::TcpProxy};
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_RETRIES: u32 = 1000;
-/// `gateway-error` also repeats requests that were sent already; a MeshRetry with `retryOn` ends that.
-const RETRY_ON: &str = "gateway-error,connect-failure,refused-stream,reset-before-request";
-const NUM_RETRIES: u32 = 5;
 
 /// Between the attempts of a new TCP connection. Envoy chooses a host anew for each and does not remember which ones failed
 /// (`source/common/tcp_proxy/tcp_proxy.cc`): without a pause one connection in five is lost, whose attempts are over before Envoy's workers hear from
@@ -58,17 +56,8 @@ pub(super) fn connect(tcp: &mut TcpProxy) {
     tcp.back_off = Some(CONNECT_BACK_OFF);
 }
 
-/// The retries of a route, with what the policies' ones leave open. `said`: what policies say; `None` if nothing.
-pub(super) fn retry(said: Option<RetryPolicy>) -> RetryPolicy {
-    let mut retry = said.unwrap_or_else(|| RetryPolicy {
-        retry_on: RETRY_ON.into(),
-        num_retries: Some(NUM_RETRIES),
-        back_off: Some(BackOff {
-            base: Duration::from_millis(25),
-            max: Some(Duration::from_millis(250)),
-        }),
-        ..RetryPolicy::default()
-    });
+/// Sends retries to other hosts and zones, unless a policy selects the hosts.
+pub(super) fn retry(mut retry: RetryPolicy) -> RetryPolicy {
     if retry.host_predicates.is_empty() && retry.previous_priorities.is_none() {
         retry.host_predicates = vec![HostPredicate::PreviousHosts];
         retry.previous_priorities = Some(2);
@@ -94,8 +83,8 @@ mod tests {
             previous_priorities: Some(1),
             ..RetryPolicy::default()
         };
-        assert_eq!(retry(Some(own.clone())), own);
-        assert_eq!(retry(None).previous_priorities, Some(2));
+        assert_eq!(retry(own.clone()), own);
+        assert_eq!(retry(RetryPolicy::default()).previous_priorities, Some(2));
         let mut tcp = TcpProxy::to("a");
         tcp.max_connect_attempts = Some(1);
         connect(&mut tcp);

@@ -1,4 +1,5 @@
 //! MeshRetry: how often a request is sent, and a connection tried, again. Source: Kuma, `pkg/plugins/policies/meshretry/plugin/xds`.
+//! The defaults, which never deliver a POST twice, are in `retry/safe.rs`.
 
 use std::time::Duration;
 
@@ -10,10 +11,12 @@ use ursa_model::{
         mesh_retry::{self, Conf, HttpRetryOn, PredicateType, ResetHeader, grpc_retry_on},
     },
 };
-use ursa_policy::{Backend, ResourceRules};
+use ursa_policy::{Backend, ResourceRules, defaults};
 
 use super::{Effect, failover};
 use crate::plan::{listener::Handler, route::Forward};
+
+pub(crate) mod safe;
 
 pub(super) struct Retries;
 
@@ -35,16 +38,18 @@ impl Effect for Retries {
 
     /// Only exactly `http` and `grpc` have retries. A route whose policy has no section for the protocol has the destination's retries, as in
     /// Kuma. One that says `numRetries: 0` has none; Kuma would leave it the destination's.
+    /// If a MeshRetry applies and has no `grpc` section, undelivered gRPC calls are retried: `grpc.retryOn` has no value for that.
     fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
         let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
         let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);
         let of_route = over.and_then(|route| of(rules.get_for_route(route, &destination)));
         let said = of_route.or_else(|| of(rules.get(&destination)));
-        let is_off = matches!(said, Some(None));
-        forward.retry = match said.flatten() {
-            said if to.destination.spans_zones() && !is_off => Some(failover::retry(said)),
-            said => said,
-        };
+        let spans_zones = to.destination.spans_zones();
+        let retry = said.unwrap_or_else(|| match protocol {
+            "grpc" if spans_zones || rules.get(&destination).is_some() => Some(safe::default_policy().undelivered_only()),
+            _ => spans_zones.then(safe::default_policy),
+        });
+        forward.retry = if spans_zones { retry.map(failover::retry) } else { retry };
     }
 }
 
@@ -58,6 +63,8 @@ const BASE_INTERVAL: Duration = Duration::from_millis(25);
 pub struct RetryPolicy {
     /// Envoy's comma-separated conditions.
     pub retry_on: String,
+    /// `retry_on` applies to idempotent methods only. Other requests are retried only if they did not reach the application.
+    pub idempotent_only: bool,
     /// At least 1.
     pub num_retries: Option<u32>,
     /// Zero means none.
@@ -166,8 +173,12 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
         host_selection_max_attempts: conf.host_selection_max_attempts,
         ..RetryPolicy::default()
     };
+    // The list of a new mesh gives way to a user's request headers, which then decide alone. Every other list means what it means in Kuma.
+    let is_default = conf.retry_on.as_ref().is_some_and(|list| *list == defaults::HTTP_RETRY_ON);
+    out.idempotent_only = is_default && out.retriable_request_headers.is_empty();
+    let listed = conf.retry_on.iter().flatten().filter(|_| !is_default);
     let mut conditions = Vec::new();
-    for condition in conf.retry_on.iter().flatten().filter_map(|c| HttpRetryOn::parse(c)) {
+    for condition in listed.filter_map(|c| HttpRetryOn::parse(c)) {
         match condition {
             HttpRetryOn::Condition(name) => conditions.push(name),
             HttpRetryOn::Method(method) => out.retriable_methods.push(method.into()),

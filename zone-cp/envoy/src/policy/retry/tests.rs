@@ -36,6 +36,20 @@ fn defaults() {
 }
 
 #[test]
+fn the_list_of_a_new_mesh_is_the_safe_default() {
+    let back_off = json!({"baseInterval": "25ms", "maxInterval": "250ms"});
+    let conf = |retry_on: &[&str]| json!({"numRetries": 5, "backOff": back_off, "retryOn": retry_on});
+    assert_eq!(http(conf(&defaults::HTTP_RETRY_ON)), safe::default_policy());
+    // In another order it is a user's list, and is read as Kuma reads it: the same conditions and methods, and no other retries.
+    let mut other = defaults::HTTP_RETRY_ON;
+    other.swap(0, 1);
+    let other = http(conf(&other));
+    assert_eq!(other.retry_on, "connect-failure,gateway-error,refused-stream");
+    assert_eq!(other.retriable_methods, safe::IDEMPOTENT_METHODS);
+    assert!(!other.idempotent_only);
+}
+
+#[test]
 fn zero_switches_retries_off() {
     assert_eq!(policy(json!({"http": {"numRetries": 0, "perTryTimeout": "1s"}}), "http"), None);
     assert_eq!(policy(json!({"grpc": {"numRetries": 0}}), "grpc"), None);

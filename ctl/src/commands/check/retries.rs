@@ -1,0 +1,154 @@
+//! Finds meshes that still have the default MeshRetry of earlier versions or of Kuma, which retries requests that are not idempotent.
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::Facts;
+use crate::access::Access;
+use crate::report::{Finding, Verdict};
+use crate::resource::{label, text, written};
+
+pub(super) const NAME: &str = "retries";
+
+/// `http.retryOn` of a new mesh. A test compares it with `shared/policy/src/defaults.rs`.
+const RETRY_ON: [&str; 9] = [
+    "GatewayError",
+    "ConnectFailure",
+    "RefusedStream",
+    "HttpMethodGet",
+    "HttpMethodHead",
+    "HttpMethodOptions",
+    "HttpMethodTrace",
+    "HttpMethodPut",
+    "HttpMethodDelete",
+];
+
+/// One warning for each mesh, with the command that updates its policy.
+pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
+    let finding = |policy: &Value| {
+        let mesh = text(policy, "/mesh");
+        let (name, stored_name) = (format!("mesh-retry-all-{mesh}"), text(policy, "/name"));
+        if stored_name != name && label(policy, "kuma.io/display-name") != name {
+            return None;
+        }
+        let updated = updated(policy)?;
+        let message = format!("MeshRetry {name} of mesh {mesh} can deliver one POST, PATCH or gRPC call to an application several times");
+        // A synced copy has a longer name, and can be changed only where it was made.
+        let advice = match (stored_name == name, label(policy, "kuma.io/zone")) {
+            (true, _) => command(&updated, &facts.access),
+            (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
+            (false, zone) => format!("Run `ursactl check` at zone {zone}: it prints the command that updates the policy"),
+        };
+        Some(Finding::new(Verdict::Warning, message, advice))
+    };
+    facts.items("/meshretries").iter().filter_map(finding).collect()
+}
+
+/// The policy with the conditions of a new mesh, and its other values unchanged. `None`: it needs no update.
+/// A section stays as it is if the user chose its conditions or switched it off.
+fn updated(policy: &Value) -> Option<Value> {
+    let is_old = |section: &Value| {
+        section.is_object() && section["numRetries"] != 0 && section["retryOn"].is_null() && section["retriableRequestHeaders"].is_null()
+    };
+    let before = written(policy, Some(policy));
+    let mut after = before.clone();
+    let items = after.pointer_mut("/spec/to")?.as_array_mut()?;
+    for conf in items.iter_mut().filter_map(|item| item.get_mut("default")?.as_object_mut()) {
+        if let Some(http) = conf.get_mut("http").filter(|http| is_old(http)) {
+            http["retryOn"] = json!(RETRY_ON);
+        }
+        if conf.get("grpc").is_some_and(is_old) {
+            conf.remove("grpc");
+            // An item must not be empty. This is Envoy's default.
+            if conf.is_empty() {
+                conf.insert("tcp".into(), json!({"maxConnectAttempt": 1}));
+            }
+        }
+    }
+    (after != before).then_some(after)
+}
+
+/// A shell command that applies `policy` at the control plane that `access` names.
+fn command(policy: &Value, access: &Access) -> String {
+    let path = |path: Option<&Path>| path.map(|path| path.display().to_string());
+    let flags = [
+        ("--config", path(access.config.as_deref())),
+        ("--context", access.context.clone()),
+        ("--address", access.address.clone()),
+        ("--ca-file", path(access.ca_file.as_deref())),
+        // Standard input carries the policy.
+        ("--token-file", path(access.token_file.as_deref()).filter(|file| file != "-")),
+    ];
+    let flags: String = flags
+        .iter()
+        .filter_map(|(flag, value)| Some(format!(" {flag} {}", quoted(value.as_ref()?))))
+        .collect();
+    format!("printf %s {} | ursactl apply -f -{flags}", quoted(&policy.to_string()))
+}
+
+fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn policy(name: &str, conf: &Value) -> Value {
+        json!({"type": "MeshRetry", "mesh": "shop", "name": name, "labels": {"team": "it's \\ $HOME"},
+            "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}})
+    }
+
+    fn old() -> Value {
+        json!({"tcp": {"maxConnectAttempt": 5}, "http": {"numRetries": 3}, "grpc": {"numRetries": 5}})
+    }
+
+    fn findings(policy: &Value) -> Vec<Finding> {
+        old_defaults(&Facts {
+            answers: [("/meshretries", json!({"items": [policy]}))].into(),
+            access: Access {
+                context: Some("my global".into()),
+                ..Access::default()
+            },
+            ..Facts::default()
+        })
+    }
+
+    #[test]
+    fn the_printed_command_applies_the_new_conditions_and_keeps_other_values() {
+        let [found] = findings(&policy("mesh-retry-all-shop", &old())).try_into().unwrap();
+        assert_eq!(found.verdict, Verdict::Warning);
+        let script = format!("ursactl() {{ printf '%s,' \"$@\"; echo; cat; }}; {}", found.advice);
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        let output = String::from_utf8(output.stdout).unwrap();
+        let (arguments, input) = output.split_once('\n').unwrap();
+        assert_eq!(arguments, "apply,-f,-,--context,my global,");
+        let applied: Value = serde_json::from_str(input).unwrap();
+        let conf = json!({"tcp": {"maxConnectAttempt": 5}, "http": {"numRetries": 3, "retryOn": RETRY_ON}});
+        assert_eq!(applied, policy("mesh-retry-all-shop", &conf));
+        assert_eq!(findings(&applied), []);
+    }
+
+    #[test]
+    fn a_users_choice_gets_no_warning() {
+        assert_eq!(findings(&policy("own", &old())), []);
+        let chosen = json!({"http": {"retryOn": ["5xx"]}, "grpc": {"numRetries": 0}});
+        assert_eq!(findings(&policy("mesh-retry-all-shop", &chosen)), []);
+    }
+
+    #[test]
+    fn a_zone_refers_to_the_global_control_plane() {
+        let mut copy = policy("mesh-retry-all-shop-4266fddczv5d2fvv", &old());
+        copy["labels"] = json!({"kuma.io/display-name": "mesh-retry-all-shop", "kuma.io/origin": "global"});
+        let [found] = findings(&copy).try_into().unwrap();
+        assert!(found.advice.contains("at the global control plane"), "{found:?}");
+    }
+
+    #[test]
+    fn the_conditions_are_those_of_a_new_mesh() {
+        let source: String = include_str!("../../../../shared/policy/src/defaults.rs")
+            .split_whitespace()
+            .collect();
+        assert!(source.contains(&format!("=[\"{}\",];", RETRY_ON.join("\",\""))));
+    }
+}
