@@ -1,7 +1,7 @@
 //! A person at the GUI: a real Chromium that opens the pages through `ursactl gui`, reads them, clicks, and takes pictures.
 //! Source of the driver's calls: <https://www.w3.org/TR/webdriver2/>.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -49,6 +49,12 @@ pub async fn serve(fleet: &Fleet, name: &str, ursactl: &Path, api: SocketAddr, c
     Ok(address)
 }
 
+/// Finds the port in the driver's line `ChromeDriver was started successfully on port 40123.`
+fn driver_port(log: &str) -> Option<u16> {
+    let (_, rest) = log.rsplit_once("started successfully on port ")?;
+    rest.split_once('.')?.0.parse().ok()
+}
+
 /// A tab of a browser. Each method fails if the browser does not do what it says.
 #[derive(Debug)]
 pub struct Tab {
@@ -59,13 +65,14 @@ pub struct Tab {
 impl Tab {
     /// Starts a browser, which ends with the fleet.
     pub async fn open(fleet: &Fleet, driver: &Path) -> anyhow::Result<Self> {
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        fleet.start(
-            Spec::new("driver", driver)
-                .arg(format!("--port={}", address.port()))
-                .ready_at(address, "/status"),
-        )?;
-        fleet.wait_ready("driver", START).await?;
+        // The driver picks a free port and prints it. A port that we picked could be taken before the driver binds it.
+        fleet.start(Spec::new("driver", driver).arg("--port=0"))?;
+        let (port, _) = wait_through("the driver prints its port", START, POLL, async || {
+            let log = std::fs::read_to_string(fleet.log("driver"))?;
+            Ok(driver_port(&log).map_or(Poll::NotYet(log), Poll::Ready))
+        })
+        .await?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let driver = Api::new(Target::Tcp(address)).with_deadline(START);
         // Chromium needs the first for root. Without the others it asks servers of its maker.
         let is_root = std::fs::metadata("/proc/self")?.uid() == 0;

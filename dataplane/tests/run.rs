@@ -1,4 +1,4 @@
-//! The program `dataplane` as a process, with a control plane over real TLS; the last tests with a real Envoy (ENVOY_BIN).
+//! The program `dataplane` as a process, with a control plane over real TLS; the last tests with a real Envoy.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 #[path = "../../shared/proxy/src/testing/mod.rs"]
@@ -13,9 +13,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testing::{App, FakeControlPlane, Program, Reply, TOKEN, envoy_or_skip, free_address, get, static_bootstrap, until};
+use testing::{App, FakeControlPlane, Program, Reply, TOKEN, get, static_bootstrap};
 use ursa_proxy::admin::{Admin, AdminAddress};
 use ursa_runtime::{OnExit, Tasks, serve};
+use ursa_test_kit::{network, wait};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_dataplane");
 /// The feature by which a control plane looks for the redirection in the request.
@@ -36,7 +37,7 @@ impl Site {
         Self {
             dir,
             tasks: Tasks::new(),
-            ready: free_address().await,
+            ready: network::next_address(),
         }
     }
 
@@ -146,7 +147,7 @@ async fn a_refusal_of_the_control_plane_ends_the_program_with_its_words() {
 async fn the_control_plane_is_told_how_traffic_is_redirected() {
     let site = Site::new().await;
     let cp = site.control_plane(Reply::new(422, "no")).await;
-    let dns = free_address().await.port();
+    let dns = network::next_port();
     let more = [
         "--transparent-proxy-config={ipFamilyMode: ipv4, redirect: {inbound: {port: 16006}}}".to_owned(),
         format!("--dns-proxy-port={dns}"),
@@ -182,35 +183,35 @@ async fn resolve(port: u16, name: &str) -> Option<[u8; 4]> {
 
 #[tokio::test]
 async fn names_of_the_mesh_are_resolved_and_kept_for_the_next_start() {
-    let Some(envoy) = envoy_or_skip("names_of_the_mesh_are_resolved_and_kept_for_the_next_start") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let site = Site::new().await;
-    let (app, listen, dns) = (App::start(&site.tasks).await, free_address().await, free_address().await.port());
+    let (app, listen, dns) = (App::start(&site.tasks).await, network::next_address(), network::next_port());
     let cp = site
         .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
         .await;
     let more = ["--transparent-proxy".to_owned(), format!("--dns-proxy-port={dns}")];
     let mut program = site.run_with(&cp, &envoy, &more);
-    until("Envoy serves", async || get(listen, "/").await.is_ok()).await;
+    wait::until("Envoy serves", async || get(listen, "/").await.is_ok()).await;
     let ready = get(site.ready, "/ready").await.unwrap();
     assert!(ready.ends_with("NOT_READY: waiting for the names of the mesh"), "{ready}");
     let backend = "backend.svc.mesh.local";
     assert_eq!(resolve(dns, backend).await, None);
     cp.give_names("1", &[(backend, "241.0.0.1")]);
-    until("ready", async || site.is_ready().await).await;
+    wait::until("ready", async || site.is_ready().await).await;
     assert_eq!(resolve(dns, backend).await, Some([241, 0, 0, 1]));
     cp.give_names("2", &[(backend, "241.0.0.2")]);
-    until("the change", async || resolve(dns, backend).await == Some([241, 0, 0, 2])).await;
+    wait::until("the change", async || resolve(dns, backend).await == Some([241, 0, 0, 2])).await;
     signal(&program, Signal::SIGTERM);
     assert_eq!(program.ended().await.code(), Some(0), "{}", program.output());
     assert_eq!(resolve(dns, backend).await, None, "it has ended");
 
     // The control plane is away.
     let mut nobody = cp;
-    nobody.url = format!("https://{}", free_address().await);
+    nobody.url = format!("https://{}", network::next_address());
     let _program = site.run_with(&nobody, &envoy, &more);
-    until("the names of the last run", async || {
+    wait::until("the names of the last run", async || {
         resolve(dns, backend).await == Some([241, 0, 0, 2])
     })
     .await;
@@ -255,7 +256,7 @@ async fn what_stands_around_a_token_does_not_reach_the_control_plane() {
 /// The control plane refuses the stream of a running Envoy, because its token was revoked for instance. Only Envoy gets the reason.
 #[tokio::test]
 async fn why_a_running_proxy_is_refused_is_told_by_the_program() {
-    let Some(envoy) = envoy_or_skip("why_a_running_proxy_is_refused_is_told_by_the_program") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let site = Site::new().await;
@@ -276,7 +277,7 @@ async fn why_a_running_proxy_is_refused_is_told_by_the_program() {
         serve::http(listener, app, serve::Limits::default(), owner, cancel)
     });
 
-    let listen = free_address().await;
+    let listen = network::next_address();
     let mut bootstrap: Value = serde_json::from_str(&static_bootstrap(&site.socket(), listen, listen)).unwrap();
     let options = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
     let endpoint = json!({"address": {"socket_address": {"address": address.ip(), "port_value": address.port()}}});
@@ -293,7 +294,7 @@ async fn why_a_running_proxy_is_refused_is_told_by_the_program() {
     });
     let cp = site.control_plane(Reply::bootstrap(&bootstrap.to_string())).await;
     let program = site.run(&cp, &envoy);
-    until("the reason", async || {
+    wait::until("the reason", async || {
         let output = program.output();
         output.contains("the control plane refuses this proxy") && output.contains("token abc is revoked")
     })
@@ -302,21 +303,21 @@ async fn why_a_running_proxy_is_refused_is_told_by_the_program() {
 
 #[tokio::test]
 async fn sigterm_drains_and_ends_with_zero() {
-    let Some(envoy) = envoy_or_skip("sigterm_drains_and_ends_with_zero") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let site = Site::new().await;
-    let (app, listen) = (App::start(&site.tasks).await, free_address().await);
+    let (app, listen) = (App::start(&site.tasks).await, network::next_address());
     let cp = site
         .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
         .await;
     let mut program = site.run(&cp, &envoy);
-    until("ready", async || site.is_ready().await).await;
-    until("the program knows", async || program.output().contains("Envoy is ready")).await;
+    wait::until("ready", async || site.is_ready().await).await;
+    wait::until("the program knows", async || program.output().contains("Envoy is ready")).await;
     let slow = tokio::spawn(get(listen, "/slow"));
     app.slow_request_arrived().await;
     signal(&program, Signal::SIGTERM);
-    until("TERMINATING", async || {
+    wait::until("TERMINATING", async || {
         get(site.ready, "/ready").await.is_ok_and(|answer| answer.ends_with("TERMINATING"))
     })
     .await;
@@ -339,20 +340,20 @@ async fn sigterm_drains_and_ends_with_zero() {
 
 #[tokio::test]
 async fn a_second_signal_ends_everything_at_once() {
-    let Some(envoy) = envoy_or_skip("a_second_signal_ends_everything_at_once") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let site = Site::new().await;
-    let (app, listen) = (App::start(&site.tasks).await, free_address().await);
+    let (app, listen) = (App::start(&site.tasks).await, network::next_address());
     let cp = site
         .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, app.address)))
         .await;
     let mut program = site.run(&cp, &envoy);
-    until("ready", async || site.is_ready().await).await;
+    wait::until("ready", async || site.is_ready().await).await;
     let _slow = tokio::spawn(get(listen, "/slow"));
     app.slow_request_arrived().await;
     signal(&program, Signal::SIGINT);
-    until("TERMINATING", async || {
+    wait::until("TERMINATING", async || {
         get(site.ready, "/ready").await.is_ok_and(|answer| answer.ends_with("TERMINATING"))
     })
     .await;
@@ -363,21 +364,21 @@ async fn a_second_signal_ends_everything_at_once() {
 
 #[tokio::test]
 async fn envoy_does_not_outlive_a_killed_program() {
-    let Some(envoy) = envoy_or_skip("envoy_does_not_outlive_a_killed_program") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let site = Site::new().await;
-    let listen = free_address().await;
+    let listen = network::next_address();
     let cp = site
         .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, listen)))
         .await;
     let mut program = site.run(&cp, &envoy);
-    until("ready", async || site.is_ready().await).await;
+    wait::until("ready", async || site.is_ready().await).await;
     let admin = Admin::new(AdminAddress::Unix(site.socket()));
     assert!(admin.ready().await.unwrap().live);
     signal(&program, Signal::SIGKILL);
     assert!(!program.ended().await.success());
-    until("Envoy's end", async || admin.ready().await.is_err()).await;
+    wait::until("Envoy's end", async || admin.ready().await.is_err()).await;
     assert!(get(listen, "/").await.is_err());
 }
 
@@ -385,11 +386,11 @@ async fn envoy_does_not_outlive_a_killed_program() {
 /// program.
 #[tokio::test]
 async fn an_envoy_that_was_left_behind_is_ended_by_the_next_start() {
-    let Some(envoy) = envoy_or_skip("an_envoy_that_was_left_behind_is_ended_by_the_next_start") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let site = Site::new().await;
-    let (app, listen) = (App::start(&site.tasks).await, free_address().await);
+    let (app, listen) = (App::start(&site.tasks).await, network::next_address());
     let bootstrap = static_bootstrap(&site.socket(), listen, app.address);
     std::fs::create_dir(site.path("w")).unwrap();
     let path = site.path("w/bootstrap.yaml");
@@ -399,11 +400,11 @@ async fn an_envoy_that_was_left_behind_is_ended_by_the_next_start() {
         .stderr(std::process::Stdio::null())
         .spawn()
         .unwrap();
-    until("the one before serves", async || get(listen, "/").await.is_ok()).await;
+    wait::until("the one before serves", async || get(listen, "/").await.is_ok()).await;
 
     let cp = site.control_plane(Reply::bootstrap(&bootstrap)).await;
     let program = site.run(&cp, &envoy);
-    until("ready", async || site.is_ready().await).await;
+    wait::until("ready", async || site.is_ready().await).await;
     assert!(left.try_wait().unwrap().is_some(), "it runs on");
     assert!(get(listen, "/").await.unwrap().ends_with("whole"));
     assert!(program.output().contains("an Envoy of an earlier run"), "{}", program.output());
@@ -411,7 +412,7 @@ async fn an_envoy_that_was_left_behind_is_ended_by_the_next_start() {
 
 #[tokio::test]
 async fn a_bootstrap_that_envoy_refuses_ends_the_program_with_its_reason() {
-    let Some(envoy) = envoy_or_skip("a_bootstrap_that_envoy_refuses_ends_the_program_with_its_reason") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let site = Site::new().await;
@@ -431,16 +432,16 @@ async fn a_bootstrap_that_envoy_refuses_ends_the_program_with_its_reason() {
 
 #[tokio::test]
 async fn two_programs_do_not_share_a_folder() {
-    let Some(envoy) = envoy_or_skip("two_programs_do_not_share_a_folder") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let site = Site::new().await;
-    let listen = free_address().await;
+    let listen = network::next_address();
     let cp = site
         .control_plane(Reply::bootstrap(&static_bootstrap(&site.socket(), listen, listen)))
         .await;
     let first = site.run(&cp, &envoy);
-    until("ready", async || site.is_ready().await).await;
+    wait::until("ready", async || site.is_ready().await).await;
     let second_dir = tempfile::tempdir().unwrap();
     let arguments = [
         "run".into(),

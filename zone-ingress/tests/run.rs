@@ -1,4 +1,4 @@
-//! The program `zone-ingress` as a process, with a control plane over real TLS; the last test with a real Envoy (ENVOY_BIN).
+//! The program `zone-ingress` as a process, with a control plane over real TLS; the last test with a real Envoy.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 #[path = "../../shared/proxy/src/testing/mod.rs"]
@@ -7,8 +7,9 @@ mod testing;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use testing::{FakeControlPlane, Program, Reply, envoy_or_skip, free_address, get, static_bootstrap, until};
+use testing::{FakeControlPlane, Program, Reply, get, static_bootstrap};
 use ursa_runtime::Tasks;
+use ursa_test_kit::{network, wait};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_zone-ingress");
 
@@ -22,7 +23,7 @@ async fn wrong_use_is_explained() {
 
 #[tokio::test]
 async fn without_a_token_it_says_how_to_make_one() {
-    let (dir, tasks, ready) = (tempfile::tempdir().unwrap(), Tasks::new(), free_address().await);
+    let (dir, tasks, ready) = (tempfile::tempdir().unwrap(), Tasks::new(), network::next_address());
     let reply = Reply::new(422, "Dataplane Token is required");
     let cp = FakeControlPlane::start(&tasks, &dir.path().join("tls"), [reply]).await;
     let version = "echo 'envoy  version: abc/1.40.0/Clean/RELEASE/BoringSSL'";
@@ -44,14 +45,14 @@ async fn without_a_token_it_says_how_to_make_one() {
 
 #[tokio::test]
 async fn it_runs_and_tells_its_address() {
-    let Some(envoy) = envoy_or_skip("it_runs_and_tells_its_address") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let (dir, tasks, ready, listen) = (
         tempfile::tempdir().unwrap(),
         Tasks::new(),
-        free_address().await,
-        free_address().await,
+        network::next_address(),
+        network::next_address(),
     );
     let work_dir = dir.path().join("w");
     let socket = work_dir.join("kuma-envoy-admin.sock");
@@ -74,7 +75,7 @@ async fn it_runs_and_tells_its_address() {
         format!("--envoy={}", envoy.display()),
     ];
     let mut program = Program::start(BINARY, dir.path(), &arguments, &[("URSA_PROXY__ENVOY__CONCURRENCY", "1")]);
-    until("ready", async || {
+    wait::until("ready", async || {
         get(ready, "/ready").await.is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
     })
     .await;

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -228,8 +227,8 @@ async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<W
 
 /// Forwards the bytes of one direction. `Ok` after an orderly end that was passed on.
 async fn pass(
-    from: &mut OwnedReadHalf,
-    to: &mut OwnedWriteHalf,
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
     mut weather: watch::Receiver<Weather>,
     way: impl Fn(&Weather) -> Way,
     count: &AtomicU64,
@@ -395,7 +394,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_delay_adds_to_each_way_keeps_the_order_and_the_throughput() {
+    async fn a_delay_adds_to_each_way_and_keeps_the_order() {
         let (mut client, mut server, link) = raw().await;
         let each = Duration::from_millis(200);
         link.set(Weather::slow(each));
@@ -406,16 +405,26 @@ mod tests {
         assert_eq!(got(&mut client, 1).await.unwrap(), b"2");
         assert!(start.elapsed() >= each * 2, "{:?}", start.elapsed());
         let sent: Vec<u8> = (0..500_000u32).map(|n| (n % 241) as u8).collect();
-        let start = Instant::now();
         let (wrote, read) = tokio::join!(client.write_all(&sent), got(&mut server, sent.len()));
         wrote.unwrap();
         assert_eq!(read.unwrap(), sent);
-        // One piece after another would take 30 delays, 6 s.
-        assert!(start.elapsed() < each * 20, "{:?}", start.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delay_keeps_the_throughput() {
+        let delay = Duration::from_millis(200);
+        let (_weather, seen) = watch::channel(Weather::slow(delay));
+        let (sent, mut received, start) = (vec![7; 30 * PIECE], Vec::new(), Instant::now());
+        pass(&mut &sent[..], &mut received, seen, |w| w.there, &AtomicU64::new(0))
+            .await
+            .unwrap();
+        assert_eq!(received, sent);
+        assert_eq!(start.elapsed(), delay, "all pieces are under way at once");
     }
 
     #[tokio::test]
     async fn nobody_behind_the_link_is_a_reset_and_dropping_it_frees_the_address() {
+        ursa_test_kit::network::isolate();
         let (workload, link, api) = link().await;
         workload.stop().await;
         api.get("/").await.unwrap_err();

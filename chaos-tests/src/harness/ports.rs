@@ -42,8 +42,8 @@ mod tests {
 
     #[test]
     fn it_names_every_address_in_use_and_keeps_none() {
+        let free = ursa_test_kit::network::next_address();
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let error = require_free([(held.local_addr().unwrap(), "global-cp API"), (free, "nobody")]).unwrap_err();
         let text = error.to_string();
         assert!(text.contains("global-cp API: in use") && !text.contains("nobody"), "{text}");

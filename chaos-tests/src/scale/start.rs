@@ -125,16 +125,16 @@ mod tests {
 
     /// The measurement itself; `docs/benchmarks.md` has the command.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "it measures, and needs ENVOY_BIN and the built zone-cp"]
+    #[ignore = "it measures, and needs Envoy and the built zone-cp"]
     async fn start_of_an_envoy() {
-        let envoy = std::env::var_os("ENVOY_BIN").expect("ENVOY_BIN must name an Envoy; deploy/envoy/install.sh installs one");
+        let envoy = ursa_test_kit::envoy::find().expect("an Envoy");
         // This program is in the folder `deps` of the built programs.
         let here = std::env::current_exe().unwrap();
         let bin = here.ancestors().nth(2).unwrap().to_owned();
         let out = bin.with_file_name("bench");
         let options = Options {
             services: vec![20, 200, 1000],
-            envoy: envoy.into(),
+            envoy,
         };
         assert!(run(&Part::Start(options), &Places { out, bin }).await.unwrap());
     }

@@ -5,9 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
+use ursa_test_kit::network;
 
 #[test]
 fn a_short_run_counts_writes_of_both_ways() {
+    network::isolate();
     let dir = tempfile::tempdir().unwrap();
     let program = Path::new(env!("CARGO_BIN_EXE_bench"));
     let run = Command::new(program)

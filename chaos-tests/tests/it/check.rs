@@ -22,8 +22,8 @@ use ursa_chaos_tests::check::{self, Options};
 use ursa_chaos_tests::client::{Api, REQUEST_ID_HEADER, REVISION_HEADER, Target, Trust};
 use ursa_chaos_tests::harness::{POLL, Poll, wait_through, wait_until};
 use ursa_chaos_tests::oracles::{self, replicas};
+use ursa_test_kit::{network, patience};
 
-const SOON: Duration = Duration::from_secs(60);
 const API: u16 = 5682;
 /// Long enough for every judge to see something; the lies come all the time.
 const SHORT: Duration = Duration::from_secs(4);
@@ -35,8 +35,8 @@ struct Installation {
 }
 
 impl Installation {
-    /// `tag` tells those of one process apart.
-    async fn start(tag: u8) -> Self {
+    async fn start() -> Self {
+        network::isolate();
         let dir = tempfile::tempdir().unwrap();
         let programs = Path::new(env!("CARGO_BIN_EXE_chaos")).parent().unwrap();
         let places = Places {
@@ -44,8 +44,7 @@ impl Installation {
             etcd: None,
             strace: None,
             data: dir.path().to_owned(),
-            // Those below are the demo's and the benchmark's, those above other tests'.
-            network: 41 + tag + 3 * u8::try_from(std::process::id() % 7).unwrap(),
+            network: 41,
         };
         let cluster = Cluster::start(System::Ursa, &places, "nodes", false).await.unwrap();
         Self { cluster, dir }
@@ -87,7 +86,7 @@ impl Installation {
     /// Everything that is stored.
     async fn stored(&self) -> BTreeMap<String, Value> {
         let api = self.api(0);
-        let copy = wait_through("a copy of what is stored", SOON, POLL, async || {
+        let copy = wait_through("a copy of what is stored", patience::deadline(), POLL, async || {
             Ok(match replicas::copy(&api).await? {
                 Some(copy) => Poll::Ready(copy),
                 None => Poll::NotYet("somebody writes".into()),
@@ -121,7 +120,7 @@ impl Installation {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_behind() {
-    let it = Installation::start(0).await;
+    let it = Installation::start().await;
     let before = it.stored().await;
     let never = std::future::pending::<()>;
     let passed = check::run(&it.all(SHORT), never()).await.unwrap();
@@ -141,11 +140,11 @@ async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_b
                 || seen.status.to_string(),
             ))
         };
-        wait_until("writes are made", SOON, POLL, working).await.unwrap();
+        wait_until("writes are made", patience::deadline(), POLL, working).await.unwrap();
         let leader = it.cluster.leader().await.unwrap();
         let fleet = &it.cluster.fleet;
         fleet.signal(&leader.name, nix::sys::signal::Signal::SIGKILL).unwrap();
-        fleet.wait_gone(&leader.name, SOON).await.unwrap();
+        fleet.wait_gone(&leader.name, patience::deadline()).await.unwrap();
         let others = |id: u64| it.cluster.members.iter().position(|m| m.id != id).unwrap();
         let other = it.api(others(leader.id));
         let led = async || -> anyhow::Result<Poll<()>> {
@@ -154,7 +153,7 @@ async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_b
                 seen.to_string()
             }))
         };
-        wait_until("another one leads", SOON, POLL, led).await.unwrap();
+        wait_until("another one leads", patience::deadline(), POLL, led).await.unwrap();
         fleet.restart(&leader.name).unwrap();
     };
     let (passed, ()) = tokio::join!(check::run(&options, never()), dies);
@@ -324,7 +323,7 @@ async fn pass(State(liar): State<Arc<Liar>>, method: Method, uri: Uri, headers: 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_lies_is_caught_by_the_judge_whose_business_it_is() {
-    let it = Installation::start(1).await;
+    let it = Installation::start().await;
     let (before, mut servers) = (it.stored().await, JoinSet::new());
     let (liar, address) = Liar::start(it.api(2), &mut servers).await;
     // The leader must be heard without lies: of two who say that they lead, one does.

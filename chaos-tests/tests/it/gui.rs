@@ -1,10 +1,9 @@
 //! The GUI in a real browser, through `ursactl gui`: what is there is shown, a resource is added, and a change of somebody else is seen without a reload.
 //! Needs the built programs, Chromium and its driver.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
@@ -14,8 +13,7 @@ use ursa_chaos_tests::client::{Api, Target, Trust};
 use ursa_chaos_tests::demo::topology::port;
 use ursa_chaos_tests::harness::{Fleet, Spec};
 use ursa_chaos_tests::scale::{federation::Federation, sidecar::Reports, sidecars::Sidecars, topology::Size};
-
-const START: Duration = Duration::from_secs(60);
+use ursa_test_kit::{network, patience};
 
 /// Text that would be a picture, and rename the page, if it were taken for markup.
 const MARKUP: &str = "<img src=x onerror=document.title='markup'>";
@@ -33,23 +31,15 @@ const PAGES: [(&str, &str); 9] = [
     ("apply", "Apply"),
 ];
 
-/// The folder of the built programs, and the browser's driver.
-fn programs() -> Option<(PathBuf, PathBuf)> {
-    let bin = std::env::current_exe().ok()?.parent()?.parent()?.to_owned();
-    let is_built = ["global-cp", "zone-cp", "ursactl"]
-        .iter()
-        .all(|program| bin.join(program).is_file());
-    let found = browser::driver().filter(|_| is_built).map(|driver| (bin, driver));
-    if found.is_none() {
-        let missing = "the test of the GUI needs `make build`, and chromium with chromedriver (Debian: chromium-driver)";
-        assert!(std::env::var_os("CI").is_none(), "{missing}");
-        eprintln!("SKIPPED: {missing}");
-    }
-    found
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().port()
+/// Isolates the test, and returns the folder of the built programs and the browser's driver.
+fn programs() -> Option<(&'static Path, PathBuf)> {
+    network::isolate();
+    let bin = crate::programs(&["global-cp", "zone-cp", "ursactl"])?;
+    let Some(driver) = browser::driver() else {
+        ursa_test_kit::skip(browser::MISSING);
+        return None;
+    };
+    Some((bin, driver))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,7 +47,7 @@ async fn a_browser_shows_and_changes_the_mesh() {
     let Some((bin, driver)) = programs() else { return };
     let dir = tempfile::tempdir().unwrap();
     let fleet = Fleet::new(dir.path()).unwrap();
-    if let Err(error) = scenario(&fleet, dir.path(), &bin, driver).await {
+    if let Err(error) = scenario(&fleet, dir.path(), bin, driver).await {
         panic!("{error:?}\nlogs are kept in {}", dir.keep().join("logs").display());
     }
 }
@@ -71,13 +61,9 @@ struct Plane {
     address: String,
 }
 
-fn local(port: u16) -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, port).into()
-}
-
 /// Starts `program` with these settings besides its own, and `ursactl gui` for it.
 async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value) -> anyhow::Result<Plane> {
-    let [api, diagnostics] = [(); 2].map(|()| local(free_port()));
+    let [api, diagnostics] = [(); 2].map(|()| network::next_address());
     let (home, config) = (dir.join(program), dir.join(format!("{program}.yaml")));
     let mut content = json!({"data_dir": home, "api": {"address": api}, "diagnostics": {"address": diagnostics}});
     content
@@ -87,7 +73,7 @@ async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value
     std::fs::write(&config, content.to_string())?;
     let run = Spec::new(program, bin.join(program)).arg("run").opt("--config", config.display());
     fleet.start(run.ready_at(diagnostics, "/ready"))?;
-    fleet.wait_ready(program, START).await?;
+    fleet.wait_ready(program, patience::deadline()).await?;
 
     let (ca, token) = (home.join("tls/ca.crt"), home.join("admin-user-token"));
     let address = browser::serve(fleet, &format!("gui-of-{program}"), &bin.join("ursactl"), api, &ca, &token).await?;
@@ -105,7 +91,7 @@ async fn apply(tab: &Tab, resource: &Value, wanted: &str) -> anyhow::Result<()> 
 }
 
 async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> anyhow::Result<()> {
-    let port = || json!({"address": local(free_port())});
+    let port = || json!({"address": network::next_address()});
     let global = start(fleet, dir, bin, "global-cp", json!({"kds": port()})).await?;
     let zone = json!({"zone": "east", "dp_server": port(), "monitoring": port()});
     let zone = start(fleet, dir, bin, "zone-cp", zone).await?;
@@ -194,7 +180,7 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
 async fn three_hundred_services_in_five_zones_are_readable() {
     let Some((bin, driver)) = programs() else { return };
     let dir = tempfile::tempdir().unwrap();
-    if let Err(error) = Box::pin(large_mesh(dir.path(), &bin, &driver)).await {
+    if let Err(error) = Box::pin(large_mesh(dir.path(), bin, &driver)).await {
         panic!("{error:?}\nlogs are kept in {}", dir.keep().display());
     }
 }
@@ -207,7 +193,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
         callers: 0,
         by_name: false,
     };
-    let mut federation = Federation::start(bin, dir, crate::address(1)).await?;
+    let mut federation = Federation::start(bin, dir, crate::address()).await?;
     federation.global.make_mesh().await?;
     let reports = Arc::new(Reports::default());
     let mut zones = Vec::new();

@@ -4,12 +4,10 @@
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
 
 use serde_json::{Value, json};
-use ursa_chaos_tests::harness::{POLL, Poll, wait_until};
+use ursa_test_kit::wait;
 
-const LIMIT: Duration = Duration::from_secs(60);
 /// The user of the sidecars. It needs no name.
 const SIDECAR: &str = "5678";
 /// From the range for tests (RFC 2544).
@@ -110,13 +108,11 @@ fn done(command: &mut Command) -> String {
 /// Whether this machine can do it. Says why not, and fails under CI.
 fn may_run() -> Option<PathBuf> {
     let is_root = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata("/proc/self").unwrap()) == 0;
-    let envoy = std::env::var_os("ENVOY_BIN").map(PathBuf::from).filter(|path| path.is_file());
-    if !is_root || envoy.is_none() {
-        assert!(std::env::var_os("CI").is_none(), "under CI this needs root and ENVOY_BIN");
-        eprintln!("SKIPPED: it needs root and ENVOY_BIN");
+    if !is_root {
+        ursa_test_kit::skip("it needs root");
         return None;
     }
-    envoy
+    ursa_test_kit::envoy::find()
 }
 
 #[tokio::test]
@@ -146,7 +142,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
     let mut command = zone.command(program("zone-cp"));
     command.args(["run", "--config"]).arg(at("zone.yaml"));
     zone.start(command, &at("zone.log"));
-    until("the zone is ready", || {
+    wait::until("the zone is ready", async || {
         zone.get(&format!("http://{CONTROL_PLANE}:5680/ready")).0 == 200
     })
     .await;
@@ -186,7 +182,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
         machine
     });
     for machine in &machines {
-        until("the sidecar is ready", || machine.get("http://127.0.0.1:9902/ready").0 == 200).await;
+        wait::until("the sidecar is ready", async || machine.get("http://127.0.0.1:9902/ready").0 == 200).await;
         let redirect = |arguments: &[&str]| done(machine.command(program("dataplane")).arg("transparent-proxy").args(arguments));
         redirect(&["install", "--inbound-ports", "80", "--kuma-dp-user", SIDECAR]);
         redirect(&["dns", "on"]);
@@ -232,31 +228,25 @@ async fn what_gets_out(web: &Machine, zone: &Machine, data: &Path) {
     assert!(tls("other.test"));
 
     set(json!({"passthroughMode": "None"}));
-    until("nothing gets out", || plain(&address).0 == 0).await;
+    wait::until("nothing gets out", async || plain(&address).0 == 0).await;
     assert!(!tls("other.test"));
     assert_eq!(web.get("http://api.svc.mesh.local/").0, 200, "the mesh is not outside");
 
     set(json!({"appendMatch": [
         {"type": "Domain", "value": "outside.test", "port": 5680, "protocol": "http"},
         {"type": "Domain", "value": "*.test", "port": 5682, "protocol": "tls"}]}));
-    until("one host gets requests", || plain("outside.test").0 == 200).await;
+    wait::until("one host gets requests", async || plain("outside.test").0 == 200).await;
     let (status, body) = plain("other.test");
     assert!(status == 503 && body.contains("MeshPassthrough"), "{status} {body}");
     assert!(tls("other.test") && !tls(&address), "a name is asked for");
     assert_eq!(web.get("http://api.svc.mesh.local/").0, 200);
 
     set(json!({"appendMatch": [{"type": "CIDR", "value": "198.18.0.0/30", "port": 5680}]}));
-    until("a network gets connections", || plain("other.test").0 == 200).await;
+    wait::until("a network gets connections", async || plain("other.test").0 == 200).await;
     assert!(!tls("other.test"), "at this port alone");
 
     set(json!({"passthroughMode": "All"}));
-    until("everything gets out", || tls(&address)).await;
-}
-
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    wait_until(what, LIMIT, POLL, async || Ok(Poll::when(holds(), (), String::new)))
-        .await
-        .unwrap();
+    wait::until("everything gets out", async || tls(&address)).await;
 }
 
 /// A dataplane token from the zone's API.

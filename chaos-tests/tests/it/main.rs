@@ -15,7 +15,13 @@ mod scenarios;
 mod traffic;
 mod zone_nodes;
 
-/// The first of ten addresses for test number `test`. Test runs at the same time do not meet.
-fn address(test: u8) -> std::net::Ipv4Addr {
-    [127, u8::try_from(192 + std::process::id() % 60).unwrap(), 221, 10 * test].into()
+/// Isolates the test, and returns the first of the ten loopback addresses of its mesh.
+fn address() -> std::net::Ipv4Addr {
+    ursa_test_kit::network::isolate();
+    [127, 192, 221, 10].into()
+}
+
+/// Returns the folder of the built programs. Skips the test if one of `names` is not there.
+fn programs(names: &[&str]) -> Option<&'static std::path::Path> {
+    ursa_test_kit::programs::beside(env!("CARGO_BIN_EXE_chaos"), names)
 }

@@ -1,10 +1,10 @@
 //! Who is told to stop fails no call: sidecars one after the other, zone ingresses one after the other. Real processes, real Envoys,
 //! traffic at 200 requests/s per pair, open loop. Nothing hides a failure: neither the client nor the mesh retries (the mesh is made
-//! without its initial policies, so there is no MeshRetry). Needs `ENVOY_BIN` and the built programs.
+//! without its initial policies, so there is no MeshRetry). Needs Envoy and the built programs.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use ursa_chaos_tests::echo::Said;
 use ursa_chaos_tests::harness::{Fleet, POLL, Poll, Spec, wait_through};
 use ursa_chaos_tests::traffic::RequestTemplate;
 use ursa_chaos_tests::traffic::load::{Judge, Load, Outcome, Plan};
+use ursa_test_kit::{network, patience};
 
 const MESH: &str = "default";
 const START: Duration = Duration::from_secs(120);
-const SOON: Duration = Duration::from_secs(60);
 /// Longest orderly end: the drain time below, and the end of Envoy.
 const GRACE: Duration = Duration::from_secs(80);
 const RATE: u32 = 200;
@@ -72,8 +72,6 @@ struct World {
     dir: PathBuf,
     bin: PathBuf,
     envoy: PathBuf,
-    /// Second octet of every address: tests at the same time do not meet.
-    net: u8,
 }
 
 fn zone_name(zone: u8) -> &'static str {
@@ -82,7 +80,7 @@ fn zone_name(zone: u8) -> &'static str {
 
 impl World {
     fn ip(&self, zone: u8, host: u8) -> Ipv4Addr {
-        Ipv4Addr::new(127, self.net, zone, host)
+        Ipv4Addr::new(127, 64, zone, host)
     }
 
     fn at(&self, zone: u8, host: u8, port: u16) -> SocketAddr {
@@ -113,7 +111,7 @@ impl World {
         let file = self.write(&format!("{name}.yaml"), &config.to_string())?;
         let spec = self.spec(name, program).opt("--config", file.display());
         self.fleet.start(spec.ready_at((address, DIAGNOSTICS).into(), "/ready"))?;
-        self.fleet.wait_ready(name, START).await?;
+        self.fleet.wait_ready(name, patience::scaled(START)).await?;
         self.api(name, (address, API).into())
     }
 
@@ -160,12 +158,17 @@ impl World {
         if is_ingress {
             body["tags"] = json!({"kuma.io/listener-zoneingress": ["enabled"]});
         }
-        let (token, _) = wait_through("a token: the zone's key comes from the global", SOON, POLL, async || {
-            Ok(match token(api, "/tokens/dataplane", body.clone()).await {
-                Ok(token) => Poll::Ready(token),
-                Err(error) => Poll::NotYet(format!("{error:#}")),
-            })
-        })
+        let (token, _) = wait_through(
+            "a token: the zone's key comes from the global",
+            patience::deadline(),
+            POLL,
+            async || {
+                Ok(match token(api, "/tokens/dataplane", body.clone()).await {
+                    Ok(token) => Poll::Ready(token),
+                    Err(error) => Poll::NotYet(format!("{error:#}")),
+                })
+            },
+        )
         .await?;
         let token = self.write(&format!("{}.token", proxy.process), &token)?;
         let ip = self.ip(proxy.zone, proxy.host);
@@ -198,12 +201,12 @@ impl World {
                 .opt("--zone", zone_name(proxy.zone))
                 .ready_at(application, "/");
             self.fleet.start(echo)?;
-            self.fleet.wait_ready(&app, START).await?;
+            self.fleet.wait_ready(&app, patience::scaled(START)).await?;
             let file = self.write(&format!("{}.yaml", proxy.process), &dataplane(proxy, ip).to_string())?;
             spec = spec.opt("--dataplane-file", file.display());
         }
         self.fleet.start(spec)?;
-        self.fleet.wait_ready(proxy.process, START).await?;
+        self.fleet.wait_ready(proxy.process, patience::scaled(START)).await?;
         Ok(())
     }
 
@@ -214,7 +217,7 @@ impl World {
     /// Waits until a call over this outbound is answered by this instance.
     async fn answers(&self, port: u16, instance: &str) -> anyhow::Result<()> {
         let api = Api::new(Target::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port))).with_mode(Mode::NewConnection);
-        wait_through(&format!("an answer of {instance}"), SOON, POLL, async || {
+        wait_through(&format!("an answer of {instance}"), patience::deadline(), POLL, async || {
             let said = match api.get("/").await {
                 Ok(answer) => answer.json::<Said>().map(|said| said.instance).unwrap_or_else(|_| answer.text()),
                 Err(error) => error.to_string(),
@@ -228,10 +231,15 @@ impl World {
     /// Waits until the zone in the east has so many addresses of ingresses in the west.
     async fn addresses(&self, wanted: u64) -> anyhow::Result<()> {
         let east = self.api("east", self.at(EAST, 1, API))?;
-        wait_through(&format!("{wanted} addresses of ingresses"), SOON, POLL, async || {
-            let all = east.get_json("/meshes/default/meshzoneaddresses").await?;
-            Ok(Poll::when(all["total"] == wanted, (), || all.to_string()))
-        })
+        wait_through(
+            &format!("{wanted} addresses of ingresses"),
+            patience::deadline(),
+            POLL,
+            async || {
+                let all = east.get_json("/meshes/default/meshzoneaddresses").await?;
+                Ok(Poll::when(all["total"] == wanted, (), || all.to_string()))
+            },
+        )
         .await?;
         Ok(())
     }
@@ -261,7 +269,7 @@ impl World {
         anyhow::ensure!(ending.clean, "{}: {} after {:?}", ending.name, ending.how, ending.took);
         println!("{} ended after {:?}", proxy.process, ending.took);
         self.fleet.restart(proxy.process)?;
-        self.fleet.wait_ready(proxy.process, START).await?;
+        self.fleet.wait_ready(proxy.process, patience::scaled(START)).await?;
         Ok(())
     }
 }
@@ -314,47 +322,20 @@ async fn all_right(traffic: [Load; 2]) -> Outcome {
     all
 }
 
-/// The folder of the built programs: that of this test.
-fn programs() -> Option<PathBuf> {
-    let bin = std::env::current_exe().ok()?.parent()?.parent()?.to_owned();
-    let missing: Vec<_> = ["global-cp", "zone-cp", "dataplane", "zone-ingress", "echo-workload"]
-        .into_iter()
-        .filter(|p| !bin.join(p).is_file())
-        .collect();
-    if missing.is_empty() {
-        return Some(bin);
-    }
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "{missing:?} are not built: `make build` makes them"
-    );
-    eprintln!("SKIPPED: {missing:?} are not built; `make build` makes them");
-    None
-}
-
-fn envoy() -> Option<PathBuf> {
-    let path = std::env::var_os("ENVOY_BIN").map(PathBuf::from).filter(|p| p.is_file());
-    if path.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "ENVOY_BIN must name an Envoy: deploy/envoy/install.sh installs one"
-        );
-        eprintln!("SKIPPED: ENVOY_BIN names no Envoy; deploy/envoy/install.sh installs one");
-    }
-    path.and_then(|p| Path::new(&p).canonicalize().ok())
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_told_to_stop_fails_no_call() {
-    let (Some(bin), Some(envoy)) = (programs(), envoy()) else { return };
+    network::isolate();
+    let bin = crate::programs(&["global-cp", "zone-cp", "dataplane", "zone-ingress", "echo-workload"]);
+    let (Some(bin), Some(envoy)) = (bin, ursa_test_kit::envoy::find()) else {
+        return;
+    };
     // Short: Envoy's admin sockets lie in it.
     let dir = tempfile::Builder::new().prefix("ursa-stop-").tempdir_in("/tmp").unwrap();
     let world = World {
         fleet: Fleet::new(dir.path()).unwrap(),
         dir: dir.path().to_owned(),
-        bin,
+        bin: bin.to_owned(),
         envoy,
-        net: u8::try_from(64 + std::process::id() % 128).unwrap(),
     };
     let result = scenario(&world).await;
     if result.is_err() || std::thread::panicking() {
@@ -385,7 +366,7 @@ async fn scenario(world: &World) -> anyhow::Result<()> {
         println!("{} ended after {:?}", ingress.process, ending.took);
         world.addresses(1).await?;
         world.fleet.restart(ingress.process)?;
-        world.fleet.wait_ready(ingress.process, START).await?;
+        world.fleet.wait_ready(ingress.process, patience::scaled(START)).await?;
         world.addresses(2).await?;
     }
     all_right(traffic).await;

@@ -5,18 +5,18 @@
 //! Their keys and tokens were made for this alone.
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::Value;
 use ursa_chaos_tests::client::{Api, Target, Trust};
 use ursa_chaos_tests::harness::{Fleet, Spec};
+use ursa_test_kit::{network, patience};
 
-const START: Duration = Duration::from_secs(60);
 /// Kinds that are derived from what is connected at the moment.
 const OBSERVED: [&str; 2] = ["ZoneInsight", "DataplaneInsight"];
 
 /// Starts `<name>-cp` on its old folder, which the archive holds beside a configuration of the same name.
 async fn opens(name: &str, config: &str) {
+    network::isolate();
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
     let dir = tempfile::tempdir().unwrap();
     let unpacked = Command::new("tar")
@@ -39,7 +39,7 @@ async fn opens(name: &str, config: &str) {
         .opt("--config", config_file.display())
         .ready_at(address("diagnostics"), "/ready");
     fleet.start(spec).unwrap();
-    fleet.wait_ready(name, START).await.unwrap();
+    fleet.wait_ready(name, patience::deadline()).await.unwrap();
 
     let folder = dir.path().join(config);
     let trust = Trust::from_ca_file(&folder.join("tls/ca.crt")).unwrap();
@@ -69,7 +69,7 @@ async fn opens(name: &str, config: &str) {
     assert!(found.len() >= 50, "only {} resources", found.len());
     let newest = api.get("/_history?size=1").await.unwrap();
     assert!(newest.revision() >= expected["revision"].as_u64(), "{newest:?}");
-    fleet.terminate(name, START).await.unwrap();
+    fleet.terminate(name, patience::deadline()).await.unwrap();
 }
 
 /// Notes what of `wanted` is not in `found`, or is something else there. More fields than then are fine.

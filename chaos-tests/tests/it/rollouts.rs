@@ -1,6 +1,6 @@
-//! Plans and rollouts with real control planes and Envoys in three zones. Needs the built programs and `ENVOY_BIN`.
+//! Plans and rollouts with real control planes and Envoys in three zones. Needs the built programs and Envoy.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -9,20 +9,19 @@ use ursa_chaos_tests::client::Api;
 use ursa_chaos_tests::harness::{Poll, wait_through};
 use ursa_chaos_tests::rollout::{ROLLOUTS, settled};
 use ursa_chaos_tests::scale::rollouts::{mesh::Mesh, policies};
+use ursa_test_kit::{network, patience};
 
 const SOON: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_reaches_its_waves_and_a_bad_one_is_taken_back() {
-    let Some(envoy) = std::env::var_os("ENVOY_BIN").map(PathBuf::from) else {
-        assert!(std::env::var_os("CI").is_none(), "ENVOY_BIN must name an Envoy");
-        return eprintln!("SKIPPED: ENVOY_BIN names no Envoy; make test sets it");
-    };
+    network::isolate();
+    let Some(envoy) = ursa_test_kit::envoy::find() else { return };
     let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let scenario = async {
-        let mesh = Box::pin(Mesh::start(bin, dir.path(), &envoy, crate::address(3), 1)).await?;
+        let mesh = Box::pin(Mesh::start(bin, dir.path(), &envoy, crate::address(), 1)).await?;
         waves(&mesh).await?;
         taken_back(&mesh).await
     };
@@ -47,7 +46,7 @@ async fn zones_have(mesh: &Mesh, wanted: [&str; 3]) -> anyhow::Result<()> {
         }
         Ok(Poll::when(found == wanted, (), || format!("{found:?}")))
     };
-    wait_through(&format!("the zones have {wanted:?}"), SOON, LOOK, look)
+    wait_through(&format!("the zones have {wanted:?}"), patience::scaled(SOON), LOOK, look)
         .await
         .map(drop)
 }
@@ -88,7 +87,7 @@ async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
 }
 
 async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
-    let (api, _loads) = (mesh.global(), mesh.load(SOON));
+    let (api, _loads) = (mesh.global(), mesh.load(patience::scaled(SOON)));
     // A denial and a refusal of Envoy: one gate of the calls, and one of the proxies.
     for (number, reason) in [
         (2, "in west were refused"),
@@ -97,7 +96,7 @@ async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
         mesh.is_well(0).await?;
         let request = json!({"name": "r", "waves": "west", "bake": "59s", "ignore": ["slow"], "put": [policies::bad(number, 0).1]});
         api.post(ROLLOUTS, &request).await?.success()?;
-        let status = settled(api, "r", SOON).await?;
+        let status = settled(api, "r", patience::scaled(SOON)).await?;
         ensure!(
             status["phase"] == "TakenBack" && status["message"].to_string().contains(reason),
             "{status}"
@@ -107,7 +106,7 @@ async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
     // A busy machine must not decide this one.
     let request = json!({"name": "r", "waves": "rest", "bake": "5s", "minCalls": 1, "ignore": ["slow", "volume"], "put": [version("new")]});
     api.post(ROLLOUTS, &request).await?.success()?;
-    let status = settled(api, "r", SOON).await?;
+    let status = settled(api, "r", patience::scaled(SOON)).await?;
     ensure!(status["phase"] == "Succeeded", "{status}");
     zones_have(mesh, ["new", "new", "new"]).await
 }

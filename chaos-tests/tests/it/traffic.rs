@@ -1,7 +1,7 @@
 //! The calls of a real sidecar at real control planes: in their history, after a restart, and at a collector of OpenTelemetry.
-//! Needs the built programs and `ENVOY_BIN`.
+//! Needs the built programs and Envoy.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -19,16 +19,15 @@ use ursa_chaos_tests::harness::{Poll, wait_through};
 use ursa_chaos_tests::scale::federation::Federation;
 use ursa_chaos_tests::scale::process::put;
 use ursa_chaos_tests::scale::traffic::{caller::Caller, counted};
+use ursa_test_kit::{network, patience};
 
 const SOON: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_outlive_a_restart_and_reach_a_collector() {
-    let Some(envoy) = std::env::var_os("ENVOY_BIN").map(PathBuf::from) else {
-        assert!(std::env::var_os("CI").is_none(), "ENVOY_BIN must name an Envoy");
-        return eprintln!("SKIPPED: ENVOY_BIN names no Envoy; make test sets it");
-    };
+    network::isolate();
+    let Some(envoy) = ursa_test_kit::envoy::find() else { return };
     let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();
     let dir = tempfile::tempdir().unwrap();
     if let Err(error) = Box::pin(scenario(dir.path(), bin, &envoy)).await {
@@ -69,13 +68,13 @@ fn exported(request: &ExportMetricsServiceRequest) -> Option<u64> {
 
 async fn has(api: &Api, calls: u64) -> anyhow::Result<()> {
     let look = async || counted(api).await.map(|found| Poll::when(found == calls, (), || found.to_string()));
-    wait_through(&format!("{calls} calls are counted"), SOON, LOOK, look)
+    wait_through(&format!("{calls} calls are counted"), patience::scaled(SOON), LOOK, look)
         .await
         .map(drop)
 }
 
 async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
-    let ip = crate::address(2);
+    let ip = crate::address();
     let (sender, mut received) = watch::channel(None);
     let take = async move |headers: HeaderMap, body: Bytes| {
         if headers["authorization"] == "Bearer secret" {
@@ -111,7 +110,7 @@ async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
     call(0, 7).await?;
     call(1, 1200).await?;
     has(global, 1207).await?;
-    tokio::time::timeout(SOON, received.wait_for(|calls| *calls == Some(1200))).await??;
+    tokio::time::timeout(patience::scaled(SOON), received.wait_for(|calls| *calls == Some(1200))).await??;
 
     // Calls before, during and after the restart count once each.
     zone_cp.stop().await?;

@@ -11,6 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use ursa_chaos_tests::client::{Api, Mode, Target, Trust};
 use ursa_chaos_tests::harness::{Fleet, POLL, Poll, Spec, wait_through};
+use ursa_test_kit::{network, patience};
 
 const START: Duration = Duration::from_secs(120);
 const API: u16 = 5682;
@@ -18,9 +19,8 @@ const DIAGNOSTICS: u16 = 5680;
 const CLUSTER: u16 = 5683;
 const NODES: [u8; 3] = [1, 2, 3];
 
-/// Test runs at the same time do not meet, nor do other tests of this one.
 fn ip(node: u8) -> Ipv4Addr {
-    Ipv4Addr::new(127, u8::try_from(192 + std::process::id() % 60).unwrap(), 0, node)
+    Ipv4Addr::new(127, 192, 0, node)
 }
 
 fn name(node: u8) -> String {
@@ -55,7 +55,7 @@ fn spec(dir: &Path, zone_cp: &Path, node: u8) -> Spec {
 
 /// The node that leads, once all of `nodes` say the same.
 async fn active(nodes: &[u8]) -> u8 {
-    let (active, _) = wait_through("the nodes agree on the active one", START, POLL, async || {
+    let (active, _) = wait_through("the nodes agree on the active one", patience::scaled(START), POLL, async || {
         let mut leaders = Vec::new();
         for node in nodes {
             let seen = Api::new(Target::Tcp((ip(*node), DIAGNOSTICS).into())).with_mode(Mode::NewConnection);
@@ -82,22 +82,29 @@ async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
     let api = Api::new(Target::Tls((ip(node), API).into(), trust))
         .with_token_file(&token.unwrap())
         .unwrap();
-    let api = api.with_mode(Mode::NewConnection).with_deadline(Duration::from_secs(10));
-    let (meshes, _) = wait_through(&format!("mesh {mesh} is written at node {node}"), START, POLL, async || {
-        let wanted = json!({"type": "Mesh", "name": mesh});
-        // While nobody is active the connection is closed.
-        let written = api
-            .put(&format!("/meshes/{mesh}"), &wanted)
-            .await
-            .and_then(ursa_chaos_tests::client::Answer::success);
-        if let Err(error) = written {
-            return Ok(Poll::NotYet(error.to_string()));
-        }
-        Ok(match api.get_json("/meshes").await {
-            Ok(meshes) => Poll::Ready(meshes),
-            Err(error) => Poll::NotYet(error.to_string()),
-        })
-    })
+    let api = api
+        .with_mode(Mode::NewConnection)
+        .with_deadline(patience::scaled(Duration::from_secs(10)));
+    let (meshes, _) = wait_through(
+        &format!("mesh {mesh} is written at node {node}"),
+        patience::scaled(START),
+        POLL,
+        async || {
+            let wanted = json!({"type": "Mesh", "name": mesh});
+            // While nobody is active the connection is closed.
+            let written = api
+                .put(&format!("/meshes/{mesh}"), &wanted)
+                .await
+                .and_then(ursa_chaos_tests::client::Answer::success);
+            if let Err(error) = written {
+                return Ok(Poll::NotYet(error.to_string()));
+            }
+            Ok(match api.get_json("/meshes").await {
+                Ok(meshes) => Poll::Ready(meshes),
+                Err(error) => Poll::NotYet(error.to_string()),
+            })
+        },
+    )
     .await
     .unwrap();
     let items = meshes["items"].as_array().cloned().unwrap_or_default();
@@ -109,6 +116,7 @@ async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_node_takes_over_with_all_data() {
+    network::isolate();
     let bin = Path::new(env!("CARGO_BIN_EXE_chaos")).parent().unwrap();
     let (zone_cp, global_cp) = (bin.join("zone-cp"), bin.join("global-cp"));
     assert!(zone_cp.exists() && global_cp.exists(), "build the programs first: make build");
@@ -129,7 +137,7 @@ async fn another_node_takes_over_with_all_data() {
         fleet.start(spec(dir, &zone_cp, node)).unwrap();
     }
     for node in NODES {
-        fleet.wait_ready(&name(node), START).await.unwrap();
+        fleet.wait_ready(&name(node), patience::scaled(START)).await.unwrap();
     }
     let first = active(&NODES).await;
     let others: Vec<u8> = NODES.into_iter().filter(|node| *node != first).collect();
@@ -140,7 +148,7 @@ async fn another_node_takes_over_with_all_data() {
     );
 
     fleet.signal(&name(first), Signal::SIGKILL).unwrap();
-    fleet.wait_gone(&name(first), START).await.unwrap();
+    fleet.wait_gone(&name(first), patience::scaled(START)).await.unwrap();
     assert_ne!(active(&others).await, first);
     for (node, mesh) in others.iter().zip(["three", "two"]) {
         assert!(write(dir, *node, mesh).await.contains(&"one".to_owned()));
@@ -148,7 +156,7 @@ async fn another_node_takes_over_with_all_data() {
 
     // It comes back, and stands by.
     fleet.restart(&name(first)).unwrap();
-    fleet.wait_ready(&name(first), START).await.unwrap();
+    fleet.wait_ready(&name(first), patience::scaled(START)).await.unwrap();
     assert_ne!(active(&NODES).await, first);
     assert_eq!(write(dir, first, "four").await, ["default", "four", "one", "three", "two"]);
 }

@@ -6,12 +6,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use ursa_proxy::bootstrap::NameRecord;
 use ursa_runtime::Tasks;
-use ursa_runtime::lease::within;
+use ursa_test_kit::{network, wait};
 
 use super::server::Answered;
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
 const BACKEND: &str = "backend.svc.mesh.local.";
 
 /// A nameserver that gives one answer to everything, with the query's id before it.
@@ -23,12 +22,11 @@ struct Nameserver {
 impl Nameserver {
     /// `port` 0: any. It is free for UDP and TCP.
     async fn start(tasks: &Tasks, ip: &str, port: u16, answer: &'static [u8]) -> Self {
-        let (udp, tcp) = loop {
-            let udp = UdpSocket::bind((ip, port)).await.unwrap();
-            if let Ok(tcp) = TcpListener::bind(udp.local_addr().unwrap()).await {
-                break (udp, tcp);
-            }
-        };
+        let port = if port == 0 { network::next_port() } else { port };
+        let (udp, tcp) = (
+            UdpSocket::bind((ip, port)).await.unwrap(),
+            TcpListener::bind((ip, port)).await.unwrap(),
+        );
         let (address, queries) = (udp.local_addr().unwrap(), Arc::new(Mutex::new(Vec::new())));
         let reply = {
             let queries = queries.clone();
@@ -74,12 +72,7 @@ impl Site {
         let path = dir.path().join("resolv.conf");
         let text: String = nameservers.iter().map(|ip| format!("nameserver {ip}\n")).collect();
         std::fs::write(&path, text).unwrap();
-        let mut sockets = loop {
-            // The port may be taken for TCP.
-            if let Ok(sockets) = Sockets::bind(0, false).await {
-                break sockets;
-            }
-        };
+        let mut sockets = Sockets::bind(network::next_port(), false).await.unwrap();
         let address = sockets.addresses[0];
         let publisher = Publisher::new(Metrics::default());
         let port = if port == 0 { address.port() } else { port };
@@ -116,7 +109,7 @@ impl Site {
     async fn exchange(&self, query: &[u8]) -> Vec<u8> {
         self.client.send(query).await.unwrap();
         let mut answer = vec![0; 4096];
-        let length = within(PATIENCE, self.client.recv(&mut answer)).await.expect("an answer").unwrap();
+        let length = wait::within("an answer", self.client.recv(&mut answer)).await.unwrap();
         answer.truncate(length);
         answer
     }
@@ -204,7 +197,7 @@ async fn a_query_of_ours_that_comes_back_is_not_passed_on_again() {
     assert_eq!(site.counted(Answered::BY_NOBODY), 1);
     let mut client = TcpStream::connect(site.address).await.unwrap();
     write(&mut client, &query("example.com.")).await;
-    let answer = within(PATIENCE, read(&mut client)).await.unwrap().unwrap();
+    let answer = wait::within("an answer", read(&mut client)).await.unwrap();
     assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, ResponseCode::ServFail);
     assert_eq!(site.counted(Answered::BY_NOBODY), 2);
 }
@@ -221,10 +214,10 @@ async fn one_tcp_connection_gets_whole_answers_from_the_table_and_from_a_nameser
     let asked = query("example.com.");
     for _ in 0..2 {
         write(&mut client, &query(BACKEND)).await;
-        let answer = within(PATIENCE, read(&mut client)).await.unwrap().unwrap();
+        let answer = wait::within("an answer", read(&mut client)).await.unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().answers.len(), 60);
         write(&mut client, &asked).await;
-        let answer = within(PATIENCE, read(&mut client)).await.unwrap().unwrap();
+        let answer = wait::within("an answer", read(&mut client)).await.unwrap();
         assert_eq!(answer, [&asked[..2], OPAQUE].concat());
     }
     assert_eq!(*nameserver.queries.lock(), [asked.clone(), asked]);
@@ -237,7 +230,7 @@ async fn a_connection_without_a_nameserver_is_told_to_try_again() {
     let site = Site::start(&["127.0.0.2"], elsewhere.address.port()).await;
     let mut client = TcpStream::connect(site.address).await.unwrap();
     write(&mut client, &query("example.com.")).await;
-    let answer = within(PATIENCE, read(&mut client)).await.unwrap().unwrap();
+    let answer = wait::within("an answer", read(&mut client)).await.unwrap();
     assert_eq!(Message::from_vec(&answer).unwrap().metadata.response_code, ResponseCode::ServFail);
 }
 

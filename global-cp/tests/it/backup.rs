@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
-use crate::nodes::{Cluster, data, foreign_token, init, run, wait, zone::Zone};
+use crate::nodes::{Cluster, data, foreign_token, init, run, zone::Zone};
 use serde_json::json;
+use ursa_test_kit::wait;
 
 struct Ran {
     code: i32,
@@ -72,14 +73,14 @@ async fn zone(cluster: &Cluster) -> Zone {
 
 /// Resources that the zone has and the new control plane lacks stay until the operator decides; all other resources are synced.
 async fn held_in(zone: &Zone, cluster: &Cluster, lost: &str, before: ursa_state::GlobalRevision) {
-    wait("the zone holds what the new one lacks", async || zone.held() == [lost]).await;
+    wait::until("the zone holds what the new one lacks", async || zone.held() == [lost]).await;
     assert!(zone.has(lost));
-    wait("new writes reach the zone", async || zone.has("new")).await;
+    wait::until("new writes reach the zone", async || zone.has("new")).await;
     assert!(
         zone.has(lost) && zone.store.view().global() == Some(before),
         "its revision stands still"
     );
-    wait("what the zone made is sent up again", async || {
+    wait::until("what the zone made is sent up again", async || {
         let items = cluster
             .call(1, "GET", "/meshtimeouts", None)
             .await
@@ -90,9 +91,9 @@ async fn held_in(zone: &Zone, cluster: &Cluster, lost: &str, before: ursa_state:
     zone.deletions.keep(ursa_sync::deletions::GLOBAL, true);
     assert!(zone.has(lost));
     zone.deletions.confirm(ursa_sync::deletions::GLOBAL, None).unwrap();
-    wait("the confirmed one goes", async || !zone.has(lost)).await;
+    wait::until("the confirmed one goes", async || !zone.has(lost)).await;
     mesh(cluster, 1, "newer").await;
-    wait("the zone follows the new history", async || {
+    wait::until("the zone follows the new history", async || {
         let now = zone.store.view().global();
         zone.has("newer") && now.is_some_and(|now| now.history != before.history && now.revision > before.revision)
     })
@@ -108,7 +109,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
     cluster.ready(1).await;
     mesh(&cluster, 1, "before").await;
     let zone = zone(&cluster).await;
-    wait("the zone has the mesh", async || zone.has("before")).await;
+    wait::until("the zone has the mesh", async || zone.has("before")).await;
 
     let path = |name: &str| cluster.path(name);
     let (config, key, other, file) = (path("node1.yaml"), path("key"), path("other"), path("b.age"));
@@ -245,8 +246,8 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
 
     // The zone is newer than the backup, in both directions of the sync.
     zone.make("own").await;
-    wait("the zone has the later mesh", async || zone.has("after")).await;
-    wait("the zone knows where it is", async || zone.store.view().global().is_some()).await;
+    wait::until("the zone has the later mesh", async || zone.has("after")).await;
+    wait::until("the zone knows where it is", async || zone.store.view().global().is_some()).await;
 
     // The original control plane, under the old name.
     let before = cluster.status(1).await;
@@ -266,7 +267,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
         (&before["history"], Some("restore"))
     );
     assert!(now["revision"].as_u64().unwrap() > 1_000_000_000, "{now}");
-    wait("the token is written", async || data(&cluster, 1, "admin-user-token").exists()).await;
+    wait::until("the token is written", async || data(&cluster, 1, "admin-user-token").exists()).await;
     assert_eq!(cluster.token(1), token, "tokens stay valid");
     assert!(has(&cluster, 1, "before").await && !has(&cluster, 1, "after").await);
     mesh(&cluster, 1, "new").await;
@@ -285,7 +286,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     mesh(&cluster, 1, "kept").await;
     let zone = zone(&cluster).await;
     zone.make("own").await;
-    wait("the zone has the mesh", async || zone.has("kept")).await;
+    wait::until("the zone has the mesh", async || zone.has("kept")).await;
     let config = cluster.path("node1.yaml");
     let recover = ["recover", "--config", &config];
     refused(&recover, "is in use by process");
@@ -323,13 +324,13 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     std::fs::write(&stale, text.split("cluster:").next().unwrap()).unwrap();
     refused(&["recover", "--config", &stale], "cannot be found out");
     // What the others commit without this node is what will be lost.
-    wait("the others go on", async || {
+    wait::until("the others go on", async || {
         let document = json!({"type": "Mesh", "name": "lost"});
         matches!(cluster.call(2, "PUT", "/meshes/lost", Some(&document)).await, Some((200 | 201, _)))
     })
     .await;
     let before = cluster.status(2).await;
-    wait("the zone has what will be lost", async || zone.has("lost")).await;
+    wait::until("the zone has what will be lost", async || zone.has("lost")).await;
     cluster.kill(2);
     cluster.kill(3);
     let known = zone.store.view().global().unwrap();
@@ -372,7 +373,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
 
     // A former member cannot join with its old folder, and changes nothing; with an empty folder it can.
     cluster.start(2);
-    wait("node 2 is told that it is of another history", async || {
+    wait::until("node 2 is told that it is of another history", async || {
         let status = cluster.status(2).await.to_string();
         status.contains("belongs to history") || cluster.log(2).contains("belongs to history")
     })
@@ -394,7 +395,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     cluster.start(2);
     cluster.start(3);
     cluster.ready(2).await;
-    wait("node 2 has everything", async || {
+    wait::until("node 2 has everything", async || {
         has(&cluster, 2, "new").await && has(&cluster, 2, "kept").await
     })
     .await;

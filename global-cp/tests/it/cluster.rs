@@ -1,7 +1,7 @@
 //! Three processes form one control plane: any node answers for all, the loss of one stops nothing, and the observed state of zones is
 //! known to every node.
 
-use crate::nodes::{Cluster, data, init, run, wait};
+use crate::nodes::{Cluster, data, init, run};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -10,6 +10,7 @@ use ursa_proto::{
     discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Node},
     kds::kds_sync_service_client::KdsSyncServiceClient,
 };
+use ursa_test_kit::wait;
 
 /// A zone's stream; dropping it ends the stream.
 struct ZoneStream {
@@ -62,7 +63,7 @@ async fn put_mesh(cluster: &Cluster, n: u8, name: &str) {
 
 async fn leader(cluster: &Cluster, n: u8) -> u8 {
     let mut leader = None;
-    wait("there is a leader", async || {
+    wait::until("there is a leader", async || {
         leader = cluster.status(n).await.get("leader").and_then(Value::as_u64);
         leader.is_some()
     })
@@ -96,7 +97,7 @@ async fn three_processes_are_one_control_plane() {
         assert_eq!(over_rest["members"].as_array().unwrap().len(), 3);
         assert_eq!(over_rest["history"], cluster.status(1).await["history"]);
     }
-    wait("all hear all", async || {
+    wait::until("all hear all", async || {
         let members = cluster.status(1).await["members"].as_array().cloned().unwrap_or_default();
         members.len() == 3 && members.iter().all(|m| m["healthy"] == json!(true))
     })
@@ -107,7 +108,7 @@ async fn three_processes_are_one_control_plane() {
     let others: Vec<u8> = (1..=3).filter(|n| *n != home).collect();
     let stream = connect_zone(&cluster, home, "east").await;
     for n in 1..=3 {
-        wait("the zone is online everywhere", async || is_online(&cluster, n, "east").await).await;
+        wait::until("the zone is online everywhere", async || is_online(&cluster, n, "east").await).await;
     }
 
     // The zone's node dies: writes continue, and the zone is shown as offline with the time when it was last seen; it does not vanish.
@@ -115,7 +116,7 @@ async fn three_processes_are_one_control_plane() {
     drop(stream);
     put_mesh(&cluster, others[0], "meanwhile").await;
     for n in &others {
-        wait("the zone is shown offline", async || {
+        wait::until("the zone is shown offline", async || {
             let ends = ends(&cluster, *n, "east").await;
             !ends.is_empty() && ends.iter().all(Option::is_some)
         })
@@ -126,14 +127,14 @@ async fn three_processes_are_one_control_plane() {
     // The zone connects to another node, and is online again on all nodes.
     let mut again = connect_zone(&cluster, others[0], "east").await;
     for n in &others {
-        wait("the zone is online again", async || is_online(&cluster, *n, "east").await).await;
+        wait::until("the zone is online again", async || is_online(&cluster, *n, "east").await).await;
     }
 
     // The dead node restarts and learns both.
     cluster.start(home);
     cluster.ready(home).await;
     assert_eq!(cluster.get(home, "/meshes/meanwhile").await["name"], json!("meanwhile"));
-    wait("it knows of the zone", async || is_online(&cluster, home, "east").await).await;
+    wait::until("it knows of the zone", async || is_online(&cluster, home, "east").await).await;
 
     // The zone's node is stopped in order: the zone is told to connect elsewhere, and the node exits with 0.
     assert_eq!(cluster.stop(others[0]).await, 0);
@@ -154,8 +155,8 @@ async fn three_processes_are_one_control_plane() {
     // Without a majority a node is not ready, but healthy, and reports the reason.
     cluster.kill(others[1]);
     // First, because a slow election before may have left the node unready for the same reason.
-    wait("no majority", async || cluster.status(home).await["quorum"] == json!(false)).await;
-    wait(
+    wait::until("no majority", async || cluster.status(home).await["quorum"] == json!(false)).await;
+    wait::until(
         "no majority, not ready",
         async || matches!(cluster.get_plain(home, "/ready").await, Some((503, text)) if text.contains("quorum")),
     )
@@ -173,7 +174,7 @@ async fn three_processes_are_one_control_plane() {
         cluster.ready(n).await;
         assert_eq!(cluster.get(n, "/meshes/after").await["name"], json!("after"));
         // Loaded from its own checkpoint, or received from another node.
-        wait("what was seen is shown", async || {
+        wait::until("what was seen is shown", async || {
             let ends = ends(&cluster, n, "east").await;
             !ends.is_empty() && ends.iter().all(Option::is_some)
         })
@@ -217,7 +218,7 @@ async fn who_does_not_belong_is_kept_out_and_the_others_go_on() {
     std::fs::rename(&mine, &theirs).unwrap();
     std::fs::rename(&out, &mine).unwrap();
     cluster.start(3);
-    wait("it says why it is alone", async || {
+    wait::until("it says why it is alone", async || {
         let members = cluster.status(3).await["members"].as_array().cloned().unwrap_or_default();
         members.iter().any(|m| m.get("problem").is_some_and(Value::is_string))
     })

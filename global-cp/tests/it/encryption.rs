@@ -4,7 +4,7 @@
 use std::{os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
 use crate::{
-    nodes::{Cluster, data, init, run, wait},
+    nodes::{Cluster, data, init, run},
     scanner::{Scanner, files},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -13,6 +13,7 @@ use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_runtime::tasks::Tasks;
 use ursa_state::{Changeset, Op, RequestId};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
+use ursa_test_kit::wait;
 
 fn copy(from: &Path, to: &Path) {
     for path in files(from).unwrap() {
@@ -84,7 +85,7 @@ async fn snapshots(dir: &Path) {
             .unwrap();
         let applied = store.status().applied;
         store.snapshot().await.unwrap();
-        wait("there is a snapshot", async || store.status().snapshot >= applied).await;
+        wait::until("there is a snapshot", async || store.status().snapshot >= applied).await;
     }
     store.shutdown().await.unwrap();
 }
@@ -207,7 +208,7 @@ async fn what_was_in_the_clear_is_encrypted_and_the_key_can_be_kept_elsewhere() 
     configure(&cluster, 1, &format!("{{ key_file: {first} }}"));
     cluster.start(1);
     cluster.ready(1).await;
-    wait("all of it is encrypted", async || {
+    wait::until("all of it is encrypted", async || {
         cluster.get(1, "/encryption").await["settled"] == Value::Bool(true)
     })
     .await;

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 use ursa_state::events::Reason;
+use ursa_test_kit::wait;
 
-use crate::nodes::{Cluster, init, wait, zone::Zone};
+use crate::nodes::{Cluster, init, zone::Zone};
 
 /// Reasons and messages of the events that match, newest first.
 async fn told(cluster: &Cluster, n: u8, query: &str) -> Vec<(String, String)> {
@@ -34,7 +35,7 @@ async fn a_global_tells_what_happened_also_after_a_restart() {
     let (status, _) = cluster.call(1, "DELETE", path, None).await.unwrap();
     assert_eq!(status, 200);
     let subject = "subject=MeshTimeout/t";
-    wait("both are told", async || {
+    wait::until("both are told", async || {
         reasons(&cluster, 1, subject).await == ["ResourceRemoved", "ResourceCreated"]
     })
     .await;
@@ -46,7 +47,7 @@ async fn a_global_tells_what_happened_also_after_a_restart() {
 
     let address = format!("{}:5685", cluster.ip(1));
     let zone = Zone::connect(&cluster.dir.path().join("east"), vec![address], cluster.ca_pem()).await;
-    wait("the zone is online", async || {
+    wait::until("the zone is online", async || {
         reasons(&cluster, 1, "zone=east&reason=ZoneOnline").await.len() == 1
     })
     .await;
@@ -57,7 +58,7 @@ async fn a_global_tells_what_happened_also_after_a_restart() {
     assert_eq!(cluster.stop(1).await, 0);
     cluster.start(1);
     cluster.ready(1).await;
-    wait("it was started", async || {
+    wait::until("it was started", async || {
         reasons(&cluster, 1, "subject=Node/1&reason=NodeStarted").await.len() == 1
     })
     .await;

@@ -5,10 +5,11 @@ use std::{
     time::Duration,
 };
 
-use crate::nodes::{Cluster, init, wait};
+use crate::nodes::{Cluster, init};
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use ursa_test_kit::wait;
 
 /// Requests must be held at least this long before an error: reads are held for 5 s, writes for 10 s.
 const HELD: Duration = Duration::from_secs(4);
@@ -45,7 +46,7 @@ async fn no_client_of_another_node_hears_of_the_loss_of_the_leader() {
     }
     for signal in ["KILL", "STOP", "KILL"] {
         let mut leader = 0;
-        wait("all know the leader", async || {
+        wait::until("all know the leader", async || {
             let mut known = Vec::new();
             for n in 1..=3 {
                 known.push(cluster.status(n).await.get("leader").and_then(Value::as_u64));
@@ -63,7 +64,7 @@ async fn no_client_of_another_node_hears_of_the_loss_of_the_leader() {
         }));
         let kill = async {
             cluster.signal(leader, signal);
-            wait("another one leads", async || {
+            wait::until("another one leads", async || {
                 let mut next = true;
                 for n in &survivors {
                     let seen = cluster.status(*n).await.get("leader").and_then(Value::as_u64);
@@ -83,7 +84,7 @@ async fn no_client_of_another_node_hears_of_the_loss_of_the_leader() {
             assert_ne!(cluster.ended(leader).await, 0);
             cluster.start(leader);
             // From its first answer on, the restarted node returns no early error.
-            wait("the node that comes back answers", async || {
+            wait::until("the node that comes back answers", async || {
                 let asked = Instant::now();
                 match cluster.call(leader, "GET", "/meshes/default", None).await {
                     None => false,

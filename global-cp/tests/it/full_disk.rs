@@ -4,8 +4,9 @@
 
 use std::path::PathBuf;
 
-use crate::nodes::{Cluster, init, wait};
+use crate::nodes::{Cluster, init};
 use serde_json::json;
+use ursa_test_kit::wait;
 
 /// Size of the file system in MiB: the log reserves 16 for itself.
 const SIZE: u32 = 64;
@@ -43,7 +44,7 @@ async fn a_full_file_system_costs_nothing_but_writes_until_there_is_room() {
     let error = std::fs::write(&ballast, vec![1; (SIZE as usize) << 20]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
     let (mut accepted, mut refused) = (vec!["before".to_owned()], None);
-    wait("a write is refused", async || {
+    wait::until("a write is refused", async || {
         let name = format!("s{}", accepted.len());
         match put(&cluster, &name).await {
             Some((201, _)) => accepted.push(name),
@@ -59,7 +60,7 @@ async fn a_full_file_system_costs_nothing_but_writes_until_there_is_room() {
     assert!(cluster.get_plain(1, "/healthy").await.is_some_and(|(status, _)| status == 200));
 
     std::fs::remove_file(&ballast).unwrap();
-    wait("writes go on by themselves", async || {
+    wait::until("writes go on by themselves", async || {
         matches!(put(&cluster, "after").await, Some((200 | 201, _)))
     })
     .await;

@@ -1,8 +1,9 @@
 //! History with three processes: every node shows the same history, a roll-back applies to all nodes and survives a kill, and a compaction
 //! by the leader applies to all nodes.
 
-use crate::nodes::{Cluster, init, wait};
+use crate::nodes::{Cluster, init};
 use serde_json::{Value, json};
+use ursa_test_kit::wait;
 
 const P: &str = "/meshes/default/meshtrafficpermissions/p";
 
@@ -79,7 +80,7 @@ async fn three_processes_have_one_past() {
     for round in 0..200u32 {
         put(&cluster, u8::try_from(round % 3).unwrap() + 1, &format!("round-{round}")).await;
     }
-    wait("the oldest revisions are gone everywhere", async || {
+    wait::until("the oldest revisions are gone everywhere", async || {
         let (a, b, c) = (oldest(&cluster, 1).await, oldest(&cluster, 2).await, oldest(&cluster, 3).await);
         let kept = cluster.get(1, &format!("/_history?size=1000&from={a}")).await;
         let kept = kept["items"].as_array().map_or(0, Vec::len);

@@ -1,8 +1,9 @@
 //! Changes the members of a running cluster with the operator's commands: a dead node is replaced, a token lets one node join once, a
 //! change that would lose the majority is refused, a removed node cannot return; and one node grows into three.
 
-use crate::nodes::{Cluster, foreign_token, init, run, wait};
+use crate::nodes::{Cluster, foreign_token, init, run};
 use serde_json::{Value, json};
+use ursa_test_kit::wait;
 
 /// Runs a command as an operator on node `n` does: whether it succeeds, stdout, stderr.
 fn member(cluster: &Cluster, n: u8, args: &[&str]) -> (bool, String, String) {
@@ -46,7 +47,7 @@ async fn put_mesh(cluster: &Cluster, n: u8, name: &str) {
 }
 
 async fn members_are(cluster: &Cluster, n: u8, ids: &[u64]) {
-    wait("these are the members", async || {
+    wait::until("these are the members", async || {
         let members = cluster.status(n).await["members"].as_array().cloned().unwrap_or_default();
         let mut seen: Vec<u64> = members.iter().filter_map(|m| m["id"].as_u64()).collect();
         seen.sort_unstable();
@@ -98,7 +99,7 @@ async fn a_dead_node_is_replaced_and_stays_out() {
     cluster.start(4);
     cluster.ready(4).await;
     members_are(&cluster, 1, &[1, 2, 3, 4]).await;
-    wait("it is shown as what it is", async || {
+    wait::until("it is shown as what it is", async || {
         done(&cluster, 1, &["list"]).contains("4 127.") && done(&cluster, 1, &["list"]).contains("learner")
     })
     .await;
@@ -129,7 +130,7 @@ async fn a_dead_node_is_replaced_and_stays_out() {
     cluster.start(2);
     cluster.ready(2).await;
     assert_eq!(done(&cluster, 2, &["transfer", "--to", "4"]), "Node 4 leads.");
-    wait("all know who leads", async || cluster.status(2).await["leader"] == json!(4)).await;
+    wait::until("all know who leads", async || cluster.status(2).await["leader"] == json!(4)).await;
     done(&cluster, 2, &["remove", "1"]);
     assert_eq!(cluster.ended(1).await, 1);
     for n in [2, 4] {
@@ -164,7 +165,7 @@ async fn one_node_grows_into_three_and_the_empty_ones_wait_for_it() {
         edit(&cluster, n, |text| text.replace("cluster:\n", "cluster:\n  first_start: wait\n"));
         cluster.start(n);
     }
-    wait("the empty ones have met", async || {
+    wait::until("the empty ones have met", async || {
         let members = cluster.status(2).await;
         cluster.log(2).contains("store is open") && cluster.log(3).contains("store is open") && members["admitted"] == json!(false)
     })
@@ -177,7 +178,7 @@ async fn one_node_grows_into_three_and_the_empty_ones_wait_for_it() {
         assert_eq!(cluster.status(n).await["history"], history, "nothing was founded beside it");
         assert_eq!(cluster.get(n, "/meshes/mine").await["name"], json!("mine"));
     }
-    wait("three have a vote", async || {
+    wait::until("three have a vote", async || {
         let members = cluster.status(1).await["members"].as_array().cloned().unwrap_or_default();
         let role = |m: &Value| m["role"].as_str().unwrap_or_default().to_owned();
         members
@@ -207,7 +208,7 @@ async fn a_node_gets_an_id_and_is_ready_once_it_has_a_vote() {
     assert!(ok && told.contains("lets node 2 join"), "{told}");
     std::fs::write(&token_file, token).unwrap();
     cluster.start(2);
-    wait("it lacks nothing but a vote", async || {
+    wait::until("it lacks nothing but a vote", async || {
         cluster.status(2).await["notReady"] == json!(["vote"])
     })
     .await;

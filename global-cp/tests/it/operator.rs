@@ -1,7 +1,7 @@
 //! Situations that operators meet: stopping a node that cannot start yet, periods that do not fit together, pending deletions.
 
 use crate::{
-    nodes::{Cluster, foreign_token, init, run, wait},
+    nodes::{Cluster, foreign_token, init, run},
     openmetrics,
 };
 use serde_json::{Value, json};
@@ -13,13 +13,14 @@ use ursa_proto::{
     discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource},
     kds::kds_sync_service_client::KdsSyncServiceClient,
 };
+use ursa_test_kit::wait;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_waits_for_the_others_ends_in_order_when_told_to() {
     init();
     let mut cluster = Cluster::prepare(3);
     cluster.start(1);
-    wait("it waits for the others", async || {
+    wait::until("it waits for the others", async || {
         let listens = cluster.log(1).contains("store is open");
         listens && matches!(cluster.get_plain(1, "/ready").await, Some((503, _)))
     })
@@ -120,7 +121,7 @@ async fn every_node_shows_all_and_says_what_is_configured_otherwise() {
     }
     for n in 1..=3 {
         let mut lacks = Vec::new();
-        wait("every member's own word is here, and the same as metrics", async || {
+        wait::until("every member's own word is here, and the same as metrics", async || {
             let seen = cluster.status(n).await;
             let (_, metrics) = cluster.get_plain(n, "/metrics").await.unwrap_or_default();
             let now = lacking(n, &seen, &metrics);
@@ -196,12 +197,12 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
         cluster.ready(n).await;
     }
     let first = zone_sends(&cluster, 1, 0..10).await;
-    wait("they are stored", async || addresses(&cluster, 1).await == 10).await;
+    wait::until("they are stored", async || addresses(&cluster, 1).await == 10).await;
     drop(first);
     // The zone connects again with fewer resources.
     let second = zone_sends(&cluster, 2, 1..10).await;
     let mut held = Value::Null;
-    wait("what it lacks is held", async || {
+    wait::until("what it lacks is held", async || {
         held = cluster.get(3, "/held-removals").await;
         held["total"] == json!(1)
     })
@@ -221,7 +222,7 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
     // Cancelled at one node, which applies to all nodes.
     let kept = cluster.call(1, "POST", "/held-removals/east/keep", None).await;
     assert!(matches!(kept, Some((200, _))), "{kept:?}");
-    wait("it is kept", async || {
+    wait::until("it is kept", async || {
         let item = cluster.get(3, "/held-removals").await["items"][0].clone();
         item["kept"] == json!(true) && item["waitsFor"] == json!("operator") && item["ends"].is_null()
     })
@@ -295,8 +296,8 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
     );
     let confirmed = run(&["held-removals", "confirm", "east", "--kind", "MeshZoneAddress", "--config", &config]);
     assert!(confirmed.status.success(), "{confirmed:?}");
-    wait("it is gone", async || addresses(&cluster, 1).await == 9).await;
-    wait("nothing is held", async || {
+    wait::until("it is gone", async || addresses(&cluster, 1).await == 9).await;
+    wait::until("nothing is held", async || {
         cluster.get(1, "/held-removals").await["total"] == json!(0)
     })
     .await;

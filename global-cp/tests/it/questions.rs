@@ -1,8 +1,9 @@
 //! Questions about a proxy, asked at any node of the global, reach its zone.
 
 use serde_json::{Value, json};
+use ursa_test_kit::wait;
 
-use crate::nodes::{Cluster, init, wait, zone::Zone};
+use crate::nodes::{Cluster, init, zone::Zone};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_asks_the_zone_that_is_connected_to_one() {
@@ -14,11 +15,11 @@ async fn every_node_asks_the_zone_that_is_connected_to_one() {
     }
     let address = format!("{}:5685", cluster.ip(2));
     let zone = Zone::connect(&cluster.dir.path().join("east"), vec![address], cluster.ca_pem()).await;
-    wait("the mesh is in the zone", async || zone.has("default")).await;
+    wait::until("the mesh is in the zone", async || zone.has("default")).await;
     zone.make_proxy("web-1").await;
     let mut path = String::new();
     for n in 1..=3 {
-        wait("the proxy is known", async || {
+        wait::until("the proxy is known", async || {
             let list = cluster.get(n, "/meshes/default/dataplanes").await;
             path = format!(
                 "/meshes/default/dataplanes/{}",
@@ -28,7 +29,7 @@ async fn every_node_asks_the_zone_that_is_connected_to_one() {
         })
         .await;
         let answer = json!({"proxy": "web-1", "question": {"about": "certificates"}});
-        wait("the zone answers", async || {
+        wait::until("the zone answers", async || {
             cluster.call(n, "GET", &format!("{path}/certs"), None).await == Some((200, answer.clone()))
         })
         .await;
@@ -36,7 +37,7 @@ async fn every_node_asks_the_zone_that_is_connected_to_one() {
         assert_eq!(shadow["question"]["shadow"], true);
     }
     zone.end().await;
-    wait("it is told that the zone is away", async || {
+    wait::until("it is told that the zone is away", async || {
         let (status, why) = cluster
             .call(3, "GET", &format!("{path}/stats"), None)
             .await

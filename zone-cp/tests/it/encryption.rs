@@ -4,26 +4,20 @@
 use std::{
     process::{Child, Command, Stdio},
     sync::Arc,
-    time::Duration,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
 };
 use ursa_model::Kind;
-use ursa_runtime::{
-    CancellationToken, heartbeat,
-    lease::{Deadline, within},
-    tasks::Tasks,
-};
+use ursa_runtime::{lease::within, tasks::Tasks};
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
+use ursa_test_kit::{network, patience, wait};
 
 use crate::scanner::Scanner;
-
-const SOON: Duration = Duration::from_secs(60);
 
 /// Ended with the test.
 struct Program(Child);
@@ -46,27 +40,14 @@ async fn is_ready(port: u16) -> bool {
         stream.read_to_string(&mut answer).await.ok()?;
         Some(answer.starts_with("HTTP/1.1 200"))
     };
-    matches!(within(SOON, ask).await, Ok(Some(true)))
-}
-
-async fn wait(what: &str, mut is: impl AsyncFnMut() -> bool) {
-    let (deadline, never) = (Deadline::after(SOON), CancellationToken::new());
-    let mut ticker = heartbeat::every(Duration::from_millis(20), &never);
-    while !is().await {
-        assert!(!deadline.has_passed(), "in vain: {what}");
-        ticker.tick().await;
-    }
+    matches!(within(patience::deadline(), ask).await, Ok(Some(true)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_keys_of_a_zone_are_readable_nowhere_on_its_disk() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let mut ports = Vec::new();
-    for _ in 0..3 {
-        ports.push(TcpListener::bind(("127.0.0.1", 0)).await.unwrap());
-    }
-    let ports: Vec<u16> = ports.into_iter().map(|port| port.local_addr().unwrap().port()).collect();
+    let ports = [(); 3].map(|()| network::next_port());
     let listen = |nth: usize| json!({ "address": format!("127.0.0.1:{}", ports[nth]) });
     let config = json!({ "zone": "west", "data_dir": data, "api": listen(0), "dp_server": listen(1), "diagnostics": listen(2) });
     let file = dir.path().join("zone.yaml");
@@ -77,10 +58,10 @@ async fn the_keys_of_a_zone_are_readable_nowhere_on_its_disk() {
         .stdin(Stdio::null())
         .spawn();
     let mut program = Program(child.unwrap());
-    wait("it is ready", async || is_ready(ports[2]).await).await;
+    wait::until("it is ready", async || is_ready(ports[2]).await).await;
     let pid = program.0.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-    wait("it ends", async || program.0.try_wait().unwrap().is_some()).await;
+    wait::until("it ends", async || program.0.try_wait().unwrap().is_some()).await;
 
     let tasks = Tasks::new();
     let store = Store::open(StoreConfig::new(&data, 1), Arc::new(RealDisk), &tasks).await.unwrap();
@@ -94,7 +75,9 @@ async fn the_keys_of_a_zone_are_readable_nowhere_on_its_disk() {
     let old = store.encryption().key.unwrap();
     store.rotate_key().await.unwrap();
     let mut status = store.watch_encryption();
-    within(SOON, status.wait_for(|status| status.settled)).await.unwrap().unwrap();
+    wait::within("the encryption settles", status.wait_for(|status| status.settled))
+        .await
+        .unwrap();
     store.shutdown().await.unwrap();
     let mut scanner = Scanner::default();
     for (nth, value) in values.iter().enumerate() {

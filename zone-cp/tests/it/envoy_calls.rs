@@ -1,4 +1,4 @@
-//! Whose calls are counted: those that the Envoy of a stock kuma-dp reports, and only those to services that a proxy was given. Needs `ENVOY_BIN`.
+//! Whose calls are counted: those that the Envoy of a stock kuma-dp reports, and only those to services that a proxy was given. Needs Envoy.
 
 use std::net::SocketAddr;
 
@@ -8,12 +8,13 @@ use tokio::net::TcpStream;
 use tower::ServiceExt;
 use ursa_model::Kind;
 use ursa_state::question::Respondent;
+use ursa_test_kit::wait;
 use ursa_traffic::{Query, ledger::Flow};
 
 use crate::{
     common::{MESH, put},
     envoy::binary,
-    life_support::{APPLICATION, INBOUND, Life, application, ask, until, until_answered_by},
+    life_support::{APPLICATION, INBOUND, Life, application, ask, until_answered_by},
 };
 
 async fn flows(life: &Life) -> Vec<Flow> {
@@ -42,7 +43,7 @@ async fn the_calls_of_a_stock_sidecar_are_counted() {
     let _stock = life.stock_of("old-1", "old", dataplane).await;
     until_answered_by(at(20, 9001), "backend-1").await;
     // Envoy leaves out the first period of a cluster, so calls go on until they are seen.
-    until("a call to each service is counted", async || {
+    wait::until("a call to each service is counted", async || {
         for port in [9001, 9002, 9003] {
             let _answer = ask(at(20, port)).await;
         }
@@ -50,7 +51,7 @@ async fn the_calls_of_a_stock_sidecar_are_counted() {
     })
     .await;
     let _open = TcpStream::connect(at(20, 9003)).await.unwrap();
-    until("the open connection is counted", async || flows(&life).await[2].open == 1).await;
+    wait::until("the open connection is counted", async || flows(&life).await[2].open == 1).await;
     let [backend, broken, db] = flows(&life).await.try_into().unwrap();
     assert_eq!(
         (backend.edge.from.workload.as_str(), backend.edge.to.to_string()),

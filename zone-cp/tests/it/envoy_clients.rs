@@ -1,16 +1,16 @@
 //! What clients of many sorts send, at real Envoys: old HTTP, WebSockets, offers that a server may leave, connections that were not redirected.
-//! Needs `ENVOY_BIN`.
+//! Needs Envoy.
 
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
+use ursa_test_kit::{network, wait};
 
 use crate::{
-    envoy::{binary, free_port, get, wait_answer},
+    envoy::{binary, get, wait_answer},
     envoy_config::{OneZone, say},
-    life_support::until,
 };
 
 /// Sends a request as it stands here, and gives the first line of the answer with the connection.
@@ -67,8 +67,8 @@ async fn old_and_odd_clients_are_answered_and_websockets_pass() {
 async fn a_connection_to_the_port_of_the_redirection_ends_there() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
-    let inbound = free_port("127.0.0.1", &[]);
-    let outbound = free_port("127.0.0.1", &[inbound]);
+    let inbound = network::next_port();
+    let outbound = network::next_port();
     it.zone.put_dataplane(
         "frontend-1",
         "frontend",
@@ -83,7 +83,7 @@ async fn a_connection_to_the_port_of_the_redirection_ends_there() {
     for (port, made) in [(inbound, 2), (outbound, 1)] {
         // Envoy counts a connection a little after it has closed it.
         let stat = format!("_{port}.downstream_cx_total");
-        until(&format!("port {port} has had {made}"), async || {
+        wait::until(&format!("port {port} has had {made}"), async || {
             it.frontend.stat(&stat).await == made
         })
         .await;

@@ -1,5 +1,5 @@
 //! The built configuration in real Envoys, with real traffic: frontend in east -> west's zone ingress -> backend in west, and the
-//! backend in east beside it. Needs `ENVOY_BIN`.
+//! backend in east beside it. Needs Envoy.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     ads::Ads,
-    envoy::{Connection, Envoy, binary, free_addresses, free_port, get, wait_answer},
+    envoy::{Connection, Envoy, binary, free_addresses, get, wait_answer},
     support::{Addresses, Zone, east, spiffe_id, west},
 };
 use axum::{Json, Router, extract::Request, http::StatusCode, response::IntoResponse};
@@ -18,6 +18,7 @@ use tokio::{
     net::TcpStream,
 };
 use ursa_model::{Kind, labels};
+use ursa_test_kit::network;
 use ursa_zone_envoy::Encoder;
 
 /// How long the application takes for `/slow`.
@@ -231,12 +232,7 @@ impl OneZone {
     pub(crate) async fn start(binary: &std::path::Path) -> Self {
         let a = free_addresses();
         echo("east", format!("{}:{}", a.backend_east, a.app_port)).await;
-        let mut taken = vec![a.backend_inbound, a.app_port, a.frontend_inbound, a.frontend_outbound];
-        let mut free = |host: &str| {
-            taken.push(free_port(host, &taken));
-            taken[taken.len() - 1]
-        };
-        let (sql, sql_app, sql_outbound) = (free(&a.backend_east), free(&a.backend_east), free(&a.frontend));
+        let [sql, sql_app, sql_outbound] = [(); 3].map(|()| network::next_port());
         shout(format!("{}:{sql_app}", a.backend_east)).await;
         let mut zone = east(&a);
         let address = &a.backend_east;

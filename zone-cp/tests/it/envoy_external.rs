@@ -1,4 +1,4 @@
-//! External services with real Envoys: a sidecar, a zone egress, and servers outside of the mesh. Everything is on loopback. Needs `ENVOY_BIN`.
+//! External services with real Envoys: a sidecar, a zone egress, and servers outside of the mesh. Everything is on loopback. Needs Envoy.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -16,14 +16,15 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use ursa_model::{Kind, labels};
 use ursa_pki::node::ClusterCa;
+use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::Encoder;
 
 use crate::{
     ads::Ads,
     common::{MESH, put},
-    envoy::{Envoy, binary, free_addresses, free_port, get, wait_answer},
+    envoy::{Envoy, binary, free_addresses, get, wait_answer},
     envoy_config::shout,
-    life_support::{APPLICATION, Life, Traffic, application, until, until_answered_by},
+    life_support::{APPLICATION, Life, Traffic, application, until_answered_by},
     support::{Zone, east, spiffe_id, west},
 };
 
@@ -151,13 +152,8 @@ async fn servers_outside_are_reached_through_the_egress_by_those_who_may() {
     let Some(binary) = binary() else { return };
     let a = free_addresses();
     let outside = Outside::new();
-    let mut taken = vec![a.app_port, a.frontend_outbound, a.frontend_inbound];
-    let mut free = |host: &str| {
-        taken.push(free_port(host, &taken));
-        taken[taken.len() - 1]
-    };
     let host = a.backend_west.as_str();
-    let (plain, secure, lines, local) = (free(host), free(host), free(host), free("127.0.0.1"));
+    let [plain, secure, lines, local] = [(); 4].map(|()| network::next_port());
     server((host, plain), None).await;
     server((host, secure), Some(outside.acceptor())).await;
     server(("127.0.0.1", local), None).await;
@@ -181,7 +177,7 @@ async fn servers_outside_are_reached_through_the_egress_by_those_who_may() {
             spec["tls"] = tls;
         }
         zone.put_policy(Kind::MeshExternalService, name, spec);
-        let own = free(&a.frontend);
+        let own = network::next_port();
         outbounds.push(json!({"address": a.frontend, "port": own, "backendRef": {"kind": "MeshExternalService", "name": name}}));
         at.push(format!("{}:{own}", a.frontend));
     }
@@ -307,13 +303,13 @@ async fn an_egress_that_stops_in_order_fails_no_call() {
     assert_eq!(frontend.stat(hosts).await, 1);
 
     let second = life.run("egress-2", listener(60), &[EGRESS]).await;
-    until("both are called", async || frontend.stat(hosts).await == 2).await;
+    wait::until("both are called", async || frontend.stat(hosts).await == 2).await;
     let traffic = Traffic::start(call, 200);
-    until("there is traffic", async || traffic.so_far().right() > 100).await;
+    wait::until("there is traffic", async || traffic.so_far().right() > 100).await;
     first.stop().await;
-    until("one is left", async || frontend.stat(hosts).await == 1).await;
+    wait::until("one is left", async || frontend.stat(hosts).await == 1).await;
     let before = traffic.so_far().right();
-    until("calls go on", async || traffic.so_far().right() > before + 100).await;
+    wait::until("calls go on", async || traffic.so_far().right() > before + 100).await;
     assert_eq!(traffic.stop().await.failed, Vec::new());
     drop(second);
 }

@@ -1,4 +1,4 @@
-//! Functions of the three clouds behind a real egress, each against a server that checks what its cloud checks. Needs `ENVOY_BIN`.
+//! Functions of the three clouds behind a real egress, each against a server that checks what its cloud checks. Needs Envoy.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use axum::{
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use ursa_model::{Kind, ResourceKey, hash::hashed};
+use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::{Encoder, snapshot::XdsType};
 use ursa_zone_world::given::SecretText;
 
 use crate::{
     ads::Ads,
     demo::changed,
-    envoy::{Connection, Envoy, binary, free_addresses, free_port, get, wait_answer},
+    envoy::{Connection, Envoy, binary, free_addresses, get, wait_answer},
     gateway::secret,
     https::PublicCa,
-    life_support::until,
     support::{MESH, Zone, east, spiffe_id},
 };
 
@@ -112,7 +112,7 @@ async fn the_egress_proves_who_calls_and_a_new_key_fails_no_call() {
         (config["url"], config["credentials"]) = (json!(url), secret(name));
         let spec = json!({"match": {"port": 80, "protocol": "http"}, "extension": {"type": kind, "config": config}});
         zone.put_policy(Kind::MeshExternalService, name, spec);
-        ports.push(free_port(&a.frontend, &ports));
+        ports.push(network::next_port());
         outbounds.push(json!({"address": a.frontend, "port": ports.last(), "backendRef": {"kind": "MeshExternalService", "name": name}}));
     }
     let at: Vec<String> = ports.iter().map(|port| format!("{}:{port}", a.frontend)).collect();
@@ -185,7 +185,7 @@ async fn the_egress_proves_who_calls_and_a_new_key_fails_no_call() {
             .all(|(kind, _)| matches!(kind, XdsType::Route | XdsType::Secret))
     );
     for (at, caller) in at.iter().zip(callers("TWO")) {
-        until(&caller, async || {
+        wait::until(&caller, async || {
             let answer = get(at, "/", &[]).await.unwrap();
             assert_eq!(answer.status, 200);
             answer.json()["caller"] == caller

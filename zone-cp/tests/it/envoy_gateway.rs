@@ -1,4 +1,4 @@
-//! A gateway with real Envoys: certificates, routes, limits, the client's address, and another zone that takes over. Needs `ENVOY_BIN`.
+//! A gateway with real Envoys: certificates, routes, limits, the client's address, and another zone that takes over. Needs Envoy.
 
 use axum::Router;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -8,6 +8,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 use ursa_model::{Kind, labels};
+use ursa_test_kit::wait;
 use ursa_zone_envoy::Encoder;
 
 use crate::{
@@ -15,7 +16,6 @@ use crate::{
     envoy::{Answer, Connection, Envoy, binary, get, wait_answer},
     envoy_config::echo,
     gateway::{Edge, https, proxies, rule, to, to_backend},
-    life_support::until,
     support::west,
 };
 
@@ -94,7 +94,7 @@ async fn certificates_and_host_names_change_without_a_failed_request() {
         listeners.push(https(&name, secure, &format!("{name}.more.test")));
         it.zone.put_gateway(json!({"listeners": listeners}));
         it.push().await;
-        until("the new certificate is served", async || {
+        wait::until("the new certificate is served", async || {
             let stream = it.ca.connect(TcpStream::connect(&at).await.unwrap(), "shop.test").await.unwrap();
             let is_new = stream.get_ref().1.peer_certificates().unwrap()[0] == CertificateDer::from_pem_slice(renewed.as_bytes()).unwrap();
             assert_eq!(
@@ -107,7 +107,7 @@ async fn certificates_and_host_names_change_without_a_failed_request() {
     }
     it.zone.put_secret("late", &it.ca.issue(&["late.test"]));
     assert_eq!(it.push().await, NO_WARNINGS);
-    until("the late host answers", async || {
+    wait::until("the late host answers", async || {
         it.get(&at, "late.test", "/app", &[]).await.is_ok_and(|answer| answer.status == 200)
     })
     .await;
@@ -168,7 +168,7 @@ async fn no_client_writes_its_own_address_and_each_has_a_limit_of_its_own() {
                 .await
                 .map_or(Value::Null, |answer| answer.json()["headers"].clone())
         };
-        until(&format!("the service sees {wanted}"), async || {
+        wait::until(&format!("the service sees {wanted}"), async || {
             ask().await["x-forwarded-for"] == wanted
         })
         .await;
@@ -184,7 +184,7 @@ async fn no_client_writes_its_own_address_and_each_has_a_limit_of_its_own() {
         json!({"targetRef": proxies(), "rules": [{"default": limit}]}),
     );
     it.push().await;
-    until("the limit is in force", async || {
+    wait::until("the limit is in force", async || {
         from(&it.a.frontend, &at, "", "/a", &[]).await.unwrap().status == 429
     })
     .await;
@@ -309,7 +309,7 @@ async fn another_zone_answers_when_the_local_service_is_lost() {
     }
     for envoy in [("backend-1", &others[0]), ("zone-ingress", &others[1])] {
         assert_eq!(ads.settled(&format!("default.{}", envoy.0)).await, NO_WARNINGS);
-        until("west listens", async || envoy.1.stat("workers_started").await == 1).await;
+        wait::until("west listens", async || envoy.1.stat("workers_started").await == 1).await;
     }
     it.zone.put_gateway(json!({"listeners": [http(port)]}));
     let backend = json!({"kind": "MeshMultiZoneService", "labels": {labels::DISPLAY_NAME: "backend"}, "port": a.backend_inbound});

@@ -1,5 +1,5 @@
 //! What a write accepts, a real Envoy accepts: policies of hostile values, each checked as the REST API checks them, and those that
-//! pass given to an Envoy. And the checker of regular expressions against the engine it stands for. Needs `ENVOY_BIN`.
+//! pass given to an Envoy. And the checker of regular expressions against the engine it stands for. Needs Envoy.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::{
     ads::Ads,
     arb::arb_zone,
-    envoy::{Envoy, binary, free_addresses, free_port},
+    envoy::{Envoy, binary, free_addresses},
     hostile::{Policy, arb_policy, arb_regex},
     support::{MESH, Zone, spiffe_id},
 };
@@ -22,6 +22,7 @@ use ursa_model::{
     header_format::{self, Reading},
     labels, re2,
 };
+use ursa_test_kit::network;
 use ursa_zone_envoy::{Encoder, build, snapshot::ProxySnapshot};
 use ursa_zone_world::proxy::{Files, ProxyId};
 
@@ -42,18 +43,13 @@ struct Proxy {
 
 impl Proxy {
     async fn start(binary: &std::path::Path, host: &str) -> Self {
-        let mut taken = Vec::new();
-        let mut free = || {
-            taken.push(free_port(host, &taken));
-            taken.last().copied()
-        };
         let mut zone = Zone::new("east");
         zone.put_identity();
         zone.put_trust("east");
         let protocols = ["http", "grpc", "tcp"];
         let inbound: Vec<Value> = protocols
             .iter()
-            .map(|p| json!({"port": free(), "servicePort": free(), "serviceAddress": host, "name": p, "protocol": p}))
+            .map(|p| json!({"port": network::next_port(), "servicePort": network::next_port(), "serviceAddress": host, "name": p, "protocol": p}))
             .collect();
         let ports: Vec<Value> = inbound
             .iter()
@@ -63,12 +59,11 @@ impl Proxy {
             .iter()
             .map(|i| {
                 let to = json!({labels::DISPLAY_NAME: "backend"});
-                json!({"address": host, "port": free(), "backendRef": {"kind": "MeshService", "labels": to, "port": i["port"]}})
+                json!({"address": host, "port": network::next_port(), "backendRef": {"kind": "MeshService", "labels": to, "port": i["port"]}})
             })
             .collect();
         let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
-        let redirected =
-            json!({"redirectPortOutbound": free_port("127.0.0.1", &[]), "ipFamilyMode": if has_ipv6 { "DualStack" } else { "IPv4" }});
+        let redirected = json!({"redirectPortOutbound": network::next_port(), "ipFamilyMode": if has_ipv6 { "DualStack" } else { "IPv4" }});
         let (networking, ports) = (
             json!({"address": host, "inbound": inbound, "outbound": outbound, "transparentProxying": redirected}),
             Value::from(ports),

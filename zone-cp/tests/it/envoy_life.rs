@@ -1,5 +1,5 @@
 //! The life of proxies and of their control plane under traffic that must not notice: orderly stops, renewals, restarts. Real Envoys,
-//! real TLS, no retry anywhere. Needs `ENVOY_BIN`.
+//! real TLS, no retry anywhere. Needs Envoy.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::{
@@ -9,11 +9,13 @@ use std::{
 
 use crate::{
     common::{MESH, put},
-    life_support::{Life, Outcome, Sidecar, Traffic, http::envoy_binary, stored, until, until_answered_by},
+    envoy::binary,
+    life_support::{Life, Outcome, Sidecar, Traffic, stored, until_answered_by},
 };
 use serde_json::json;
 use tokio::time::Instant;
 use ursa_model::Kind;
+use ursa_test_kit::{patience, wait};
 
 /// Port of the frontend's way to the backend.
 const OUTBOUND: u16 = 20001;
@@ -43,7 +45,7 @@ fn all_right(outcome: &Outcome) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sidecar_that_is_told_to_stop_fails_no_call() {
-    let Some(binary) = envoy_binary() else { return };
+    let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let (_frontend, backends, call) = three(&life).await;
     let traffic = Traffic::start(call, RATE);
@@ -69,7 +71,7 @@ async fn a_sidecar_that_is_told_to_stop_fails_no_call() {
 
 /// Handshakes are what renewals could break: connections between the proxies are closed all the time.
 async fn renewals(seconds: u64, expiry: &str, connections: &str) {
-    let Some(binary) = envoy_binary() else { return };
+    let Some(binary) = binary() else { return };
     let life = Life::start(binary, expiry).await;
     let closed = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": connections}}}]});
     life.store.put(vec![put(Kind::MeshTimeout, MESH, "closed", &[], closed)]);
@@ -122,7 +124,7 @@ async fn certificates_of_30_s_are_renewed_under_traffic_for_five_minutes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_of_the_control_plane_is_not_noticed() {
-    let Some(binary) = envoy_binary() else { return };
+    let Some(binary) = binary() else { return };
     let mut life = Life::start(binary, "24h").await;
     let (frontend, backends, call) = three(&life).await;
     let changes = async |sidecar: &Sidecar| {
@@ -141,9 +143,9 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
 
     life.stop_plane().await;
     let so_far = traffic.so_far().right();
-    until("the traffic goes on", async || traffic.so_far().right() > so_far + u64::from(RATE)).await;
+    wait::until("the traffic goes on", async || traffic.so_far().right() > so_far + u64::from(RATE)).await;
     life.start_plane().await;
-    until("all streams are back", async || life.connections().now().size() == 3).await;
+    wait::until("all streams are back", async || life.connections().now().size() == 3).await;
     // What would be changed by then is changed.
     let revision = life
         .store
@@ -156,10 +158,10 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
         {"spiffeID": {"type": "Exact", "value": "spiffe://default.west.mesh.local/workload/nobody"}}]}}]}),
         )])
         .revision;
-    let applied = life.connections().applied(revision, crate::life_support::PATIENCE).await;
+    let applied = life.connections().applied(revision, patience::deadline()).await;
     assert_eq!((applied.done, applied.behind.len()), (3, 0), "{applied:?}");
     let so_far = traffic.so_far().right();
-    until("the traffic goes on", async || traffic.so_far().right() > so_far + u64::from(RATE)).await;
+    wait::until("the traffic goes on", async || traffic.so_far().right() > so_far + u64::from(RATE)).await;
     let outcome = traffic.stop().await;
     all_right(&outcome);
     assert_eq!(changes(&frontend).await, before, "endpoints, listeners or clusters were touched");
@@ -171,7 +173,7 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
 /// With the defaults a proxy asks at `localhost`. Envoy finds two addresses for that, `::1` first, and here the control plane has only the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_finds_a_control_plane_that_is_called_localhost() {
-    let Some(binary) = envoy_binary() else { return };
+    let Some(binary) = binary() else { return };
     let life = Life::start_as(binary, "24h", Some(("localhost", IpAddr::V4(Ipv4Addr::LOCALHOST))), None).await;
     let sidecar = life.workload("backend-1", "backend", 20, None).await; // returns when the proxy is ready
     assert_eq!(sidecar.stat("control_plane.connected_state").await, 1);
@@ -181,21 +183,21 @@ async fn a_proxy_finds_a_control_plane_that_is_called_localhost() {
 /// The port of its inbound belongs to another process when it starts, which leaves it later. Nothing else changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listener_whose_port_was_taken_listens_once_it_is_free() {
-    let Some(binary) = envoy_binary() else { return };
+    let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let inbound: SocketAddr = (life.ip(20).parse::<std::net::IpAddr>().unwrap(), crate::life_support::INBOUND).into();
     let other = tokio::net::TcpListener::bind(inbound).await.unwrap();
     let sidecar = life.workload("backend-1", "backend", 20, None).await;
     // Refused once, and once more when it was tried again.
-    until("its listener is refused", async || {
+    wait::until("its listener is refused", async || {
         sidecar.stat("listener_manager.lds.update_rejected").await >= 2
     })
     .await;
     drop(other);
-    until("it listens", async || tokio::net::TcpStream::connect(inbound).await.is_ok()).await;
+    wait::until("it listens", async || tokio::net::TcpStream::connect(inbound).await.is_ok()).await;
     let timeouts = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": "1h"}}}]});
     let revision = life.store.put(vec![put(Kind::MeshTimeout, MESH, "any", &[], timeouts)]).revision;
-    let applied = life.connections().applied(revision, crate::life_support::PATIENCE).await;
+    let applied = life.connections().applied(revision, patience::deadline()).await;
     assert_eq!(
         (applied.done, applied.refused.len(), applied.behind.len()),
         (1, 0, 0),
@@ -206,7 +208,7 @@ async fn a_listener_whose_port_was_taken_listens_once_it_is_free() {
 /// What a stock kuma-dp does on SIGTERM: it makes its Envoy fail its health check, waits, and ends it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
-    let Some(binary) = envoy_binary() else { return };
+    let Some(binary) = binary() else { return };
     let life = Life::start(binary, "24h").await;
     let stock = life.stock("backend-1", "backend", 20).await;
     let two = life.workload("backend-2", "backend", 30, None).await;
@@ -218,17 +220,17 @@ async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
         one.map(|d| d.spec["networking"]["inbound"][0]["health"]["ready"] == false)
     };
     // Its Envoy has said at least once that it is live.
-    until("a report of health", async || life.stock_is_live(&stock).await).await;
+    wait::until("a report of health", async || life.stock_is_live(&stock).await).await;
     let traffic = Traffic::start(call, RATE);
     stock.admin.fail_health_checks().await.unwrap();
     life.wait("it is withdrawn", |v| state(v) == Some(true)).await;
     let revision = life.store.view().revision();
-    let applied = life.connections().applied(revision, crate::life_support::PATIENCE).await;
+    let applied = life.connections().applied(revision, patience::deadline()).await;
     assert!(applied.behind.is_empty(), "{applied:?}");
     // The threads of the caller's Envoy hear of it a moment after it has answered.
     let answers = |name: &str| traffic.so_far().by.get(name).copied().unwrap_or(0);
     let mut last = (answers("backend-1"), answers("backend-2"));
-    until("only the other one is called", async || {
+    wait::until("only the other one is called", async || {
         let now = (answers("backend-1"), answers("backend-2"));
         if now.0 != last.0 {
             last = now;
@@ -236,7 +238,7 @@ async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
         now.1 >= last.1 + 50
     })
     .await;
-    until("nobody is connected", async || stock.admin.connections().await.unwrap().active == 0).await;
+    wait::until("nobody is connected", async || stock.admin.connections().await.unwrap().active == 0).await;
     drop(stock);
     life.wait("it left in order", |v| state(v).is_none()).await;
     all_right(&traffic.stop().await);

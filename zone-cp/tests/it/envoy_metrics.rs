@@ -1,4 +1,4 @@
-//! MeshMetric with real Envoys and the program beside them: Prometheus asks, and collectors of OpenTelemetry get reports. Needs `ENVOY_BIN`.
+//! MeshMetric with real Envoys and the program beside them: Prometheus asks, and collectors of OpenTelemetry get reports. Needs Envoy.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -25,11 +25,12 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tonic::{Request, Response, Status};
 use ursa_model::{Kind, labels};
+use ursa_test_kit::wait;
 
 use crate::{
     common::{MESH, put},
     envoy::{self, binary},
-    life_support::{Life, PATIENCE, http, until, until_answered_by},
+    life_support::{Life, http, until_answered_by},
 };
 
 /// Where Prometheus asks.
@@ -96,7 +97,7 @@ async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
     );
     let at = format!("{ip}:{PORT}");
     let mut text = String::new();
-    until("the shop's metrics", async || {
+    wait::until("the shop's metrics", async || {
         // The silent one takes most of this time.
         let answer = envoy::get(&at, "/all", &[("x-prometheus-scrape-timeout-seconds", "4")]).await;
         text = answer.map(|answer| answer.body).unwrap_or_default();
@@ -134,7 +135,7 @@ async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
         &life,
         json!({"sidecar": {"profiles": profiles}, "backends": [{"type": "Prometheus", "prometheus": {"path": "/all"}}]}),
     );
-    until("the server's state alone", async || {
+    wait::until("the server's state alone", async || {
         let answer = envoy::get(&at, "/all", &[]).await;
         answer.is_ok_and(|answer| answer.body.contains("\nenvoy_server_live{") && !answer.body.contains("envoy_cluster"))
     })
@@ -164,7 +165,7 @@ async fn prometheus_asks_over_tls_where_the_policy_says_so() {
     let at = address(&life.ip(20), PORT);
     // The certificate is the control plane's.
     let host: std::net::IpAddr = life.ip(1).parse().unwrap();
-    until("metrics over TLS", async || {
+    wait::until("metrics over TLS", async || {
         let Ok(stream) = TcpStream::connect(at).await else { return false };
         let Ok(stream) = connector.connect(host.into(), stream).await else {
             return false;
@@ -179,7 +180,7 @@ async fn prometheus_asks_over_tls_where_the_policy_says_so() {
         &life,
         json!({"backends": [{"type": "Prometheus", "prometheus": {"tls": {"mode": "ActiveMTLSBackend"}}}]}),
     );
-    until("a caller without a certificate is refused", async || {
+    wait::until("a caller without a certificate is refused", async || {
         let Ok(stream) = TcpStream::connect(at).await else { return false };
         // In TLS 1.3 a server refuses a client after its handshake.
         match connector.connect(host.into(), stream).await {
@@ -208,7 +209,7 @@ async fn orders(reports: &mut mpsc::Receiver<ExportMetricsServiceRequest>) -> Ve
         _ => None,
     };
     loop {
-        let report = tokio::time::timeout(PATIENCE, reports.recv()).await.expect("a report").unwrap();
+        let report = wait::within("a report", reports.recv()).await.unwrap();
         let scopes = report.resource_metrics.into_iter().flat_map(|all| all.scope_metrics);
         if let Some(point) = scopes.flat_map(|scope| scope.metrics).find_map(find) {
             assert_eq!(point.value, Some(number_data_point::Value::AsDouble(7.0)));

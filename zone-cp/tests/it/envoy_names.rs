@@ -1,14 +1,15 @@
-//! A real Envoy whose machine redirects connections to it: it takes its listeners, and tells a stock `kuma-dp` the names. Needs `ENVOY_BIN`.
+//! A real Envoy whose machine redirects connections to it: it takes its listeners, and tells a stock `kuma-dp` the names. Needs Envoy.
 //! Connections that are redirected for real: `chaos-tests/tests/it/machines.rs`.
 
 use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use ursa_model::{Kind, kind::hostname_generator};
+use ursa_test_kit::network;
 use ursa_zone_envoy::{Encoder, tell_program};
 
 use crate::{
     ads::Ads,
-    envoy::{Connection, Envoy, binary, free_addresses, free_port},
+    envoy::{Connection, Envoy, binary, free_addresses},
     support::east,
 };
 
@@ -23,7 +24,7 @@ async fn a_stock_program_is_told_the_names_by_its_envoy() {
     {
         zone.put_at(Kind::HostnameGenerator, "", name, Default::default(), spec, None);
     }
-    let [inbound, outbound] = [(); 2].map(|()| free_port("127.0.0.1", &[]));
+    let [inbound, outbound] = [(); 2].map(|()| network::next_port());
     let proxying = json!({"redirectPortInbound": inbound, "redirectPortOutbound": outbound});
     zone.put_dataplane(
         "frontend-1",

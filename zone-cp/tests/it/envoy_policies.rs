@@ -1,4 +1,4 @@
-//! Access logs, spans, routes of connections and patches, with real Envoys. Needs `ENVOY_BIN`.
+//! Access logs, spans, routes of connections and patches, with real Envoys. Needs Envoy.
 
 use std::net::SocketAddr;
 
@@ -9,12 +9,13 @@ use tokio::{
     sync::mpsc,
 };
 use ursa_model::{Kind, labels};
+use ursa_test_kit::{patience, wait};
 
 use crate::{
     common::{MESH, put},
     envoy::{Connection, binary},
     envoy_config::OneZone,
-    life_support::{Life, until, until_answered_by},
+    life_support::{Life, until_answered_by},
     support::{self, spiffe_id},
 };
 
@@ -201,7 +202,7 @@ async fn a_patch_that_envoy_refuses_harms_no_other_one() {
         life.store.put(vec![put(Kind::MeshProxyPatch, MESH, "patch", &[], spec)]);
     };
     patch(json!([header("x-one")]));
-    until("the header is added", async || has("x-one").await).await;
+    wait::until("the header is added", async || has("x-one").await).await;
     // No limit of bytes, which Envoy asks for; and a virtual host without a domain.
     let buffer = "name: b\ntypedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer}";
     let router = json!({"name": "envoy.filters.http.router"});
@@ -210,17 +211,17 @@ async fn a_patch_that_envoy_refuses_harms_no_other_one() {
         header("x-two"),
         {"virtualHost": {"match": {"origin": "outbound"}, "operation": "Add", "value": "name: none"}}
     ]));
-    until("the good one is taken", async || has("x-two").await).await;
+    wait::until("the good one is taken", async || has("x-two").await).await;
     assert!(!has("x-one").await);
     let revision = life.store.view().revision();
-    let applied = life.connections().applied(revision, crate::life_support::PATIENCE).await;
+    let applied = life.connections().applied(revision, patience::deadline()).await;
     assert_eq!((applied.done, applied.refused.len()), (2, 0), "{applied:?}");
     // A log that cannot be opened takes no listener away.
     let file = json!({"backends": [{"type": "File", "file": {"path": "/no/such/folder/log"}}]});
     let spec = json!({"rules": [{"default": file}]});
     life.store.put(vec![put(Kind::MeshAccessLog, MESH, "log", &[], spec)]);
     let revision = life.store.view().revision();
-    let applied = life.connections().applied(revision, crate::life_support::PATIENCE).await;
+    let applied = life.connections().applied(revision, patience::deadline()).await;
     assert_eq!((applied.done, applied.refused.len()), (2, 0), "{applied:?}");
     assert!(has("x-two").await);
 }

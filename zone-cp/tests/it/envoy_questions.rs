@@ -1,4 +1,4 @@
-//! What a zone control plane can tell of a proxy with a real Envoy, whose admin interface only the program beside it reaches. Needs `ENVOY_BIN`.
+//! What a zone control plane can tell of a proxy with a real Envoy, whose admin interface only the program beside it reaches. Needs Envoy.
 
 use std::sync::Arc;
 
@@ -17,10 +17,12 @@ use tokio_rustls::TlsConnector;
 use ursa_model::{Kind, Resource, ResourceKey};
 use ursa_pki::node::{CA_LIFE, ClusterCa};
 use ursa_state::question::{LogLevel, Logger, NoAnswer, Question, Respondent};
+use ursa_test_kit::wait;
 
 use crate::{
     common::{MESH, put},
-    life_support::{Life, http::envoy_binary, until},
+    envoy::binary,
+    life_support::Life,
 };
 
 fn dataplane(life: &Life, name: &str) -> Arc<Resource> {
@@ -36,7 +38,7 @@ async fn ask(life: &Life, dataplane: &Resource, question: Question) -> Result<St
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_control_plane_tells_what_only_an_envoy_knows() {
-    let Some(envoy) = envoy_binary() else { return };
+    let Some(envoy) = binary() else { return };
     let mut life = Life::start(envoy, "24h").await;
     let web = life.workload("web-1", "web", 10, None).await;
     let proxy = dataplane(&life, "web-1");
@@ -84,12 +86,12 @@ async fn the_control_plane_tells_what_only_an_envoy_knows() {
 
     life.stop_plane().await;
     life.start_plane().await;
-    until("it answers the next control plane", async || {
+    wait::until("it answers the next control plane", async || {
         ask(&life, &proxy, Question::LogLevels).await.is_ok()
     })
     .await;
     web.stop().await;
-    until("it is offline", async || {
+    wait::until("it is offline", async || {
         let answer = ask(&life, &proxy, Question::LogLevels).await;
         answer.is_err_and(|why| why.to_string().contains("default.web-1 is offline"))
     })
@@ -98,7 +100,7 @@ async fn the_control_plane_tells_what_only_an_envoy_knows() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shadow_policies_are_shown_and_change_nothing() {
-    let Some(envoy) = envoy_binary() else { return };
+    let Some(envoy) = binary() else { return };
     let life = Life::start(envoy, "24h").await;
     let _web = life.workload("web-1", "web", 10, None).await;
     let shadow = [("kuma.io/effect", "shadow"), ("kuma.io/origin", "zone")];
@@ -109,7 +111,7 @@ async fn shadow_policies_are_shown_and_change_nothing() {
         let answer = ask(&life, &proxy, Question::Config { shadow, diff: true }).await.unwrap();
         serde_json::from_str::<Value>(&answer).unwrap()
     };
-    until("the policy is known", async || config(true).await["diff"] != json!([])).await;
+    wait::until("the policy is known", async || config(true).await["diff"] != json!([])).await;
     let (now, then) = (config(false).await, config(true).await);
     assert_eq!(now["diff"], json!([]));
     let diff = then["diff"].as_array().unwrap();
@@ -121,11 +123,11 @@ async fn shadow_policies_are_shown_and_change_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_envoy_of_a_stock_program_opens_a_door_for_the_control_plane_alone() {
-    let Some(envoy) = envoy_binary() else { return };
+    let Some(envoy) = binary() else { return };
     let life = Life::start(envoy, "24h").await;
     let _stock = life.stock("old-1", "old", 30).await;
     let at = format!("{}:9901", life.ip(30));
-    until("its Envoy is connected", async || {
+    wait::until("its Envoy is connected", async || {
         life.connections().now().keys().any(|proxy| proxy.name.as_ref() == "old-1")
     })
     .await;
@@ -135,7 +137,7 @@ async fn the_envoy_of_a_stock_program_opens_a_door_for_the_control_plane_alone()
         json: false,
         used_only: true,
     };
-    until("it answers", async || {
+    wait::until("it answers", async || {
         let answer = ask(&life, &proxy, stats.clone()).await;
         answer.is_ok_and(|stats| stats.contains("server.live"))
     })

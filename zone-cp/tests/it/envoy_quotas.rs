@@ -1,4 +1,4 @@
-//! Rate limits that count for all zones, at real Envoys: with the global, without it, and without the zone's own control plane. Needs `ENVOY_BIN`.
+//! Rate limits that count for all zones, at real Envoys: with the global, without it, and without the zone's own control plane. Needs Envoy.
 
 use std::{
     net::SocketAddr,
@@ -23,16 +23,14 @@ use ursa_model::{Kind, Timestamp, kind::secret::Secret, labels};
 use ursa_pki::token::{self, DataplaneClaims, SigningKey};
 use ursa_proto::peer::{QuotaAnswer, QuotaRequest};
 use ursa_sync::quotas::{Ledger, Quotas};
+use ursa_test_kit::wait;
 use ursa_zone_cp::{dp::ads::Registrar, quotas::RateLimiter};
 use ursa_zone_xds::quotas::{KEY, PATIENCE};
 
 use crate::{
     common::{MESH, MemoryStore, put},
-    life_support::{
-        Life,
-        http::{Connection, envoy_binary},
-        until, until_answered_by,
-    },
+    envoy::binary,
+    life_support::{Life, http::Connection, until_answered_by},
 };
 
 const OUTBOUND: u16 = 20001;
@@ -91,7 +89,7 @@ async fn statuses(call: SocketAddr, requests: u32) -> Vec<u16> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
-    let Some(binary) = envoy_binary() else { return };
+    let Some(binary) = binary() else { return };
     let global = Global::default();
     let mut life = Life::start_with_quotas(binary, Arc::new(global.clone())).await;
     // One as ours is run, and one as a stock kuma-dp.
@@ -106,7 +104,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
 
     // What the routes say reaches Envoy a moment later: only then is anybody asked.
     limit(&life, "all", "backend", 10);
-    until("the limit holds", async || {
+    wait::until("the limit holds", async || {
         statuses(call, 1).await;
         global.asked.lock().0.is_some()
     })
@@ -120,7 +118,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     assert_eq!(taken.grants[0].granted, 4);
     // For a second something is kept for it, which it does not take.
     let mut passed = before;
-    until("what is left has passed", async || {
+    wait::until("what is left has passed", async || {
         passed += statuses(call, 1).await.iter().filter(|status| **status == 200).count();
         passed == 6
     })
@@ -131,7 +129,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     global.is_away.store(true, Ordering::Relaxed);
     limit(&life, "old", "old", 5);
     let mut answers = Vec::new();
-    until("the limit holds without the global", async || {
+    wait::until("the limit holds without the global", async || {
         answers.extend(statuses(call_old, 1).await);
         answers.last() == Some(&429)
     })
@@ -151,7 +149,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
         assert_eq!(statuses(call, 1).await, [200]);
         began.elapsed() > PATIENCE.mul_f64(0.4)
     };
-    until("a request waits for it", async || is_slow().await).await;
+    wait::until("a request waits for it", async || is_slow().await).await;
     let mut slow = 0;
     for _ in 0..40 {
         slow += u32::from(is_slow().await);

@@ -1,4 +1,4 @@
-//! Faults, health checks, load balancing and TLS by policy, with real Envoys. Needs `ENVOY_BIN`.
+//! Faults, health checks, load balancing and TLS by policy, with real Envoys. Needs Envoy.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -5,24 +5,18 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
-use ursa_runtime::{
-    CancellationToken, heartbeat,
-    lease::{Deadline, within},
-    tls,
-};
+use ursa_runtime::{lease::within, tls};
+use ursa_test_kit::{network, patience, wait};
 
 use crate::common::backend;
-
-const SOON: Duration = Duration::from_secs(60);
 
 /// A zone control plane on ports of its own; it ends with the test.
 struct ZoneCp {
@@ -46,22 +40,9 @@ fn run(config: &Path) -> Child {
     program.env_clear().stdin(Stdio::null()).spawn().unwrap()
 }
 
-async fn wait(what: &str, mut is: impl AsyncFnMut() -> bool) {
-    let (deadline, never) = (Deadline::after(SOON), CancellationToken::new());
-    let mut ticker = heartbeat::every(Duration::from_millis(20), &never);
-    while !is().await {
-        assert!(!deadline.has_passed(), "in vain: {what}");
-        ticker.tick().await;
-    }
-}
-
 impl ZoneCp {
     async fn start(dir: &Path) -> Self {
-        let mut ports = Vec::new();
-        for _ in 0..3 {
-            ports.push(TcpListener::bind(("127.0.0.1", 0)).await.unwrap());
-        }
-        let ports: Vec<u16> = ports.into_iter().map(|port| port.local_addr().unwrap().port()).collect();
+        let ports = [(); 3].map(|()| network::next_port());
         let listen = |nth: usize| json!({ "address": format!("127.0.0.1:{}", ports[nth]) });
         let (data, config) = (dir.join("data"), dir.join("zone.yaml"));
         let text = json!({ "zone": "west", "data_dir": data, "api": listen(0), "dp_server": listen(1), "diagnostics": listen(2) });
@@ -78,7 +59,7 @@ impl ZoneCp {
     }
 
     async fn answers(&self) {
-        wait("it answers", async || self.connect(self.api).await.is_some()).await;
+        wait::until("it answers", async || self.connect(self.api).await.is_some()).await;
     }
 
     async fn connect(&self, port: u16) -> Option<TlsStream<TcpStream>> {
@@ -127,7 +108,7 @@ async fn a_refused_proxy_is_found_with_its_reason_also_after_a_restart_and_follo
     let mut zone = ZoneCp::start(dir.path()).await;
     zone.refuse("web-1").await;
     let query = "subject=Dataplane/web-1&type=Warning";
-    wait("it is told", async || !zone.events(query).await.is_empty()).await;
+    wait::until("it is told", async || !zone.events(query).await.is_empty()).await;
     let event = zone.events(query).await.remove(0);
     let message = event["message"].as_str().unwrap();
     assert!(
@@ -138,7 +119,7 @@ async fn a_refused_proxy_is_found_with_its_reason_also_after_a_restart_and_follo
 
     let pid = zone.process.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-    wait("it ends", async || zone.process.try_wait().unwrap().is_some()).await;
+    wait::until("it ends", async || zone.process.try_wait().unwrap().is_some()).await;
     zone.process = run(&zone.config);
     zone.answers().await;
     assert_eq!(zone.events(query).await, std::slice::from_ref(&event));
@@ -155,7 +136,11 @@ async fn a_refused_proxy_is_found_with_its_reason_also_after_a_restart_and_follo
                 );
             }
         };
-        assert!(within(SOON, read).await.is_ok(), "no {wanted}: {}", String::from_utf8_lossy(heard));
+        assert!(
+            within(patience::deadline(), read).await.is_ok(),
+            "no {wanted}: {}",
+            String::from_utf8_lossy(heard)
+        );
     };
     hear(&mut stream, &mut heard, "text/event-stream").await;
     hear(&mut stream, &mut heard, ":\n\n").await;

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use ursa_model::{Kind, ResourceKey, ZoneName};
 use ursa_runtime::tasks::{OnExit, Tasks};
 use ursa_state::{Observed, Op, Put};
+use ursa_test_kit::wait;
 use ursa_zone_cp::{
     connections::{Connections, Registration},
     ingresses::Reachability,
@@ -380,5 +381,5 @@ async fn what_is_derived_of_many_services_at_once_is_stored_in_parts() {
     tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
     let mut views = store.subscribe();
     let all = views.wait_for(|view| view.list(Kind::MeshService).count() == SERVICES);
-    tokio::time::timeout(Duration::from_secs(60), all).await.unwrap().unwrap();
+    wait::within("all tasks end", all).await.unwrap();
 }

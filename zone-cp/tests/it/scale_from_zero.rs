@@ -17,6 +17,7 @@ use tokio::{
 use ursa_model::{Kind, labels as label};
 use ursa_runtime::tasks::Tasks;
 use ursa_state::events::{Reason, Recorder, Report};
+use ursa_test_kit::wait;
 use ursa_zone_cp::{connections::Connections, scale_from_zero::Starter};
 use ursa_zone_envoy::{Encoder, build_tracked, snapshot::XdsType};
 use ursa_zone_world::{proxy::ProxyId, world::World};
@@ -24,7 +25,6 @@ use ursa_zone_xds::holds::{Hold, LONGEST};
 
 use crate::{
     demo::{changed, demo},
-    life_support::until,
     support::{MESH, Zone, labels},
 };
 
@@ -188,7 +188,7 @@ async fn after_a_failed_start_requests_fail_at_once_until_the_next_try() {
         assert_eq!(held(&plane.starter, "web.shop").await, Duration::ZERO);
         assert_eq!(plane.asked.load(Ordering::Relaxed), 1);
         tokio::time::advance(LONGEST).await;
-        until("the failed start is forgotten", async || plane.starter.starts.lock().is_empty()).await;
+        wait::until("the failed start is forgotten", async || plane.starter.starts.lock().is_empty()).await;
         assert_eq!(held(&plane.starter, "web.shop").await, first);
         assert_eq!(plane.asked.load(Ordering::Relaxed), 2);
     }

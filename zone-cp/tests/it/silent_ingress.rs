@@ -10,8 +10,9 @@ use tonic::Streaming;
 use ursa_model::{Kind, labels};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_state::{Op, events::Report};
+use ursa_test_kit::{network, patience};
 
-use crate::common::{MESH, PATIENCE, TestZone, first_request, put};
+use crate::common::{MESH, TestZone, first_request, put};
 
 const ENDPOINTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 
@@ -75,15 +76,16 @@ impl Proxy {
                 }
             }
         };
-        assert!(tokio::time::timeout(PATIENCE, found).await.is_ok(), "in vain: {what}");
+        assert!(tokio::time::timeout(patience::deadline(), found).await.is_ok(), "in vain: {what}");
     }
 }
 
 #[tokio::test]
 async fn who_calls_two_zones_calls_the_one_that_went_silent_last() {
+    network::isolate();
     let zone = TestZone::start().await;
-    let north = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let east = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let north = TcpListener::bind(network::next_address()).await.unwrap();
+    let east = TcpListener::bind(network::next_address()).await.unwrap();
     let at = east.local_addr().unwrap();
     let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
         "provider": {"type": "Bundled", "bundled": {"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}}});

@@ -3,14 +3,15 @@
 use serde_json::{Value, json};
 use ursa_model::{Kind, ResourceKey};
 use ursa_state::Op;
+use ursa_test_kit::patience;
 
-use crate::common::{MESH, PATIENCE, TestZone, backend, first_request, put};
+use crate::common::{MESH, TestZone, backend, first_request, put};
 
 async fn until_seen(zone: &TestZone, wanted: Option<Value>) {
     let key = ResourceKey::new(Kind::Workload, MESH, "backend").unwrap();
     let mut views = zone.observed.subscribe();
     let status = |view: &ursa_state::ObservedView| view.get(&key).and_then(|workload| workload.status.clone());
-    let found = tokio::time::timeout(PATIENCE, views.wait_for(|view| status(view) == wanted))
+    let found = tokio::time::timeout(patience::deadline(), views.wait_for(|view| status(view) == wanted))
         .await
         .is_ok();
     assert!(found, "waited for {wanted:?}, there is {:?}", status(&zone.observed.view()));

@@ -1,6 +1,6 @@
 //! Certificates from a real Vault and a real SPIRE, in three zones with real Envoys. `make test-providers` runs these tests.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use ursa_chaos_tests::harness::{Poll, wait_through};
 use ursa_chaos_tests::scale::process::put;
 use ursa_chaos_tests::scale::rollouts::mesh::{Extras, Mesh};
 use ursa_chaos_tests::traffic::load::Load;
+use ursa_test_kit::{network, patience};
 
 mod spire;
 mod vault;
@@ -20,16 +21,17 @@ const LOOK: Duration = Duration::from_millis(200);
 
 /// Runs a scenario in a new folder, which stays if it fails.
 async fn in_folder(scenario: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) {
+    network::isolate();
     let dir = tempfile::tempdir().unwrap();
     if let Err(error) = Box::pin(scenario(dir.path())).await {
         panic!("{error:?}\nlogs are kept in {}", dir.keep().display());
     }
 }
 
-async fn start(dir: &Path, test: u8, extras: Extras) -> anyhow::Result<Mesh> {
-    let envoy = PathBuf::from(std::env::var_os("ENVOY_BIN").context("ENVOY_BIN must name an Envoy")?);
+async fn start(dir: &Path, extras: Extras) -> anyhow::Result<Mesh> {
+    let envoy = ursa_test_kit::envoy::find().context("this test needs Envoy")?;
     let bin = Path::new(env!("CARGO_BIN_EXE_bench")).parent().unwrap();
-    Box::pin(Mesh::start_with(bin, dir, &envoy, crate::address(test), 1, extras)).await
+    Box::pin(Mesh::start_with(bin, dir, &envoy, crate::address(), 1, extras)).await
 }
 
 /// Runs a command of words without spaces in `dir`, and returns its output.
@@ -57,7 +59,7 @@ async fn calls_get(mesh: &Mesh, status: u16) -> anyhow::Result<()> {
             let answer = Api::new(call.target.clone()).get("/").await?;
             Ok(Poll::when(answer.status == status, (), || answer.text()))
         };
-        wait_through(&format!("a call gets {status}"), SOON, LOOK, look).await?;
+        wait_through(&format!("a call gets {status}"), patience::scaled(SOON), LOOK, look).await?;
     }
     Ok(())
 }

@@ -21,7 +21,6 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
     let sidecars = vec![format!("--spire-socket-path={}/agent.sock", dir.display())];
     let mesh = start(
         dir,
-        5,
         Extras {
             sidecars,
             ..Extras::default()
@@ -37,7 +36,7 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
     put(mesh.global(), "/meshes/default/meshtrafficpermissions/all", &permission).await?;
     calls_get(&mesh, 200).await?;
 
-    let loads = mesh.load(SOON);
+    let loads = mesh.load(patience::scaled(SOON));
     let zone = mesh.zones().next().unwrap();
     let serial = async || {
         let certificates = zone.api().get_json("/meshes/default/dataplanes/svc-0-0/certs").await?;
@@ -46,19 +45,19 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
     };
     let first = serial().await?;
     let renewed = async || Ok(Poll::when(serial().await? != first, (), || first.to_string()));
-    wait_through("the agent renews the certificate", SOON, LOOK, renewed).await?;
+    wait_through("the agent renews the certificate", patience::scaled(SOON), LOOK, renewed).await?;
     none_failed(loads).await?;
 
     zone.fleet().signal("svc-0-0", nix::sys::signal::Signal::SIGTERM)?;
-    zone.fleet().wait_gone("svc-0-0", SOON).await?;
+    zone.fleet().wait_gone("svc-0-0", patience::scaled(SOON)).await?;
     zone.fleet().restart("svc-0-0")?;
-    zone.fleet().wait_ready("svc-0-0", SOON).await?;
+    zone.fleet().wait_ready("svc-0-0", patience::scaled(SOON)).await?;
     calls_get(&mesh, 200).await
 }
 
 async fn start_spire(fleet: &Fleet, dir: &Path) -> anyhow::Result<()> {
     run(dir, "spire-agent --version")?;
-    let (ip, at) = (crate::address(5), dir.display());
+    let (ip, at) = (crate::address(), dir.display());
     let server = format!(
         r#"server {{
   bind_address = "{ip}"
@@ -101,7 +100,11 @@ plugins {{
             &format!("spire-server token generate -output json {socket}"),
         )?))
     };
-    let token: Value = serde_json::from_slice(&wait_through("SPIRE's server answers", SOON, LOOK, generated).await?.0)?;
+    let token: Value = serde_json::from_slice(
+        &wait_through("SPIRE's server answers", patience::scaled(SOON), LOOK, generated)
+            .await?
+            .0,
+    )?;
     let (token, user) = (token["value"].as_str().context("no join token")?, dir.metadata()?.uid());
     for id in [SERVICE, CALLER] {
         let parent = format!("spiffe://example.org/spire/agent/join_token/{token}");
@@ -117,5 +120,7 @@ plugins {{
             &format!("spire-agent api fetch x509 -socketPath {at}/agent.sock"),
         )?))
     };
-    wait_through("SPIRE's agent has certificates", SOON, LOOK, fetched).await.map(drop)
+    wait_through("SPIRE's agent has certificates", patience::scaled(SOON), LOOK, fetched)
+        .await
+        .map(drop)
 }

@@ -17,8 +17,8 @@ async fn vault_signs_and_renews_the_cas_and_may_be_away() {
 async fn scenario(dir: &Path) -> anyhow::Result<()> {
     let fleet = Fleet::new(dir)?;
     let (vault, extras) = start_vault(&fleet, dir).await?;
-    let mesh = start(dir, 4, extras).await?;
-    let loads = mesh.load(SOON);
+    let mesh = start(dir, extras).await?;
+    let loads = mesh.load(patience::scaled(SOON));
     let provider = json!({"type": "Extension", "extension": {"name": "vault", "config": {"caLifetime": "1m"}}});
     put_identity(&mesh, json!({"provider": provider})).await?;
     status_says(&mesh, "policy must allow update").await?;
@@ -37,7 +37,7 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
         let is_lasting = |ca: &Value| ca["notBefore"].as_str().map(|at| &at[..10]) != ca["notAfter"].as_str().map(|at| &at[..10]);
         Ok(Poll::when(cas.iter().all(is_lasting), (), || format!("{cas:?}")))
     };
-    wait_through("the CAs have the default lifetime", SOON, LOOK, look).await?;
+    wait_through("the CAs have the default lifetime", patience::scaled(SOON), LOOK, look).await?;
 
     vault.put("/v1/sys/seal", &json!({})).await?.success()?;
     let provider = json!({"type": "Extension", "extension": {"name": "vault", "config": {"caLifetime": "48h"}}});
@@ -60,7 +60,7 @@ async fn call(vault: &Api, path: &str, body: Value) -> anyhow::Result<Value> {
 /// A Vault with a root CA, and the settings of the zones. Their policy does not exist yet.
 async fn start_vault(fleet: &Fleet, dir: &Path) -> anyhow::Result<(Api, Extras)> {
     run(dir, "vault version")?;
-    let (ip, ca_file) = (crate::address(4), dir.join("vault-ca.pem"));
+    let (ip, ca_file) = (crate::address(), dir.join("vault-ca.pem"));
     let flags = ["server", "-dev", "-dev-tls", "-dev-no-store-token", "-dev-root-token-id=root"];
     let server = flags.into_iter().fold(Spec::new("vault", "vault"), Spec::arg);
     let server = server.opt("-dev-tls-san", ip).opt("-dev-tls-cert-dir", dir.display());
@@ -75,7 +75,7 @@ async fn start_vault(fleet: &Fleet, dir: &Path) -> anyhow::Result<(Api, Extras)>
         .await?;
         Ok(Poll::Ready(vault))
     };
-    let (vault, _) = wait_through("Vault answers", SOON, LOOK, mounted).await?;
+    let (vault, _) = wait_through("Vault answers", patience::scaled(SOON), LOOK, mounted).await?;
     call(
         &vault,
         "pki/root/generate/internal",
@@ -124,7 +124,7 @@ async fn status_says(mesh: &Mesh, text: &str) -> anyhow::Result<()> {
             let identities = zone.api().get_json("/meshes/default/meshidentities").await?.to_string();
             Ok(Poll::when(identities.contains(text), (), || identities))
         };
-        wait_through(&format!("the status says {text:?}"), SOON, LOOK, look).await?;
+        wait_through(&format!("the status says {text:?}"), patience::scaled(SOON), LOOK, look).await?;
     }
     Ok(())
 }
@@ -143,5 +143,9 @@ async fn all_issue(mesh: &Mesh, earlier: &[Value]) -> anyhow::Result<Vec<Value>>
             .collect();
         Ok(Poll::when(cas.len() == 3, cas, || survey.to_string()))
     };
-    Ok(wait_through("all proxies have certificates of a new CA", SOON, LOOK, look).await?.0)
+    Ok(
+        wait_through("all proxies have certificates of a new CA", patience::scaled(SOON), LOOK, look)
+            .await?
+            .0,
+    )
 }

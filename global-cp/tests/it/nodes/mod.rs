@@ -8,7 +8,6 @@ use std::{
     net::Ipv4Addr,
     path::PathBuf,
     process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 
@@ -20,25 +19,14 @@ use tokio::{
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use ursa_pki::token::{SigningKey, UserClaims, issue};
-use ursa_runtime::{
-    CancellationToken, heartbeat,
-    lease::{Deadline, within},
-    tls,
-};
-
-/// For anything that should take a second or two, on a busy machine.
-pub const SOON: Duration = Duration::from_secs(60);
-
-/// Clusters of this process so far.
-static CLUSTERS: AtomicU32 = AtomicU32::new(0);
-/// Must be larger than the number of tests, so that tests that run at the same time have different networks.
-const NETWORKS: u32 = 24;
+use ursa_runtime::{lease::within, tls};
+use ursa_test_kit::{network, patience, wait};
 
 /// A cluster of nodes 1 to `size`, not started yet.
 pub struct Cluster {
     pub dir: tempfile::TempDir,
     pub size: u8,
-    network: [u8; 3],
+    network: network::Subnet,
     nodes: Vec<Option<Child>>,
 }
 
@@ -59,20 +47,17 @@ pub fn foreign_token() -> String {
         groups: vec!["mesh-system:admin".into()],
     };
     let key = SigningKey::generate().unwrap();
-    issue(&key, "1", &admin, SOON, time::OffsetDateTime::now_utc()).unwrap().token
+    issue(&key, "1", &admin, Duration::from_secs(3600), time::OffsetDateTime::now_utc())
+        .unwrap()
+        .token
 }
 
 impl Cluster {
     /// Certificates and configuration, on a network of its own.
     pub fn prepare(size: u8) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let pid = std::process::id();
-        let part = |n: u32| u8::try_from(n).unwrap();
-        let nth = CLUSTERS.fetch_add(1, Ordering::Relaxed) % NETWORKS;
         let cluster = Self {
-            // 127.64.0.0 and up: no other program on this machine uses them.
-            network: [127, part(64 + pid / 250 % 8 * NETWORKS + nth), part(pid % 250)],
-            dir,
+            network: network::next_subnet(),
+            dir: tempfile::tempdir().unwrap(),
             size,
             nodes: (0..size).map(|_| None).collect(),
         };
@@ -92,8 +77,7 @@ impl Cluster {
     }
 
     pub fn ip(&self, n: u8) -> Ipv4Addr {
-        let [a, b, c] = self.network;
-        Ipv4Addr::new(a, b, c, n)
+        self.network.host(n)
     }
 
     fn config(&self, n: u8) -> String {
@@ -181,7 +165,7 @@ impl Cluster {
     pub async fn ended(&mut self, n: u8) -> i32 {
         let mut child = self.nodes[usize::from(n) - 1].take().unwrap();
         let mut code = None;
-        wait(&format!("node {n} ends"), async || {
+        wait::until(&format!("node {n} ends"), async || {
             code = child.try_wait().unwrap();
             code.is_some()
         })
@@ -191,7 +175,7 @@ impl Cluster {
 
     pub async fn ready(&self, n: u8) {
         let what = format!("node {n} is ready");
-        wait(&what, async || {
+        wait::until(&what, async || {
             self.get_plain(n, "/ready").await.is_some_and(|(status, _)| status == 200)
         })
         .await;
@@ -278,7 +262,7 @@ where
         let _ = stream.read_to_end(&mut answer).await;
         Some(())
     };
-    within(SOON, talk).await.ok()??;
+    within(patience::deadline(), talk).await.ok()??;
     let text = String::from_utf8(answer).ok()?;
     let status = text.split(' ').nth(1)?.parse().ok()?;
     let (head, body) = text.split_once("\r\n\r\n")?;
@@ -296,22 +280,6 @@ where
         return Some((status, whole));
     }
     Some((status, body.to_owned()))
-}
-
-/// Waits until `is` holds; fails after [`SOON`].
-#[track_caller]
-pub fn wait(what: &str, is: impl AsyncFnMut() -> bool) -> impl Future<Output = ()> {
-    let place = std::panic::Location::caller();
-    let what = what.to_owned();
-    let mut is = is;
-    async move {
-        let (deadline, never) = (Deadline::after(SOON), CancellationToken::new());
-        let mut ticker = heartbeat::every(Duration::from_millis(20), &never);
-        while !is().await {
-            assert!(!deadline.has_passed(), "{place}: not within {SOON:?}: {what}");
-            ticker.tick().await;
-        }
-    }
 }
 
 /// Sets the crypto provider that all tests use.

@@ -18,6 +18,7 @@ use ursa_state::{
 };
 use ursa_store::{Store, StoreConfig, disk::RealDisk, local::Table};
 use ursa_sync::claims::{ClaimGuard, StreamKind};
+use ursa_test_kit::{network, patience, wait};
 
 use super::*;
 use crate::config::Timing;
@@ -58,7 +59,10 @@ async fn start_with(id: u64, life: &str, addresses: &mut Addresses, timing: Timi
     };
     let group = Group::new(id, claims, observed, views.subscribe(), about);
     for other in (1..=3).filter(|other| *other != id) {
-        let wanted = addresses.get(&(id, other)).cloned().unwrap_or_else(|| "127.0.0.1:0".to_owned());
+        let wanted = addresses
+            .get(&(id, other))
+            .cloned()
+            .unwrap_or_else(|| network::next_address().to_string());
         let listener = TcpListener::bind(wanted).await.unwrap();
         addresses.insert((id, other), listener.local_addr().unwrap().to_string());
         let router = group.routes(caller, &tasks).layer(Extension(Caller(other)));
@@ -114,7 +118,7 @@ impl TestNode {
 
     async fn wait(&self, what: &str, is: impl FnMut(&ObservedView) -> bool) {
         let mut views = self.group.inner.observed.subscribe();
-        let waited = within(Duration::from_secs(20), views.wait_for(is)).await;
+        let waited = within(patience::deadline(), views.wait_for(is)).await;
         assert!(waited.is_ok(), "node {}: {what}: {:#?}", self.id, self.view());
     }
 
@@ -158,7 +162,7 @@ async fn what_one_node_observes_is_at_all_and_moves_with_the_zone() {
     }
     // The zone connects to node 2: its older stream learns that it was replaced, and late updates on it have no effect.
     let second = nodes[1].connect("east", 2);
-    within(Duration::from_secs(20), first.lost.cancelled()).await.unwrap();
+    wait::within("the claim is lost", first.lost.cancelled()).await;
     nodes[1].put("east", "a", 3);
     for node in &nodes {
         node.wait("the new holder's", |v| value(v, "a") == Some(3)).await;
@@ -182,12 +186,7 @@ async fn every_node_says_how_it_is() {
             let peers = node.group.peers();
             peers.len() == 2 && peers.iter().all(|(id, peer)| peer.status.as_ref().is_some_and(|s| s.term == *id))
         };
-        let waited = within(Duration::from_secs(20), async {
-            while !told() {
-                tokio::task::yield_now().await;
-            }
-        });
-        waited.await.unwrap();
+        wait::until("both peers have sent their status", async || told()).await;
         assert!(node.group.peers().values().all(|peer| peer.differs.is_none()));
     }
 }
@@ -210,12 +209,8 @@ async fn other_periods_are_noticed() {
     for node in [&one, &two, &three] {
         node.follow_all(&addresses);
     }
-    let waited = within(Duration::from_secs(20), async {
-        while one.group.peers().values().filter(|peer| peer.connected).count() < 2 {
-            tokio::task::yield_now().await;
-        }
-    });
-    waited.await.unwrap();
+    let connected = async || one.group.peers().values().filter(|peer| peer.connected).count();
+    wait::for_state("both peers are connected", connected, |count| *count >= 2).await;
     let peers = one.group.peers();
     assert!(peers[&2].differs.as_ref().unwrap().contains("80ms"), "{peers:?}");
     assert_eq!(peers[&3].differs, None);
@@ -328,13 +323,7 @@ async fn what_was_observed_goes_with_the_zone() {
     // Only node 1 sees the deletion; the others learn of it from node 1.
     nodes[0].wait("still there", |v| value(v, "a") == Some(1)).await;
     let sweeping = || nodes[0].views.receiver_count() > 1;
-    within(Duration::from_secs(20), async {
-        while !sweeping() {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await
-    .unwrap();
+    wait::until("the sweep has begun", async || sweeping()).await;
     nodes[0].views.send_replace(deleted);
     for node in &nodes {
         node.wait("gone", |v| v.copy_of("east").is_none() && value(v, "a").is_none()).await;
@@ -439,12 +428,7 @@ async fn files_of_an_earlier_version_are_taken_over_once() {
     );
     let cancel = CancellationToken::new();
     let running = tokio::spawn(checkpoint.run(two.group.inner.observed.clone(), cancel.clone()));
-    let gone = async {
-        while files.exists() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    assert!(within(Duration::from_secs(20), gone).await.is_ok(), "the files stay");
+    wait::until("the files are deleted", async || !files.exists()).await;
     cancel.cancel();
     running.await.unwrap();
     let (three, _) = restarted(dir.path(), &store, "b").await;

@@ -6,8 +6,7 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use ursa_runtime::{OnExit, Tasks, serve};
-
-use super::program::until;
+use ursa_test_kit::{network, wait};
 
 /// Body of every answer.
 pub const BODY: &str = "whole";
@@ -24,7 +23,7 @@ impl App {
     /// # Panics
     /// There is no free port.
     pub async fn start(tasks: &Tasks) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a free port");
+        let listener = TcpListener::bind(network::next_address()).await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let (arrived, waiting) = watch::channel(0);
         let (release, released) = watch::channel(false);
@@ -51,6 +50,6 @@ impl App {
 
     /// Waits until a request for `/slow` has arrived.
     pub async fn slow_request_arrived(&self) {
-        until("a request for /slow", async || *self.waiting.borrow() > 0).await;
+        wait::until("a request for /slow", async || *self.waiting.borrow() > 0).await;
     }
 }

@@ -3,7 +3,6 @@
 #![allow(dead_code, unused_imports, reason = "each of them uses a part of it")]
 
 use std::collections::VecDeque;
-use std::io::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,13 +20,14 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use ursa_runtime::tls::ServerTls;
 use ursa_runtime::{OnExit, Tasks, serve, tls};
+use ursa_test_kit::network;
 
 mod app;
 mod program;
 mod script;
 
 pub use app::{App, BODY};
-pub use program::{PATIENCE, Program, free_address, get, until};
+pub use program::{Program, get};
 pub use script::script;
 
 /// A whole token, as far as can be told without the key that signed it: `{"alg":"HS256"}`, `{"Name":"web-1"}`, `signature`.
@@ -93,7 +93,7 @@ impl FakeControlPlane {
     pub async fn start(tasks: &Tasks, dir: &Path, replies: impl IntoIterator<Item = Reply>) -> Self {
         tls::install_provider();
         let server = ServerTls::load_or_create(dir, &tls::local_names()).expect("a TLS folder");
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a free port");
+        let listener = TcpListener::bind(network::next_address()).await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let script = Arc::new(Mutex::new(Script {
             replies: replies.into_iter().collect(),
@@ -217,22 +217,4 @@ pub fn static_bootstrap(socket: &Path, listen: SocketAddr, upstream: SocketAddr)
         },
     })
     .to_string()
-}
-
-/// The real Envoy for a test, from `$ENVOY_BIN`. `None` (and a line that says so): skip the test.
-///
-/// # Panics
-/// Under `$CI`, where a skipped test would hide a defect.
-pub fn envoy_or_skip(test: &str) -> Option<PathBuf> {
-    let envoy = std::env::var_os("ENVOY_BIN").filter(|path| !path.is_empty()).map(PathBuf::from);
-    if envoy.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "{test} needs ENVOY_BIN; deploy/envoy/install.sh installs an Envoy"
-        );
-        // Past the test harness, which shows nothing of a test that passes.
-        let line = format!("SKIPPED {test}: set ENVOY_BIN to a real Envoy (deploy/envoy/install.sh prints its path)\n");
-        let _ = std::io::stderr().write_all(line.as_bytes());
-    }
-    envoy
 }

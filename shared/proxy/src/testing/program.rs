@@ -3,16 +3,11 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
-use ursa_runtime::lease::within;
-
-/// No step of a test may take longer.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+use ursa_test_kit::wait;
 
 /// A running program, killed when dropped. Its output goes into a file.
 pub struct Program {
@@ -59,10 +54,9 @@ impl Program {
     /// # Panics
     /// It does not end.
     pub async fn ended(&mut self) -> ExitStatus {
-        let ended = within(PATIENCE, self.child.wait()).await;
-        ended
-            .unwrap_or_else(|_| panic!("it did not end; it said:\n{}", self.output()))
-            .expect("a child of ours")
+        let output = &self.output;
+        let wait = wait::Wait::new("the program exits").context(|| std::fs::read_to_string(output).unwrap_or_default());
+        wait.within(self.child.wait()).await.expect("a child of ours")
     }
 }
 
@@ -88,36 +82,4 @@ fn is_whole(answer: &[u8]) -> bool {
     };
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     length.is_some_and(|length: usize| body.len() >= length)
-}
-
-/// Asks until `done`.
-///
-/// # Panics
-/// It does not come.
-pub async fn until<F: AsyncFnMut() -> bool>(what: &str, mut done: F) {
-    let asked = async {
-        while !done().await {
-            tokio::task::yield_now().await;
-        }
-    };
-    assert!(within(PATIENCE, asked).await.is_ok(), "waited in vain for: {what}");
-}
-
-/// An address of loopback that is free now.
-///
-/// # Panics
-/// There is none.
-pub async fn free_address() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Below the range from which the system gives out free ports: another process may have got one of those by the time that it is needed.
-    for _ in 0..20_000 {
-        let number = std::process::id()
-            .wrapping_mul(61)
-            .wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = u16::try_from(10_000 + number % 20_000).expect("it is below 30,000");
-        if let Ok(listener) = tokio::net::TcpListener::bind(("127.0.0.1", port)).await {
-            return listener.local_addr().expect("an address");
-        }
-    }
-    panic!("no port is free");
 }

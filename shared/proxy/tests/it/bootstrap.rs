@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use ursa_proxy::bootstrap::{BootstrapRequest, Client, Error, Failure, Retry};
 use ursa_runtime::error::Chain;
 use ursa_runtime::{CancellationToken, OnExit, Tasks, serve, tls};
+use ursa_test_kit::network;
 
 const YAML: &str = "admin: {address: {pipe: {path: /run/w/a.sock}}}\n";
 const QUICK: Retry = Retry {
@@ -61,10 +62,9 @@ fn request() -> BootstrapRequest {
     }
 }
 
-/// A port on which nothing listens.
-async fn dead_url() -> String {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-    format!("https://{}", listener.local_addr().unwrap())
+/// Returns a URL at which nothing listens.
+fn dead_url() -> String {
+    format!("https://{}", network::next_address())
 }
 
 #[tokio::test]
@@ -189,7 +189,7 @@ async fn a_control_plane_of_another_ca_is_not_believed() {
 #[tokio::test]
 async fn several_control_planes_are_tried_in_turn() {
     let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
-    let dead = dead_url().await;
+    let dead = dead_url();
     // A pause would take a minute: the second address is asked without one.
     let retry = Retry {
         backoff: Duration::from_secs(60),
@@ -204,7 +204,7 @@ async fn several_control_planes_are_tried_in_turn() {
 #[tokio::test]
 async fn it_gives_up_in_time_and_says_what_failed() {
     let fixture = Fixture::new([]).await;
-    let dead = dead_url().await;
+    let dead = dead_url();
     let retry = Retry {
         max_duration: Duration::from_millis(100),
         ..QUICK

@@ -1,9 +1,9 @@
-//! The supervisor with a real Envoy. Needs ENVOY_BIN.
+//! The supervisor with a real Envoy.
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::testing::{App, FakeControlPlane, PATIENCE, Reply, TOKEN, envoy_or_skip, free_address, get, static_bootstrap, until};
+use crate::testing::{App, FakeControlPlane, Reply, TOKEN, get, static_bootstrap};
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -19,6 +19,7 @@ use ursa_proxy::{Admin, ProxyConfig, ProxySpec, Supervisor};
 use ursa_runtime::config::Secret;
 use ursa_runtime::error::Chain;
 use ursa_runtime::{CancellationToken, OnExit, Readiness, Tasks, serve};
+use ursa_test_kit::{network, patience, wait};
 
 struct Proxy {
     tasks: Tasks,
@@ -93,7 +94,7 @@ impl Proxy {
     }
 
     async fn wait_ready(&self) {
-        until("readiness 200", async || self.readiness().await.starts_with("HTTP/1.1 200")).await;
+        wait::until("readiness 200", async || self.readiness().await.starts_with("HTTP/1.1 200")).await;
     }
 
     fn admin(&self) -> Admin {
@@ -106,13 +107,14 @@ impl Proxy {
 
 #[tokio::test]
 async fn a_running_request_is_not_cut_by_the_drain() {
-    let Some(envoy) = envoy_or_skip("a_running_request_is_not_cut_by_the_drain") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let workload = Tasks::new();
-    let (app, listen) = (App::start(&workload).await, free_address().await);
+    let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
-    let limit = Duration::from_secs(30);
+    // The test gives up long before this time is over, so only the last connection can end the drain.
+    let limit = patience::deadline() * 10;
     let (proxy, supervisor) = Proxy::new(
         envoy,
         |dir| static_bootstrap(&dir.join("kuma-envoy-admin.sock"), listen, upstream),
@@ -124,7 +126,7 @@ async fn a_running_request_is_not_cut_by_the_drain() {
     let cancel = CancellationToken::new();
     let running = tokio::spawn(supervisor.run(cancel.clone()));
     proxy.wait_ready().await;
-    until("the readiness guard", async || proxy.readiness.is_ready()).await;
+    wait::until("the readiness guard", async || proxy.readiness.is_ready()).await;
     assert_eq!(proxy.metrics.envoy_live.get(), 1);
     let admin = proxy.admin();
     let bootstrap = proxy.dir.path().join("w/bootstrap.yaml");
@@ -140,10 +142,9 @@ async fn a_running_request_is_not_cut_by_the_drain() {
     // A request is on its way while the proxy is asked to stop.
     let slow = tokio::spawn(get(listen, "/slow"));
     app.slow_request_arrived().await;
-    let asked = Instant::now();
     cancel.cancel();
-    until("TERMINATING", async || proxy.readiness().await.ends_with("TERMINATING")).await;
-    until("Envoy drains", async || {
+    wait::until("TERMINATING", async || proxy.readiness().await.ends_with("TERMINATING")).await;
+    wait::until("Envoy drains", async || {
         admin.ready().await.is_ok_and(|state| state.text == "DRAINING")
     })
     .await;
@@ -155,11 +156,7 @@ async fn a_running_request_is_not_cut_by_the_drain() {
     app.release();
     let answer = slow.await.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("whole"), "{answer}");
-    tokio::time::timeout(limit, running).await.unwrap().unwrap().unwrap();
-    assert!(
-        asked.elapsed() < limit,
-        "it ended when nobody was connected, not when the time was over"
-    );
+    wait::within("the drain ends", running).await.unwrap().unwrap();
     assert!(admin.ready().await.is_err(), "Envoy is gone");
     assert_eq!((proxy.metrics.envoy_live.get(), proxy.metrics.drain_connections_cut.get()), (0, 0));
     proxy.tasks.shutdown(Duration::from_secs(5)).await;
@@ -168,11 +165,11 @@ async fn a_running_request_is_not_cut_by_the_drain() {
 
 #[tokio::test]
 async fn the_drain_time_bounds_the_drain() {
-    let Some(envoy) = envoy_or_skip("the_drain_time_bounds_the_drain") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let workload = Tasks::new();
-    let (app, listen) = (App::start(&workload).await, free_address().await);
+    let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
     let limit = Duration::from_millis(700);
     let (proxy, supervisor) = Proxy::new(envoy, |dir| static_bootstrap(&dir.join("a.sock"), listen, upstream), limit).await;
@@ -183,7 +180,7 @@ async fn the_drain_time_bounds_the_drain() {
     app.slow_request_arrived().await;
     let asked = Instant::now();
     cancel.cancel();
-    tokio::time::timeout(PATIENCE, running).await.unwrap().unwrap().unwrap();
+    wait::within("the supervisor ends", running).await.unwrap().unwrap();
     assert!(asked.elapsed() >= limit);
     assert_eq!(proxy.metrics.drain_connections_cut.get(), 1);
     let cut = endless.await.unwrap();
@@ -193,11 +190,11 @@ async fn the_drain_time_bounds_the_drain() {
 /// Open connections have half of the drain time, however long the control plane is silent.
 #[tokio::test]
 async fn a_control_plane_that_does_not_answer_leaves_time_for_those_who_are_connected() {
-    let Some(envoy) = envoy_or_skip("a_control_plane_that_does_not_answer_leaves_time_for_those_who_are_connected") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let workload = Tasks::new();
-    let (app, listen) = (App::start(&workload).await, free_address().await);
+    let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
     let limit = Duration::from_secs(16);
     let (proxy, mut supervisor) = Proxy::new(envoy, |dir| static_bootstrap(&dir.join("a.sock"), listen, upstream), limit).await;
@@ -210,21 +207,21 @@ async fn a_control_plane_that_does_not_answer_leaves_time_for_those_who_are_conn
     let slow = tokio::spawn(get(listen, "/slow"));
     app.slow_request_arrived().await;
     cancel.cancel();
-    until("Envoy drains", async || {
+    wait::until("Envoy drains", async || {
         admin.ready().await.is_ok_and(|state| state.text == "DRAINING")
     })
     .await;
     app.release();
     let answer = slow.await.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    tokio::time::timeout(PATIENCE, running).await.unwrap().unwrap().unwrap();
+    wait::within("the supervisor ends", running).await.unwrap().unwrap();
     assert_eq!(proxy.metrics.drain_connections_cut.get(), 0);
     proxy.tasks.shutdown(Duration::from_secs(5)).await;
 }
 
 #[tokio::test]
 async fn an_envoy_that_refuses_its_bootstrap_is_quoted() {
-    let Some(envoy) = envoy_or_skip("an_envoy_that_refuses_its_bootstrap_is_quoted") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let bootstrap = |dir: &std::path::Path| {
@@ -235,9 +232,7 @@ async fn an_envoy_that_refuses_its_bootstrap_is_quoted() {
         )
     };
     let (proxy, supervisor) = Proxy::new(envoy, bootstrap, Duration::from_secs(1)).await;
-    let result = tokio::time::timeout(PATIENCE, supervisor.run(CancellationToken::new()))
-        .await
-        .unwrap();
+    let result = wait::within("the supervisor ends", supervisor.run(CancellationToken::new())).await;
     let error = result.unwrap_err();
     let text = Chain(&error).to_string();
     assert!(matches!(error, Error::Died { was_live: false, .. }), "{text}");
@@ -248,11 +243,11 @@ async fn an_envoy_that_refuses_its_bootstrap_is_quoted() {
 
 #[tokio::test]
 async fn an_envoy_that_is_killed_ends_the_proxy() {
-    let Some(envoy) = envoy_or_skip("an_envoy_that_is_killed_ends_the_proxy") else {
+    let Some(envoy) = ursa_test_kit::envoy::find() else {
         return;
     };
     let workload = Tasks::new();
-    let (app, listen) = (App::start(&workload).await, free_address().await);
+    let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
     let (proxy, supervisor) = Proxy::new(
         envoy,
@@ -262,9 +257,9 @@ async fn an_envoy_that_is_killed_ends_the_proxy() {
     .await;
     let running = tokio::spawn(supervisor.run(CancellationToken::new()));
     proxy.wait_ready().await;
-    until("live", async || proxy.metrics.envoy_live.get() == 1).await;
+    wait::until("live", async || proxy.metrics.envoy_live.get() == 1).await;
     proxy.switch.kill();
-    let error = tokio::time::timeout(PATIENCE, running).await.unwrap().unwrap().unwrap_err();
+    let error = wait::within("the supervisor ends", running).await.unwrap().unwrap_err();
     assert!(matches!(error, Error::Died { was_live: true, .. }), "{error}");
     assert!(error.to_string().contains("signal SIGKILL"), "{error}");
 }

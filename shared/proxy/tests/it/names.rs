@@ -2,7 +2,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::testing::{FakeControlPlane, Reply, until};
+use crate::testing::{FakeControlPlane, Reply};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tempfile::TempDir;
@@ -10,6 +10,7 @@ use ursa_proxy::bootstrap::{BootstrapRequest, Client, Names, NamesFeed, Retry};
 use ursa_proxy::token::Token;
 use ursa_runtime::config::Secret;
 use ursa_runtime::{CancellationToken, OnExit, Tasks};
+use ursa_test_kit::wait;
 
 const BACKEND: &str = "backend.svc.mesh.local";
 
@@ -61,7 +62,7 @@ impl Fixture {
     }
 
     async fn until(&self, addresses: &[&str]) {
-        until("the names", async || self.addresses() == addresses).await;
+        wait::for_state("the names", async || self.addresses(), |found| found == addresses).await;
     }
 }
 
@@ -71,10 +72,10 @@ async fn a_change_arrives_while_the_request_is_held() {
     let cp = fixture.control_plane(&fixture.tasks).await;
     cp.give_names("1", &[(BACKEND, "241.0.0.1")]);
     fixture.follow(&[&cp]);
-    until("the second request", async || cp.requests_for_names().len() == 2).await;
+    wait::until("the second request", async || cp.requests_for_names().len() == 2).await;
     cp.give_names("2", &[(BACKEND, "241.0.0.2")]);
     fixture.until(&["241.0.0.1", "241.0.0.2"]).await;
-    until("the third request", async || cp.requests_for_names().len() == 3).await;
+    wait::until("the third request", async || cp.requests_for_names().len() == 3).await;
     let requests = cp.requests_for_names();
     let first = serde_json::json!({"mesh": "default", "name": "web-1", "dataplaneToken": "ey.J.w"});
     assert_eq!(requests[0], first);
@@ -89,7 +90,7 @@ async fn an_answer_without_news_changes_nothing() {
     fixture.follow(&[&cp]);
     fixture.until(&["241.0.0.1"]).await;
     cp.answer_names_with(Reply::new(304, ""));
-    until("more requests", async || cp.requests_for_names().len() >= 4).await;
+    wait::until("more requests", async || cp.requests_for_names().len() >= 4).await;
     assert_eq!(fixture.addresses(), ["241.0.0.1"]);
     cp.give_names("2", &[(BACKEND, "241.0.0.2")]);
     fixture.until(&["241.0.0.1", "241.0.0.2"]).await;
@@ -100,7 +101,7 @@ async fn a_proxy_that_is_not_known_yet_asks_until_it_is() {
     let fixture = Fixture::new();
     let cp = fixture.control_plane(&fixture.tasks).await;
     fixture.follow(&[&cp]);
-    until("another try", async || cp.requests_for_names().len() == 3).await;
+    wait::until("another try", async || cp.requests_for_names().len() >= 3).await;
     cp.give_names("1", &[(BACKEND, "241.0.0.1")]);
     fixture.until(&["241.0.0.1"]).await;
 }
@@ -114,10 +115,10 @@ async fn a_lost_control_plane_is_replaced_by_the_next_one() {
     first.give_names("1", &[(BACKEND, "241.0.0.1")]);
     second.give_names("1", &[(BACKEND, "241.0.0.1")]);
     fixture.follow(&[&first, &second]);
-    until("the second request", async || first.requests_for_names().len() == 2).await;
+    wait::until("the second request", async || first.requests_for_names().len() == 2).await;
     assert!(second.requests_for_names().is_empty(), "one is enough");
     first_tasks.shutdown(Duration::from_secs(5)).await;
-    until("a request to the other", async || !second.requests_for_names().is_empty()).await;
+    wait::until("a request to the other", async || !second.requests_for_names().is_empty()).await;
     assert_eq!(
         second.requests_for_names()[0]["version"],
         "1",

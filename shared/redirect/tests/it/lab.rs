@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ursa_test_kit::skip;
+
 use crate::agent::{BEGIN, NAME, TASK};
 
 /// The user of the sidecar.
@@ -59,19 +61,12 @@ fn ip(arguments: &str) {
     );
 }
 
-/// Says that a test was skipped, and why. Under `$CI`, where that would hide a defect, it fails.
-fn skip(test: &str, reason: &str) {
-    assert!(std::env::var_os("CI").is_none(), "{test}: {reason}");
-    // Past the test harness, which shows nothing of a test that passes.
-    let _ = std::io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes());
-}
-
 impl Lab {
     /// `None` (and a line that says so): skip the test.
-    pub fn new(test: &str) -> Option<Self> {
+    pub fn new() -> Option<Self> {
         let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
         if !is_root {
-            skip(test, "run it as root, it makes network namespaces of its own");
+            skip("run it as root, it makes network namespaces of its own");
             return None;
         }
         static LABS: AtomicUsize = AtomicUsize::new(0);
@@ -85,7 +80,7 @@ impl Lab {
         let made = Command::new("ip").args(["netns", "add", &vm]).output().unwrap();
         if !made.status.success() {
             let said = String::from_utf8_lossy(&made.stderr);
-            skip(test, &format!("it may not make network namespaces here: {}", said.trim()));
+            skip(&format!("it may not make network namespaces here: {}", said.trim()));
             return None;
         }
         for namespace in [&vm, &peer, &behind] {

@@ -17,7 +17,7 @@ fn check(lab: &Lab, cases: &[Case]) {
 
 #[test]
 fn a_machine_captures_the_mesh_and_its_inbounds() {
-    let Some(lab) = Lab::new("a_machine_captures_the_mesh_and_its_inbounds") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8080 --exclude-inbound-ips 198.18.0.22,fd18::22");
@@ -61,7 +61,7 @@ fn a_machine_captures_the_mesh_and_its_inbounds() {
 
 #[test]
 fn a_pod_captures_everything_but_what_is_excluded() {
-    let Some(lab) = Lab::new("a_pod_captures_everything_but_what_is_excluded") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     let settings = lab.file(
@@ -127,7 +127,7 @@ fn a_pod_captures_everything_but_what_is_excluded() {
 
 #[test]
 fn interfaces_and_ipv6_can_be_left_alone() {
-    let Some(lab) = Lab::new("interfaces_and_ipv6_can_be_left_alone") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     lab.redirect("install --kuma-dp-user 5678 --capture-all --exclude-interfaces eth1 --ip-family-mode ipv4 --redirect-all-dns-traffic");
@@ -149,7 +149,7 @@ fn interfaces_and_ipv6_can_be_left_alone() {
 
 #[test]
 fn a_machine_without_ipv4_reaches_the_mesh() {
-    let Some(lab) = Lab::new("a_machine_without_ipv4_reaches_the_mesh") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     lab.vm("ip addr flush dev eth0 scope global; ip addr add fd18::10/64 dev eth0 nodad; ip -4 addr flush dev eth1");
@@ -173,7 +173,7 @@ caller = socket.create_connection((host, port), 5)
 address = sidecar.accept()[0].getsockopt(level, option, 28)
 start, family = (8, socket.AF_INET6) if level else (4, socket.AF_INET)
 print(socket.inet_ntop(family, address[start:start + (16 if level else 4)]), *struct.unpack('>H', address[2:4]))";
-    let Some(mut lab) = Lab::new("the_sidecar_learns_the_original_address") else {
+    let Some(mut lab) = Lab::new() else {
         return;
     };
     lab.redirect("install --kuma-dp-user 5678 --capture-all");

@@ -5,7 +5,7 @@ const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";
 
 #[test]
 fn open_connections_survive_every_change() {
-    let Some(lab) = Lab::new("open_connections_survive_every_change") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     let mut before = [lab.hold("peer", 0, "198.18.0.10:8080"), lab.hold("vm", APP, "198.18.0.20:80")];
@@ -51,7 +51,7 @@ fn open_connections_survive_every_change() {
 
 #[test]
 fn an_install_can_be_repeated_and_removed_at_once() {
-    let Some(lab) = Lab::new("an_install_can_be_repeated_and_removed_at_once") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     let state = || lab.vm("nft list ruleset; ip route; ip -6 addr show dev lo");
@@ -73,7 +73,7 @@ fn an_install_can_be_repeated_and_removed_at_once() {
 
 #[test]
 fn a_dry_run_prints_what_would_be_done() {
-    let Some(lab) = Lab::new("a_dry_run_prints_what_would_be_done") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     let state = || lab.vm("nft list ruleset | grep -v -e sum- -e nft-; ip route; ip -6 addr show dev lo");
@@ -95,7 +95,7 @@ fn a_dry_run_prints_what_would_be_done() {
 
 #[test]
 fn what_cannot_be_done_changes_nothing() {
-    let Some(lab) = Lab::new("what_cannot_be_done_changes_nothing") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     for arguments in [INSTALL, "uninstall", "show", "dns on"] {
@@ -110,7 +110,7 @@ fn what_cannot_be_done_changes_nothing() {
 
 #[test]
 fn dns_is_redirected_while_the_resolver_runs() {
-    let Some(mut lab) = Lab::new("dns_is_redirected_while_the_resolver_runs") else {
+    let Some(mut lab) = Lab::new() else {
         return;
     };
     let ask = |lab: &Lab| lab.call("vm", APP, "udp", "198.18.0.20:53");
@@ -147,7 +147,7 @@ fn dns_is_redirected_while_the_resolver_runs() {
 
 #[test]
 fn it_comes_back_when_somebody_removes_it() {
-    let Some(mut lab) = Lab::new("it_comes_back_when_somebody_removes_it") else {
+    let Some(mut lab) = Lab::new() else {
         return;
     };
     let settings = lab.file("redirect.yaml", "kuma_dp_user: 5678\ninbound_ports: [8080]\n");
@@ -167,7 +167,7 @@ fn it_comes_back_when_somebody_removes_it() {
 
 #[test]
 fn it_comes_back_after_a_reboot() {
-    let Some(lab) = Lab::new("it_comes_back_after_a_reboot") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     let root = lab.dir().join("root");

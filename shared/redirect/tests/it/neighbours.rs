@@ -5,7 +5,7 @@ const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";
 
 #[test]
 fn ssh_is_never_captured() {
-    let Some(mut lab) = Lab::new("ssh_is_never_captured") else { return };
+    let Some(mut lab) = Lab::new() else { return };
     lab.serve_as("sshd", "2200");
     for port in ["22", "2200", "2000-3000"] {
         let (succeeded, text) = lab.redirect_as(0, &format!("install --kuma-dp-user 5678 --inbound-ports {port}"));
@@ -23,7 +23,7 @@ fn ssh_is_never_captured() {
 
 #[test]
 fn we_decide_before_another_dnat() {
-    let Some(lab) = Lab::new("we_decide_before_another_dnat") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     lab.vm("nft add table ip nat; nft add chain ip nat KUMA_MESH_INBOUND");
@@ -42,7 +42,7 @@ fn we_decide_before_another_dnat() {
 
 #[test]
 fn a_firewall_that_drops_redirected_connections_is_noticed() {
-    let Some(lab) = Lab::new("a_firewall_that_drops_redirected_connections_is_noticed") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     lab.vm("nft add table inet filter; nft 'add chain inet filter input { type filter hook input priority 0; policy drop; }'");
@@ -65,7 +65,7 @@ fn a_firewall_that_drops_redirected_connections_is_noticed() {
 
 #[test]
 fn a_changed_table_is_noticed() {
-    let Some(lab) = Lab::new("a_changed_table_is_noticed") else {
+    let Some(lab) = Lab::new() else {
         return;
     };
     assert!(lab.redirect("show").contains("Nothing is redirected"));

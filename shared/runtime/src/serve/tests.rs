@@ -12,9 +12,7 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
-
-/// Longer than any step takes, so that a defect causes a failure and not a hang.
-const DEADLINE: Duration = Duration::from_secs(20);
+use ursa_test_kit::{patience, wait};
 
 struct Server {
     addr: SocketAddr,
@@ -83,16 +81,6 @@ fn request(path: &str) -> Request<Empty<Bytes>> {
 
 async fn text(answer: http::Response<hyper::body::Incoming>) -> String {
     String::from_utf8(answer.into_body().collect().await.unwrap().to_bytes().to_vec()).unwrap()
-}
-
-/// Polls until `ready`, since no event tells when it is.
-async fn wait(what: &str, ready: impl Fn() -> bool) {
-    let waited = tokio::time::timeout(DEADLINE, async {
-        while !ready() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    });
-    waited.await.unwrap_or_else(|_| panic!("never: {what}"));
 }
 
 fn app() -> Router {
@@ -176,11 +164,11 @@ async fn a_stream_is_not_buffered_and_ends_after_the_drain_limit() {
     let mut body = h2.send_request(request("/stream")).await.unwrap().into_body();
     for part in ["one", "two"] {
         sender.send(part).await.unwrap();
-        let frame = tokio::time::timeout(DEADLINE, body.frame()).await.unwrap().unwrap().unwrap();
+        let frame = wait::within("the next frame", body.frame()).await.unwrap().unwrap();
         assert_eq!(frame.into_data().unwrap(), part);
     }
     server.cancel.cancel();
-    let end = tokio::time::timeout(DEADLINE, body.frame()).await.unwrap();
+    let end = wait::within("the next frame", body.frame()).await;
     assert!(end.is_none_or(|frame| frame.is_err()), "the stream ends with its connection");
     server.tasks.idle().await;
 }
@@ -193,13 +181,13 @@ async fn draining_finishes_what_runs_and_takes_nothing_new() {
     let (_, idle_connection) = server.h2().await;
     let body = h2.send_request(request("/stream")).await.unwrap();
     server.cancel.cancel();
-    tokio::time::timeout(DEADLINE, idle_connection).await.unwrap().unwrap().unwrap();
+    wait::within("the idle connection closes", idle_connection).await.unwrap().unwrap();
     assert!(TcpStream::connect(server.addr).await.is_err(), "the listener is closed");
     sender.send("late").await.unwrap();
     drop(sender);
     assert_eq!(text(body).await, "late");
-    tokio::time::timeout(DEADLINE, connection).await.unwrap().unwrap().unwrap();
-    tokio::time::timeout(DEADLINE, server.tasks.idle()).await.unwrap();
+    wait::within("the connection closes", connection).await.unwrap().unwrap();
+    wait::within("all tasks end", server.tasks.idle()).await;
     assert_eq!(server.metrics.open.get(), 0);
 }
 
@@ -258,7 +246,7 @@ async fn silent_and_garbled_peers_hold_nobody_up() {
     let mut ended = Vec::new();
     let _ = garbled.read_to_end(&mut ended).await;
     let _ = half_a_request.read_to_end(&mut ended).await;
-    wait("all connections ended", || server.metrics.open.get() == 0).await;
+    wait::until("all connections ended", async || server.metrics.open.get() == 0).await;
     assert_eq!(server.metrics.handshakes_failed.get(), 2);
 
     let plain = Server::start(app(), limits, false).await;
@@ -279,7 +267,9 @@ async fn peers_that_stop_half_way_through_a_handshake_hold_nobody_up() {
         stream.write_all(&HALF_A_HELLO).await.unwrap();
         stuck.push(stream);
     }
-    let answer = tokio::time::timeout(DEADLINE, async { server.h1().await.send_request(request("/")).await.unwrap() });
+    let answer = tokio::time::timeout(patience::deadline(), async {
+        server.h1().await.send_request(request("/")).await.unwrap()
+    });
     assert_eq!(text(answer.await.unwrap()).await, "hello");
     assert_eq!(server.metrics.handshakes_failed.get(), 0, "before any of them was given up");
 }
@@ -292,12 +282,12 @@ async fn the_cap_on_connections_holds_and_frees() {
     };
     let server = Server::start(app(), limits, false).await;
     let first = TcpStream::connect(server.addr).await.unwrap();
-    wait("the first is served", || server.metrics.open.get() == 1).await;
+    wait::until("the first is served", async || server.metrics.open.get() == 1).await;
     let mut second = TcpStream::connect(server.addr).await.unwrap();
     assert!(matches!(second.read(&mut [0; 1]).await, Ok(0) | Err(_)), "closed at once");
     assert_eq!(server.metrics.refused.get(), 1);
     drop(first);
-    wait("the slot is free", || server.metrics.open.get() == 0).await;
+    wait::until("the slot is free", async || server.metrics.open.get() == 0).await;
     let stream = TokioIo::new(TcpStream::connect(server.addr).await.unwrap());
     let (mut send, connection) = http1::handshake(stream).await.unwrap();
     tokio::spawn(connection);
@@ -434,10 +424,7 @@ impl Frames {
     /// Kind, flags and length of the next frame.
     async fn next(&mut self) -> (u8, u8, usize) {
         let mut head = [0; 9];
-        tokio::time::timeout(DEADLINE, self.stream.read_exact(&mut head))
-            .await
-            .expect("a frame")
-            .unwrap();
+        wait::within("a frame", self.stream.read_exact(&mut head)).await.unwrap();
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
         let mut payload = vec![0; length];
         self.stream.read_exact(&mut payload).await.unwrap();
@@ -499,10 +486,7 @@ async fn a_client_that_waits_for_leave_is_answered_at_once() {
     let head = "POST /none HTTP/1.1\r\nhost: x\r\ncontent-length: 1000000\r\nexpect: 100-continue\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut answer = vec![0; 12];
-    tokio::time::timeout(DEADLINE, stream.read_exact(&mut answer))
-        .await
-        .unwrap()
-        .unwrap();
+    wait::within("the bytes", stream.read_exact(&mut answer)).await.unwrap();
     assert_eq!(answer, b"HTTP/1.1 404");
 }
 

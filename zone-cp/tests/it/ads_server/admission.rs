@@ -8,8 +8,9 @@ use tonic::Code;
 use ursa_model::{Kind, ResourceKey};
 use ursa_pki::token::{self, DataplaneClaims, SigningKey};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
+use ursa_test_kit::{patience, wait};
 
-use super::{PATIENCE, ack, ingress_request, ingress_token};
+use super::{ack, ingress_request, ingress_token};
 use crate::common::{MESH, TestZone, backend, first_request, put};
 
 /// `dp-1` with one more label.
@@ -199,7 +200,7 @@ async fn bad_proxies_get_a_typed_refusal_and_change_nothing() {
     let before = zone.store.view().revision();
     for Case(what, token, request, code, part) in cases {
         let (_keep, mut responses) = zone.stream(token.as_deref(), request).await;
-        let status = tokio::time::timeout(PATIENCE, responses.message())
+        let status = tokio::time::timeout(patience::deadline(), responses.message())
             .await
             .expect(what)
             .expect_err(what);
@@ -209,7 +210,7 @@ async fn bad_proxies_get_a_typed_refusal_and_change_nothing() {
     assert_eq!(zone.store.view().revision(), before, "a refusal left something behind");
 
     let (_keep, mut responses) = zone.stream(token().as_deref(), good()).await;
-    let first = tokio::time::timeout(PATIENCE, responses.message()).await.unwrap().unwrap().unwrap();
+    let first = wait::within("the next message", responses.message()).await.unwrap().unwrap();
     assert!(first.type_url.ends_with("v3.Cluster") && !first.nonce.is_empty());
     assert_eq!(zone.tasks.panics(), 0);
 }
@@ -238,10 +239,7 @@ async fn a_token_without_name_takes_no_other_proxys_place() {
             first_request("default.dp-1", Some(&frontend)),
         )
         .await;
-    let status = tokio::time::timeout(PATIENCE, refused.message())
-        .await
-        .unwrap()
-        .expect_err("let in");
+    let status = wait::within("the next message", refused.message()).await.expect_err("let in");
     assert_eq!(status.code(), Code::Unauthenticated);
     assert!(status.message().contains("exists"), "{status}");
     let after = zone.store.view().get(&before.key).unwrap().clone();
@@ -292,7 +290,7 @@ async fn a_token_without_workload_never_gets_the_certificate_of_one() {
         "provider": {"type": "Bundled", "bundled": {"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}}}});
     zone.store.put(vec![put(Kind::MeshIdentity, MESH, "identity", &[], identity)]);
     let mut worlds = zone.worlds.clone();
-    let world = tokio::time::timeout(PATIENCE, worlds.wait_for(|w| !w.svids.is_empty())).await;
+    let world = tokio::time::timeout(patience::deadline(), worlds.wait_for(|w| !w.svids.is_empty())).await;
     let svids = world.expect("a certificate").unwrap().svids.clone();
     assert_eq!(svids.keys().map(ToString::to_string).collect::<Vec<_>>(), ["default.dp-1"]);
     let service = zone.store.view().list(Kind::MeshService).next().unwrap().clone();

@@ -9,13 +9,14 @@ use tokio::time::Instant;
 use ursa_model::{Kind, ResourceKey};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 use ursa_state::{GlobalRevision, View};
+use ursa_test_kit::wait;
 use ursa_zone_cp::dp::zone_acks::{OtherZones, Others};
 use ursa_zone_world::{
     phase::{self, Phase},
     proxy::ProxyId,
 };
 
-use super::{PATIENCE, ack, ingress_request, ingress_token, is_ready, take_all, with_instance};
+use super::{ack, ingress_request, ingress_token, is_ready, take_all, with_instance};
 use crate::common::{MESH, MemoryStore, TestZone, backend, first_request, put};
 
 #[tokio::test]
@@ -249,7 +250,7 @@ async fn looked(zone: &TestZone) {
             .put(vec![put(Kind::MeshTimeout, MESH, &name, &[], timeouts.clone())])
             .revision;
         let looked = worlds.wait_for(|w| w.zone_revision >= revision);
-        tokio::time::timeout(PATIENCE, looked).await.expect("a look").unwrap();
+        wait::within("a look", looked).await.unwrap();
     }
 }
 
@@ -263,9 +264,8 @@ async fn a_run_that_returns_warm_serves_unless_it_asked_to_drain_itself() {
     let drain = |run: &str| json!({"mesh": MESH, "name": "dp-1", "dataplaneToken": token, "instance": run});
     let away = async || {
         let mut connected = zone.connections.subscribe();
-        tokio::time::timeout(PATIENCE, connected.wait_for(|c| c.is_empty()))
+        wait::within("no proxy is connected", connected.wait_for(|c| c.is_empty()))
             .await
-            .unwrap()
             .unwrap();
     };
     let (requests, mut responses) = zone.stream(Some(&token), first("run-2")).await;
@@ -409,9 +409,8 @@ async fn of_a_sidecar_the_other_zones_know_nothing() {
     responses.message().await.unwrap().unwrap();
     drop((requests, responses));
     let mut connected = zone.connections.subscribe();
-    tokio::time::timeout(PATIENCE, connected.wait_for(|c| c.is_empty()))
+    wait::within("no proxy is connected", connected.wait_for(|c| c.is_empty()))
         .await
-        .unwrap()
         .unwrap();
     let (status, text) = zone.drain(json!({"mesh": MESH, "name": "dp-1", "dataplaneToken": token})).await;
     assert_eq!(status, 200, "{text}");

@@ -7,19 +7,20 @@ use ursa_model::Kind;
 use ursa_policy::Destination;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 use ursa_state::events::{Reason, Report};
+use ursa_test_kit::wait;
 use ursa_zone_world::world::World;
 
-use crate::common::{MESH, PATIENCE, TestZone, backend, first_request, put};
+use crate::common::{MESH, TestZone, backend, first_request, put};
 
 /// What was reported of `web`, until this was.
 async fn until(zone: &TestZone, reason: Reason) -> Vec<Report> {
     let mut found = Vec::new();
-    let begin = std::time::Instant::now();
-    while !found.iter().any(|report: &Report| report.reason == reason) {
-        assert!(begin.elapsed() < PATIENCE, "no {reason:?}: {found:?}");
+    wait::until(&format!("the event {reason:?}"), async || {
         found.extend(zone.happened());
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
+        let reasons: Vec<_> = found.iter().map(|report: &Report| report.reason).collect();
+        if reasons.contains(&reason) { Ok(()) } else { Err(reasons) }
+    })
+    .await;
     let is_of_web =
         |report: &Report| (report.subject.kind == "Dataplane", &*report.subject.mesh, &*report.subject.name) == (true, MESH, "web");
     assert!(found.iter().all(is_of_web), "{found:?}");

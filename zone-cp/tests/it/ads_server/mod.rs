@@ -10,7 +10,7 @@ mod requests;
 mod responses;
 mod streams;
 
-use crate::common::{MESH, PATIENCE, TestZone, first_request};
+use crate::common::{MESH, TestZone, first_request};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tonic::Streaming;
@@ -18,6 +18,7 @@ use ursa_model::Kind;
 use ursa_pki::token::DataplaneClaims;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_state::View;
+use ursa_test_kit::wait;
 
 /// The answer of a client that takes everything.
 fn ack(response: &DeltaDiscoveryResponse) -> DeltaDiscoveryRequest {
@@ -36,11 +37,7 @@ const ROUTES: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfigurati
 async fn take_all(requests: &mpsc::Sender<DeltaDiscoveryRequest>, responses: &mut Streaming<DeltaDiscoveryResponse>) {
     let mut taken = Vec::new();
     while !taken.contains(&ROUTES.to_owned()) {
-        let response = tokio::time::timeout(PATIENCE, responses.message())
-            .await
-            .expect("a response")
-            .unwrap()
-            .unwrap();
+        let response = wait::within("a response", responses.message()).await.unwrap().unwrap();
         let subscribe = |url: &str, names: Vec<String>| DeltaDiscoveryRequest {
             type_url: url.into(),
             resource_names_subscribe: names,

@@ -5,9 +5,10 @@ use tokio::sync::mpsc;
 use tonic::Streaming;
 use ursa_model::Kind;
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
+use ursa_test_kit::patience;
 
 use super::{LISTENERS, ROUTES, ack};
-use crate::common::{MESH, PATIENCE, TestZone, backend, first_request, put};
+use crate::common::{MESH, TestZone, backend, first_request, put};
 
 const ENDPOINTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 
@@ -67,7 +68,7 @@ async fn a_new_service_has_a_name_as_soon_as_it_can_be_called() {
     let mut known: Value = serde_json::from_str(&first.1).unwrap();
     // The proxy's own service may come a moment later than the proxy.
     while names(&known) != ["backend.svc.mesh.local"] {
-        let next = tokio::time::timeout(PATIENCE, ask(&token, known["version"].as_str()))
+        let next = tokio::time::timeout(patience::deadline(), ask(&token, known["version"].as_str()))
             .await
             .unwrap();
         known = serde_json::from_str(&next.1).unwrap();

@@ -4,8 +4,9 @@ use serde_json::json;
 use tonic::Code;
 use ursa_model::{Kind, ResourceKey};
 use ursa_state::Op;
+use ursa_test_kit::wait;
 
-use super::{PATIENCE, with_instance};
+use super::with_instance;
 use crate::common::{MESH, TestZone, backend, first_request, put};
 
 #[tokio::test]
@@ -75,10 +76,7 @@ async fn a_newer_stream_of_a_proxy_takes_over() {
         .await;
     newer.message().await.unwrap().unwrap();
     let end = loop {
-        match tokio::time::timeout(PATIENCE, older.message())
-            .await
-            .expect("the older stream ends")
-        {
+        match wait::within("the older stream ends", older.message()).await {
             Ok(Some(_)) => {}
             Ok(None) => panic!("the older stream ended without a reason"),
             Err(status) => break status,
@@ -128,7 +126,7 @@ async fn a_proxy_that_comes_back_is_never_without_a_certificate() {
         let (requests, mut responses) = zone
             .stream(Some(&token), first_request("default.dp-1", Some(&backend("dp-1"))))
             .await;
-        let first = tokio::time::timeout(PATIENCE, responses.message()).await.unwrap().unwrap().unwrap();
+        let first = wait::within("the next message", responses.message()).await.unwrap().unwrap();
         let names: Vec<&str> = first.resources.iter().map(|r| r.name.as_str()).collect();
         assert!(
             names.contains(&"self_inbound_dp_http"),
@@ -149,7 +147,7 @@ async fn a_dataplane_that_is_deleted_under_its_proxy_comes_back() {
     let key = ResourceKey::new(Kind::Dataplane, MESH, "dp-1").unwrap();
     zone.store.put(vec![Op::delete(key.clone())]);
     let end = loop {
-        match tokio::time::timeout(PATIENCE, responses.message()).await.expect("the stream ends") {
+        match wait::within("the stream ends", responses.message()).await {
             Ok(Some(_)) => {}
             Ok(None) => panic!("the stream ended without a reason"),
             Err(status) => break status,

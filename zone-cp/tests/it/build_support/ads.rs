@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use ursa_test_kit::patience;
 use ursa_zone_envoy::snapshot::{ProxySnapshot, XdsType};
 
 type Snapshots = BTreeMap<String, Arc<ProxySnapshot>>;
@@ -83,7 +84,7 @@ impl Ads {
             all.get(node)
                 .is_some_and(|p| p.open.is_empty() && p.seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, &wanted)))
         });
-        let done = tokio::time::timeout(std::time::Duration::from_secs(20), done).await.map(drop);
+        let done = tokio::time::timeout(patience::deadline(), done).await.map(drop);
         assert!(
             done.is_ok(),
             "{node} did not answer: {:?}",

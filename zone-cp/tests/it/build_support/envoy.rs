@@ -3,11 +3,9 @@
 #![allow(dead_code, reason = "not every test needs all of it")]
 
 use std::{
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU32, Ordering},
-    time::Duration,
 };
 
 use serde_json::json;
@@ -15,22 +13,16 @@ use tempfile::TempDir;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpStream, UnixStream},
-    time::{Instant, timeout},
+    time::timeout,
 };
+use ursa_test_kit::{network, patience, wait};
 
 use crate::support::Addresses;
 
-/// The binary, from `ENVOY_BIN`. Says so when it is missing, and fails under CI.
+/// Isolates the test in a network namespace, and returns the path of Envoy. `None`: the test is skipped.
 pub fn binary() -> Option<PathBuf> {
-    #[allow(clippy::disallowed_methods)] // a test reads its own switch
-    let path = std::env::var_os("ENVOY_BIN").map(PathBuf::from).filter(|p| p.is_file());
-    if path.is_none() {
-        #[allow(clippy::disallowed_methods)]
-        let ci = std::env::var_os("CI").is_some();
-        assert!(!ci, "ENVOY_BIN must name an Envoy binary under CI: run deploy/envoy/install.sh");
-        eprintln!("SKIPPED: ENVOY_BIN names no Envoy binary; run deploy/envoy/install.sh and set it to what that prints");
-    }
-    path
+    network::isolate();
+    ursa_test_kit::envoy::find()
 }
 
 /// What Envoy says at every start with a bootstrap as small as this one, and at every end.
@@ -124,12 +116,7 @@ impl Envoy {
     pub async fn complaints(mut self) -> Vec<String> {
         let stream = UnixStream::connect(self.path().join("a.sock")).await.unwrap();
         Connection::new(stream).request("POST", "/quitquitquit", &[]).await.unwrap();
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while self.child.try_wait().unwrap().is_none() {
-            assert!(Instant::now() < deadline, "{} does not end", self.name);
-            #[allow(clippy::disallowed_methods)] // a test that polls a real process
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait::until(&format!("Envoy {} exits", self.name), async || self.child.try_wait().unwrap()).await;
         let log = std::fs::read_to_string(self.path().join("envoy.log")).unwrap_or_default();
         log.lines()
             .filter(|l| ["[warning]", "[error]", "[critical]"].iter().any(|level| l.contains(level)))
@@ -220,7 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         .concat();
         self.stream.write_all(&request).await.map_err(|e| e.to_string())?;
         self.stream.flush().await.map_err(|e| e.to_string())?;
-        timeout(Duration::from_secs(20), self.answer())
+        timeout(patience::deadline(), self.answer())
             .await
             .map_err(|_| "no answer within 5 s".to_owned())?
     }
@@ -300,47 +287,24 @@ pub async fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> Result<
 
 /// Asks again until the answer is as wanted; the last answer is in the failure.
 pub async fn wait_answer(what: &str, address: &str, path: &str, headers: &[(&str, &str)], wanted: impl Fn(&Answer) -> bool) -> Answer {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
-        let answer = get(address, path, headers).await;
-        if let Ok(answer) = &answer
-            && wanted(answer)
-        {
-            return answer.clone();
-        }
-        assert!(Instant::now() < deadline, "{what}: last answer {answer:?}");
-        #[allow(clippy::disallowed_methods)] // a test that polls a real process
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let read = async || get(address, path, headers).await;
+    wait::for_state(what, read, |answer| answer.as_ref().is_ok_and(&wanted))
+        .await
+        .unwrap()
 }
 
-/// A free port of `host`, and none of these: the system may give a port that was just given back once more.
-pub fn free_port(host: &str, but: &[u16]) -> u16 {
-    let free = || TcpListener::bind((host, 0)).unwrap().local_addr().unwrap().port();
-    std::iter::repeat_with(free).find(|port| !but.contains(port)).unwrap()
-}
-
-/// Free ports on loopback addresses that no other test uses, in this process or another.
+/// Returns addresses and ports for two zones, which this test has not used yet.
 pub fn free_addresses() -> Addresses {
-    static TESTS: AtomicU32 = AtomicU32::new(0);
-    let test = TESTS.fetch_add(1, Ordering::Relaxed) * 4;
-    let pid = std::process::id();
-    let host = |n: u32| format!("127.{}.{}.{}", 64 + pid % 128, (pid / 128) % 250, 1 + test + n);
-    let mut all = Addresses {
-        frontend: host(0),
-        ingress: host(1),
-        backend_west: host(2),
-        backend_east: host(3),
-        ..Addresses::default()
-    };
-    all.frontend_outbound = free_port(&all.frontend, &[]);
-    all.frontend_inbound = free_port(&all.frontend, &[all.frontend_outbound]);
-    all.ingress_port = free_port(&all.ingress, &[]);
-    all.backend_inbound = free_port(&all.backend_west, &[]);
-    // The application is on every host.
-    all.app_port = free_port(
-        &all.backend_west,
-        &[all.backend_inbound, all.frontend_inbound, all.frontend_outbound],
-    );
-    all
+    let subnet = network::next_subnet();
+    Addresses {
+        frontend: subnet.host(1).to_string(),
+        ingress: subnet.host(2).to_string(),
+        backend_west: subnet.host(3).to_string(),
+        backend_east: subnet.host(4).to_string(),
+        frontend_outbound: network::next_port(),
+        frontend_inbound: network::next_port(),
+        ingress_port: network::next_port(),
+        backend_inbound: network::next_port(),
+        app_port: network::next_port(),
+    }
 }

@@ -6,12 +6,13 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use ursa_model::{Kind, labels};
+use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::Encoder;
 use ursa_zone_world::proxy::NewStream;
 
 use crate::{
     ads::Ads,
-    envoy::{Answer, Connection, Envoy, free_addresses, free_port},
+    envoy::{Answer, Connection, Envoy, free_addresses},
     envoy_config::echo,
     https::PublicCa,
     support::{Addresses, Zone, east, spiffe_id},
@@ -95,9 +96,8 @@ impl Edge {
         let mut zone = east(&a);
         zone.put_gateway_proxy("edge-1", &a.frontend);
         zone.allow_gateway();
-        let first = free_port(&a.frontend, &[]);
         let mut edge = Self {
-            ports: [first, free_port(&a.frontend, &[first])],
+            ports: [network::next_port(), network::next_port()],
             a,
             zone,
             ca: PublicCa::new(),
@@ -135,7 +135,7 @@ impl Edge {
         for (proxy, envoy) in &self.envoys {
             assert_eq!(self.ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
             let is_active = async || envoy.stat("total_listeners_warming").await == 0 && envoy.stat("workers_started").await == 1;
-            crate::life_support::until("listeners are active", is_active).await;
+            wait::until("listeners are active", is_active).await;
         }
         warnings
     }

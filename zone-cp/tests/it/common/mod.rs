@@ -23,6 +23,7 @@ use ursa_state::{
     Applied, Changeset, Command, Expect, HistoryId, Observed, Op, Put, RequestId, State, View,
     events::{Recorder, Report},
 };
+use ursa_test_kit::wait;
 use ursa_zone_cp::{
     connections::Connections,
     dp::{
@@ -119,8 +120,6 @@ pub struct TestZone {
 }
 
 pub const MESH: &str = "default";
-/// No step may take longer.
-pub const PATIENCE: Duration = Duration::from_secs(30);
 
 impl TestZone {
     /// A zone `west` with mesh `default` and a signing key for its tokens.
@@ -308,8 +307,7 @@ impl TestZone {
     /// Waits for a condition on the durable tier.
     pub async fn wait(&self, what: &str, f: impl Fn(&View) -> bool) {
         let mut views = self.store.subscribe();
-        let found = tokio::time::timeout(PATIENCE, views.wait_for(|v| f(v))).await;
-        assert!(found.is_ok(), "waited {PATIENCE:?} for: {what}");
+        wait::within(what, views.wait_for(|v| f(v))).await.unwrap();
     }
 }
 

@@ -6,6 +6,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
 };
 
+use ursa_test_kit::patience;
 use ursa_zone_cp::{aging::Aging, signing::Signing};
 use ursa_zone_world::authority::Authority;
 
@@ -94,7 +95,7 @@ impl Bed {
         let before = self.signer.requests.load(SeqCst);
         while self.signer.requests.load(SeqCst) == before {
             self.look(days);
-            let changed = tokio::time::timeout(std::time::Duration::from_secs(60), self.signing.changed());
+            let changed = tokio::time::timeout(patience::deadline(), self.signing.changed());
             changed.await.expect("the signer is asked");
         }
         self.look(days);

@@ -1,28 +1,13 @@
 //! An HTTP/1.1 client that asks once and keeps a connection if it may. No retry.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
 use hyper::{Request, client::conn::http1, header};
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time::timeout};
-
-/// Longest wait for an answer: a stop and start of a slow machine is no failure of ours.
-const PATIENCE: Duration = Duration::from_secs(20);
-
-/// The Envoy binary, from `ENVOY_BIN`. Says so when it is missing, and fails under CI.
-pub fn envoy_binary() -> Option<PathBuf> {
-    let path = std::env::var_os("ENVOY_BIN").map(PathBuf::from).filter(|p| p.is_file());
-    if path.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "ENVOY_BIN must name an Envoy binary under CI: run deploy/envoy/install.sh"
-        );
-        eprintln!("SKIPPED: ENVOY_BIN names no Envoy binary; run deploy/envoy/install.sh and set it to what that prints");
-    }
-    path
-}
+use ursa_test_kit::patience;
 
 /// One answer.
 #[derive(Clone, Debug)]
@@ -63,8 +48,8 @@ impl Connection {
                 closes,
             })
         };
-        timeout(PATIENCE, exchange)
+        timeout(patience::deadline(), exchange)
             .await
-            .map_err(|_| format!("no answer within {PATIENCE:?}"))?
+            .map_err(|_| "no answer before the deadline".to_owned())?
     }
 }

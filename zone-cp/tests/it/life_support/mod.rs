@@ -5,10 +5,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,12 +13,7 @@ use axum::Router;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use time::OffsetDateTime;
-use tokio::{
-    net::TcpListener,
-    sync::watch,
-    task::JoinHandle,
-    time::{Instant, timeout},
-};
+use tokio::{net::TcpListener, sync::watch, task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use ursa_model::{Kind, ZoneName, kind::secret::Secret};
 use ursa_pki::token::{self, DataplaneClaims, SigningKey};
@@ -73,9 +65,8 @@ mod traffic;
 
 use http::{Answer, Connection};
 pub use traffic::{Outcome, Traffic};
+use ursa_test_kit::{network, patience, wait};
 
-/// No step may take longer.
-pub const PATIENCE: Duration = Duration::from_secs(30);
 const ZONE: &str = "west";
 
 /// A zone: what outlives its control plane.
@@ -86,8 +77,7 @@ pub struct Life {
     key: SigningKey,
     tls: ServerTls,
     envoy: PathBuf,
-    /// First three octets of every address here.
-    net: String,
+    subnet: network::Subnet,
     /// What proxies call the control plane: a name, or its address.
     host: String,
     pub address: SocketAddr,
@@ -120,20 +110,12 @@ impl Life {
 
     /// The same, with a control plane that listens at `address` and is called `host`.
     pub async fn start_as(envoy: PathBuf, expiry: &str, named: Option<(&str, IpAddr)>, quotas: Option<Arc<dyn Quotas>>) -> Self {
-        static ZONES: AtomicU32 = AtomicU32::new(0);
         tls::install_provider();
-        let pid = std::process::id();
-        let net = format!(
-            "127.{}.{}",
-            64 + pid % 128,
-            (pid / 128 + ZONES.fetch_add(1, Ordering::Relaxed)) % 250
-        );
+        let subnet = network::next_subnet();
         let dir = tempfile::Builder::new().prefix("ursa-life-").tempdir().unwrap();
-        let own = format!("{net}.1");
+        let own = subnet.host(1).to_string();
         let (host, ip) = named.unwrap_or_else(|| (own.as_str(), own.parse().unwrap()));
-        let listener = TcpListener::bind((ip, 0)).await.unwrap();
-        let address = listener.local_addr().unwrap();
-        drop(listener);
+        let address = SocketAddr::new(ip, network::next_port());
         let tls = ServerTls::load_or_create(&dir.path().join("tls"), &[host.to_owned()]).unwrap();
         let key = SigningKey::generate().unwrap();
         let secret = serde_json::to_value(Secret::of(key.private_pem().as_bytes())).unwrap();
@@ -158,7 +140,7 @@ impl Life {
             tls,
             envoy,
             host: host.to_owned(),
-            net,
+            subnet,
             address,
             quotas,
             plane: None,
@@ -289,12 +271,11 @@ impl Life {
     /// Waits for a condition on the store.
     pub async fn wait(&self, what: &str, f: impl Fn(&ursa_state::View) -> bool) {
         let mut views = self.store.subscribe();
-        let found = timeout(PATIENCE, views.wait_for(|v| f(v))).await;
-        assert!(found.is_ok(), "waited in vain for: {what}");
+        wait::within(what, views.wait_for(|v| f(v))).await.unwrap();
     }
 
     pub fn ip(&self, host: u8) -> String {
-        format!("{}.{host}", self.net)
+        self.subnet.host(host).to_string()
     }
 
     pub fn token(&self, name: &str, workload: &str) -> String {
@@ -380,7 +361,7 @@ impl Life {
     fn client(&self) -> Client {
         let retry = Retry {
             backoff: Duration::from_millis(200),
-            max_duration: PATIENCE,
+            max_duration: patience::deadline(),
         };
         let url = format!("https://{}:{}", self.host, self.address.port());
         let ca = self.tls.ca_pem().as_bytes();
@@ -471,7 +452,7 @@ impl Life {
             dir: Some(work_dir),
         };
         // Nothing is not ready before it has begun: then its Envoy does not answer either.
-        until(&format!("{} is ready", sidecar.name), async || {
+        wait::until(&format!("{} is ready", sidecar.name), async || {
             readiness.is_ready() && sidecar.admin.ready().await.is_ok_and(|state| state.live)
         })
         .await;
@@ -499,7 +480,7 @@ impl Sidecar {
     /// As SIGTERM to the program does: waits for the orderly end.
     pub async fn stop(mut self) {
         self.cancel.cancel();
-        let ended = timeout(PATIENCE, self.running.take().unwrap()).await;
+        let ended = timeout(patience::deadline(), self.running.take().unwrap()).await;
         ended.expect("it ends").expect("no panic").expect("an orderly end");
         self.tasks.shutdown(Duration::from_secs(5)).await;
     }
@@ -551,15 +532,6 @@ pub async fn application(name: &str, at: SocketAddr) {
     tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
 }
 
-/// Asks until `done`.
-pub async fn until<F: AsyncFnMut() -> bool>(what: &str, mut done: F) {
-    let deadline = Instant::now() + PATIENCE;
-    while !done().await {
-        assert!(Instant::now() < deadline, "waited in vain for: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await; // a test that polls real processes
-    }
-}
-
 /// One request over a connection of its own; the name of who answered.
 pub async fn ask(address: SocketAddr) -> Result<String, String> {
     named(Connection::open(address).await?.get().await)
@@ -575,10 +547,10 @@ fn named(answer: Result<Answer, String>) -> Result<String, String> {
 
 /// Asks until this one answers.
 pub async fn until_answered_by(address: SocketAddr, name: &str) {
-    until(&format!("an answer of {name}"), async || {
-        ask(address).await.is_ok_and(|n| n == name)
-    })
-    .await;
+    let is_named = |answer: &Result<String, String>| answer.as_deref() == Ok(name);
+    wait::for_state(&format!("an answer of {name}"), async || ask(address).await, is_named)
+        .await
+        .unwrap();
 }
 
 /// A resource's spec as stored.

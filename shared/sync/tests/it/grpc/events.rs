@@ -31,11 +31,14 @@ async fn a_zone_tells_as_whom_its_token_says_and_waits_for_a_session() {
     let west = Zone::start(&global, "west", 0xa1);
     west.connected().await;
     let mut events = west.events.clone();
-    assert!(within("an answer", events.tell(report("nobody listens"))).await, "it is told once");
+    assert!(
+        wait::within("an answer", events.tell(report("nobody listens"))).await,
+        "it is told once"
+    );
 
     let kept = Arc::new(Kept::default());
     global.server.keep_events(kept.clone());
-    assert!(within("an answer", events.tell(report("one"))).await);
+    assert!(wait::within("an answer", events.tell(report("one"))).await);
     let mut stranger = EventsClient::new(global.channel().await);
     let mut as_west = Request::new(EventReports {
         zone: "east".into(),
@@ -46,7 +49,7 @@ async fn a_zone_tells_as_whom_its_token_says_and_waits_for_a_session() {
     assert_eq!(*kept.0.lock(), [("west".to_owned(), "one".to_owned())]);
 
     global.stop().await;
-    wait("the zone knows", || west.status.borrow().connected.is_none()).await;
+    wait::until("the zone knows", async || west.status.borrow().connected.is_none()).await;
     let mut telling = std::pin::pin!(events.tell(report("two")));
     assert!(futures::poll!(&mut telling).is_pending(), "it is kept until somebody can be told");
 }

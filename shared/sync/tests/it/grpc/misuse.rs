@@ -64,7 +64,7 @@ async fn who_is_not_the_zone_is_told_so() {
     assert_eq!(interval.seconds, 10);
     // Our client with a wrong token reports the reason, and keeps trying.
     let zone = Zone::with(Memory::new(Role::Zone, 1), &global, "east", Token::Text(other.clone().into()));
-    wait("the client says why", || {
+    wait::until("the client says why", async || {
         zone.status.borrow().last_error.as_ref().is_some_and(|e| {
             e.contains("PermissionDenied") && e.contains("\"west\"") && e.contains("kumactl generate zone-token --zone east")
         })
@@ -80,7 +80,7 @@ async fn a_zone_names_the_setting_that_leads_to_another_server() {
     let told = async |addresses: &Global, address: String, wanted: &str| {
         let token = Token::Text(global.token("east").into());
         let zone = Zone::at(Memory::new(Role::Zone, 1), addresses, vec![address], "east", token);
-        wait(wanted, || {
+        wait::until(wanted, async || {
             zone.status.borrow().last_error.as_ref().is_some_and(|e| e.contains(wanted))
         })
         .await;
@@ -106,12 +106,15 @@ async fn a_zone_names_the_setting_that_leads_to_another_server() {
 async fn garbage_gets_a_typed_status_and_changes_nothing() {
     let global = Global::start().await;
     let (tx, mut good) = open_up(&global, "east", &[]).await;
-    let first = within("the global asks first", good.message()).await.unwrap().unwrap();
+    let first = wait::within("the global asks first", good.message()).await.unwrap().unwrap();
     assert!(first.node.is_some_and(|n| n.id == "east"));
     tx.send(response("MeshZoneAddress", "1", vec![zone_address("a", &address(1))]))
         .await
         .unwrap();
-    wait("a is stored", || global.memory.get(Kind::MeshZoneAddress, "default", "a").is_some()).await;
+    wait::until("a is stored", async || {
+        global.memory.get(Kind::MeshZoneAddress, "default", "a").is_some()
+    })
+    .await;
     drop((tx, good));
     let before = global.everything();
     let any = |type_url: &str, value: Vec<u8>| Resource {
@@ -182,7 +185,7 @@ async fn garbage_gets_a_typed_status_and_changes_nothing() {
     tx.send(ask("TrafficRoute")).await.unwrap();
     tx.send(ask(&"x".repeat(100_000))).await.unwrap();
     tx.send(ask("Mesh")).await.unwrap();
-    let answer = within("the answer", stream.message()).await.unwrap().unwrap();
+    let answer = wait::within("the answer", stream.message()).await.unwrap().unwrap();
     assert_eq!((answer.type_url.as_str(), answer.resources.len()), ("Mesh", 1));
     // One invalid resource among valid ones leads to a NACK, and the stream continues.
     let after = global.everything();
@@ -196,7 +199,7 @@ async fn garbage_gets_a_typed_status_and_changes_nothing() {
     ))
     .await
     .unwrap();
-    let nack = within("the NACK", async {
+    let nack = wait::within("the NACK", async {
         loop {
             let message = stream.message().await.unwrap().unwrap();
             if !message.response_nonce.is_empty() {

@@ -14,7 +14,6 @@ mod travel;
 mod zone_acks;
 
 use std::{
-    future::Future,
     net::SocketAddr,
     sync::{
         Arc,
@@ -52,23 +51,7 @@ use ursa_sync::{
     client::{EventsToGlobal, SharedQuotas, Token, ZoneAcks},
     peer::Identity,
 };
-
-const PATIENCE: Duration = Duration::from_secs(20);
-
-/// Polls every few milliseconds until `done` returns true; after [`PATIENCE`] it fails with `what`.
-async fn wait(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    while !done() {
-        assert!(tokio::time::Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-}
-
-async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future)
-        .await
-        .unwrap_or_else(|_| panic!("not within {PATIENCE:?}: {what}"))
-}
+use ursa_test_kit::{network, patience, wait};
 
 #[derive(Clone)]
 struct MemorySink(Memory);
@@ -149,14 +132,14 @@ impl Global {
         memory.put(Site::Global, Kind::Mesh, "", "default", json!({}));
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let tls = tls::ServerTls::load_or_create(dir.path(), &tls::local_names()).unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind(network::next_address()).await.unwrap();
         let address = listener.local_addr().unwrap();
         Self::serve("global-1", memory, signing, dir, tls, listener, address)
     }
 
     /// Another node of the same global: same store, other process.
     async fn another(&self, name: &'static str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind(network::next_address()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (memory, signing) = (self.memory.clone(), self.signing.clone());
         Self::serve(name, memory, signing, self.dir.clone(), self.tls.clone(), listener, address)
@@ -215,7 +198,7 @@ impl Global {
 
     async fn stop(&self) {
         self.tasks.cancel_token().cancel();
-        within("the server ends", self.tasks.idle()).await;
+        wait::within("the server ends", self.tasks.idle()).await;
         assert_eq!(self.tasks.panics(), 0);
     }
 
@@ -361,11 +344,11 @@ impl Zone {
     }
 
     async fn connected(&self) {
-        wait("connected", || self.status.borrow().connected.is_some()).await;
+        wait::until("connected", async || self.status.borrow().connected.is_some()).await;
     }
 
     async fn caught_up(&self, global: &Global) {
-        wait("the zone runs the newest revision", || {
+        wait::until("the zone runs the newest revision", async || {
             self.memory.view().global() == Some(global.memory.view().at_global())
         })
         .await;
@@ -373,7 +356,7 @@ impl Zone {
 
     async fn stop(self) -> Memory {
         self.tasks.cancel_token().cancel();
-        within("the zone ends", self.tasks.idle()).await;
+        wait::within("the zone ends", self.tasks.idle()).await;
         assert_eq!(self.tasks.panics(), 0);
         self.memory
     }
@@ -413,7 +396,7 @@ async fn open_up(
     let mut pairs = vec![("client-id", zone), ("authorization", token.as_str()), ("features", "hash-suffix")];
     pairs.extend(extra);
     let (tx, rx) = mpsc::channel(64);
-    let stream = within(
+    let stream = wait::within(
         "headers come at once",
         global.raw().await.zone_to_global_sync(request(ReceiverStream::new(rx), &pairs)),
     )
@@ -423,7 +406,7 @@ async fn open_up(
 }
 
 async fn end_of<T>(stream: &mut tonic::Streaming<T>) -> Status {
-    within("the stream ends", async {
+    wait::within("the stream ends", async {
         loop {
             match stream.message().await {
                 Ok(Some(_)) => {}

@@ -1,6 +1,8 @@
 //! A global of several nodes: a zone connects to the next one when its node dies, refuses, stops answering or drains; the newest stream
 //! wins.
 
+use ursa_test_kit::wait;
+
 use super::{
     pipe::{Mode, Pipe},
     *,
@@ -54,7 +56,7 @@ async fn a_zone_goes_to_the_next_node_and_stays_there() {
     let first = nodes.serving(&zone).unwrap();
     assert_eq!(first.claims.own().borrow().len(), 2, "both streams end at one node");
     first.stop().await;
-    wait("another node serves it", || {
+    wait::until("another node serves it", async || {
         nodes.serving(&zone).is_some_and(|n| n.name != first.name)
     })
     .await;
@@ -62,7 +64,7 @@ async fn a_zone_goes_to_the_next_node_and_stays_there() {
     second.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
     zone.caught_up(second).await;
     zone.put(Kind::MeshZoneAddress, "a", address(1));
-    wait("what the zone makes arrives", || {
+    wait::until("what the zone makes arrives", async || {
         second.memory.view().list(Kind::MeshZoneAddress).count() == 1
     })
     .await;
@@ -87,9 +89,9 @@ async fn all_nodes_down_then_one_returns() {
     for node in &nodes.all {
         node.stop().await;
     }
-    wait("the zone noticed", || zone.status.borrow().connected.is_none()).await;
+    wait::until("the zone noticed", async || zone.status.borrow().connected.is_none()).await;
     let failures = zone.metrics.reconnects.get();
-    wait("it goes round the nodes", || zone.metrics.reconnects.get() > failures + 6).await;
+    wait::until("it goes round the nodes", async || zone.metrics.reconnects.get() > failures + 6).await;
     assert_eq!(changesets_since(&zone.memory, before.revision()), 0, "nothing shrinks meanwhile");
     let last = nodes.all.pop().unwrap().restart().await;
     last.memory.put(Site::Global, Kind::Mesh, "", "after", json!({}));
@@ -125,11 +127,11 @@ async fn a_node_without_quorum_takes_no_streams_and_ends_its_own() {
     assert_eq!(nodes.serving(&zone).unwrap().name, first.name);
     // After thirty seconds its streams end.
     first.quorum.0.store(31_000, Ordering::SeqCst);
-    wait("the zone left", || nodes.serving(&zone).is_some_and(|n| n.name != first.name)).await;
+    wait::until("the zone left", async || nodes.serving(&zone).is_some_and(|n| n.name != first.name)).await;
     // The node drains: its zone leaves at once, while the process still runs.
     let second = nodes.serving(&zone).unwrap();
     second.server.drain();
-    wait("the zone left", || {
+    wait::until("the zone left", async || {
         nodes.serving(&zone).is_some_and(|n| n.name != second.name && n.name != first.name)
     })
     .await;
@@ -150,10 +152,10 @@ async fn a_dead_or_silent_node_is_noticed_within_seconds() {
         // A zone name for which the pipe's address is tried first.
         let token = Token::Text(first.token("north").into());
         let zone = Zone::at(Memory::new(Role::Zone, 0xe), first, addresses, "north", token);
-        wait("it is connected", || zone.status.borrow().connected.is_some()).await;
+        wait::until("it is connected", async || zone.status.borrow().connected.is_some()).await;
         if zone.status.borrow().connected.as_deref() != Some(format!("grpcs://{}", pipe.address).as_str()) {
             second.server.drain();
-            wait("it is connected by the pipe", || {
+            wait::until("it is connected by the pipe", async || {
                 zone.status.borrow().connected.as_deref() == Some(format!("grpcs://{}", pipe.address).as_str())
             })
             .await;
@@ -167,7 +169,7 @@ async fn a_dead_or_silent_node_is_noticed_within_seconds() {
                 .as_deref()
                 .is_some_and(|a| a.contains(&pipe.address.to_string()))
         };
-        wait("the zone noticed", || !through_pipe()).await;
+        wait::until("the zone noticed", async || !through_pipe()).await;
         zone.stop().await;
     }
 }
@@ -177,9 +179,9 @@ async fn of_two_streams_at_two_nodes_the_newest_wins() {
     let nodes = Nodes::start().await;
     let (n1, n2) = (&nodes.all[0], &nodes.all[1]);
     let (_tx, mut old) = open_up(n1, "east", &[("ursa-instance-id", "a"), ("ursa-session", "1")]).await;
-    within("it is served", old.message()).await.unwrap().unwrap();
+    wait::within("it is served", old.message()).await.unwrap().unwrap();
     let (_tx2, mut new) = open_up(n2, "east", &[("ursa-instance-id", "a"), ("ursa-session", "2")]).await;
-    within("it is served", new.message()).await.unwrap().unwrap();
+    wait::within("it is served", new.message()).await.unwrap().unwrap();
     let end = end_of(&mut old).await;
     assert_eq!(end.code(), Code::Cancelled);
     assert!(end.message().contains("newer"), "{end:?}");
@@ -192,7 +194,7 @@ async fn of_two_streams_at_two_nodes_the_newest_wins() {
         ("ursa-instance-id", "a"),
         ("ursa-session", "1"),
     ];
-    wait("the news is at n1", || {
+    wait::until("the news is at n1", async || {
         n1.claims.owner(&"east".parse().unwrap()).is_some_and(|c| c.session == 2)
     })
     .await;
@@ -202,7 +204,7 @@ async fn of_two_streams_at_two_nodes_the_newest_wins() {
     _tx2.send(response("MeshZoneAddress", "1", vec![zone_address("a", &address(1))]))
         .await
         .unwrap();
-    wait("it stores", || n1.memory.get(Kind::MeshZoneAddress, "default", "a").is_some()).await;
+    wait::until("it stores", async || n1.memory.get(Kind::MeshZoneAddress, "default", "a").is_some()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -215,19 +217,19 @@ async fn what_a_cut_off_node_had_on_its_way_does_not_land_late() {
         stored.and_then(|a| a.spec.get("port").and_then(Value::as_u64))
     };
     let (tx, mut old) = open_up(&n1, "east", &[("ursa-instance-id", "a"), ("ursa-session", "1")]).await;
-    within("it is served", old.message()).await.unwrap().unwrap();
+    wait::within("it is served", old.message()).await.unwrap().unwrap();
     let (stuck, begun) = (n1.way.free.clone().write_owned().await, n1.way.begun.load(Ordering::SeqCst));
     tx.send(response("MeshZoneAddress", "1", vec![zone_address("a", &address(1))]))
         .await
         .unwrap();
-    wait("it is on its way", || n1.way.begun.load(Ordering::SeqCst) > begun).await;
+    wait::until("it is on its way", async || n1.way.begun.load(Ordering::SeqCst) > begun).await;
 
     let (tx2, mut new) = open_up(&n2, "east", &[("ursa-instance-id", "a"), ("ursa-session", "2")]).await;
-    within("it is served", new.message()).await.unwrap().unwrap();
+    wait::within("it is served", new.message()).await.unwrap().unwrap();
     tx2.send(response("MeshZoneAddress", "1", vec![zone_address("a", &address(2))]))
         .await
         .unwrap();
-    wait("the newer is stored", || port() == Some(2)).await;
+    wait::until("the newer is stored", async || port() == Some(2)).await;
 
     drop(stuck);
     let end = end_of(&mut old).await;
@@ -236,7 +238,7 @@ async fn what_a_cut_off_node_had_on_its_way_does_not_land_late() {
     tx2.send(response("MeshZoneAddress", "2", vec![zone_address("a", &address(3))]))
         .await
         .unwrap();
-    wait("the newer stream goes on", || port() == Some(3)).await;
+    wait::until("the newer stream goes on", async || port() == Some(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -251,9 +253,12 @@ async fn a_store_without_leader_drops_no_stream() {
     global.memory.failing.store(true, Ordering::SeqCst);
     zone.put(Kind::MeshZoneAddress, "a", address(1));
     let begin = tokio::time::Instant::now();
-    wait("the global has tried some times", || begin.elapsed() > Duration::from_millis(600)).await;
+    wait::until("the global has tried some times", async || {
+        begin.elapsed() > Duration::from_millis(600)
+    })
+    .await;
     global.memory.failing.store(false, Ordering::SeqCst);
-    wait("it arrives", || global.memory.view().list(Kind::MeshZoneAddress).count() == 1).await;
+    wait::until("it arrives", async || global.memory.view().list(Kind::MeshZoneAddress).count() == 1).await;
     global.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
     zone.caught_up(global).await;
     assert_eq!(zone.metrics.reconnects.get(), reconnects, "no stream was dropped");

@@ -34,14 +34,10 @@ async fn ask(global: &Global, zone: &str, name: &str, question: Question) -> Opt
 
 /// The same, once the zone has opened the stream for it.
 async fn answered(global: &Global, zone: &str, name: &str, question: Question) -> Result<String, String> {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    loop {
-        if let Some(answer) = ask(global, zone, name, question.clone()).await {
-            return answer;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "no stream for {question:?}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+    wait::until(&format!("a stream for {question:?}"), async || {
+        ask(global, zone, name, question.clone()).await
+    })
+    .await
 }
 
 const STATS: Question = Question::Stats {
@@ -97,7 +93,7 @@ async fn a_stock_zone_answers_what_kuma_knows() {
     };
     stats.send(answer("none".into())).await.unwrap();
     let (said, ()) = tokio::join!(ask(&global, "stock", "web", STATS), async {
-        let question = within("the question", asked.message()).await.unwrap().unwrap();
+        let question = wait::within("the question", asked.message()).await.unwrap().unwrap();
         assert_eq!(
             (question.resource_type.as_str(), question.resource_name.as_str()),
             ("Dataplane", "web")
@@ -112,7 +108,7 @@ async fn a_stock_zone_answers_what_kuma_knows() {
         xds_config_response::Result::Error("no such Dataplane".into()),
     ] {
         let (said, ()) = tokio::join!(ask(&global, "stock", "web", Question::Certificates), async {
-            let question = within("the question", about.message()).await.unwrap().unwrap();
+            let question = wait::within("the question", about.message()).await.unwrap().unwrap();
             let answer = XdsConfigResponse {
                 request_id: question.request_id,
                 result: Some(result),

@@ -44,13 +44,13 @@ async fn a_zone_takes_as_whom_its_token_says() {
             }
         }
     };
-    let refused = within("an answer of the global", asked).await.unwrap_err();
+    let refused = wait::within("an answer of the global", asked).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unimplemented, "nobody counts yet");
 
     let leader = Arc::new(Leader::default());
     global.server.share_quotas(leader.clone());
     for granted in [7, 3] {
-        let answer = within("an answer", west.quotas.take(request.clone())).await.unwrap();
+        let answer = wait::within("an answer", west.quotas.take(request.clone())).await.unwrap();
         assert_eq!(answer.grants[0].granted, granted);
     }
     assert_eq!(leader.0.lock().1, ["west", "west"]);
@@ -63,7 +63,7 @@ async fn a_zone_takes_as_whom_its_token_says() {
     assert_eq!(stranger.take(request_as_west).await.unwrap_err().code(), Code::Unauthenticated);
 
     global.stop().await;
-    wait("the zone knows", || west.status.borrow().connected.is_none()).await;
-    let refused = within("an answer at once", west.quotas.take(request)).await.unwrap_err();
+    wait::until("the zone knows", async || west.status.borrow().connected.is_none()).await;
+    let refused = wait::within("an answer at once", west.quotas.take(request)).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unavailable);
 }

@@ -13,14 +13,14 @@ async fn a_zone_outlives_its_global_and_catches_up() {
     zone.caught_up(&global).await;
     zone.put(Kind::MeshZoneAddress, "a", address(1));
     zone.put(Kind::MeshZoneAddress, "b", address(1));
-    wait("the addresses are at the global", || {
+    wait::until("the addresses are at the global", async || {
         global.memory.view().list(Kind::MeshZoneAddress).count() == 2
     })
     .await;
     let before = zone.memory.view();
     global.tasks.cancel_token().cancel();
-    within("the server ends", global.tasks.idle()).await;
-    wait("the zone noticed", || zone.status.borrow().connected.is_none()).await;
+    wait::within("the server ends", global.tasks.idle()).await;
+    wait::until("the zone noticed", async || zone.status.borrow().connected.is_none()).await;
     let same = |kind| zone.memory.view().list(kind).count() == before.list(kind).count();
     assert!(same(Kind::Mesh) && same(Kind::MeshTrafficPermission));
     // Both ends change while disconnected: a Mesh is deleted, and the zone loses an address.
@@ -37,7 +37,7 @@ async fn a_zone_outlives_its_global_and_catches_up() {
         "a global that proves to be the same is believed, roots included"
     );
     assert_eq!(zone.memory.view().list(Kind::MeshTrafficPermission).count(), 0);
-    wait("the global took the zone's removal too", || {
+    wait::until("the global took the zone's removal too", async || {
         global.memory.view().list(Kind::MeshZoneAddress).count() == 1
     })
     .await;
@@ -46,7 +46,7 @@ async fn a_zone_outlives_its_global_and_catches_up() {
     let memory = zone.stop().await;
     let again = Zone::with(memory, &global, "east", Token::Text(global.token("east").into()));
     again.connected().await;
-    wait("the reconnect is through", || {
+    wait::until("the reconnect is through", async || {
         global
             .server
             .progress()
@@ -104,7 +104,7 @@ async fn a_zone_starts_without_any_global_and_keeps_everything() {
         .put(Site::Global, Kind::MeshTrafficPermission, "default", "p", permission());
     zone.caught_up(&global).await;
     zone.put(Kind::MeshZoneAddress, "a", address(1));
-    wait("the address is at the global", || {
+    wait::until("the address is at the global", async || {
         global.memory.view().list(Kind::MeshZoneAddress).count() == 1
     })
     .await;
@@ -113,13 +113,13 @@ async fn a_zone_starts_without_any_global_and_keeps_everything() {
     let before: Vec<_> = memory.view().iter().cloned().collect();
     let token = Token::Text(global.token("east").into());
     let zone = Zone::with(memory, &global, "east", token);
-    wait("it has tried", || zone.metrics.reconnects.get() > 3).await;
+    wait::until("it has tried", async || zone.metrics.reconnects.get() > 3).await;
     let now: Vec<_> = zone.memory.view().iter().cloned().collect();
     assert_eq!(before, now, "nothing is less, nothing was touched");
     // What is created meanwhile is sent when the global is back, and nothing is deleted for being unknown to the global.
     zone.put(Kind::MeshZoneAddress, "b", address(2));
     let global = global.restart().await;
-    wait("both addresses are at the global", || {
+    wait::until("both addresses are at the global", async || {
         global.memory.view().list(Kind::MeshZoneAddress).count() == 2
     })
     .await;

@@ -47,7 +47,7 @@ async fn a_stock_zone_is_served_as_kuma_would() {
     let mut stream = response.into_inner();
     let mut first = Vec::new();
     for _ in 0..2 {
-        first.push(within("first sets", stream.message()).await.unwrap().unwrap());
+        first.push(wait::within("first sets", stream.message()).await.unwrap().unwrap());
     }
     first.sort_by(|a, b| b.type_url.cmp(&a.type_url));
     assert_eq!(
@@ -68,13 +68,13 @@ async fn a_stock_zone_is_served_as_kuma_would() {
         })
         .await
         .unwrap();
-        let next = within("the delta", stream.message()).await.unwrap().unwrap();
+        let next = wait::within("the delta", stream.message()).await.unwrap().unwrap();
         assert_eq!(next.type_url, "Mesh", "and no marker of ours");
         names.extend(next.resources.into_iter().map(|r| r.name));
         nonce = next.nonce;
     }
     assert_eq!(names, ["second.", "third."]);
-    wait("online at once", || global.insight("stock").is_online()).await;
+    wait::until("online at once", async || global.insight("stock").is_online()).await;
     // The admin streams stay open.
     let mut admin = GlobalKdsServiceClient::new(global.channel().await);
     let mut held = admin
@@ -99,7 +99,7 @@ async fn a_stock_zone_is_served_as_kuma_would() {
     .await
     .unwrap();
     assert_eq!(
-        within("the newer one is served", newer.message())
+        wait::within("the newer one is served", newer.message())
             .await
             .unwrap()
             .unwrap()
@@ -113,6 +113,6 @@ async fn a_stock_zone_is_served_as_kuma_would() {
     for status in [end_of(&mut newer).await, end_of(&mut held).await, end_of(&mut up).await] {
         assert_ne!(status.code(), Code::Ok, "{status:?}");
     }
-    within("the server ends", global.tasks.idle()).await;
+    wait::within("the server ends", global.tasks.idle()).await;
     assert_eq!(global.tasks.panics(), 0);
 }

@@ -43,7 +43,7 @@ async fn a_change_travels_in_both_directions() {
         "backend-1",
         json!({"networking": {"address": "127.0.2.10", "inbound": [{"port": 8080, "name": "http"}]}}),
     );
-    wait("the address is in east", || {
+    wait::until("the address is in east", async || {
         east.memory
             .get(Kind::MeshZoneAddress, "default", "zone-ingress-xw2dzb9ccb74x47f")
             .is_some()
@@ -54,7 +54,7 @@ async fn a_change_travels_in_both_directions() {
         .get(Kind::MeshZoneAddress, "default", "zone-ingress-xw2dzb9ccb74x47f")
         .unwrap();
     assert_eq!((copy.label(ORIGIN), copy.label(ZONE)), (Some("global"), Some("west")));
-    wait("the Dataplane is observed", || {
+    wait::until("the Dataplane is observed", async || {
         global
             .memory
             .get(Kind::Dataplane, "default", "backend-1-bv8bz2f55764xz77")
@@ -77,25 +77,25 @@ async fn a_change_travels_in_both_directions() {
         "identity",
         json!({"trustDomain": "default.west.mesh.local", "caBundles": [{"type": "Pem", "pem": {"value": pem}}]}),
     );
-    wait("the trust is in east", || {
+    wait::until("the trust is in east", async || {
         east.memory.view().list(Kind::MeshTrust).any(|t| t.zone() == Some("west"))
     })
     .await;
     // Deletions.
     global.memory.delete(Kind::MeshTrafficPermission, "default", "allow-frontend");
-    wait("removed in west", || {
+    wait::until("removed in west", async || {
         west.memory.get(Kind::MeshTrafficPermission, "default", hashed).is_none()
     })
     .await;
     west.memory.delete(Kind::MeshZoneAddress, "default", "zone-ingress");
-    wait("removed in east", || {
+    wait::until("removed in east", async || {
         east.memory
             .get(Kind::MeshZoneAddress, "default", "zone-ingress-xw2dzb9ccb74x47f")
             .is_none()
     })
     .await;
     // ZoneInsights and metrics.
-    wait("both are online and nothing was refused", || {
+    wait::until("both are online and nothing was refused", async || {
         ["east", "west"].iter().all(|zone| {
             let insight = global.insight(zone);
             let total = insight.subscriptions.last().map(|s| s.status.total.clone()).unwrap_or_default();
@@ -106,7 +106,7 @@ async fn a_change_travels_in_both_directions() {
         })
     })
     .await;
-    wait("the zones' progress is known", || {
+    wait::until("the zones' progress is known", async || {
         let newest = Some(global.memory.view().at_global());
         global
             .server
@@ -118,7 +118,7 @@ async fn a_change_travels_in_both_directions() {
     })
     .await;
     west.stop().await;
-    wait("west is offline", || !global.insight("west").is_online()).await;
+    wait::until("west is offline", async || !global.insight("west").is_online()).await;
     assert!(
         global
             .memory
@@ -140,7 +140,7 @@ async fn changes_during_a_slow_store_arrive_as_one_changeset() {
     for n in 0..20 {
         global.memory.put(Site::Global, Kind::Mesh, "", &format!("m{n}"), json!({}));
     }
-    wait("some of it was sent", || {
+    wait::until("some of it was sent", async || {
         global
             .server
             .progress()

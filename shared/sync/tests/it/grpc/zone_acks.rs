@@ -19,14 +19,7 @@ fn names(zones: &[ursa_model::ZoneName]) -> Vec<&str> {
 
 /// Asks until the answer is as expected: at first, a zone that starts slowly may be named as behind.
 async fn until(zone: &Zone, own: GlobalRevision, limit: Duration, wanted: impl Fn(&Result<Zones, Unknown>) -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    loop {
-        let answer = zone.zone_acks.stored(own, limit).await;
-        if wanted(&answer) {
-            return;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "the last answer was {answer:?}");
-    }
+    let _accepted = wait::for_state("the expected answer", async || zone.zone_acks.stored(own, limit).await, wanted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,7 +32,7 @@ async fn a_zone_learns_when_the_others_have_what_it_withdrew() {
         zone.caught_up(&global).await;
     }
     west.put(Kind::MeshZoneAddress, "zone-ingress", address(10001));
-    wait("everybody has the address", || has_copy(&east) && has_copy(&south)).await;
+    wait::until("everybody has the address", async || has_copy(&east) && has_copy(&south)).await;
 
     // South cannot store anything for a while.
     let slow = south.memory.gate.write().await;
@@ -53,20 +46,20 @@ async fn a_zone_learns_when_the_others_have_what_it_withdrew() {
     .await;
     assert!(has_copy(&south));
     drop(slow);
-    until(&west, own, PATIENCE, |answer| answer == &Ok(Zones::default())).await;
+    until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
     assert!(!has_copy(&east) && !has_copy(&south), "whoever is not named has it");
 
     // A change that is not synced to other zones needs no answer from the global.
     west.put(Kind::Secret, "own", serde_json::to_value(SecretSpec::of(b"x")).unwrap());
     let own = west.memory.view().at_global();
-    until(&west, own, PATIENCE, |answer| answer == &Ok(Zones::default())).await;
+    until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
 
     // An offline zone is named, but not waited for.
     south.stop().await;
-    wait("south is offline", || !global.insight("south").is_online()).await;
+    wait::until("south is offline", async || !global.insight("south").is_online()).await;
     west.put(Kind::MeshZoneAddress, "zone-ingress", address(10002));
     let own = west.memory.view().at_global();
-    until(&west, own, PATIENCE, |answer| {
+    until(&west, own, patience::deadline(), |answer| {
         answer
             .as_ref()
             .is_ok_and(|zones| zones.behind.is_empty() && names(&zones.silent) == ["south"])
@@ -88,10 +81,10 @@ async fn without_the_global_nothing_is_known_until_it_is_back() {
     let own = west.memory.view().at_global();
     let limit = Duration::from_millis(300);
     until(&west, own, limit, |answer| answer == &Err(Unknown::NotConnected)).await;
-    let (confirmed, global) = tokio::join!(west.zone_acks.stored(own, PATIENCE), global.restart());
+    let (confirmed, global) = tokio::join!(west.zone_acks.stored(own, patience::deadline()), global.restart());
     // East may reconnect later than west: then it is named.
     assert!(confirmed.as_ref().is_ok_and(|z| z.behind.is_empty()), "{confirmed:?}");
-    until(&west, own, PATIENCE, |answer| answer == &Ok(Zones::default())).await;
+    until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
     assert!(has_copy(&east));
     drop(global);
 }
@@ -105,10 +98,10 @@ async fn only_a_zone_is_answered_and_garbage_is_no_question() {
     let mut client = GlobalKdsServiceClient::new(global.channel().await);
     for (wait, answers) in [("0", true), ("99999999999999999999", false), ("5s", false), ("-1", false)] {
         let pairs = [("client-id", "west"), ("authorization", token.as_str()), (WAIT_HEADER, wait)];
-        let answer = within("an answer", client.health_check(request(ZoneHealthCheckRequest {}, &pairs))).await;
+        let answer = wait::within("an answer", client.health_check(request(ZoneHealthCheckRequest {}, &pairs))).await;
         assert_eq!(answer.unwrap().metadata().contains_key(BEHIND_HEADER), answers, "{wait}");
     }
     let pairs = [("client-id", "east"), ("authorization", token.as_str()), (WAIT_HEADER, "0")];
-    let refused = within("an answer", client.health_check(request(ZoneHealthCheckRequest {}, &pairs))).await;
+    let refused = wait::within("an answer", client.health_check(request(ZoneHealthCheckRequest {}, &pairs))).await;
     assert_eq!(refused.unwrap_err().code(), Code::PermissionDenied);
 }
