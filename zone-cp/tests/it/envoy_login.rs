@@ -11,12 +11,12 @@ use std::{
 use axum::{Json, Router, http::StatusCode, routing::post};
 use serde_json::{Value, json};
 use ursa_model::Kind;
+use ursa_test_kit::wait;
 
 use crate::{
     envoy::{Answer, binary},
     envoy_tokens::Issuer,
     gateway::{Edge, https, proxies, rule, secret, to, to_backend},
-    life_support::until,
 };
 
 const CLIENT_SECRET: &str = "the-client-secret";
@@ -129,7 +129,7 @@ async fn a_browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
     it.zone.put_secret("client", &format!("{CLIENT_SECRET}\r\n"));
     assert_eq!(it.push().await, Vec::<String>::new());
     for at in &replicas {
-        until("the log-in is there", async || {
+        wait::until("the log-in is there", async || {
             Browser::default().get(&it, at, "shop.test", "/my").await.status == 302
         })
         .await;
@@ -148,7 +148,7 @@ async fn a_browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
             (jane.clone(), &json!("basket=full"))
         );
     }
-    until("the token is renewed", async || {
+    wait::until("the token is renewed", async || {
         assert_eq!(user(&browser.get(&it, &replicas[0], "shop.test", "/my").await), jane);
         renewals.load(Ordering::Relaxed) > 0
     })
@@ -222,4 +222,61 @@ async fn listeners_that_share_a_port_each_have_their_own_policy() {
         );
     }
     assert_eq!(it.complaints().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_preflight_reaches_a_service_without_a_token() {
+    let Some(binary) = binary() else { return };
+    let mut it = Edge::start(&binary).await;
+    let [port, _] = it.ports;
+    it.zone.put_secret("client", CLIENT_SECRET);
+    for name in ["shop", "api"] {
+        it.zone.put_secret(name, &it.ca.issue(&[&format!("{name}.test")]));
+    }
+    it.zone
+        .put_gateway(json!({"listeners": [https("shop", port, "shop.test"), https("api", port, "api.test")]}));
+    let mut with_cors = to_backend();
+    with_cors["filters"] = json!([{"type": "CORS", "cors": {"allowOrigins": ["https://app.test"], "allowMethods": ["PUT"]}}]);
+    let rules = json!([rule("/admin", to_backend()), rule("/cors", with_cors)]);
+    it.zone.put_policy(Kind::MeshHTTPRoute, "all", json!({"to": [to("", &[], rules)]}));
+    // Only the listener `shop` has a login.
+    let issuer = Issuer::new();
+    let tokens_only = json!({"name": "people", "issuer": "https://id.test", "jwks": {"inline": issuer.set}});
+    let mut with_login = tokens_only.clone();
+    let endpoints = json!({"authorization": "https://id.test/authorize", "token": format!("https://{}:1/token", it.a.backend_west)});
+    with_login["login"] = json!({"clientId": "shop", "clientSecret": secret("client"), "endpoints": endpoints});
+    for (listener, provider) in [("shop", with_login), ("api", tokens_only)] {
+        let mut target = proxies();
+        target["sectionName"] = listener.into();
+        let policy = json!({"targetRef": target, "rules": [{"default": {"providers": [provider]}}]});
+        it.zone.put_policy(Kind::MeshJWT, listener, policy);
+    }
+    assert_eq!(it.push().await, Vec::<String>::new());
+
+    let token = format!("Bearer {}", issuer.sign(json!({"iss": "https://id.test"}), 600));
+    for (host, without_token) in [("shop.test", 302), ("api.test", 401)] {
+        // The status, the allowed origin, and whether the service answered.
+        let preflight = async |path: &str, origin: &str, more: &[(&str, &str)]| {
+            let headers = [
+                &[("host", host), ("origin", origin), ("access-control-request-method", "PUT")],
+                more,
+            ]
+            .concat();
+            let mut connection = it.connect(&it.at(port), host).await.unwrap();
+            let answer = connection.request("OPTIONS", path, &headers).await.unwrap();
+            let allowed = answer.header("access-control-allow-origin").to_owned();
+            (answer.status, allowed, answer.json()["instance"] == "east")
+        };
+        let (app, other, none) = ("https://app.test", "https://other.test", String::new);
+        let (valid, invalid) = ([("authorization", token.as_str())], [("authorization", "Bearer x")]);
+        wait::until("the service answers", async || preflight("/admin", app, &valid).await.2).await;
+        assert_eq!(preflight("/admin", app, &invalid).await, (401, none(), false), "{host}");
+        assert_eq!(preflight("/admin", app, &[]).await, (without_token, none(), false), "{host}");
+        // The CORS filter answers before authentication, also for an origin that it does not allow.
+        for more in [&[][..], &invalid] {
+            assert_eq!(preflight("/cors", app, more).await, (200, app.to_owned(), false), "{host}");
+            assert_eq!(preflight("/cors", other, more).await, (200, none(), false), "{host}");
+        }
+        assert_eq!(preflight("/cors", "", &invalid).await, (401, none(), false), "{host}");
+    }
 }

@@ -4,10 +4,12 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::{Value, json};
 use time::OffsetDateTime;
+use tokio::net::TcpStream;
 use ursa_model::{Kind, labels};
+use ursa_test_kit::wait;
 
 use crate::{
-    envoy::{binary, get},
+    envoy::{Connection, binary, get},
     envoy_config::OneZone,
 };
 
@@ -127,4 +129,46 @@ async fn only_requests_with_a_valid_token_reach_the_application() {
     for envoy in [it.frontend, it.backend] {
         assert_eq!(envoy.complaints().await, Vec::<String>::new());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_preflight_needs_a_token_unless_a_requirement_exempts_it() {
+    let Some(binary) = binary() else { return };
+    let issuer = Issuer::new();
+    let mut it = OneZone::start(&binary).await;
+    it.zone.allow_frontend();
+    let provider = json!({"name": "customers", "issuer": ISSUER, "jwks": {"inline": issuer.set}});
+    let policy = |conf: Value| {
+        let target = json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "backend"}, "sectionName": "http"});
+        json!({"targetRef": target, "rules": [{"default": conf}]})
+    };
+    it.zone
+        .put_policy(Kind::MeshJWT, "customers", policy(json!({"providers": [provider]})));
+    it.push().await;
+    let http = it.http.clone();
+    // The status, and whether the application answered.
+    let send = async |method: &str, headers: &[(&str, &str)]| {
+        let mut connection = Connection::new(TcpStream::connect(&http).await.unwrap());
+        let answer = connection.request(method, "/admin", headers).await.unwrap();
+        (answer.status, answer.json()["instance"] == "east")
+    };
+    let (refused, served) = ((401, false), (200, true));
+    wait::until("a token is required", async || send("GET", &[]).await == refused).await;
+    let preflight = [("origin", "https://a.test"), ("access-control-request-method", "GET")];
+    assert_eq!(send("OPTIONS", &preflight).await, refused);
+    let token = issuer.token("shop", 600);
+    assert_eq!(
+        send("OPTIONS", &[preflight[0], preflight[1], ("authorization", &token)]).await,
+        served
+    );
+
+    // The requirement that docs/policies.md shows.
+    let headers = preflight.map(|(name, _)| json!({"type": "Present", "name": name}));
+    let exempt = json!([{"matches": [{"method": "OPTIONS", "headers": headers}], "token": "Ignored"}]);
+    let conf = json!({"providers": [provider], "requirements": exempt});
+    it.zone.put_policy(Kind::MeshJWT, "customers", policy(conf));
+    it.push().await;
+    wait::until("a preflight passes", async || send("OPTIONS", &preflight).await == served).await;
+    assert_eq!(send("OPTIONS", &preflight[..1]).await, refused);
+    assert_eq!(send("GET", &preflight).await, refused);
 }

@@ -1,6 +1,6 @@
 //! Tests of the zone control plane from outside of its library, in one program: linking is most of what each further one costs.
 //!
-//! `build_*`: what is built for a proxy, without Envoy. `envoy_*`: real Envoys, where `ENVOY_BIN` names one. `ads_server`, `xds_machine`:
+//! `build_*`: what is built for a proxy, without Envoy. `envoy_*`: real Envoys. `ads_server`, `xds_machine`:
 //! the protocol. `derive`, `leases`: what a zone makes of its resources. The rest is what they share.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
@@ -38,6 +38,7 @@ mod envoy_names;
 mod envoy_policies;
 mod envoy_questions;
 mod envoy_quotas;
+mod envoy_retries;
 mod envoy_services;
 mod envoy_tokens;
 mod envoy_traffic;
