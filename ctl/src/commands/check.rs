@@ -20,6 +20,7 @@ mod credentials;
 mod mesh;
 mod planes;
 mod retries;
+mod webhooks;
 
 /// Names that are listed in one finding.
 const NAMES: usize = 5;
@@ -36,7 +37,7 @@ pub struct Check {
 /// One check: its name, and what it finds. None: there is nothing of the kind here.
 type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
 
-const CHECKS: [Row; 15] = [
+const CHECKS: [Row; 16] = [
     ("nodes", planes::nodes),
     ("leader", planes::leader),
     ("members", planes::members),
@@ -51,11 +52,12 @@ const CHECKS: [Row; 15] = [
     ("connections", mesh::connections),
     ("configuration", mesh::configuration),
     ("versions", mesh::versions),
+    ("webhooks", webhooks::problems),
     (retries::NAME, retries::old_defaults),
 ];
 
 /// What is asked for, once each. Lists are read whole.
-const PATHS: [&str; 11] = [
+const PATHS: [&str; 13] = [
     "/",
     "/cluster",
     "/zones/_overview",
@@ -67,6 +69,8 @@ const PATHS: [&str; 11] = [
     "/dataplanes/_overview",
     "/events?type=Warning&reason=ProxyRefused&since=1h",
     "/events?type=Warning&reason=CertificateNotIssued&since=1h",
+    webhooks::MISSING,
+    webhooks::RESTORED,
 ];
 
 /// What the control plane says, and what the user has.

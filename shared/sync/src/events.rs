@@ -11,7 +11,7 @@ use ursa_state::events::{Event, Reason, Report, Subject};
 pub const MAX_REPORTS: usize = 100;
 
 /// The reasons of which zones tell, if the event is a warning. The global notices itself when a proxy connects or refuses its configuration.
-pub const TOLD: [Reason; 12] = [
+pub const TOLD: [Reason; 14] = [
     Reason::CaAging,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
@@ -24,6 +24,8 @@ pub const TOLD: [Reason; 12] = [
     Reason::CallsFail,
     Reason::CallsRefused,
     Reason::CallsSlow,
+    Reason::WebhooksRestored,
+    Reason::WebhooksMissing,
 ];
 
 /// Who keeps what zones tell.
