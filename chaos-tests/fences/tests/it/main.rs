@@ -177,10 +177,10 @@ fn only_programs_depend_on_the_gui() {
     assert_eq!(Graph::read().dependents_of("ursa-gui"), ["ursa-global-cp", "ursa-zone-cp"]);
 }
 
-/// Otherwise a change of a page compiles the crate, and every crate that depends on it.
+/// Otherwise a change of a page compiles the crate, and every crate that depends on it. The fuzzer takes its first inputs from a page.
 #[test]
 fn no_library_or_program_includes_a_page_of_the_manual() {
-    let mut includes = named_outside(&["include_str!", "include_bytes!"], &[]);
+    let mut includes = named_outside(&["include_str!", "include_bytes!"], &["chaos-tests/fuzz"]);
     assert!(!includes.is_empty(), "the sources were not understood");
     includes.retain(|line| line.contains("docs/") || line.contains(concat!(".", "md\"")));
     assert_eq!(includes, NONE);
