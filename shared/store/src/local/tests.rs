@@ -5,6 +5,7 @@ use rand::{RngExt, SeedableRng};
 use ursa_model::Kind;
 use ursa_runtime::CancellationToken;
 use ursa_state::events::{Event, Filter, Reason, Recorder, Report, Subject};
+use ursa_test_kit::wait;
 
 use super::events::{EventLog, Keep};
 use super::*;
@@ -214,11 +215,7 @@ async fn the_oldest_are_forgotten_by_size_and_by_age() {
     recorder.record(report(Reason::ProxyConnected, "last", ""));
     let cancel = CancellationToken::new();
     let running = tokio::spawn(log.clone().run(recorder, queue, cancel.clone()));
-    let begin = std::time::Instant::now();
-    while !all(&log).await.is_empty() {
-        assert!(begin.elapsed() < Duration::from_secs(20), "nothing is forgotten");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait::for_state("the events are forgotten", async || all(&log).await.len(), |left| *left == 0).await;
     cancel.cancel();
     running.await.unwrap();
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use ursa_runtime::tasks::Tasks;
+use ursa_test_kit::patience;
 
 use super::{set, write};
 use crate::codec::Proposal;
@@ -115,7 +116,7 @@ async fn writes_beside_a_raw_probe() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn a_group_of_three() {
-    let mut group = super::group::Group::of_three().await;
+    let mut group = super::group::Group::of_three_with(super::group::timings()).await;
     let leader = group.leader().await;
     for (what, id) in [("write at the leader", leader), ("write at a follower", leader % 3 + 1)] {
         let (store, begin, mut times) = (group.store(id).clone(), Instant::now(), Vec::new());
@@ -153,7 +154,7 @@ async fn a_group_of_three() {
         let start = Instant::now();
         let done = group
             .store(leader)
-            .hand_over(ursa_runtime::lease::Deadline::after(super::PATIENCE))
+            .hand_over(ursa_runtime::lease::Deadline::after(patience::deadline()))
             .await;
         assert!(done.is_ok());
         write(&follower, "c", round).await.unwrap();

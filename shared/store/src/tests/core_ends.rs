@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ursa_runtime::tasks::{StopReason, Tasks};
+use ursa_test_kit::wait;
 
-use super::group::{Group, wait};
+use super::group::Group;
 use super::hooked::{Doing, Hooked};
 use super::{value, write};
 use crate::disk::RealDisk;
@@ -24,9 +25,9 @@ async fn a_core_that_panics_stops_the_node_though_nobody_calls() {
     let raft = store.inner().raft.clone();
     // No call of the store waits for this.
     raft.external_request(|_| panic!("a defect, made by a test")).await.unwrap();
-    wait("the store knows", || store.why_stopped()).await;
+    wait::until("the store knows", async || store.why_stopped()).await;
     assert_eq!((store.status().role, store.status().leader), (Role::Stopped, None));
-    let reason = wait("the node stops", || match group.nodes[&leader].tasks().stop_reason() {
+    let reason = wait::until("the node stops", async || match group.nodes[&leader].tasks().stop_reason() {
         Some(StopReason::Failed { error, .. }) => Some(error),
         _ => None,
     });
@@ -47,7 +48,7 @@ async fn a_snapshot_whose_sender_has_gone_is_installed_all_the_same() {
         .unwrap();
     write(&first, "a", 7).await.unwrap();
     first.snapshot().await.unwrap();
-    let (_, newest) = wait("there is a snapshot", || first.inner().snapshots.newest()).await;
+    let (_, newest) = wait::until("there is a snapshot", async || first.inner().snapshots.newest()).await;
     let bytes = crate::disk::read_all(&*newest.open().unwrap(), 1 << 20).unwrap();
 
     let (begun, go) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
@@ -75,14 +76,14 @@ async fn a_snapshot_whose_sender_has_gone_is_installed_all_the_same() {
     };
     let raft = store.inner().raft.clone();
     let handler = tokio::spawn(async move { answers::install(&raft, by, received).await });
-    wait("the state machine takes it in", || {
+    wait::until("the state machine takes it in", async || {
         (begun.load(Ordering::SeqCst) == 1).then_some(())
     })
     .await;
     handler.abort();
     assert!(handler.await.unwrap_err().is_cancelled());
     go.store(true, Ordering::SeqCst);
-    wait("it is installed", || (value(&store.view(), "a") == Some(7)).then_some(())).await;
+    wait::until("it is installed", async || (value(&store.view(), "a") == Some(7)).then_some(())).await;
     assert_eq!(store.why_stopped(), None);
-    wait("nothing is left aside", || (!path.exists()).then_some(())).await;
+    wait::until("nothing is left aside", async || (!path.exists()).then_some(())).await;
 }

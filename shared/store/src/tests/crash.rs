@@ -3,8 +3,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ursa_runtime::tasks::Tasks;
+use ursa_test_kit::wait;
 
-use super::group::wait;
 use super::{picture, value, write};
 use crate::disk::Disk;
 use crate::testing::{SimDisk, on_disk};
@@ -125,7 +125,7 @@ async fn a_snapshot_of_nothing_is_no_sign_of_a_log() {
         config.first_start = FirstStart::WaitToBeAdded;
         let store = Store::open(config, Arc::new(disk.clone()), &Tasks::new()).await.unwrap();
         store.snapshot().await.unwrap();
-        let (meta, _) = wait("there is a snapshot", || store.inner().snapshots.newest()).await;
+        let (meta, _) = wait::until("there is a snapshot", async || store.inner().snapshots.newest()).await;
         assert_eq!(meta.last, None);
         disk = disk.process_kill();
     }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::tasks::Tasks;
+use ursa_test_kit::patience;
 
-use super::{PATIENCE, value, write};
+use super::{value, write};
 use crate::disk::{Disk, RealDisk};
 use crate::local::{Batch, Table};
 use crate::testing::{SimDisk, on_disk};
@@ -37,14 +38,14 @@ fn naming(disk: &SimDisk, id: KeyId) -> Vec<String> {
 
 async fn settled(store: &Store) -> EncryptionStatus {
     let mut status = store.watch_encryption();
-    let settled = within(PATIENCE, status.wait_for(|status| status.settled)).await;
+    let settled = within(patience::deadline(), status.wait_for(|status| status.settled)).await;
     settled.expect("it settles in time").unwrap().clone()
 }
 
 async fn snapshot(store: &Store) {
     let applied = store.status().applied;
     store.snapshot().await.unwrap();
-    let deadline = Deadline::after(PATIENCE);
+    let deadline = Deadline::after(patience::deadline());
     while store.status().snapshot < applied {
         assert!(!deadline.has_passed(), "no snapshot");
         tokio::task::yield_now().await;

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use ursa_runtime::tasks::Tasks;
+use ursa_test_kit::patience;
 
 use super::{picture, value, write};
 use crate::disk::RealDisk;
@@ -124,7 +125,7 @@ async fn a_store_that_is_only_dropped_lets_go_of_its_folder() {
     let store = open(dir.path()).await.unwrap();
     write(&store, "a", 7).await.unwrap();
     drop(store);
-    let deadline = tokio::time::Instant::now() + super::PATIENCE;
+    let deadline = tokio::time::Instant::now() + patience::deadline();
     let store = loop {
         match open(dir.path()).await {
             Err(OpenError::Folder(folder::Error::Locked(_))) if tokio::time::Instant::now() < deadline => tokio::task::yield_now().await,

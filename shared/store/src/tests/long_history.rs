@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::tasks::Tasks;
 use ursa_state::Changeset;
+use ursa_test_kit::patience;
 
-use super::PATIENCE;
 use crate::disk::RealDisk;
 use crate::{OpenError, Store, StoreConfig, folder};
 
@@ -69,7 +69,7 @@ fn resource(number: u64, n: u64) -> Changeset {
 
 async fn open(dir: &Path) -> (Store, Tasks) {
     let tasks = Tasks::new();
-    let deadline = Deadline::after(PATIENCE);
+    let deadline = Deadline::after(patience::deadline());
     let (store, begin) = loop {
         let begin = Instant::now();
         match Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &tasks).await {
@@ -121,11 +121,11 @@ async fn restart_with_a_long_history() {
     let before = super::picture(&store.view());
     store.shutdown().await.unwrap();
     drop(store);
-    tasks.shutdown(PATIENCE).await;
+    tasks.shutdown(patience::deadline()).await;
     line(&format!("after an orderly end ({} MiB on disk)", size(&path)));
     let (store, tasks) = open(&path).await;
     drop(store);
-    tasks.shutdown(PATIENCE).await;
+    tasks.shutdown(patience::deadline()).await;
     line("after an end without a word");
     let (store, _tasks) = open(&path).await;
     assert!(super::picture(&store.view()) == before, "another state than was written");

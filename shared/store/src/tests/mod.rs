@@ -12,17 +12,12 @@ mod older;
 mod serve;
 mod space;
 
-use std::time::Duration;
-
 use serde_json::Value;
 use ursa_model::ResourceKey;
 use ursa_state::{Changeset, Expect, Op, Put, RevisionChanges, View};
 
 use crate::testing::changeset;
 use crate::{Error, Store};
-
-/// Longest wait for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 fn key(name: &str) -> ResourceKey {
     ResourceKey::mesh_itself(name).unwrap()

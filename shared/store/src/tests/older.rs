@@ -26,7 +26,7 @@ async fn open(dir: &Path) -> Store {
 async fn snapshot(store: &Store) {
     let applied = store.status().applied;
     store.snapshot().await.unwrap();
-    super::group::wait("there is a snapshot", || (store.status().snapshot >= applied).then_some(())).await;
+    ursa_test_kit::wait::until("there is a snapshot", async || store.status().snapshot >= applied).await;
 }
 
 /// Writes such a folder, once for each new format: `cargo test -p ursa-store --lib -- --ignored a_folder_for_later_programs`.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::tasks::{StopReason, Tasks};
 use ursa_state::{Expect, HistoryId, OpError};
+use ursa_test_kit::patience;
 
 use super::{key, picture, put, put_expecting, set, value, write};
 use crate::disk::Disk;
@@ -45,7 +46,7 @@ async fn revisions_can_be_waited_for() {
     assert_eq!(view.revision(), first);
     let waiting = tokio::spawn({
         let store = store.clone();
-        async move { store.wait_applied(first + 1, Deadline::after(super::PATIENCE)).await }
+        async move { store.wait_applied(first + 1, Deadline::after(patience::deadline())).await }
     });
     write(&store, "a", 2).await.unwrap();
     assert_eq!(value(&waiting.await.unwrap().unwrap(), "a"), Some(2));
@@ -210,7 +211,7 @@ async fn floats_survive_the_log_and_a_snapshot_to_the_last_bit() {
     for n in 2..4 {
         store.snapshot().await.unwrap();
         let applied = store.status().applied;
-        let taken = store.inner().raft.wait(Some(super::PATIENCE));
+        let taken = store.inner().raft.wait(Some(patience::deadline()));
         let covers = |index: Option<u64>| index >= applied;
         taken
             .metrics(|metrics| covers(metrics.snapshot.as_ref().map(|id| id.index)), "a snapshot")
@@ -238,7 +239,7 @@ async fn snapshots_are_taken_and_the_log_is_purged_behind_the_older() {
     for n in 0..100 {
         write(&store, &format!("m{}", n % 7), n).await.unwrap();
     }
-    let purged = store.inner().raft.wait(Some(super::PATIENCE));
+    let purged = store.inner().raft.wait(Some(patience::deadline()));
     purged
         .metrics(|metrics| metrics.purged.is_some(), "two snapshots and a purge")
         .await

@@ -4,8 +4,8 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use ursa_runtime::tasks::Tasks;
+use ursa_test_kit::wait;
 
-use super::group::wait;
 use super::{value, write};
 use crate::disk::SimDisk;
 use crate::testing::changeset;
@@ -44,7 +44,7 @@ async fn a_full_disk_is_known_before_anything_is_in_doubt() {
     assert_eq!(value(&store.read().await.unwrap(), "a"), Some(last));
     assert!(store.status().disk_refuses.is_some());
     disk.refuse(None);
-    wait("nobody has to write for it to be found out", || {
+    wait::until("nobody has to write for it to be found out", async || {
         store.refusing().is_none().then_some(())
     })
     .await;
@@ -66,7 +66,7 @@ async fn what_a_read_only_disk_was_given_is_written_once_it_can_be() {
         let store = store.clone();
         async move { write(&store, "a", 2).await }
     });
-    wait("the store knows", || store.refusing()).await;
+    wait::until("the store knows", async || store.refusing()).await;
     no_space(&write(&store, "a", 3).await.unwrap_err());
     assert_eq!(
         value(&store.read().await.unwrap(), "a"),
@@ -77,7 +77,7 @@ async fn what_a_read_only_disk_was_given_is_written_once_it_can_be() {
     disk.refuse(None);
     first.await.unwrap().unwrap();
     write(&store, "a", 4).await.unwrap();
-    wait("the snapshot is written, too", || store.status().snapshot).await;
+    wait::until("the snapshot is written, too", async || store.status().snapshot).await;
     assert_eq!((value(&store.view(), "a"), store.why_stopped()), (Some(4), None));
     drop(store);
     let store = open(&disk.power_loss(), &tasks).await;
@@ -95,7 +95,7 @@ async fn a_store_that_is_as_large_as_it_may_be_takes_deletes_and_nothing_that_ma
         n += 1;
         let before = store.status().bytes;
         match write(&store, &format!("m{n}"), n).await {
-            Ok(_) => wait("it is counted", || (store.status().bytes > before).then_some(())).await,
+            Ok(_) => wait::until("it is counted", async || (store.status().bytes > before).then_some(())).await,
             Err(Error::Full { bytes, growth, limit }) => {
                 assert_eq!(limit, 1000);
                 break (bytes, growth);
@@ -112,7 +112,7 @@ async fn a_store_that_is_as_large_as_it_may_be_takes_deletes_and_nothing_that_ma
         .propose(changeset(1, vec![ursa_state::Op::delete(super::key("m1"))]))
         .await
         .expect("and so are deletes");
-    wait("there is room", || (store.status().bytes < bytes).then_some(())).await;
+    wait::until("there is room", async || (store.status().bytes < bytes).then_some(())).await;
     write(&store, "more", 1).await.unwrap();
     assert!(store.status().bytes <= 1000 || store.status().bytes == bytes);
 }
@@ -147,7 +147,7 @@ async fn a_store_whose_disk_takes_nothing_can_be_closed() {
         let store = store.clone();
         async move { write(&store, "a", 2).await }
     });
-    wait("the store knows", || store.refusing()).await;
+    wait::until("the store knows", async || store.refusing()).await;
     assert!(store.shutdown().await.is_err(), "what waited was not written");
     assert!(matches!(unsure.await.unwrap(), Err(Error::Unknown(_))));
     disk.refuse(None);

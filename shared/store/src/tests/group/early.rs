@@ -2,8 +2,9 @@
 use futures::FutureExt;
 use ursa_runtime::lease::Deadline;
 use ursa_state::Applied;
+use ursa_test_kit::{patience, wait};
 
-use super::{Cut, Group, PATIENCE, patient, wait, write};
+use super::{Cut, Group, write};
 use crate::log::EntryId;
 use crate::tests::{set, value};
 use crate::{NotEarly, Store};
@@ -17,7 +18,7 @@ async fn add_one(store: &Store) -> Option<Result<Applied, NotEarly>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_leader_decides_early_and_only_in_its_term() {
-    let group = Group::of_three_with(patient()).await;
+    let group = Group::of_three().await;
     let leader = group.leader().await;
     let old = group.store(leader).clone();
     write(&old, "n", 1).await.unwrap();
@@ -28,7 +29,7 @@ async fn only_the_leader_decides_early_and_only_in_its_term() {
     assert_eq!(value(&view, "n"), Some(1));
     add_one(&old).await.unwrap().unwrap();
     let other = leader % 3 + 1;
-    old.hand_over_to(Some(other), Deadline::after(PATIENCE)).await.unwrap();
+    old.hand_over_to(Some(other), Deadline::after(patience::deadline())).await.unwrap();
     let new = group.leader_other_than(leader).await;
     // A decision from an earlier term is not accepted later.
     let late = old.propose_in(term, set("n", 100)).await;
@@ -36,7 +37,7 @@ async fn only_the_leader_decides_early_and_only_in_its_term() {
     let next = group.store(new).clone();
     // It has everything that the old leader acknowledged.
     let term = next.status().term;
-    wait("the new leader has applied an entry of its term", || {
+    wait::until("the new leader has applied an entry of its term", async || {
         next.applied_term().filter(|applied| *applied == term).map(drop)
     })
     .await;
@@ -73,14 +74,14 @@ async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
 /// Raft tells the followers what is committed before it notes that in its own log, where it may wait for a stalled disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_decided_before_what_followers_may_show_is_applied() {
-    let group = Group::of_three_with(patient()).await;
+    let group = Group::of_three().await;
     let store = group.store(group.leader().await).clone();
     write(&store, "n", 1).await.unwrap();
     let (_, view) = store.lead().await.unwrap();
     assert_eq!(value(&view, "n"), Some(1));
     let shared = &store.peers().unwrap().shared;
     let committed = store.noted_committed().unwrap();
-    wait("the followers are told of the write", || {
+    wait::until("the followers are told of the write", async || {
         (shared.told_committed() >= Some(committed)).then_some(())
     })
     .await;

@@ -1,21 +1,23 @@
 //! Tests of a group whose nodes and links fail.
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
+use ursa_test_kit::{patience, wait};
 
-use super::{Cut, Group, lose, patient, timings, wait, write};
+use super::{Cut, Group, lose, patient, timings, write};
 use crate::net::admission;
 use crate::net::call::CallError;
 use crate::tests::hooked::{Doing, Hooked};
-use crate::tests::{PATIENCE, value};
+use crate::tests::value;
 use crate::{Error, Timings};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_write_after_the_leader_died_is_taken() {
-    let mut group = Group::of_three().await;
+    let mut group = Group::of_three_with(timings()).await;
     for round in 0..3 {
         let leader = group.leader().await;
         write(group.store(leader), "a", round).await.unwrap();
@@ -33,7 +35,7 @@ async fn the_next_write_after_the_leader_died_is_taken() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_follower_returns_without_deposing_the_leader() {
-    let group = Group::of_three_with(patient()).await;
+    let group = Group::of_three().await;
     let leader = group.leader().await;
     let follower = leader % 3 + 1;
     write(group.store(leader), "a", 1).await.unwrap();
@@ -41,7 +43,7 @@ async fn an_isolated_follower_returns_without_deposing_the_leader() {
     let term = group.term();
     group.isolate(follower, Some(Cut::Requests));
     let alone = group.store(follower).clone();
-    wait("the follower has lost contact for several elections", || {
+    wait::until("the follower has lost contact for several elections", async || {
         (alone.status().quorum_age > Duration::from_secs(5)).then_some(())
     })
     .await;
@@ -52,12 +54,12 @@ async fn an_isolated_follower_returns_without_deposing_the_leader() {
     write(&alone, "a", 3).await.unwrap();
     group.level().await;
     assert_eq!((group.leader().await, group.term()), (leader, term));
-    wait("contact is back", || alone.status().quorum.then_some(())).await;
+    wait::until("contact is back", async || alone.status().quorum.then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_does_not_reach_the_leader_asks_through_the_third() {
-    let group = Group::of_three_with(patient()).await;
+    let group = Group::of_three().await;
     let leader = group.leader().await;
     let (half, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     group.cut(half, leader, Some(Cut::Requests));
@@ -68,7 +70,7 @@ async fn a_node_that_does_not_reach_the_leader_asks_through_the_third() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_leader_is_replaced_and_takes_nothing() {
-    let mut group = Group::of_three().await;
+    let mut group = Group::of_three_with(timings()).await;
     let old = group.leader().await;
     group.node(old).config.propose_timeout = Duration::from_secs(1);
     write(group.store(old), "a", 1).await.unwrap();
@@ -81,7 +83,10 @@ async fn an_isolated_leader_is_replaced_and_takes_nothing() {
     });
     let new = group.leader_other_than(old).await;
     write(group.store(new), "a", 2).await.unwrap();
-    wait("the old leader knows that it is alone", || (!alone.status().quorum).then_some(())).await;
+    wait::until("the old leader knows that it is alone", async || {
+        (!alone.status().quorum).then_some(())
+    })
+    .await;
     group.isolate(old, None);
     assert_eq!(value(&alone.read().await.unwrap(), "a"), Some(2));
     // The store repeated the write until the links were restored.
@@ -116,7 +121,7 @@ async fn replace_the_leader(group: &Group, cut: Cut, n: u64) -> Duration {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_hears_nothing_is_muted_and_replaced() {
-    let group = Group::of_three().await;
+    let group = Group::of_three_with(timings()).await;
     for n in 1..=5 {
         let took = replace_the_leader(&group, Cut::Answers, n).await;
         eprintln!("a deaf leader: the next write after {took:?}");
@@ -127,7 +132,7 @@ async fn a_leader_that_hears_nothing_is_muted_and_replaced() {
 /// reach them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_hears_only_hellos_is_replaced() {
-    let group = Group::of_three().await;
+    let group = Group::of_three_with(timings()).await;
     for n in 1..=3 {
         let took = replace_the_leader(&group, Cut::Appends, n).await;
         eprintln!("a leader that hears only hellos: the next write after {took:?}");
@@ -137,7 +142,7 @@ async fn a_leader_that_hears_only_hellos_is_replaced() {
 /// Nobody else can be elected, because of the two connected nodes one has a longer log. So answers that come late must be enough.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_muted_leader_with_the_longest_log_leads_again() {
-    let mut group = Group::new(3, timings()).await;
+    let mut group = Group::new(3, timings());
     for node in group.nodes.values_mut() {
         node.config.propose_timeout = Duration::from_secs(30);
     }
@@ -175,7 +180,7 @@ async fn a_muted_leader_with_the_longest_log_leads_again() {
 /// The leader has applied it, so the caller must not be told that nothing was changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_that_does_not_count_leaves_the_outcome_unknown() {
-    let mut group = Group::new(3, patient()).await;
+    let mut group = Group::new(3, patient());
     for node in group.nodes.values_mut() {
         node.config.propose_timeout = Duration::from_secs(1);
     }
@@ -195,7 +200,7 @@ async fn an_answer_that_does_not_count_leaves_the_outcome_unknown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_alone_for_long_leads_again() {
-    let mut group = Group::of_three().await;
+    let mut group = Group::of_three_with(timings()).await;
     let leader = group.leader().await;
     // So that everything it has is committed before it is isolated.
     write(group.store(leader), "before", 1).await.unwrap();
@@ -204,7 +209,7 @@ async fn a_leader_that_was_alone_for_long_leads_again() {
         group.node(*id).kill().await;
     }
     let alone = group.store(leader).clone();
-    wait("it is alone for so long that it is muted", || {
+    wait::until("it is alone for so long that it is muted", async || {
         (alone.status().quorum_age > Duration::from_secs(2)).then_some(())
     })
     .await;
@@ -219,7 +224,7 @@ async fn a_leader_that_was_alone_for_long_leads_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handover_that_nobody_takes_is_an_error_and_no_end() {
-    let group = Group::of_three().await;
+    let group = Group::of_three_with(timings()).await;
     let leader = group.leader().await;
     group.isolate(leader, Some(Cut::Requests));
     let error = group.store(leader).hand_over(Deadline::after(Duration::from_millis(700))).await;
@@ -238,7 +243,11 @@ async fn the_last_of_a_group_that_is_stopped_waits_for_nobody() {
     for id in (1..=3).filter(|id| *id != leader) {
         group.node(id).kill().await;
     }
-    let error = group.store(leader).hand_over(Deadline::after(PATIENCE)).await.unwrap_err();
+    let error = group
+        .store(leader)
+        .hand_over(Deadline::after(patience::deadline()))
+        .await
+        .unwrap_err();
     // The error names the cause, not just an expired deadline.
     assert!(error.to_string().contains("too few other members answer"), "{error}");
 }
@@ -247,9 +256,9 @@ async fn the_last_of_a_group_that_is_stopped_waits_for_nobody() {
 async fn a_node_that_was_away_beyond_the_log_gets_a_snapshot() {
     let few = Timings {
         snapshot_every: 20,
-        ..timings()
+        ..patient()
     };
-    let mut group = Group::new(3, few).await;
+    let mut group = Group::new(3, few);
     group.start_all().await;
     let leader = group.leader().await;
     let away = leader % 3 + 1;
@@ -259,7 +268,7 @@ async fn a_node_that_was_away_beyond_the_log_gets_a_snapshot() {
         write(group.store(leader), &format!("m{}", n % 7), n).await.unwrap();
     }
     let behind = group.store(leader).status().applied.unwrap() - 100;
-    wait("the log is purged beyond what the node has", || {
+    wait::until("the log is purged beyond what the node has", async || {
         let purged = group.running().into_iter().map(|id| group.store(id).status().purged);
         purged.min().flatten().filter(|purged| *purged > behind)
     })
@@ -270,7 +279,7 @@ async fn a_node_that_was_away_beyond_the_log_gets_a_snapshot() {
     group.level().await;
     let snapshots = group.folder(away).join("snapshots");
     // It may be writing its own snapshot.
-    wait("nothing is left aside", || {
+    wait::until("nothing is left aside", async || {
         let left = std::fs::read_dir(&snapshots)
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -296,15 +305,16 @@ async fn a_nodes_own_database_is_made_anew_when_it_is_gone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_sync_causes_no_election() {
-    let mut group = Group::new(3, patient()).await;
-    let mut slow = Vec::new();
-    for node in group.nodes.values_mut() {
-        let next = Arc::new(Mutex::new(None));
-        slow.push(next.clone());
+    let mut group = Group::new(3, patient());
+    // A node's next sync takes the receiver from its slot, and blocks until the test drops the sender.
+    let mut slots = BTreeMap::new();
+    for (id, node) in &mut group.nodes {
+        let slot = Arc::new(Mutex::new(None::<mpsc::Receiver<()>>));
+        slots.insert(*id, slot.clone());
         node.disk = Arc::new(Hooked::new(move |doing, _| {
-            let wait = if doing == Doing::Sync { next.lock().take() } else { None };
-            if let Some(wait) = wait {
-                std::thread::sleep(wait);
+            let gate = if doing == Doing::Sync { slot.lock().take() } else { None };
+            if let Some(gate) = gate {
+                let _released = gate.recv();
             }
             Ok(())
         }));
@@ -314,19 +324,21 @@ async fn a_slow_sync_causes_no_election() {
     write(group.store(leader), "a", 0).await.unwrap();
     let term = group.term();
     for id in [leader, leader % 3 + 1] {
+        let (release, gate) = mpsc::channel();
+        *slots[&id].lock() = Some(gate);
+        let written = write(group.store(leader), "a", id).await;
+        written.expect("the two others are a majority while the sync is blocked");
+        wait::until("the sync is blocked", async || slots[&id].lock().is_none()).await;
         // Longer than the lease and the election timeout together.
-        *slow[usize::try_from(id).unwrap() - 1].lock() = Some(Duration::from_millis(3000));
-        let begin = Instant::now();
-        write(group.store(leader), "a", id).await.unwrap();
-        assert!(begin.elapsed() < Duration::from_millis(3000), "the two others are a majority");
-        // So that the slow node has synced before the next round.
-        wait("the slow node has it, too", || {
-            (value(&group.store(id).view(), "a") == Some(id)).then_some(())
-        })
-        .await;
-        wait("the slow sync is over", || {
-            (begin.elapsed() > Duration::from_millis(3100)).then_some(())
-        })
+        Deadline::after(patient().election_max * 2 + Duration::from_millis(200))
+            .passed()
+            .await;
+        drop(release);
+        wait::for_state(
+            "the slow node has the write",
+            async || value(&group.store(id).view(), "a"),
+            |a| *a == Some(id),
+        )
         .await;
     }
     assert_eq!((group.leader().await, group.term()), (leader, term));

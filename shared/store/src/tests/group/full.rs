@@ -3,6 +3,8 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use ursa_test_kit::{patience, wait};
+
 use super::super::hooked::{Doing, Hooked};
 use super::super::{put, set, value};
 use super::*;
@@ -32,7 +34,7 @@ fn answer(now: u8, doing: Doing, path: &Path) -> io::Result<()> {
 
 impl Disks {
     async fn new() -> Self {
-        let mut group = Group::new(3, timings()).await;
+        let mut group = Group::new(3, patient());
         let mut now = BTreeMap::new();
         for (id, node) in &mut group.nodes {
             let its = Arc::new(AtomicU8::new(WELL));
@@ -64,7 +66,7 @@ impl Disks {
 
     /// Writes through this node, and retries for as long as tests may wait.
     async fn write(&self, id: u64, n: u64) -> Result<(), Error> {
-        let writing = tokio::time::timeout(PATIENCE, self.group.store(id).propose(set("a", n)));
+        let writing = tokio::time::timeout(patience::deadline(), self.group.store(id).propose(set("a", n)));
         let Ok(written) = writing.await else {
             panic!("no answer to write {n} through node {id}{}", self.group.report())
         };
@@ -144,7 +146,7 @@ async fn a_follower_whose_disk_is_full_stays_part_of_the_group() {
     assert!(matches!(disks.write(full, 9).await, Err(Error::NoSpace(_))));
     // A readiness check of this node is told that it cannot answer reads.
     let late = |id| group.store(id).behind() > Duration::from_millis(500);
-    let deadline = Deadline::after(PATIENCE);
+    let deadline = Deadline::after(patience::deadline());
     // Entries that fit into the preallocated space are still stored.
     for more in n + 3.. {
         disks.write(leader, more).await.unwrap();
@@ -184,7 +186,7 @@ async fn with_all_disks_full_writes_are_refused_at_once_and_reads_go_on() {
     let mut unsure = Vec::new();
     let mut refused = std::collections::BTreeSet::new();
     let mut last = 0;
-    let deadline = Deadline::after(PATIENCE);
+    let deadline = Deadline::after(patience::deadline());
     while refused.len() < 3 {
         assert!(!deadline.has_passed(), "not refused{}", group.report());
         for id in disks.now.keys() {
@@ -209,11 +211,7 @@ async fn with_all_disks_full_writes_are_refused_at_once_and_reads_go_on() {
     disks.well_again().await;
     // Without a restart, and without another write.
     for one in unsure {
-        tokio::time::timeout(PATIENCE, one)
-            .await
-            .expect("it gets through")
-            .unwrap()
-            .unwrap();
+        wait::within("it gets through", one).await.unwrap().unwrap();
     }
     for id in disks.now.keys() {
         last += 1;

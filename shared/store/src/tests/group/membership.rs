@@ -3,9 +3,10 @@ use std::time::Duration;
 
 use ursa_runtime::config::Secret;
 use ursa_runtime::lease::Deadline;
+use ursa_test_kit::{network, patience, wait};
 
 use super::misuse::{problem, stopped};
-use super::{Group, PATIENCE, free_address, lose, timings, wait, write};
+use super::{Group, lose, patient, write};
 use crate::store::members::Newcomer;
 use crate::tests::value;
 use crate::{FirstStart, MemberChange, MemberDone, MemberError, Objection, Refusal, Role};
@@ -16,7 +17,7 @@ impl Group {
     /// Nodes 1 to `size` are running. The next one has a certificate and a configuration with all of them, but no member knows it.
     async fn with_newcomer(size: u64) -> (Self, u64) {
         let new = size + 1;
-        let mut group = Self::new(new, timings()).await;
+        let mut group = Self::new(new, patient());
         for id in 1..=size {
             group.node(id).config.cluster.as_mut().unwrap().members.remove(&new);
         }
@@ -29,7 +30,11 @@ impl Group {
     }
 
     async fn change(&self, through: u64, wanted: MemberChange) -> Result<MemberDone, Objection> {
-        match self.store(through).change_members(wanted, Deadline::after(PATIENCE)).await {
+        match self
+            .store(through)
+            .change_members(wanted, Deadline::after(patience::deadline()))
+            .await
+        {
             Ok(done) => Ok(done),
             Err(MemberError::Refused(objection)) => Err(objection),
             Err(MemberError::Store(error)) => panic!("{error}"),
@@ -160,7 +165,10 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     let MemberDone::Invited { token, until, .. } = group.change(2, short).await.unwrap() else {
         panic!("it is invited");
     };
-    wait("the token has expired", || (ursa_model::Timestamp::now() > until).then_some(())).await;
+    wait::until("the token has expired", async || {
+        (ursa_model::Timestamp::now() > until).then_some(())
+    })
+    .await;
     refused(&mut group, &token, "was valid until").await;
     assert_eq!(group.voters(1), [1, 2, 3]);
     assert!(!group.store(1).status().members.contains_key(&new));
@@ -178,7 +186,7 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     };
     let answer = group
         .store(leader)
-        .let_in(other_folder, token.expose(), Deadline::after(PATIENCE))
+        .let_in(other_folder, token.expose(), Deadline::after(patience::deadline()))
         .await;
     let text = format!("{answer:?}");
     assert!(text.contains("TokenUsed"), "{text}");
@@ -292,7 +300,7 @@ async fn a_member_moves_to_another_address() {
     let mut group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
     group.node(3).kill().await;
-    let (there, taken) = (free_address().await, group.nodes[&2].address.to_string());
+    let (there, taken) = (network::next_address(), group.nodes[&2].address.to_string());
     let wanted = |address: &str| MemberChange::Move {
         node: 3,
         address: address.to_owned(),
@@ -374,7 +382,7 @@ async fn one_that_was_away_while_the_others_changed_finds_them_again() {
     let mut config = group.nodes[&new].config.clone();
     let dir = tempfile::tempdir().unwrap();
     (config.node_id, config.data_dir) = (9, dir.path().join("9"));
-    let address = free_address().await;
+    let address = network::next_address();
     let cluster = config.cluster.as_mut().unwrap();
     cluster.members.insert(9, address.to_string());
     cluster.join = None;
@@ -398,7 +406,7 @@ async fn streams_to_a_node_that_leaves_are_cut() {
     use http_body_util::BodyExt;
     use tower::Service;
 
-    let mut group = Group::new(4, timings()).await;
+    let mut group = Group::new(4, patient());
     for id in 1..=4 {
         let endless = || async {
             let first = futures::stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(b"first"))]);
@@ -421,7 +429,7 @@ async fn streams_to_a_node_that_leaves_are_cut() {
     let done = group.change(stays, MemberChange::Remove { node: leaves }).await;
     assert_eq!(done, Ok(MemberDone::Removed));
     let (_channel, mut cut) = streams.remove(&leaves).unwrap();
-    let end = tokio::time::timeout(PATIENCE, cut.frame()).await.expect("it is cut");
+    let end = wait::within("it is cut", cut.frame()).await;
     assert!(!matches!(end, Some(Ok(_))), "{end:?}");
     let (_channel, mut goes_on) = streams.remove(&stays).unwrap();
     let polled = futures::FutureExt::now_or_never(goes_on.frame());
@@ -437,7 +445,7 @@ async fn a_store_that_closes_says_so_to_whoever_changes_the_members() {
     group.node(dead).kill().await;
     let store = group.store(leader).clone();
     let to_dead = MemberChange::Transfer { to: Some(dead) };
-    let asked = Box::pin(store.change_members(to_dead, Deadline::after(PATIENCE)));
+    let asked = Box::pin(store.change_members(to_dead, Deadline::after(patience::deadline())));
     let (answer, closed) = tokio::join!(asked, store.shutdown());
     closed.unwrap();
     assert!(matches!(answer, Err(MemberError::Store(_))), "{answer:?}");

@@ -1,17 +1,17 @@
 //! Tests of operator mistakes. Each is refused with a typed reason that says what to do, and does not harm the group.
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use ursa_runtime::tasks::StopReason;
+use ursa_test_kit::{network, wait};
 
-use super::{Ca, Group, Node, free_address, lose, timings, wait, write};
+use super::{Ca, Group, Node, lose, patient, write};
 use crate::tests::value;
 use crate::{Error, OpenError, Refusal, Store, folder};
 
 /// Waits until `store` reports this kind of problem with `node`.
 pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&Refusal) -> bool) -> String {
-    wait("the problem is found", || {
+    wait::until("the problem is found", async || {
         let status = store.peers().unwrap().status();
         let problem = status[&node].problem.clone().filter(|problem| which(problem))?;
         Some(problem.to_string())
@@ -21,7 +21,7 @@ pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&Refusal) -
 
 /// Waits until the node was told to stop, and returns the reason.
 pub(super) async fn stopped(node: &Node) -> String {
-    wait("the node stops", || match node.tasks().stop_reason() {
+    wait::until("the node stops", async || match node.tasks().stop_reason() {
         Some(StopReason::Failed { error, .. }) => Some(error),
         _ => None,
     })
@@ -50,7 +50,7 @@ pub(in crate::tests) fn copy(from: &Path, to: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_of_another_cluster() {
     for ca in [Ca::new("test"), Ca::new("other")] {
-        let mut group = Group::new(3, timings()).await;
+        let mut group = Group::new(3, patient());
         group.node(3).config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(ca.tls(3))).1;
         group.start_all().await;
         write(group.store(1), "a", 1).await.unwrap();
@@ -64,7 +64,7 @@ async fn a_certificate_of_another_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_of_another_node_or_none() {
-    let group = Group::new(3, timings()).await;
+    let group = Group::new(3, patient());
     let mut config = group.nodes[&3].config.clone();
     let open = |config| Store::open(config, std::sync::Arc::new(crate::disk::RealDisk), Box::leak(Box::default()));
     config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(group.ca.tls(2))).1;
@@ -83,7 +83,7 @@ async fn a_certificate_of_another_node_or_none() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_at_which_another_node_answers() {
-    let mut group = Group::new(3, timings()).await;
+    let mut group = Group::new(3, patient());
     let address = group.nodes[&2].address.to_string();
     group.node(1).config.cluster.as_mut().unwrap().dial = BTreeMap::from([(3, address)]);
     group.start_all().await;
@@ -102,7 +102,7 @@ async fn a_node_of_another_history() {
     let histories = |group: &Group| group.store(1).status().history;
     let ours = histories(&group);
     // A second group with the same cluster certificates. One of its nodes is then moved into the first.
-    let mut second = Group::new(3, timings()).await;
+    let mut second = Group::new(3, patient());
     for node in second.nodes.values_mut() {
         let tls = group.ca.tls(node.config.node_id);
         node.config.cluster.as_mut().unwrap().tls = tokio::sync::watch::channel(std::sync::Arc::new(tls)).1;
@@ -157,7 +157,7 @@ async fn a_wiped_node_takes_no_part() {
     // It gives no vote to a node that was away meanwhile either, so nothing acknowledged is lost.
     group.node(leader).kill().await;
     group.node(wiped).kill().await;
-    group.node(other).config.propose_timeout = Duration::from_secs(2);
+    group.node(other).config.propose_timeout = patient().election_max * 9 / 2;
     group.node(other).start().await.unwrap();
     group.node(wiped).start().await.unwrap();
     stopped(group.nodes.get(&wiped).unwrap()).await;
@@ -176,7 +176,7 @@ async fn two_nodes_with_one_id() {
     let mut config = group.nodes[&3].config.clone();
     let dir = tempfile::tempdir().unwrap();
     config.data_dir = dir.path().join("fresh");
-    let address = free_address().await;
+    let address = network::next_address();
     let disk = group.nodes[&3].disk.clone();
     let mut twin = Node {
         config,
@@ -241,7 +241,7 @@ async fn a_backup_that_was_started_more_often_than_the_original() {
     group.node(3).start().await.unwrap();
     write(group.store(3), "a", 2).await.unwrap();
     for other in [1, 2] {
-        wait("it has met all", || group.store(3).status().peers[&other].answered_ago).await;
+        wait::until("it has met all", async || group.store(3).status().peers[&other].answered_ago).await;
     }
     group.node(3).kill().await;
     let lost = group.folder(3).with_extension("original");
@@ -268,8 +268,8 @@ async fn a_certificate_of_the_cluster_is_not_enough() {
     use axum::routing::post;
     use tower::Service;
 
-    let mut group = Group::new(3, timings()).await;
-    let stranger = free_address().await;
+    let mut group = Group::new(3, patient());
+    let stranger = network::next_address();
     // It knows all members, and none of them knows it.
     let mut config = group.nodes[&3].config.clone();
     let dir = tempfile::tempdir().unwrap();
@@ -318,7 +318,7 @@ async fn a_certificate_of_the_cluster_is_not_enough() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn founders_that_were_given_different_members() {
-    let mut group = Group::new(3, timings()).await;
+    let mut group = Group::new(3, patient());
     let right = group.nodes[&2].config.cluster.as_ref().unwrap().members.clone();
     let mut wrong = right.clone();
     wrong.insert(3, "127.0.0.1:1".to_owned());

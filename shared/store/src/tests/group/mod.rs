@@ -5,6 +5,7 @@ mod full;
 mod levels;
 mod membership;
 pub(super) mod misuse;
+mod process_disk;
 mod rounds;
 mod shortened;
 mod transfer;
@@ -14,24 +15,23 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use axum::Router;
 use tempfile::TempDir;
 use time::OffsetDateTime;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::Instant;
 use ursa_pki::CaMaterial;
 use ursa_pki::node::{ClusterCa, ClusterName, NODE_LIFE};
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::tasks::Tasks;
+use ursa_test_kit::{network, patience, wait};
 
-use super::{PATIENCE, picture, write};
+use self::process_disk::ProcessDisk;
+use super::{picture, write};
 use crate::disk::{Disk, RealDisk};
 use crate::net::faults::Cut;
-use crate::{ClusterConfig, NodeTls, OpenError, Store, StoreConfig, Timings, folder, snapshot};
+use crate::{ClusterConfig, NodeTls, OpenError, Store, StoreConfig, Timings, folder};
 
 /// A CA that issues node certificates.
 struct Ca(CaMaterial);
@@ -70,7 +70,7 @@ pub(super) struct Node {
     address: SocketAddr,
     /// Other services on the node's cluster listener.
     others: Router,
-    running: Option<(Store, Tasks)>,
+    running: Option<(Store, Tasks, Arc<ProcessDisk>)>,
 }
 
 impl Node {
@@ -81,23 +81,19 @@ impl Node {
 
     /// Like [`Node::start`]. `first` is called before the node is served.
     async fn start_after(&mut self, first: impl FnOnce(&Store)) -> Result<(), OpenError> {
-        let tasks = Tasks::new();
-        let deadline = Deadline::after(PATIENCE);
+        let (tasks, disk) = (Tasks::new(), Arc::new(ProcessDisk::new(self.disk.clone())));
+        let deadline = Deadline::after(patience::deadline());
         let store = loop {
-            match Store::open(self.config.clone(), self.disk.clone(), &tasks).await {
-                Err(error) if is_disturbed(&error) && !deadline.has_passed() => tokio::task::yield_now().await,
+            match Store::open(self.config.clone(), disk.clone(), &tasks).await {
+                // Threads of the killed node may still hold the lock of its folder.
+                Err(OpenError::Folder(folder::Error::Locked(_))) if !deadline.has_passed() => tokio::task::yield_now().await,
                 opened => break opened?,
             }
         };
         first(&store);
-        let listener = loop {
-            match TcpListener::bind(self.address).await {
-                Err(_) if !deadline.has_passed() => tokio::task::yield_now().await,
-                bound => break bound.unwrap(),
-            }
-        };
+        let listener = wait::until("the address is free", async || TcpListener::bind(self.address).await).await;
         store.serve_peers(listener, self.others.clone(), &tasks);
-        self.running = Some((store, tasks));
+        self.running = Some((store, tasks, disk));
         Ok(())
     }
 
@@ -111,19 +107,11 @@ impl Node {
 
     /// Ends the store as if the process was killed: nothing is handed over, written or closed.
     pub(super) async fn kill(&mut self) {
-        if let Some((store, tasks)) = self.running.take() {
+        if let Some((store, tasks, disk)) = self.running.take() {
             drop(store);
-            tasks.shutdown(PATIENCE).await;
+            tasks.shutdown(patience::deadline()).await;
+            disk.kill();
         }
-    }
-}
-
-/// A killed process does nothing more. Here, threads of a killed node may still hold its folder, or remove an old snapshot that was just listed.
-fn is_disturbed(error: &OpenError) -> bool {
-    match error {
-        OpenError::Folder(folder::Error::Locked(_)) => true,
-        OpenError::Snapshot(snapshot::Error::Io { source, .. }) => source.kind() == std::io::ErrorKind::NotFound,
-        _ => false,
     }
 }
 
@@ -132,20 +120,17 @@ pub(super) struct Group {
     pub(super) nodes: BTreeMap<u64, Node>,
     ca: Ca,
     _dir: TempDir,
-    _turn: SemaphorePermit<'static>,
 }
 
-/// Groups that run at the same time. With more of them, heartbeats would be late.
-static TURNS: Semaphore = Semaphore::const_new(4);
-
-fn timings() -> Timings {
+/// The timers of the product, for tests of fail-over. Such a test must accept an election at any time.
+pub(super) fn timings() -> Timings {
     Timings {
         snapshot_every: 1_000_000,
         ..Timings::default()
     }
 }
 
-/// For tests in which a busy machine must not cause an election.
+/// Slow election timers, so that a busy machine causes no election. Use them unless the test is about the timers.
 fn patient() -> Timings {
     Timings {
         election_min: Duration::from_millis(900),
@@ -154,31 +139,20 @@ fn patient() -> Timings {
     }
 }
 
-/// An address that no other test uses, also in other processes.
-async fn free_address() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let pid = std::process::id();
-    let [_, _, c, d] = number.to_be_bytes();
-    let ip = std::net::Ipv4Addr::new(127, 64 + u8::try_from(pid % 128).unwrap(), c.wrapping_add((pid >> 7) as u8), d);
-    TcpListener::bind((ip, 0)).await.unwrap().local_addr().unwrap()
-}
-
 impl Group {
     /// Folders and certificates for `size` nodes. None of them runs yet.
-    async fn new(size: u64, timings: Timings) -> Self {
-        let turn = TURNS.acquire().await.unwrap();
+    fn new(size: u64, timings: Timings) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::new("test");
-        let mut addresses = BTreeMap::new();
-        for id in 1..=size {
-            addresses.insert(id, free_address().await);
-        }
+        let addresses: BTreeMap<u64, SocketAddr> = (1..=size).map(|id| (id, network::next_address())).collect();
         let members: BTreeMap<u64, String> = addresses.iter().map(|(id, address)| (*id, address.to_string())).collect();
         let nodes = addresses.into_iter().map(|(id, address)| {
             let mut config = StoreConfig::new(dir.path().join(id.to_string()), id);
             config.cluster = Some(ClusterConfig::new(members.clone(), ca.tls(id)));
             config.timings = timings;
+            config.propose_timeout = patience::scaled(config.propose_timeout);
+            // A read may have to wait for an election with the slow timers.
+            config.read_timeout = config.propose_timeout;
             let node = Node {
                 config,
                 disk: Arc::new(RealDisk),
@@ -192,17 +166,16 @@ impl Group {
             nodes: nodes.collect(),
             ca,
             _dir: dir,
-            _turn: turn,
         }
     }
 
-    /// Three running nodes with a leader.
+    /// Three running nodes with a leader, and [`patient`] timers.
     pub(super) async fn of_three() -> Self {
-        Self::of_three_with(timings()).await
+        Self::of_three_with(patient()).await
     }
 
-    async fn of_three_with(timings: Timings) -> Self {
-        let mut group = Self::new(3, timings).await;
+    pub(super) async fn of_three_with(timings: Timings) -> Self {
+        let mut group = Self::new(3, timings);
         group.start_all().await;
         group.leader().await;
         group
@@ -290,9 +263,9 @@ impl Group {
         self.running().iter().map(|id| self.store(*id).status().term).max().unwrap()
     }
 
-    /// Like [`wait`], and reports the state of every node on a timeout.
-    async fn wait<T>(&self, what: &str, ask: impl FnMut() -> Option<T>) -> T {
-        wait_or(what, ask, || self.report()).await
+    /// Waits until `ask` returns a value. A timeout reports the state of every node.
+    async fn wait<T>(&self, what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+        wait::Wait::new(what).context(|| self.report()).until(async || ask()).await
     }
 
     /// The state of every running node, one per line.
@@ -327,20 +300,4 @@ impl Group {
 /// Moves a folder away. Threads of a killed node may still be writing, and their files end up in the moved folder.
 fn lose(folder: &Path) {
     std::fs::rename(folder, folder.with_extension("lost")).unwrap();
-}
-
-/// Polls until there is an answer. Panics on a timeout.
-pub(super) async fn wait<T>(what: &str, ask: impl FnMut() -> Option<T>) -> T {
-    wait_or(what, ask, String::new).await
-}
-
-async fn wait_or<T>(what: &str, mut ask: impl FnMut() -> Option<T>, report: impl Fn() -> String) -> T {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "in vain: {what}{}", report());
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
 }

@@ -58,7 +58,7 @@ async fn nothing_acknowledged_is_lost_over_many_deaths() {
         election_max: heartbeat * 11 / 2,
         snapshot_every: 300,
     };
-    let mut group = Group::new(3, timings).await;
+    let mut group = Group::new(3, timings);
     for node in group.nodes.values_mut() {
         node.config.propose_timeout = Duration::from_millis(800);
     }

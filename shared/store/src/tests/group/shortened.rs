@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ursa_test_kit::{patience, wait};
+
 use super::misuse::{problem, stopped};
-use super::{Group, timings, wait, write};
+use super::{Group, patient, write};
 use crate::tests::value;
 use crate::{OpenError, Refusal};
 
@@ -45,7 +47,7 @@ fn cut_file(folder: &Path) {
 
 /// Three nodes with small log files. Returns the leader, a follower and the third node.
 async fn with_follower() -> (Group, u64, u64, u64) {
-    let mut group = Group::new(3, timings()).await;
+    let mut group = Group::new(3, patient());
     for node in group.nodes.values_mut() {
         (node.config.log.segment_bytes, node.config.log.room_bytes) = (4096, 512);
     }
@@ -101,7 +103,7 @@ async fn the_others_know_what_a_node_had_that_has_lost_its_note_too() {
         // The leader loses contact with it.
         write(group.store(leader), "a", 100).await.unwrap();
         let noted = group.folder(leader).join("peers.json");
-        wait("it is written down what the follower had", || {
+        wait::until("it is written down what the follower had", async || {
             let known: serde_json::Value = serde_json::from_slice(&std::fs::read(&noted).unwrap()).unwrap();
             known[cut_one.to_string()]["promise"]["index"].as_u64()
         })
@@ -141,11 +143,11 @@ async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     std::fs::remove_file(folder.join("confirmed")).unwrap();
     // The other node returns, hears about it, and has no entries itself yet.
     group.node(leader).config.propose_timeout = Duration::from_millis(1);
-    group.node(other).config.propose_timeout = Duration::from_secs(2);
+    group.node(other).config.propose_timeout = patient().election_max * 9 / 2;
     let members = group.node(other).config.cluster.clone().unwrap().members;
     assert_eq!(members.len(), 3);
     group.node(other).start().await.unwrap();
-    wait("it is told what the third one had", || {
+    wait::until("it is told what the third one had", async || {
         let known = group.store(other).peers().unwrap().shared.acked.all();
         known.contains_key(&cut_one).then_some(())
     })
@@ -202,7 +204,7 @@ async fn a_node_without_others_does_not_forget_silently_either() {
         write(&store, "a", n).await.unwrap();
     }
     store.shutdown().await.unwrap();
-    tasks.shutdown(super::PATIENCE).await;
+    tasks.shutdown(patience::deadline()).await;
     drop(store);
     cut_tail(dir.path());
     let error = open().await.unwrap_err();

@@ -4,8 +4,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use ursa_runtime::lease::Deadline;
 use ursa_state::{Expect, HistoryId, OpError};
+use ursa_test_kit::{patience, wait};
 
-use super::{Group, PATIENCE, timings, wait, write};
+use super::{Group, patient, timings, write};
 use crate::net::append_stream::AppendStream;
 use crate::net::{ConnectionClass, wire};
 use crate::testing::changeset;
@@ -41,7 +42,7 @@ async fn every_node_writes_and_reads() {
             .await;
         assert_eq!(status.peers.len(), 2);
         assert!(status.peers.values().all(|peer| peer.problem.is_none()), "{status:?}");
-        group.store(id).wait_recovered(Deadline::after(PATIENCE)).await.unwrap();
+        group.store(id).wait_recovered(Deadline::after(patience::deadline())).await.unwrap();
     }
 }
 
@@ -82,7 +83,7 @@ async fn answers_keep_their_types_on_the_way_through_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_majority_is_enough_to_begin_and_the_third_comes_later() {
-    let mut group = Group::new(3, timings()).await;
+    let mut group = Group::new(3, patient());
     for id in [1, 2] {
         group.node(id).start().await.unwrap();
     }
@@ -95,7 +96,7 @@ async fn a_majority_is_enough_to_begin_and_the_third_comes_later() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
-    let mut group = Group::new(3, timings()).await;
+    let mut group = Group::new(3, patient());
     let cluster = group.node(1).config.cluster.take();
     group.node(1).start().await.unwrap();
     write(group.store(1), "a", 1).await.unwrap();
@@ -107,11 +108,11 @@ async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
         group.node(id).config.first_start = FirstStart::WaitToBeAdded;
         group.node(id).start().await.unwrap();
     }
-    wait("the two have met", || group.store(2).status().peers[&3].answered_ago).await;
+    wait::until("the two have met", async || group.store(2).status().peers[&3].answered_ago).await;
     assert!([2, 3].iter().all(|id| !group.store(*id).is_founded()));
     group.node(1).start().await.unwrap();
     // Until the earlier voters no longer decide as well, the group cannot do without node 1.
-    wait("the three alone decide", || {
+    wait::until("the three alone decide", async || {
         (group.store(1).status().voters == [[1, 2, 3].into()]).then_some(())
     })
     .await;
@@ -127,7 +128,7 @@ async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_alone_waits_and_says_so() {
-    let mut group = Group::new(3, timings()).await;
+    let mut group = Group::new(3, timings());
     group.node(1).config.propose_timeout = Duration::from_millis(300);
     group.node(1).config.read_timeout = Duration::from_millis(300);
     group.node(1).start().await.unwrap();
@@ -148,7 +149,7 @@ async fn a_leader_hands_over_without_a_gap() {
     for round in 0..5 {
         let before = group.leader().await;
         write(group.store(before), "a", round).await.unwrap();
-        let after = group.store(before).hand_over(Deadline::after(PATIENCE)).await.unwrap();
+        let after = group.store(before).hand_over(Deadline::after(patience::deadline())).await.unwrap();
         assert!(after.is_some_and(|after| after != before), "{after:?}");
         for id in 1..=3 {
             write(group.store(id), "b", round).await.unwrap();
@@ -157,13 +158,17 @@ async fn a_leader_hands_over_without_a_gap() {
     }
     group.level().await;
     let follower = group.leader().await % 3 + 1;
-    let leads = group.store(follower).hand_over(Deadline::after(PATIENCE)).await.unwrap();
+    let leads = group
+        .store(follower)
+        .hand_over(Deadline::after(patience::deadline()))
+        .await
+        .unwrap();
     assert!(leads.is_some_and(|leads| leads != follower), "a follower has nothing to hand over");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn five_nodes_lose_two() {
-    let mut group = Group::new(5, timings()).await;
+    let mut group = Group::new(5, patient());
     group.start_all().await;
     let first = group.leader().await;
     write(group.store(first), "a", 1).await.unwrap();
@@ -180,7 +185,7 @@ async fn five_nodes_lose_two() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_renewed_in_place() {
-    let mut group = Group::new(3, timings()).await;
+    let mut group = Group::new(3, patient());
     let (sender, receiver) = tokio::sync::watch::channel(std::sync::Arc::new(group.ca.tls(1)));
     group.node(1).config.cluster.as_mut().unwrap().tls = receiver;
     group.start_all().await;
@@ -197,7 +202,7 @@ async fn certificates_are_renewed_in_place() {
     group.node(2).start().await.unwrap();
     write(group.store(2), "a", 3).await.unwrap();
     let begin = Instant::now();
-    wait("node 1 and 2 talk", || {
+    wait::until("node 1 and 2 talk", async || {
         let answered = group.store(2).status().peers[&1].answered_ago?;
         (answered < begin.elapsed()).then_some(())
     })
@@ -265,7 +270,7 @@ async fn an_answer_on_an_append_stream_belongs_to_its_call() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_written_before_the_history_has_its_name() {
     for _ in 0..3 {
-        let mut group = Group::new(3, timings()).await;
+        let mut group = Group::new(3, patient());
         group.start_all().await;
         // Started at once, so before there is a leader.
         let writes = (1..=3).map(|id| {

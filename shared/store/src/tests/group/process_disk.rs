@@ -1,0 +1,71 @@
+//! The disk as one run of a node sees it. After the node is killed, it can no longer create, rename or remove files.
+//!
+//! A killed process does nothing more, but in a test its threads go on. A thread that still writes a snapshot would otherwise
+//! rename the file that the node's next run is writing under the same name.
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+
+use crate::disk::{Disk, DiskFile};
+
+#[derive(Debug)]
+pub(super) struct ProcessDisk {
+    disk: Arc<dyn Disk>,
+    killed: RwLock<bool>,
+}
+
+impl ProcessDisk {
+    pub(super) fn new(disk: Arc<dyn Disk>) -> Self {
+        let killed = RwLock::new(false);
+        Self { disk, killed }
+    }
+
+    /// Waits for the changes that are under way, and refuses all later ones.
+    pub(super) fn kill(&self) {
+        *self.killed.write() = true;
+    }
+
+    fn change<T>(&self, change: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let killed = self.killed.read();
+        if *killed {
+            Err(io::Error::other("the node was killed"))
+        } else {
+            change()
+        }
+    }
+}
+
+impl Disk for ProcessDisk {
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        self.change(|| self.disk.create_dir(dir))
+    }
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.disk.list(dir)
+    }
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.change(|| self.disk.create(path))
+    }
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.change(|| self.disk.open(path))
+    }
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.open_to_read(path)
+    }
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.change(|| self.disk.rename(from, to))
+    }
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.change(|| self.disk.remove(path))
+    }
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.disk.sync_dir(dir)
+    }
+    fn free(&self, path: &Path) -> Option<u64> {
+        self.disk.free(path)
+    }
+    fn real_path(&self, path: &Path) -> Option<PathBuf> {
+        self.disk.real_path(path)
+    }
+}
