@@ -53,7 +53,7 @@ build-tests: prerequisites
 
 # What the demo runs, and no more.
 demo-programs: basics
-	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes about 12 minutes on two cores, later seconds."
+	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes about @DEMO@ minutes on two cores, later seconds."
 	@$(unless_given)$(CARGO) build --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursactl -p ursa-chaos-tests \
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin ursactl --bin demo --bin echo-workload
 
@@ -84,10 +84,11 @@ demo-names: prerequisites ## show how an application calls services by name, in 
 	@exec $(BIN)/demo --by-name --envoy "$(envoy_bin)" --out $(TARGET)/names $(if $(filter-out 0,$(CHECK)),--check) $(if $(SLACK),--slack $(SLACK))
 
 # The simulation is a build of its own: its store has hooks for faults, which no program has.
-# nextest does not run the examples in doc comments.
+# nextest prints no output of tests that pass, so skipped ones are read from its report. It does not run the examples in doc comments.
 test: prerequisites envoy ## run all tests, without those of make nightly; SLACK=n on a busy machine
 	@.ci/tools cargo-nextest
 	@failed=0; ENVOY_BIN="$(envoy_bin)" $(CARGO) nextest run --locked || failed=1; \
+	  grep -sho 'SKIPPED [^<]*' target/nextest/default/junit.xml || true; \
 	  $(CARGO) nextest run --locked -p ursa-simulation || failed=1; \
 	  $(CARGO) test --locked --quiet --no-fail-fast --doc -p ursa-features -p ursa-runtime -p ursa-store || failed=1; \
 	  exit $$failed
