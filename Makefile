@@ -229,7 +229,7 @@ endif
 	$(call static_plugin)
 	@exec $(BED)/demo.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/demo-kubernetes
 
-# With METRICS="host:5680 host:5680", the programs of a mesh of yours; docs/operations.md says how to install both.
+# With METRICS="host:5680 host:5680", the programs of a mesh of yours; docs/operate/operations.md says how to install both.
 test-providers: prerequisites envoy ## get certificates from real programs: vault, spire-server and spire-agent must be on the PATH; ONLY=vault or spire
 	ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --test it -- --ignored providers::$(ONLY)
 

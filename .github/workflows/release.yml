@@ -1,4 +1,4 @@
-# At a tag such as v0.1.0: runs `make release`, pushes the images, and publishes the files. docs/release.md says how to make a release.
+# At a tag such as v0.1.0: runs `make release`, pushes the images, and publishes the files. docs/develop/release.md says how to make a release.
 name: release
 on:
   push:

@@ -1,11 +1,11 @@
-//! `docs/ursactl.md` ends with the help of the program. With `UPDATE_DOCS=1` this test writes it.
+//! `docs/reference/ursactl.md` ends with the help of the program. With `UPDATE_DOCS=1` this test writes it.
 use std::path::Path;
 
 const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->\n";
 
 #[test]
 fn the_page_has_the_help_of_the_program() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join("docs/ursactl.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join("docs/reference/ursactl.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let (before, reference) = page.split_once(BEGIN).unwrap();
     let wanted = ursactl::reference();
@@ -15,6 +15,6 @@ fn the_page_has_the_help_of_the_program() {
     }
     assert!(
         reference == wanted,
-        "docs/ursactl.md is not what the program says: UPDATE_DOCS=1 cargo test -p ursactl --test documentation"
+        "docs/reference/ursactl.md is not what the program says: UPDATE_DOCS=1 cargo test -p ursactl --test documentation"
     );
 }

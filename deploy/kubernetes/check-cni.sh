@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the CNI plugin: Pods at the security level `restricted` call each other with mutual TLS, whatever happens to the agent of their node.
-# It runs the `sh` blocks of docs/cni.md.
+# It runs the `sh` blocks of docs/guides/run-pods-without-net-admin.md.
 #
 #   check-cni.sh [OUT]        `make test-kubernetes CHECKS=cni` calls it
 #
@@ -68,7 +68,7 @@ never_restarted() { [ "$(s get pod "$1" -o 'jsonpath={.status.initContainerStatu
 calls() { s exec client -- $call; }
 manual() {
   local commands
-  commands=$(cd "$here/../.." && sed -n '/^```sh/,/^```/{/^```/!p}' docs/cni.md)
+  commands=$(cd "$here/../.." && sed -n '/^```sh/,/^```/{/^```/!p}' docs/guides/run-pods-without-net-admin.md)
   [ "$commands" ] && (cd "$here/../.." && bash -ec "$commands")
 }
 

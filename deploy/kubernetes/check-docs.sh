@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/kubernetes.md that make a mesh of an empty cluster, as they stand there, and checks that its applications call each other.
-# Then it runs those of docs/scale-to-zero.md and docs/gateway-api.md, and checks that the Gateway fails closed.
+# Runs the commands of docs/start/install-kubernetes.md that make a mesh of an empty cluster, as they stand there, and checks that its applications call each other.
+# Then it runs those of docs/guides/scale-to-zero.md and docs/guides/expose-services-in-kubernetes.md, and checks that the Gateway fails closed.
 #
 #   check-docs.sh [OUT]
 #
@@ -44,7 +44,7 @@ helm() {
 }
 cp "$here/shop.yaml" "$out/shop.yaml"
 sed -i "s|busybox:1|$SHELL_IMAGE|" "$out/shop.yaml"
-(cd "$here/../.." && sed -n '/^## From an empty cluster/,/^## Install/{/^```sh/,/^```/{/^```/!p}}' docs/kubernetes.md) |
+(cd "$here/../.." && sed -n '/^## From an empty cluster/,/^## Install/{/^```sh/,/^```/{/^```/!p}}' docs/start/install-kubernetes.md) |
   sed "s|deploy/kubernetes/shop.yaml|$out/shop.yaml|" >"$out/docs.sh"
 export -f helm
 export IMAGE SIDECAR VALUES
@@ -67,8 +67,8 @@ run_whole_page() {
 }
 has_replicas() { [ "$(kubectl -n shop get deployment web -o 'jsonpath={.spec.replicas}')" = "$1" ]; }
 
-run_page docs/kubernetes.md
-run_whole_page docs/scale-to-zero.md
+run_page docs/start/install-kubernetes.md
+run_whole_page docs/guides/scale-to-zero.md
 PATIENCE=0 check "  and the Deployment has one replica" has_replicas 1
 kubectl -n shop delete meshtrafficpermission web >/dev/null
 check "  and without the permission there is none" is_denied
@@ -76,7 +76,7 @@ check "  and without the permission there is none" is_denied
 kubectl get crd gateways.gateway.networking.k8s.io >/dev/null 2>&1 || kubectl apply -f "$here/gateway-api.yaml" >/dev/null
 kubectl wait --for condition=Established crd/gateway{,classe}s.gateway.networking.k8s.io >/dev/null
 kubectl label namespace shop pod-security.kubernetes.io/enforce=restricted >/dev/null 2>&1
-run_whole_page docs/gateway-api.md
+run_whole_page docs/guides/expose-services-in-kubernetes.md
 may_read_secrets() { kubectl auth can-i list secrets -n "$1" --as "system:serviceaccount:$NAMESPACE:east-zone-cp"; }
 only_in_shop() { may_read_secrets shop && refused '^no' may_read_secrets default; }
 check "  and the control plane reads Secrets only where the chart says" only_in_shop

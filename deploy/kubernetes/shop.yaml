@@ -1,4 +1,4 @@
-# The example of docs/kubernetes.md: a Service `web`, and a Pod `client` that calls it, both in the mesh.
+# The example of docs/start/install-kubernetes.md: a Service `web`, and a Pod `client` that calls it, both in the mesh.
 apiVersion: v1
 kind: Namespace
 metadata: { name: shop, labels: { kuma.io/sidecar-injection: enabled } }

@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus. docs/operations.md says how to install them. `check.py` tests them with `alerts_test.yaml`.
+# Alerting rules for Prometheus. docs/operate/operations.md says how to install them. `check.py` tests them with `alerts_test.yaml`.
 # critical: calls fail, or nothing can be changed. warning: look at it today.
 groups:
   - name: ursa-control-planes
@@ -11,7 +11,7 @@ groups:
           summary: The control plane {{ $labels.zone }} has no leader
           description: >-
             Nothing can be changed there. Calls between services go on. Run `ursactl cluster status`, and start the nodes that are down.
-            See docs/troubleshooting.md#no-leader
+            See docs/operate/troubleshooting.md#no-leader
 
       # As the leader sees it: a node that is cut off takes all others for dead.
       - alert: UrsaNodeDown
@@ -22,7 +22,7 @@ groups:
           summary: Node {{ $labels.member }} of the control plane {{ $labels.zone }} does not answer
           description: >-
             The other nodes work. If more of them fail, nothing can be changed. Start the node, or replace it if it is lost.
-            See docs/operations.md#members
+            See docs/operate/operations.md#members
 
       - alert: UrsaDiskRefusesWrites
         expr: store_disk_refuses == 1
@@ -32,7 +32,7 @@ groups:
           summary: The disk of a control plane node takes no writes ({{ $labels.zone }}, {{ $labels.instance }})
           description: >-
             The disk is full or read-only. Do not restart the node. Make room in the file system of its data_dir, or mount it writable.
-            See docs/operations.md#when-a-disk-is-full-read-only-or-slow
+            See docs/operate/operations.md#when-a-disk-is-full-read-only-or-slow
 
       - alert: UrsaDiskAlmostFull
         expr: store_disk_free_bytes < 1024 * 1024 * 1024
@@ -42,7 +42,7 @@ groups:
           summary: Only {{ $value | humanize1024 }}B are free on the disk of a control plane node ({{ $labels.zone }}, {{ $labels.instance }})
           description: >-
             When it is full, the node refuses all writes. Make room in the file system of its data_dir.
-            See docs/operations.md#when-a-disk-is-full-read-only-or-slow
+            See docs/operate/operations.md#when-a-disk-is-full-read-only-or-slow
 
       - alert: UrsaStoreAlmostFull
         expr: max by (zone) (store_size_bytes / store_max_size_bytes) > 0.8
@@ -52,7 +52,7 @@ groups:
           summary: The store of the control plane {{ $labels.zone }} is {{ $value | humanizePercentage }} full
           description: >-
             When it is full, new resources are refused. Delete resources that nobody needs, or raise store.max_bytes on all nodes.
-            See docs/settings.md#store-history-and-events
+            See docs/reference/settings.md#store-history-and-events
 
       # A day is the time that the Helm chart has to renew it.
       - alert: UrsaNodeCertificateExpires
@@ -63,7 +63,7 @@ groups:
           summary: The certificate of a control plane node ends in {{ $value | humanizeDuration }} ({{ $labels.zone }}, {{ $labels.instance }})
           description: >-
             After that, the other nodes refuse this node. Make a new certificate with `global-cp pki node`.
-            See docs/operations.md#certificates-of-the-nodes
+            See docs/operate/operations.md#certificates-of-the-nodes
 
   - name: ursa-zones
     rules:
@@ -79,7 +79,7 @@ groups:
           description: >-
             Their services go on, but get no changes. `ursactl zones` names them. Start the control plane of the zone, or see in its log
             why it does not reach the global control plane. Delete a zone that is gone for good: `ursactl delete zone NAME`.
-            See docs/troubleshooting.md#a-zone-is-behind
+            See docs/operate/troubleshooting.md#a-zone-is-behind
 
       # Behind by more than what was changed in the last 5 minutes: with many writes, a healthy zone is always some revisions behind.
       - alert: UrsaZoneBehind
@@ -93,7 +93,7 @@ groups:
           summary: Zone {{ $labels.zone_name }} is connected, but lacks changes that are older than 5 minutes
           description: >-
             `ursactl events zone {{ $labels.zone_name }}` says what it refuses. A pending deletion also keeps a zone behind.
-            See docs/troubleshooting.md#a-zone-is-behind
+            See docs/operate/troubleshooting.md#a-zone-is-behind
 
       # Deletions that need nobody are done after 10 minutes.
       - alert: UrsaDeletionsPending
@@ -104,7 +104,7 @@ groups:
           summary: "Deletions that wait for your decision: {{ $value }} ({{ $labels.zone }}, zone {{ $labels.zone_name }})"
           description: >-
             Resources were missing after a reconnect. Run `ursactl zone deletions`, then confirm them or keep the resources.
-            See docs/operations.md#pending-deletions
+            See docs/operate/operations.md#pending-deletions
 
       - alert: UrsaZoneIngressSilent
         expr: max by (zone, zone_name) (zone_ingresses_silent) > 0
@@ -115,7 +115,7 @@ groups:
           description: >-
             Calls from {{ $labels.zone }} to services that run only in {{ $labels.zone_name }} may fail. Start the zone ingress there, and
             check the network between the zones.
-            See docs/services.md#when-another-zone-does-not-answer
+            See docs/guides/call-services.md#when-another-zone-does-not-answer
 
       - alert: UrsaConfigurationRefused
         expr: sum by (zone) (increase(xds_nacks_total[10m])) > 0
@@ -125,7 +125,7 @@ groups:
           description: >-
             They keep the configuration that they had. `ursactl events --reason ConfigRefused` says which proxies, and why. Often a policy
             that was changed a moment ago is the cause: see `ursactl history`.
-            See docs/troubleshooting.md#a-change-has-no-effect
+            See docs/operate/troubleshooting.md#a-change-has-no-effect
 
   - name: ursa-calls
     rules:
@@ -143,7 +143,7 @@ groups:
           description: >-
             They are answered with status 500 to 599, or not at all. `ursactl traffic {{ $labels.service_peer_name }}` says who is
             concerned, and which change may be the cause. `ursactl why CALLER {{ $labels.service_peer_name }}` finds where a call ends.
-            See docs/troubleshooting.md#503-504-429-or-slow
+            See docs/operate/troubleshooting.md#503-504-429-or-slow
 
       # For services that are not HTTP. Of HTTP services the requests are judged, above.
       - alert: UrsaConnectionsFail
@@ -161,7 +161,7 @@ groups:
           description: >-
             `ursactl traffic {{ $labels.service_peer_name }}` says who is concerned. `ursactl why CALLER {{ $labels.service_peer_name }}`
             finds where a connection ends.
-            See docs/troubleshooting.md#connection-refused-or-reset
+            See docs/operate/troubleshooting.md#connection-refused-or-reset
 
       # Compared with the same time of yesterday, because each service has a speed of its own.
       - alert: UrsaCallsSlow
@@ -176,4 +176,4 @@ groups:
           description: >-
             Half of them take longer than {{ $value | humanizeDuration }}. `ursactl traffic {{ $labels.service_peer_name }}` says who is
             concerned, and which change may be the cause.
-            See docs/troubleshooting.md#503-504-429-or-slow
+            See docs/operate/troubleshooting.md#503-504-429-or-slow

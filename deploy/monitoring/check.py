@@ -63,7 +63,7 @@ def anchors(page):
 
 
 def dead_link(text):
-    for page, anchor in re.findall(r"docs/([\w-]+\.md)(?:#([\w-]+))?", text):
+    for page, anchor in re.findall(r"docs/([\w/-]+\.md)(?:#([\w-]+))?", text):
         if anchors(page) is None or anchor and anchor not in anchors(page):
             return f"the manual has no docs/{page}#{anchor}"
 

@@ -1,4 +1,4 @@
-# How to install them, also without Helm: docs/operations.md.
+# How to install them, also without Helm: docs/operate/operations.md.
 
 # The PrometheusRule; the cluster must have this kind.
 alerts:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes all files of a release from the last commit. docs/release.md lists them.
+# Makes all files of a release from the last commit. docs/develop/release.md lists them.
 #
 #   build.sh OUT        `make release` calls it
 #

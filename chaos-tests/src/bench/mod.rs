@@ -1,7 +1,7 @@
 //! Measures the store's speed, beside the bare disk and etcd, on the same machine at the same time.
 //!
 //! The systems are measured in turn, in short slices, with the same values, TLS, durability and number of connections. The result is a report with
-//! tables, checks and the raw figures; `docs/benchmarks.md` explains it.
+//! tables, checks and the raw figures; `docs/reference/benchmarks.md` explains it.
 pub mod client;
 pub mod cluster;
 pub mod etcd_api;

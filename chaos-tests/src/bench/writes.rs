@@ -313,7 +313,7 @@ impl RowOf {
         }
     }
 
-    /// The limits of this benchmark (`docs/benchmarks.md`). They are not checked if the disk's speed changed during the run.
+    /// The limits of this benchmark (`docs/reference/benchmarks.md`). They are not checked if the disk's speed changed during the run.
     fn judge(&self, report: &mut Report) {
         let clients = self.clients;
         let Some(ours) = self.of(System::Ursa) else { return };

@@ -1,7 +1,7 @@
 //! Every node of the global loses its disk, and a new global is made from a backup. The zones keep running, and keep what only they still have.
 //!
 //! Nothing may be deleted in a zone because the backup is older than the zone's content, until an operator confirms it. The commands are those of
-//! `docs/backup.md`.
+//! `docs/operate/backup.md`.
 use anyhow::Context as _;
 use serde_json::json;
 

@@ -227,7 +227,7 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
         ],
     );
     add(&"Addresses", &addresses(demo));
-    text += "\nMore to try: docs/demo.md. Ctrl-C stops everything.\n";
+    text += "\nMore to try: docs/start/demo.md. Ctrl-C stops everything.\n";
     Ok(text)
 }
 

@@ -20,7 +20,14 @@ use super::topology::{Topology, port};
 use super::{Demo, Options, after, conduct, greet};
 
 /// Pages whose `sh` blocks need machines or clusters: their test beds run these.
-const ELSEWHERE: [&str; 6] = ["install", "vm", "kubernetes", "cni", "gateway-api", "scale-to-zero"];
+const ELSEWHERE: [&str; 6] = [
+    "install-global",
+    "install-vm-zone",
+    "install-kubernetes",
+    "run-pods-without-net-admin",
+    "expose-services-in-kubernetes",
+    "scale-to-zero",
+];
 /// Longest time for the commands of a page.
 const LONGEST: Duration = Duration::from_secs(120);
 /// Ends at the first failure, and names the command.
@@ -61,18 +68,16 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
         out: options.out.canonicalize()?,
         patience: LONGEST * options.slack,
     };
-    let mut names: Vec<PathBuf> = fs::read_dir(&folder)?
-        .map(|entry| Ok(entry?.path()))
-        .collect::<std::io::Result<_>>()?;
-    names.sort();
-    for path in names.iter().filter(|path| path.extension().is_some_and(|end| end == "md")) {
+    let pages = pages_in(&folder)?;
+    anyhow::ensure!(!pages.is_empty(), "{} has no Markdown files", folder.display());
+    for path in &pages {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let page = Page::read(&fs::read_to_string(path)?);
         let commands = if ELSEWHERE.contains(&&*name) { "" } else { page.commands.as_str() };
         if commands.is_empty() && page.resources.is_empty() {
             continue;
         }
-        demo.report.step(&format!("{name}.md"));
+        demo.report.step(&path.strip_prefix(&folder)?.to_string_lossy());
         if !commands.is_empty() {
             let before = demo.global()?.get_json("/cluster").await?["revision"].to_string();
             let problem = terminal.types(&name, commands).await?;
@@ -102,6 +107,21 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
         }
     }
     Ok(())
+}
+
+/// Lists the Markdown files in a folder and its subfolders, sorted by path.
+fn pages_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let mut pages = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            pages.extend(pages_in(&path)?);
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            pages.push(path);
+        }
+    }
+    pages.sort();
+    Ok(pages)
 }
 
 /// The options of `ursactl` that name a zone's control plane, for what can only be made there.

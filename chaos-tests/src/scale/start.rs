@@ -123,7 +123,7 @@ mod tests {
     use super::super::{Part, Places, run};
     use super::*;
 
-    /// The measurement itself; `docs/benchmarks.md` has the command.
+    /// The measurement itself; `docs/reference/benchmarks.md` has the command.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "it measures, and needs Envoy and the built zone-cp"]
     async fn start_of_an_envoy() {

@@ -1,4 +1,4 @@
-//! The page `docs/names.md` in two machines (network namespaces): each has an application on port 80 and a sidecar, the network redirects to it, and
+//! The page `docs/guides/call-services-by-name.md` in two machines (network namespaces): each has an application on port 80 and a sidecar, the network redirects to it, and
 //! the applications call each other by name. Then everything of one machine is redirected, and a MeshPassthrough says what gets out. Needs root, `ip`,
 //! `nft` and an Envoy.
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-# values.schema.json checks these values. docs/kubernetes.md shows how to install, docs/backup.md how to use `backup`.
+# values.schema.json checks these values. docs/start/install-kubernetes.md shows how to install, docs/operate/backup.md how to use `backup`.
 
 # 1, 3 or 5. Three survive the loss of one node, five of two.
 replicas: 3
@@ -34,14 +34,14 @@ tls:
 encryption:
   existingSecret: ""            # the key-encryption key, in `key`; otherwise it lies beside the data
 
-# Backups by a CronJob: docs/backup.md.
+# Backups by a CronJob: docs/operate/backup.md.
 backup:
   schedule: ""                  # as of cron, in UTC: "17 3 * * *"; without it there are none
   recipients: []                # who can open them: what `global-cp backup keys` prints
   keep: 14                      # the newest; older ones are removed
   storage: { size: 10Gi, class: "", existingClaim: "" }
 
-# Metrics for a Prometheus operator, whose kinds the cluster must have: docs/operations.md.
+# Metrics for a Prometheus operator, whose kinds the cluster must have: docs/operate/operations.md.
 monitoring:
   podMonitor: { enabled: false, labels: {} }    # labels by which your Prometheus selects PodMonitors
 

@@ -1,4 +1,4 @@
-# values.schema.json checks these values. docs/kubernetes.md shows how to install.
+# values.schema.json checks these values. docs/start/install-kubernetes.md shows how to install.
 
 controlPlane:
   zone: ""                      # name of this cluster in the mesh, such as east; no default
@@ -16,7 +16,7 @@ dataPlane:
     tag: ""                     # the chart's appVersion
   containerPatches: []          # names of ContainerPatches for all sidecars
 
-# The CNI plugin redirects Pods instead of an init container, so that they need no NET_ADMIN: docs/cni.md.
+# The CNI plugin redirects Pods instead of an init container, so that they need no NET_ADMIN: docs/guides/run-pods-without-net-admin.md.
 cni:
   enabled: false
   platform: ""                  # gke, k3s or openshift: sets the next three values for that platform
@@ -30,12 +30,12 @@ cni:
     requests: { cpu: 10m, memory: 32Mi }
     limits: { memory: 256Mi }
 
-# Gateways of the Gateway API, whose kinds the cluster must have: docs/gateway-api.md.
+# Gateways of the Gateway API, whose kinds the cluster must have: docs/guides/expose-services-in-kubernetes.md.
 gateway:
   namespaces: []                # where Gateways may be, or ["*"]. The control plane reads the Secrets of these namespaces, and makes Deployments there
   className: ursa               # the GatewayClass that the chart makes; "" for none
 
-# Requests start Deployments that have no replicas: docs/scale-to-zero.md.
+# Requests start Deployments that have no replicas: docs/guides/scale-to-zero.md.
 scaleFromZero:
   enabled: false                # the control plane may scale Deployments, in all namespaces
 
@@ -57,13 +57,13 @@ meshes:
 join:
   existingSecret: ""
 
-# Where MeshIdentities get certificates from: docs/identity-providers.md.
+# Where MeshIdentities get certificates from: docs/guides/use-certificate-providers.md.
 certManager:
   enabled: false                # the control plane may ask cert-manager for CAs
 spire:
   enabled: false                # sidecars and ingresses mount the socket of the SPIRE agent; needs the SPIFFE CSI driver
 
-# Metrics for a Prometheus operator, whose kinds the cluster must have: docs/operations.md.
+# Metrics for a Prometheus operator, whose kinds the cluster must have: docs/operate/operations.md.
 monitoring:
   podMonitor:
     enabled: false              # control plane and zone ingresses

@@ -1,4 +1,4 @@
-# A proxy whose application calls the function at port 20001; see docs/functions.md.
+# A proxy whose application calls the function at port 20001; see docs/guides/call-functions.md.
 type: Dataplane
 mesh: default
 name: caller-1

@@ -1,4 +1,4 @@
-# An egress in zone east; see docs/functions.md.
+# An egress in zone east; see docs/guides/call-functions.md.
 type: Dataplane
 mesh: default
 name: egress-1

@@ -1,4 +1,4 @@
-# A function whose URL is that of function.py; see docs/functions.md.
+# A function whose URL is that of function.py; see docs/guides/call-functions.md.
 type: MeshExternalService
 mesh: default
 name: resize

@@ -1,4 +1,4 @@
-# A proxy of the gateway in zone east; see docs/gateway.md.
+# A proxy of the gateway in zone east; see docs/guides/expose-services.md.
 type: Dataplane
 mesh: default
 name: edge-1

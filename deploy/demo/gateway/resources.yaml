@@ -1,4 +1,4 @@
-# A gateway for shop.example.com; see docs/gateway.md.
+# A gateway for shop.example.com; see docs/guides/expose-services.md.
 type: MeshGateway
 mesh: default
 name: edge

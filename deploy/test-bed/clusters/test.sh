@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the checks of both charts in test clusters 1 and 2: each chart by itself, at the same time, and what docs/kubernetes.md says; then two clusters in
+# Runs the checks of both charts in test clusters 1 and 2: each chart by itself, at the same time, and what docs/start/install-kubernetes.md says; then two clusters in
 # one mesh.
 #
 #   test.sh PROGRAMS ENVOY [OUT]        `make test-kubernetes` calls it

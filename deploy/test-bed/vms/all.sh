@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks Ursa's installer on both releases of Debian: all of it on 12, a zone of three machines and what docs/install.md says too, and on 13 what differs there.
+# Checks Ursa's installer on both releases of Debian: all of it on 12, a zone of three machines and what docs/start/install-global.md says too, and on 13 what differs there.
 #
 #   all.sh PROGRAMS ENVOY [OUT]        `make test-vm` calls it
 #

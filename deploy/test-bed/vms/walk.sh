@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/install.md and docs/vm.md word for word, from nothing to a call between two zones. Then two more machines join the global control plane, and the
+# Follows docs/start/install-global.md and docs/start/install-vm-zone.md word for word, from nothing to a call between two zones. Then two more machines join the global control plane, and the
 # first one loses its power.
 #
 #   walk.sh PROGRAMS ENVOY [OUT]        `make test-vm` calls it
@@ -31,7 +31,7 @@ for name in "${all[@]}"; do
   on "$name" sh -c 'cat >/root/ursa-1.0.0-linux-amd64.tar.gz' <"$BUNDLES/ursa-1.0.0-linux-amd64.tar.gz"
 done
 serve "$zone" 8080
-for page in docs/install.md docs/vm.md; do
+for page in docs/start/install-global.md docs/start/install-vm-zone.md; do
   while IFS= read -r -d '' block; do
     name=${block%%$'\n'*} commands=${block#*$'\n'} wanted="exit 0" tries=()
     # Certificates and policies are on their way when the last page has been read.

@@ -1,5 +1,5 @@
 //! The commands by which a global control plane runs in a StatefulSet of Kubernetes: `global-cp kubernetes`. The chart `deploy/charts/ursa-global`
-//! calls them; `docs/kubernetes.md` is for users.
+//! calls them; `docs/start/install-kubernetes.md` is for users.
 //!
 //! Every Pod finds out by itself whether its node founds the group, joins it, or goes on ([`plan`]), so nothing outside the Pods has to know: no hooks
 //! of Helm, no operator. [`prepare`] decides before the node starts, [`keep`] looks after it while it runs, and [`leave`] takes it out of the group

@@ -70,7 +70,7 @@ async fn a_global_tells_what_happened_also_after_a_restart() {
 
 #[test]
 fn the_documentation_has_every_reason_with_its_type() {
-    let page = include_str!("../../../docs/events.md");
+    let page = include_str!("../../../docs/reference/events.md");
     for reason in Reason::ALL {
         let name = format!("`{}`", reason.name());
         let kind = format!("| {:?} |", reason.severity());

@@ -2,7 +2,7 @@
 //! is no TLS context, so the ingress needs no identity and can read nothing.
 //!
 //! A port is known by the SNI with its name, and also by the one with its number: a Kuma 2.14 proxy with an explicit outbound writes
-//! the section as the outbound does, and an outbound can only say a number (docs/kuma.md).
+//! the section as the outbound does, and an outbound can only say a number (docs/guides/migrate-from-kuma.md).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

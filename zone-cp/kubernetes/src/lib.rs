@@ -1,5 +1,5 @@
 //! A zone in a Kubernetes cluster keeps its resources in the cluster's API: `kubectl`, GitOps and backups of the cluster work on them, and there is no
-//! volume. The chart is `deploy/charts/ursa-zone`; `docs/kubernetes.md` is for users.
+//! volume. The chart is `deploy/charts/ursa-zone`; `docs/start/install-kubernetes.md` is for users.
 //!
 //! The zone's own store stays what everything here reads, so a change is with the proxies before the API server has heard of it. It lies in a folder
 //! that goes with the Pod, and is a copy: [`mirror`] fills it from the cluster, and keeps both the same.

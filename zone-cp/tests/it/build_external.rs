@@ -206,7 +206,7 @@ fn an_egress_that_moves_concerns_those_who_call_outside() {
 
 #[test]
 fn the_examples_of_the_documentation_can_be_applied() {
-    let page = include_str!("../../../docs/services.md");
+    let page = include_str!("../../../docs/guides/call-services.md");
     let section = page
         .split("\n## ")
         .find(|section| section.starts_with("MeshExternalService\n"))

@@ -162,7 +162,7 @@ async fn a_preflight_needs_a_token_unless_a_requirement_exempts_it() {
         served
     );
 
-    // The requirement that docs/policies.md shows.
+    // The requirement that docs/reference/policies.md shows.
     let headers = preflight.map(|(name, _)| json!({"type": "Present", "name": name}));
     let exempt = json!([{"matches": [{"method": "OPTIONS", "headers": headers}], "token": "Ignored"}]);
     let conf = json!({"providers": [provider], "requirements": exempt});

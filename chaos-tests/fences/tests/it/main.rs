@@ -464,7 +464,7 @@ impl Text {
         files.into_iter().filter_map(read).collect()
     }
 
-    /// Paths in the text: `docs/api.md` out of `see [x](docs/api.md).`, and nothing out of a URL.
+    /// Paths in the text: `docs/reference/api.md` out of `see [x](docs/reference/api.md).`, and nothing out of a URL.
     fn paths(line: &str) -> impl Iterator<Item = &str> {
         let words = line.split(|c: char| !(c.is_ascii_alphanumeric() || "/._-".contains(c)));
         words.map(|word| word.trim_end_matches('.')).filter(|word| !word.starts_with("//"))

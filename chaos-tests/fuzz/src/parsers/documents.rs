@@ -18,7 +18,7 @@ const RESOURCES: [&str; 8] = [
     include_str!("../../../../deploy/demo/names/mesh-external-service.yaml"),
     include_str!("../../../../deploy/demo/names/mesh-load-balancing-strategy.yaml"),
 ];
-const PAGE: &str = include_str!("../../../../docs/policies.md");
+const PAGE: &str = include_str!("../../../../docs/reference/policies.md");
 
 fn seeds() -> Vec<Value> {
     let examples = PAGE.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());

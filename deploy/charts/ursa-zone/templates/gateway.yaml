@@ -3,7 +3,7 @@
 {{- $account := dict "kind" "ServiceAccount" "name" (include "name" $) "namespace" $.Release.Namespace }}
 {{- with $.Values.gateway.className }}
 {{- if not ($.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1") }}
-{{- fail "gateway.namespaces needs the kinds of the Gateway API: install them first (docs/gateway-api.md). For `helm template`, add --api-versions gateway.networking.k8s.io/v1" }}
+{{- fail "gateway.namespaces needs the kinds of the Gateway API: install them first (docs/guides/expose-services-in-kubernetes.md). For `helm template`, add --api-versions gateway.networking.k8s.io/v1" }}
 {{- end }}
 apiVersion: gateway.networking.k8s.io/v1
 kind: GatewayClass

@@ -28,7 +28,7 @@ const REMIND: u64 = 10;
 /// What a control plane may ask for.
 const LONGEST: Duration = Duration::from_secs(30);
 /// The pause is this many times as long as reading took, nearly all of which is work of Envoy's main thread: 0.08 ms for each cluster. A larger
-/// factor saves processor time and delays reports: see "Counting calls" in `docs/benchmarks.md`.
+/// factor saves processor time and delays reports: see "Counting calls" in `docs/reference/benchmarks.md`.
 const SHARE: u32 = 180;
 /// For the answer to a report.
 const DEADLINE: Duration = Duration::from_secs(10);

@@ -44,7 +44,14 @@ mod tests {
 
     use super::*;
 
-    const PAGES: [&str; 6] = ["policies", "services", "identity", "names", "access", "gateway"];
+    const PAGES: [&str; 6] = [
+        "reference/policies",
+        "guides/call-services",
+        "guides/manage-certificates",
+        "guides/call-services-by-name",
+        "guides/control-api-access",
+        "guides/expose-services",
+    ];
 
     #[test]
     fn the_examples_are_those_of_the_documentation() {

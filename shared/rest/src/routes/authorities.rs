@@ -118,7 +118,7 @@ pub(super) async fn rotate(call: Call, body: Body) -> Answer {
     let (key, identity, running) = subject(&call)?;
     if !identity.generates_ca() || !identity.creates_trust() {
         let reason = "zones do not generate its CA and its MeshTrust. Write a new certificate and key where the MeshIdentity reads them: \
-                      see \"Change your own CA\" in docs/identity.md";
+                      see \"Change your own CA\" in docs/guides/manage-certificates.md";
         return Err(Error::invalid_field(TITLE, "name", reason));
     }
     let bytes = body::read(&call.headers, body, &call.api().limits).await?;

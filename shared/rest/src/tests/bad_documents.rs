@@ -97,7 +97,7 @@ async fn all_that_is_wrong_is_told_at_once() {
     }
 }
 
-/// The limits that `docs/limits.md` documents.
+/// The limits that `docs/reference/limits.md` documents.
 #[tokio::test]
 async fn a_secret_has_at_most_a_mebibyte_of_base64() {
     let server = Server::global().await;

@@ -340,7 +340,14 @@ async fn only_a_generated_ca_is_rotated() {
         identity("own", json!({"ca": {}})),
         identity("id", json!({"autogenerate": {"enabled": true}})),
     );
-    assert!(server.post(&own, Value::Null).await.is(400).text().contains("docs/identity.md"));
+    assert!(
+        server
+            .post(&own, Value::Null)
+            .await
+            .is(400)
+            .text()
+            .contains("docs/guides/manage-certificates.md")
+    );
     jane.call(&server, Method::POST, &generated, &Value::Null).await.is(403);
     server.delete(&generated).await.is(409);
     assert!(

@@ -1,7 +1,7 @@
 //! Decides which servers a client accepts: those whose certificate was signed by a given CA, and those whose certificate is itself given.
 //!
 //! Name and validity are always checked. The second case exists because Kuma 2.14 makes one self-signed certificate at its first start that is both
-//! CA and server certificate. WebPKI refuses a CA as a server's certificate, although it is exactly what the operator configured (docs/kuma.md).
+//! CA and server certificate. WebPKI refuses a CA as a server's certificate, although it is exactly what the operator configured (docs/guides/migrate-from-kuma.md).
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

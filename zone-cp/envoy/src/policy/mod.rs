@@ -1,7 +1,7 @@
 //! What each kind of policy does to a proxy's configuration: one file a kind, registered in [`EFFECTS`].
 //!
 //! In: the merged rules of the kind, and a piece of a plan as it is without policies. Out: the piece, changed. Invariant: an effect is asked
-//! whether or not there are rules of its kind, so that defaults of a kind stand in its file alone. `docs/adding-a-kind.md` shows the way with
+//! whether or not there are rules of its kind, so that defaults of a kind stand in its file alone. `docs/develop/adding-a-kind.md` shows the way with
 //! MeshRateLimit. Not here: which policies hold for a proxy, and how they are merged (`ursa-policy`).
 
 use std::{
@@ -288,9 +288,12 @@ mod tests {
             Kind::MeshProxyPatch,
         ]);
         assert_eq!(effects, kinds);
-        let page = include_str!("../../../../docs/policies.md");
+        let page = include_str!("../../../../docs/reference/policies.md");
         for kind in kinds {
-            assert!(page.contains(&format!("\n## {kind}\n")), "docs/policies.md says nothing of {kind}");
+            assert!(
+                page.contains(&format!("\n## {kind}\n")),
+                "docs/reference/policies.md says nothing of {kind}"
+            );
         }
     }
 }
