@@ -11,7 +11,9 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
+mod anchors;
 mod circles;
+mod words;
 
 const PROGRAMS: [&str; 5] = ["ursa-global-cp", "ursa-zone-cp", "ursa-dataplane", "ursa-zone-ingress", "ursactl"];
 /// A file's longest length, its tests not counted.
@@ -444,7 +446,7 @@ impl Text {
                 if !path.is_dir() {
                     // Scripts of `make` and of the build machine have no extension.
                     let extension = path.extension().unwrap_or_default().to_string_lossy();
-                    if ["", "md", "proto", "rs", "sh", "yaml"].contains(&&*extension) {
+                    if ["", "js", "json", "md", "proto", "rs", "sh", "txt", "yaml"].contains(&&*extension) {
                         found.push(path);
                     }
                 } else if name == ".ci" || !name.starts_with('.') && name != "target" {

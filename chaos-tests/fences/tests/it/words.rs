@@ -1,0 +1,80 @@
+//! Fences for wording: doc comments work alone in a tooltip, and types are named by a noun.
+use std::path::Path;
+
+use super::{NONE, Text};
+
+/// A doc comment that begins with one of these depends on the text before it.
+const DEPENDENT_OPENINGS: [&str; 4] = ["Of ", "Those ", "The same", "See the module's text"];
+/// Type names that do not say what the type is.
+const VAGUE_NAMES: [&str; 9] = ["Door", "Held", "Made", "Place", "Said", "Seen", "Shown", "Told", "Wanted"];
+
+fn rust_files() -> Vec<Text> {
+    let mut texts = Text::all();
+    texts.retain(|text| text.path.extension().is_some_and(|extension| extension == "rs"));
+    assert!(texts.len() > 500, "only {} files were found", texts.len());
+    texts
+}
+
+fn doc_comment(line: &str) -> Option<&str> {
+    let line = line.trim_start();
+    line.strip_prefix("///").or_else(|| line.strip_prefix("//!")).map(str::trim_start)
+}
+
+fn dependent_comments(file: &Text) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut in_comment = false;
+    for (number, line) in (1..).zip(file.text.lines()) {
+        let comment = doc_comment(line);
+        if !in_comment && comment.is_some_and(|text| DEPENDENT_OPENINGS.iter().any(|opening| text.starts_with(opening))) {
+            found.push(format!("{}:{number}: {}", file.path.display(), line.trim()));
+        }
+        in_comment = comment.is_some();
+    }
+    found
+}
+
+fn vague_types(file: &Text) -> Vec<String> {
+    let declares_one = |line: &str| {
+        let code = line.split(['"', '/']).next().unwrap_or_default();
+        let words: Vec<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+        words
+            .windows(2)
+            .any(|pair| ["struct", "enum", "type", "trait", "as"].contains(&pair[0]) && VAGUE_NAMES.contains(&pair[1]))
+    };
+    let lines = (1..).zip(file.text.lines()).filter(|(_, line)| declares_one(line));
+    lines
+        .map(|(number, line)| format!("{}:{number}: {}", file.path.display(), line.trim()))
+        .collect()
+}
+
+/// If this fails, write a sentence that names the item. Changing only the first word does not help a reader.
+#[test]
+fn doc_comments_work_alone() {
+    assert_eq!(rust_files().iter().flat_map(dependent_comments).collect::<Vec<_>>(), NONE);
+}
+
+#[test]
+fn types_are_named_for_what_they_are() {
+    assert_eq!(rust_files().iter().flat_map(vague_types).collect::<Vec<_>>(), NONE);
+}
+
+#[test]
+fn the_word_fences_see_a_breach() {
+    let lines = [
+        "/// Of the last call.",
+        "pub(crate) struct Seen<T>(T);",
+        "/// Offset in the file.",
+        "/// The same value is used after a restart.",
+        "struct SeenRequests; // not a struct Seen",
+        "    /// Those that failed.",
+    ];
+    let file = Text {
+        path: Path::new("a.rs").to_owned(),
+        text: lines.join("\n"),
+    };
+    assert_eq!(
+        dependent_comments(&file),
+        ["a.rs:1: /// Of the last call.", "a.rs:6: /// Those that failed."]
+    );
+    assert_eq!(vague_types(&file), ["a.rs:2: pub(crate) struct Seen<T>(T);"]);
+}
