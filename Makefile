@@ -23,8 +23,11 @@ static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C ta
 
 .PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
-help: ## this list
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
+# A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
+help:
+	@group() { printf '%s\n' "$$2"; sed -n "s/^\([a-z-]*\):.*## $$1: /  make \1\t/p" $(MAKEFILE_LIST) | sed 's/ | /\n\t  /' | expand -t 26; echo; }; \
+	  group first "Start here"; group demo "More demos"; group package "Build"; group test "Test"; group fault "Test under faults"; \
+	  group yours "Test your own clusters or installation"; group bench "Benchmarks (reports in target/bench)"
 
 # What the programs and the demo need; tests need more.
 basics:
@@ -38,11 +41,11 @@ lint-tools:
 	@.ci/tools cargo-nextest cargo-deny ruff mypy
 
 # Without --workspace: the root's default members, which leave out the simulation (Cargo.toml says why).
-build: basics ## build every program
+build: basics ## first: build every program
 	$(CARGO) build --locked --bins
 
 # Copies, because a later build replaces the programs in $(TARGET)/debug while a check may be running them.
-programs: build ## build every program, and copy them into target/programs for PROGRAMS=target/programs
+programs: build ## package: build every program and copy it to target/programs, for PROGRAMS=target/programs
 	$(call static_plugin)
 	@rm -rf $(TARGET)/programs && mkdir $(TARGET)/programs
 	@find $(TARGET)/debug -maxdepth 1 -type f -executable -exec cp -t $(TARGET)/programs {} +
@@ -53,16 +56,16 @@ build-tests: prerequisites
 
 # What the demo runs, and no more.
 demo-programs: basics
-	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes about @DEMO@ minutes on two cores, later seconds."
+	@[ -x $(BIN)/demo ] || echo "Building the programs. The first time this takes about 17 minutes on two cores, later seconds."
 	@$(unless_given)$(CARGO) build --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursactl -p ursa-chaos-tests \
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin ursactl --bin demo --bin echo-workload
 
-envoy: basics ## install the pinned Envoy into .env-tools
+envoy: basics ## package: install the pinned Envoy in .env-tools
 ifeq ($(ENVOY_BIN),)
 	@deploy/envoy/install.sh "$(CURDIR)/$(ENVOY_DIR)"
 endif
 
-demo: $(if $(filter-out 0,$(CHECK)),prerequisites,basics) ## run a mesh of two zones on loopback, say what to try, stay up until Ctrl-C; CHECK=1: kill and test it, write target/demo/report.json, exit 0 or 1; SLACK=n on a busy machine
+demo: $(if $(filter-out 0,$(CHECK)),prerequisites,basics) ## first: run a mesh of two zones until Ctrl-C | CHECK=1 tests it instead and writes target/demo/report.json; SLACK=n allows more time on a busy machine
 ifeq ($(filter-out 0,$(CHECK)),)
 	@$(MAKE) --no-print-directory -j2 envoy demo-programs
 	@exec $(BIN)/demo --envoy "$(envoy_bin)" --out $(TARGET)/demo $(if $(SLACK),--slack $(SLACK))
@@ -75,17 +78,17 @@ demo-check: prerequisites
 	@$(MAKE) --no-print-directory -j2 envoy demo-programs
 	@exec $(BIN)/demo --envoy "$(envoy_bin)" --out $(TARGET)/demo --check $(if $(SLACK),--slack $(SLACK))
 
-manual: prerequisites ## run the commands of the manual beside a demo, write target/manual/report.json, exit 0 or 1
+manual: prerequisites ## test: run the commands of the manual beside a demo; report in target/manual
 	@$(MAKE) --no-print-directory -j2 envoy demo-programs
 	@exec $(BIN)/demo --envoy "$(envoy_bin)" --out $(TARGET)/manual --manual docs $(if $(SLACK),--slack $(SLACK))
 
-demo-names: prerequisites ## show how an application calls services by name, in a network of its own, and stay up; CHECK=1 as for demo
+demo-names: prerequisites ## demo: an application calls services by name, in a network namespace | CHECK=1 tests it instead
 	@$(MAKE) --no-print-directory -j2 envoy demo-programs
 	@exec $(BIN)/demo --by-name --envoy "$(envoy_bin)" --out $(TARGET)/names $(if $(filter-out 0,$(CHECK)),--check) $(if $(SLACK),--slack $(SLACK))
 
 # The simulation is a build of its own: its store has hooks for faults, which no program has.
 # nextest prints no output of tests that pass, so skipped ones are read from its report. It does not run the examples in doc comments.
-test: prerequisites envoy ## run all tests, without those of make nightly; SLACK=n on a busy machine
+test: prerequisites envoy ## first: run all tests except those of make nightly | SLACK=n allows more time on a busy machine
 	@.ci/tools cargo-nextest
 	@failed=0; ENVOY_BIN="$(envoy_bin)" $(CARGO) nextest run --locked || failed=1; \
 	  grep -sho 'SKIPPED [^<]*' target/nextest/default/junit.xml || true; \
@@ -93,12 +96,12 @@ test: prerequisites envoy ## run all tests, without those of make nightly; SLACK
 	  $(CARGO) test --locked --quiet --no-fail-fast --doc -p ursa-features -p ursa-runtime -p ursa-store || failed=1; \
 	  exit $$failed
 
-check: lint-tools envoy ## format, lints, and the tests of the crates that have changed: BASE=commit to compare with, or CRATES="ursa-policy ursactl"
+check: lint-tools envoy ## first: format, lint and test the crates that have changed | BASE=commit to compare with, or CRATES="ursa-policy ursactl"
 	$(CARGO) fmt --all --check
 	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
 	@ENVOY_BIN="$(envoy_bin)" .ci/check
 
-nightly: ## what takes too long for every change, three hours: all chaos scenarios, 3000 simulated seeds, a quiet hour, an hour of fuzzing, renewals, programs from cargo install
+nightly: ## test: the long runs, three hours: chaos, simulation, fuzzing, renewals, test-install
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory simulate SEEDS=$(or $(SEEDS),3000)
 	@$(MAKE) --no-print-directory simulate-quiet
@@ -107,27 +110,27 @@ nightly: ## what takes too long for every change, three hours: all chaos scenari
 	@$(MAKE) --no-print-directory test-install
 
 # PARSER=name for one, with INPUT=file for a single input. Without -p: of a single package, cargo would build half of the workspace again.
-fuzz: basics ## give our parsers changed inputs, for a minute: DURATION=1h SEED=n (1) PARSER=name INPUT=file; what is wrong is in target/fuzz
+fuzz: basics ## fault: fuzz the parsers for a minute; failing inputs are in target/fuzz | DURATION=1h SEED=1 PARSER=name INPUT=file
 	@$(unless_given)$(CARGO) build --locked --bin fuzz
 	@exec $(BIN)/fuzz $(if $(INPUT),one $(PARSER) --input "$(INPUT)",search $(PARSER) --seed $(or $(SEED),1) --duration $(or $(DURATION),1m) --out $(TARGET)/fuzz)
 
 chaos_run = $(TARGET)/debug/chaos run --envoy "$(envoy_bin)" --out $(TARGET)/chaos $(if $(SEED),--seed $(SEED)) $(if $(SLACK),--slack $(SLACK))
 
-chaos: prerequisites envoy build ## run chaos scenarios, 20 minutes: SCENARIO=name, ROUNDS=n, SEED=n; PROFILE=soak DURATION=2h; page in target/chaos
+chaos: prerequisites envoy build ## fault: run the chaos scenarios, 20 minutes; report in target/chaos | SCENARIO=name ROUNDS=n SEED=n, or PROFILE=soak DURATION=2h
 ifeq ($(PROFILE),soak)
 	@exec $(chaos_run) soak --duration $(or $(DURATION),1h)
 else
 	@exec $(chaos_run) $(SCENARIO) $(if $(ROUNDS),--rounds $(ROUNDS))
 endif
 
-chaos-list: build ## list the chaos scenarios
+chaos-list: build ## fault: list the chaos scenarios
 	@$(TARGET)/debug/chaos list
 
-chaos-kills: prerequisites envoy build ## kill the leader N times (20) under writes and traffic
+chaos-kills: prerequisites envoy build ## fault: kill the leader repeatedly under writes and traffic | N=20
 	@$(chaos_run) leader-kill --rounds $(or $(N),20)
 
 # ADDRESSES="https://a https://b" CA_FILE=ca.crt TOKEN_FILE=token DURATION=60s MESH=name LONGEST_PAUSE=10s YES=1
-chaos-check: prerequisites ## check a running installation from outside while you break it: ADDRESSES=, CA_FILE=, TOKEN_FILE=; YES=1 to do it
+chaos-check: prerequisites ## yours: test a running installation from outside while you break it | ADDRESSES= CA_FILE= TOKEN_FILE=; without YES=1 it only prints what it would do
 	@$(CARGO) build --locked -p ursa-chaos-tests --bin chaos
 	@exec $(TARGET)/debug/chaos check $(foreach address,$(ADDRESSES),--address $(address)) --token-file "$(TOKEN_FILE)" \
 	  $(if $(CA_FILE),--ca-file "$(CA_FILE)") $(if $(DURATION),--duration $(DURATION)) $(if $(MESH),--mesh $(MESH)) \
@@ -135,14 +138,14 @@ chaos-check: prerequisites ## check a running installation from outside while yo
 
 # CLIENTS=1,64 SECONDS_EACH=3 ROUNDS=5 KILLS=100 RESOURCES=100000 PARTS=syncs,writes,reads,failover,restart
 # A build of its own, as it is installed: the one for demo and tests is not optimised, and has checks in it.
-bench-store: prerequisites ## measure the store beside the bare disk and etcd (if installed): writes, reads, fail-over (KILLS=100), memory, restart; report in target/bench
+bench-store: prerequisites ## bench: the store beside the bare disk and etcd, if installed: writes, reads, fail-over, memory, restart | KILLS=100
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-chaos-tests --bins
 	@exec $(TARGET)/release/bench store --out $(TARGET)/bench $(if $(CLIENTS),--clients $(CLIENTS)) $(if $(SECONDS_EACH),--seconds $(SECONDS_EACH)) \
 	  $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(KILLS),--kills $(KILLS)) $(if $(RESOURCES),--resources $(RESOURCES)) $(if $(PARTS),--parts $(PARTS))
 
 # PROXIES=1000,10000 SERVICES=5000 BY_NAME=1 ZONES=100,1000 POLICIES=10000 WATCHERS=1000
 # One connection for each proxy, zone and client that watches. Whether there may be so many is looked at first, because the build takes minutes.
-bench-scale: prerequisites ## measure control planes with thousands of simulated sidecars, zones and clients: PROXIES=n,n SERVICES=n BY_NAME=1 ZONES=n,n POLICIES=n WATCHERS=n; report in target/bench
+bench-scale: prerequisites ## bench: control planes with thousands of simulated sidecars, zones and clients | PROXIES=n,n SERVICES=n BY_NAME=1 ZONES=n,n POLICIES=n WATCHERS=n
 	@need=$$(( $$(tr , '\n' <<< "$(or $(PROXIES),10000),$(or $(ZONES),1000),$(or $(WATCHERS),1000)" | sort -n | tail -1) + 300 )); may=$$(ulimit -Hn); \
 	  [ "$$may" = unlimited ] || [ "$$may" -ge "$$need" ] || { echo "make bench-scale needs $$need file descriptors, and at most $$may are allowed here:" \
 	  "raise nofile in /etc/security/limits.conf (of a container: --ulimit nofile=$$need), or take fewer: PROXIES=1000 ZONES=100"; exit 1; }
@@ -155,73 +158,73 @@ bench-scale: prerequisites ## measure control planes with thousands of simulated
 	  exit $$failed
 
 # ROUNDS=3 CHANGES=100 PROXIES=3 THREE_NODES=1
-bench-cost: prerequisites envoy ## what two zones cost their control planes, beside a Kuma: KUMA=/path/to/kuma-cp; report in target/bench
+bench-cost: prerequisites envoy ## bench: what two zones cost their control planes, beside Kuma | KUMA=/path/to/kuma-cp
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin bench
 	@ulimit -Sn hard; exec $(TARGET)/release/bench scale cost --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(KUMA),--kuma "$(KUMA)") $(if $(ROUNDS),--rounds $(ROUNDS)) \
 	  $(if $(CHANGES),--changes $(CHANGES)) $(if $(PROXIES),--proxies $(PROXIES)) $(if $(filter-out 0,$(THREE_NODES)),--three-nodes)
 
 # SERVICES=20,1000 PROXIES=100,10000 COUNTED=600
-bench-traffic: prerequisites envoy ## what it costs to count calls, at a real sidecar and at a zone with 10,000 simulated ones: 25 minutes; report in target/bench
+bench-traffic: prerequisites envoy ## bench: the cost of counting calls, for a real sidecar and for a zone with 10,000 simulated ones; 25 minutes
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
 	@ulimit -Sn hard; exec $(TARGET)/release/bench scale traffic --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(SERVICES),--services $(SERVICES)) \
 	  $(if $(PROXIES),--proxies $(PROXIES)) $(if $(COUNTED),--counted $(COUNTED))
 
-bench-rollouts: prerequisites envoy ## roll out 60 bad and 60 good policies to real Envoys in three zones: BAD=n GOOD=n BAKE=seconds; 11 minutes; report in target/bench
+bench-rollouts: prerequisites envoy ## bench: roll out 60 bad and 60 good policies to real Envoys in three zones; 11 minutes | BAD=n GOOD=n BAKE=seconds
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
 	@exec $(TARGET)/release/bench scale rollouts --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(BAD),--bad $(BAD)) $(if $(GOOD),--good $(GOOD)) \
 	  $(if $(BAKE),--bake $(BAKE))
 
-bench-calls: prerequisites envoy ## what a call from zone to zone costs, through three real Envoys; POLICY="a.yaml b.yaml" compares policies; report in target/bench
+bench-calls: prerequisites envoy ## bench: the cost of a call between zones, through three real Envoys | POLICY="a.yaml b.yaml" compares policies
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
 	@exec $(TARGET)/release/bench scale calls --out $(TARGET)/bench --envoy "$(envoy_bin)" $(addprefix --policy ,$(POLICY))
 
-bench-start: prerequisites envoy ## how long an Envoy takes to start with 20, 200 and 1,000 services; report in target/bench
+bench-start: prerequisites envoy ## bench: the start time of an Envoy with 20, 200 and 1,000 services
 	$(CARGO) build --locked --bin zone-cp
 	@ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --lib -- --ignored --nocapture start_of_an_envoy
 
 # PROFILE=debug for tests: minutes less to build, larger and slower.
 # The programs of a release name their commit.
 images vm-bundle: export URSA_COMMIT = $(if $(filter debug,$(PROFILE)),,$(shell git rev-parse --short=12 HEAD 2>/dev/null))
-images: envoy ## make container images without a container engine, in target/images: PREFIX=registry.example.com/ TAG=0.1.0 PROFILE=debug
+images: envoy ## package: build container images in target/images, without a container engine | PREFIX=registry.example.com/ TAG=0.1.0 PROFILE=debug
 	$(CARGO) build --locked $(if $(filter debug,$(PROFILE)),,--release) --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	$(call static_plugin,$(if $(filter debug,$(PROFILE)),,--release))
 	@deploy/images/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/images "$(envoy_bin)"
 
 # IMAGE=registry.example.com/ursa:0.1.0 VALUES="--set storage.class=fast" KEEP=1
-kube-check: prerequisites ## install both charts into the cluster of KUBECONFIG, break them, count what passed: IMAGE=, VALUES=
+kube-check: prerequisites ## yours: install both charts in the cluster of KUBECONFIG, and test them under faults | IMAGE= VALUES=
 	@$(CARGO) build --locked -p ursa-chaos-tests --bin chaos
 	@deploy/kubernetes/check.sh $(TARGET)/debug/chaos $(TARGET)/kube-check
 	@deploy/kubernetes/check-zone.sh $(TARGET)/kube-check
 
-kube-check-zones: ## join two clusters in one mesh, KUBECONFIGS="one two", and call from one to the other: IMAGE=, SIDECAR=, VALUES=
+kube-check-zones: ## yours: join two clusters in one mesh, and call from one to the other | KUBECONFIGS="one two" IMAGE= SIDECAR= VALUES=
 	@KUBECONFIGS="$(KUBECONFIGS)" deploy/kubernetes/check-zones.sh $(TARGET)/kube-check-zones
 
 BED := deploy/test-bed/clusters
 
-clusters: ## start two real Kubernetes clusters on this machine, without a container engine; the first time they are built, 7 minutes
+clusters: ## demo: start two Kubernetes clusters on this machine, without a container engine
 	@$(BED)/build.sh
 	@$(BED)/up.sh 1 2
 	@printf '%s\n' "" "They are called c1 and c2, and have a network of their own:" \
 	  "  $(BED)/in.sh lan kubectl --context c2 get pods -A" "  $(BED)/in.sh lan          a shell with kubectl and helm" "  make clusters-down"
 
-clusters-down: ## end the clusters of make clusters
+clusters-down: ## demo: stop the clusters of make clusters
 	@$(BED)/down.sh 1 2
 
-test-kubernetes: envoy ## check both charts in the clusters of make clusters, which it starts and ends: CHECKS="global docs cni zone zones"
+test-kubernetes: envoy ## test: test both charts in clusters that it starts and stops | CHECKS="global docs cni zone zones"
 	@$(BED)/build.sh
 	$(unless_given)$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin chaos
 	$(unless_given)$(call static_plugin)
 	@$(if $(CHECKS),CHECKS="$(CHECKS)") $(BED)/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-kubernetes
 
-test-gateway-api: envoy ## run the conformance suite of the Gateway API in a test cluster: TEST=name for one test, SIDECARS=1 with backends in the mesh
+test-gateway-api: envoy ## test: run the conformance suite of the Gateway API in a test cluster | TEST=name runs one test; SIDECARS=1 puts the backends in the mesh
 	@$(BED)/build.sh
 	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	$(call static_plugin)
 	@deploy/test-bed/gateway-api/test.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/test-gateway-api $(if $(TEST),--run-test=$(TEST))
 
 # KUBECONFIGS="one two" IMAGE=registry.example.com/ursa:0.1.0 SIDECAR=registry.example.com/ursa-proxy:0.1.0 SHELL_IMAGE=busybox:1
-demo-kubernetes: envoy ## show a mesh over two clusters and a machine, and stay up; CHECK=1 as for demo; in clusters of yours: KUBECONFIGS="one two"
+demo-kubernetes: envoy ## demo: a mesh of two clusters and a machine | CHECK=1 tests it instead; KUBECONFIGS="one two" uses your clusters
 ifeq ($(KUBECONFIGS),)
 	@$(BED)/build.sh
 endif
@@ -230,10 +233,10 @@ endif
 	@exec $(BED)/demo.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/demo-kubernetes
 
 # With METRICS="host:5680 host:5680", the programs of a mesh of yours; docs/operate/operations.md says how to install both.
-test-providers: prerequisites envoy ## get certificates from real programs: vault, spire-server and spire-agent must be on the PATH; ONLY=vault or spire
+test-providers: prerequisites envoy ## test: get certificates from Vault and SPIRE; needs vault, spire-server and spire-agent on the PATH | ONLY=vault or ONLY=spire
 	ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --test it -- --ignored providers::$(ONLY)
 
-test-monitoring: ## check alerts and dashboards: their queries, in a real Prometheus beside a demo that it starts and ends
+test-monitoring: ## test: run the queries of alerts and dashboards in a real Prometheus, beside a demo
 	@.ci/prerequisites monitoring
 ifeq ($(METRICS),)
 	@$(MAKE) --no-print-directory envoy demo-programs
@@ -242,22 +245,22 @@ else
 	@deploy/monitoring/check.py $(METRICS)
 endif
 
-simulate: prerequisites ## the real store on simulated time, network and disks: SEEDS=n (200), FROM=n, or SEED=n alone with its trace
+simulate: prerequisites ## fault: run the store on simulated time, network and disks | SEEDS=200 FROM=1, or SEED=n for one seed with its trace
 	@$(CARGO) build --locked -p ursa-simulation
 	@$(TARGET)/debug/simulate $(if $(SEED),one --seed $(SEED),seeds --seeds $(or $(SEEDS),200) --from $(or $(FROM),1))
 
-simulate-quiet: prerequisites ## an hour of simulated time in which nothing is disturbed: no election; MINUTES=n, SEED=n
+simulate-quiet: prerequisites ## fault: check that a simulated hour without faults has no election | MINUTES=n SEED=n
 	@$(CARGO) build --locked -p ursa-simulation
 	@$(TARGET)/debug/simulate quiet $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES))
 
-simulate-defects: prerequisites ## seeded defects in the store, until the simulation notices each: which oracle, at which seed; DEFECT=name for one
+simulate-defects: prerequisites ## fault: plant known defects in the store, and show which check finds each | DEFECT=name
 	@$(CARGO) build --locked -p ursa-simulation --features defects
 	@$(TARGET)/debug/simulate defects $(DEFECT)
 
-renewals: prerequisites envoy build ## certificates of 30 s under traffic for five minutes: no failed handshake
+renewals: prerequisites envoy build ## fault: renew 30-second certificates under traffic for five minutes; no handshake may fail
 	ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked -p ursa-zone-cp --test it envoy_life -- --ignored --nocapture
 
-lint: lint-tools ## format, clippy, scripts, dependencies and the fences of the code, without changing a source
+lint: lint-tools ## test: check format, clippy, scripts, dependencies and fences; changes no source
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --all-targets --locked -- -D warnings
 	$(CARGO) clippy -p ursa-simulation --all-targets --locked -- -D warnings
@@ -270,35 +273,35 @@ lint-scripts: lint-tools
 lint-dependencies: lint-tools
 	$(CARGO) deny --locked check --deny unmatched-skip --deny unnecessary-skip bans licenses sources
 
-fix: prerequisites ## format, and let clippy repair what it can
+fix: prerequisites ## test: format the code, and apply the fixes that clippy suggests
 	$(CARGO) fmt --all
 	$(CARGO) clippy --all-targets --locked --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-clean: ## remove everything that was built or installed here
+clean: ## first: remove everything that was built or installed in this folder
 	$(CARGO) clean
 	rm -rf .env-tools
 
 # PROFILE=debug for tests, as for images.
-vm-bundle: envoy ## make packages and installer for virtual machines, in target/vm: VERSION=0.2.0 PROFILE=debug
+vm-bundle: envoy ## package: build the packages and the installer for virtual machines, in target/vm | VERSION=0.2.0 PROFILE=debug
 	@PATH=$$PATH:/usr/local/go/bin command -v go >/dev/null || { echo "The packages need Go, which is missing: https://go.dev/doc/install"; exit 1; }
 	$(CARGO) build --locked $(if $(filter debug,$(PROFILE)),,--release) --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	@$(if $(VERSION),VERSION="$(VERSION)") deploy/vm/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/vm "$(envoy_bin)"
 
-test-vm: prerequisites envoy ## check the installer on virtual machines with Debian 12 and 13, which it starts and ends; the first time these are made, 4 minutes; SUITE=trixie for one
+test-vm: prerequisites envoy ## test: test the installer on Debian 12 and 13 machines that it starts and stops | SUITE=trixie tests only one
 	$(unless_given)$(CARGO) build --locked --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	@deploy/test-bed/vms/all.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-vm
 
-demo-vm: prerequisites envoy ## show a mesh over two zones of virtual machines, which it starts and ends, and stay up; CHECK=1 as for demo
+demo-vm: prerequisites envoy ## demo: a mesh of two zones of virtual machines | CHECK=1 tests it instead
 	@deploy/test-bed/vms/build.sh $(SUITE)
 	$(CARGO) build --locked --bin ursactl --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin echo-workload
 	@exec deploy/test-bed/vms/demo.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/demo-vm
 
 # PROFILE=debug as for images.
-test-install: prerequisites envoy demo-programs ## install the programs of the last commit by cargo install --git, and run the demo with them where this repository cannot be seen
+test-install: prerequisites envoy demo-programs ## test: install the last commit with cargo install --git, and run the demo with these programs
 	@PROFILE=$(PROFILE) deploy/test-bed/installed.sh $(TARGET)/debug "$(envoy_bin)" $(TARGET)/installed
 
-release: ## make and check all files of a release, in target/release-files: PREFIX=registry.example.com/ ARCHES="amd64 arm64" PROFILE=debug
+release: ## first: build and check the files of a release, in target/release-files | PREFIX=registry.example.com/ ARCHES="amd64 arm64" PROFILE=debug
 	@deploy/release/build.sh $(TARGET)/release-files
 	@deploy/release/check.sh $(TARGET)/release-files
 
