@@ -1,4 +1,4 @@
-//! Decides which control plane a command works with, and as whom: from flags, the environment and the contexts.
+//! Chooses the control plane and the credentials of a command, from flags, environment variables and contexts.
 //!
 //! A token is only sent to the control plane that it is for: with `--address` alone, nothing of the current context is used.
 use std::ffi::OsStr;
@@ -15,47 +15,47 @@ use crate::error::{Error, Result};
 
 /// The port of the REST API unless configured otherwise.
 const PORT: u16 = 5682;
-/// Largest file with a token.
+/// Maximum size of a token file.
 const MAX_TOKEN: u64 = 64 * 1024;
 const MESH: &str = "default";
 
-// The variables do not begin with `URSA_`: a control plane takes those for its own settings, and refuses unknown ones.
+// The variables do not begin with `URSA_`: a control plane reads such variables as its own settings, and refuses unknown ones.
 
 /// Heading of the flags that all commands have.
 pub(crate) const HEADING: &str = "Control plane";
 
-/// Which control plane to ask, and as whom.
+/// Flags that choose the control plane and the credentials.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = HEADING)]
 pub struct Access {
-    /// The context to use, in place of the current one
+    /// Use this context instead of the current one
     #[arg(long, value_name = "NAME", env = "URSACTL_CONTEXT", hide_env_values = true)]
     pub context: Option<String>,
-    /// Its REST API, in place of a context; several nodes with commas between them
+    /// Address of the REST API, instead of a context; separate several nodes with commas
     #[arg(long, value_name = "HOST:PORT", env = "URSACTL_ADDRESS", hide_env_values = true)]
     pub address: Option<String>,
-    /// The CA of its certificate, PEM [default: those that this machine trusts]
+    /// PEM file with the control plane's CA [default: the CAs that this machine trusts]
     #[arg(long, value_name = "FILE", env = "URSACTL_CA_FILE", hide_env_values = true, alias = "ca-cert-file")]
     pub ca_file: Option<PathBuf>,
-    /// A user's token, `-` for standard input; or the token itself in URSACTL_TOKEN
+    /// File with a user token, or `-` for standard input; or put the token itself in URSACTL_TOKEN
     #[arg(long, value_name = "FILE", env = "URSACTL_TOKEN_FILE", hide_env_values = true)]
     pub token_file: Option<PathBuf>,
-    /// The file with the contexts [default: ~/.config/ursa/config.yaml]
+    /// File that stores the contexts [default: ~/.config/ursa/config.yaml]
     #[arg(long, value_name = "FILE", env = "URSACTL_CONFIG", hide_env_values = true, alias = "config-file")]
     pub config: Option<PathBuf>,
 }
 
-/// As [`Access`], for commands about things in a mesh.
+/// The flags of [`Access`] plus `--mesh`, for commands that work on one mesh.
 #[derive(Args, Clone, Debug, Default)]
 pub struct InMesh {
-    /// The mesh [default: that of the context, or `default`]
+    /// The mesh [default: the context's mesh, or `default`]
     #[arg(short, long, value_name = "NAME", env = "URSACTL_MESH", hide_env_values = true)]
     pub mesh: Option<String>,
     #[command(flatten)]
     pub access: Access,
 }
 
-/// Takes a flag that was written in front of the command. It counts less than the same flag behind it, and more than the variable of the environment.
+/// Applies a flag that was given before the command. It overrides the environment variable, but not the same flag after the command.
 pub(crate) fn fill<T: AsRef<OsStr>>(own: &mut Option<T>, early: Option<T>, variable: &str) {
     let of_environment = std::env::var_os(variable);
     let is_flag = own.as_ref().is_some_and(|own| Some(own.as_ref()) != of_environment.as_deref());
@@ -65,7 +65,7 @@ pub(crate) fn fill<T: AsRef<OsStr>>(own: &mut Option<T>, early: Option<T>, varia
 }
 
 impl Access {
-    /// Takes what was written in front of the command.
+    /// Applies the flags that were given before the command.
     pub(crate) fn take_early(&mut self, early: Early) {
         fill(&mut self.context, early.context, "URSACTL_CONTEXT");
         fill(&mut self.address, early.address, "URSACTL_ADDRESS");
@@ -79,7 +79,7 @@ impl Access {
         Client::new(&context)
     }
 
-    /// The control plane that is meant, with what the flags say.
+    /// Returns the chosen context, with the overrides from the flags.
     pub fn resolve(&self) -> Result<Context> {
         let mut context = match (&self.context, &self.address) {
             (None, Some(_)) => Context::default(),
@@ -87,7 +87,7 @@ impl Access {
             (None, None) => {
                 let contexts = Contexts::read(self.config.as_deref())?;
                 let mut all = contexts.all();
-                // Where there is only one, that one is meant.
+                // A single context is used even if it is not the current one.
                 let only = all.next().filter(|_| all.next().is_none());
                 contexts.current().or(only).cloned().ok_or_else(|| {
                     Error::usage(
@@ -120,7 +120,7 @@ impl Access {
 }
 
 impl InMesh {
-    /// The control plane, and the mesh that is meant if a resource names none.
+    /// Returns a client and the default mesh for resources that name none.
     pub fn open(&self) -> Result<(Client, String)> {
         let context = self.access.resolve()?;
         let mesh = self.mesh.clone().or(Some(context.mesh.clone()).filter(|mesh| !mesh.is_empty()));
@@ -142,7 +142,7 @@ fn read_token(file: &Path) -> Result<String> {
     text::decode(&bytes).map_err(|error| Error::usage(format!("the token on standard input: {error}")))
 }
 
-/// Reads addresses as users write them: as URLs, with commas between them, without the usual port.
+/// Parses addresses. Accepts URLs, comma-separated lists, and hosts without a port.
 pub(crate) fn addresses(written: &[String]) -> Result<Vec<String>> {
     let all = written
         .iter()

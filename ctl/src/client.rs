@@ -1,8 +1,8 @@
-//! Speaks with the REST API of a control plane. Nothing else of this program does.
+//! The client for a control plane's REST API.
 //!
-//! Input: a [`Context`]. Output: answers as JSON, or an [`Error`] in the words of the control plane.
+//! Input: a [`Context`]. Output: responses as JSON, or an [`Error`] with the control plane's message.
 //!
-//! - Each request is sent to the first node that answers. A write carries an id, so that it can be sent again and is done once.
+//! - Each request goes to the first node that responds. A write carries an id, so a retry does not apply it twice.
 //! - The token is only sent over TLS, to a server whose certificate the context's CA has signed.
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,56 +21,56 @@ use crate::error::{Error, Exit, Result};
 mod follow;
 mod refusal;
 
-/// How this program calls itself.
+/// The `User-Agent` header.
 const AGENT: &str = concat!("ursactl/", env!("CARGO_PKG_VERSION"));
-/// Longest time to connect to a node where there is another one to ask.
+/// Connect timeout when there is another node to try.
 const CONNECT_TO_ONE_OF_SEVERAL: Duration = Duration::from_secs(3);
-/// Longest time for a node that is only asked whether it answers.
+/// Timeout for checking whether a node responds.
 const PROBE: Duration = Duration::from_secs(5);
-/// How often a request is sent, if connections break or the outcome is unknown.
+/// Attempts per request when connections break or the outcome is unknown.
 const ATTEMPTS: usize = 4;
-/// Items of a page; the API gives no more.
+/// Maximum page size of the API.
 pub(crate) const PAGE: usize = 1000;
-/// Most items of a list.
+/// Maximum number of items that are read from a list.
 const MAX_ITEMS: usize = 1_000_000;
 
-/// An answer that is no error.
+/// A successful response.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
     pub status: u16,
     pub body: Value,
-    /// The body, if it is no JSON: a token.
+    /// The body if it is not JSON, such as a token.
     pub text: String,
-    /// Of the state that the answer shows, or of the change that was made.
+    /// The revision of the returned state, or of the change that the request made.
     pub revision: u64,
     /// The history that the revision belongs to.
     pub history: String,
-    /// `ETag` of a resource: what it is now.
+    /// The resource's `ETag`, for a conditional write.
     pub tag: String,
 }
 
-/// A control plane.
+/// A blocking client for one control plane. It fails over between the nodes.
 pub struct Client {
     runtime: Runtime,
     addresses: Vec<String>,
     tls: Arc<ClientConfig>,
     token: String,
-    /// It is kept for the next request.
+    /// The connection, kept for the next request.
     open: Option<Connection>,
-    /// Longest wait for one answer, and how often a request is sent.
+    /// Timeout for one response.
     patience: Duration,
     attempts: usize,
 }
 
 type Attempt<T> = std::result::Result<T, Broken>;
 
-/// Why a request has no answer.
+/// Why one attempt of a request failed.
 enum Broken {
     /// The next attempt, or another node, may succeed.
     Again(Error),
-    /// The same, in the words of a control plane that cannot do it at the moment.
+    /// The control plane responded that it is temporarily unavailable. A retry may succeed.
     Later(Error),
-    /// It would be the same everywhere.
+    /// A retry would fail in the same way on every node.
     Final(Error),
 }
 
@@ -111,25 +111,25 @@ impl Client {
         })
     }
 
-    /// For questions that are not worth a wait: each is asked once.
-    pub fn in_haste(mut self, patience: Duration) -> Self {
+    /// Sets a short timeout and turns retries off.
+    pub fn without_retries(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self.attempts = 1;
         self
     }
 
-    /// Asks one node alone. Gives the reason if it does not answer.
-    pub fn why_silent(&self, address: &str) -> Option<Error> {
+    /// Probes one node. Returns the error if it does not respond.
+    pub fn probe(&self, address: &str) -> Option<Error> {
         let asked = self.another().and_then(|client| {
-            let mut alone = client.in_haste(PROBE);
+            let mut alone = client.without_retries(PROBE);
             alone.addresses = vec![address.to_owned()];
             alone.get("/")
         });
-        // A refusal is an answer.
+        // A node that denies access has responded.
         asked.err().filter(|error| error.exit() != Exit::Denied)
     }
 
-    /// The node that is asked.
+    /// The address of the node that gets the next request.
     pub fn address(&self) -> &str {
         self.addresses.first().map_or("", String::as_str)
     }
@@ -138,7 +138,7 @@ impl Client {
         self.call(Method::GET, path, None).map(|answer| answer.body)
     }
 
-    /// As [`Client::get`]; `None` if there is no such thing.
+    /// Like [`Client::get`], but returns `None` for 404.
     pub fn find(&mut self, path: &str) -> Result<Option<Value>> {
         match self.get(path) {
             Ok(value) => Ok(Some(value)),
@@ -165,7 +165,7 @@ impl Client {
         Ok(items)
     }
 
-    /// One request. A write is done once, however often it is sent.
+    /// Sends one request, with retries. A write is applied only once.
     pub fn call(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer> {
         self.send(&method, path, body, "")
     }
@@ -176,7 +176,7 @@ impl Client {
         self.call(method, &path, body.as_ref()).map(|answer| answer.body)
     }
 
-    /// Replaces a resource, if it still is what was read with this tag.
+    /// Replaces a resource if its `ETag` still equals `tag`.
     pub fn replace(&mut self, path: &str, body: &Value, tag: &str) -> Result<Answer> {
         self.send(&Method::PUT, path, Some(body), tag)
     }
@@ -195,7 +195,7 @@ impl Client {
             };
             self.open = None;
             if attempt >= self.attempts {
-                // What a node says is worth more than that another one is away.
+                // Prefer a node's error message to a connection error from another node.
                 return Err(told.unwrap_or(error));
             }
             attempt += 1;
@@ -216,7 +216,7 @@ impl Client {
         Ok(answer)
     }
 
-    /// `more` are headers; those without a value are left out.
+    /// Builds a request. `more` holds extra headers; empty ones are omitted.
     fn request(&self, method: &Method, path: &str, body: Option<&Value>, more: &[(&'static str, &str)]) -> Attempt<Request> {
         let mut request = ursa_client::request(self.address(), &self.token, method, path, body)?;
         for (name, value) in [("user-agent", AGENT)].iter().chain(more) {
@@ -227,12 +227,12 @@ impl Client {
         Ok(request)
     }
 
-    /// An answer, or the reason why the control plane refuses.
+    /// Converts a response into an [`Answer`] or an error.
     fn read(&self, head: &Parts, body: &Bytes) -> Attempt<Answer> {
         let value: Option<Value> = serde_json::from_slice(body).ok();
         if !head.status.is_success() {
             let error = refusal::explain(head.status, value.as_ref(), self.address(), &self.token);
-            // Nothing was done, or it is not known; the id makes sure that it is done once. A node that has no leader may have one neighbour that does.
+            // The write was not applied, or the outcome is unknown; its id makes a retry safe. If this node has no leader, another node may have one.
             return Err(match head.status {
                 StatusCode::GATEWAY_TIMEOUT => Broken::Later(error),
                 StatusCode::SERVICE_UNAVAILABLE if self.addresses.len() > 1 => Broken::Later(error),
@@ -276,8 +276,8 @@ fn path_of(link: &str) -> Option<String> {
     uri.path_and_query().map(|path| path.as_str().to_owned())
 }
 
-/// Trusts the CA of a context, or without one the authorities of this machine. Nodes of a zone that stand by pass connections on, so a certificate of that
-/// CA may have the name of any node.
+/// Trusts the context's CA, or this machine's CAs if it has none. A zone's standby nodes forward connections, so a certificate from the context's CA
+/// may name any of the nodes.
 pub(crate) fn tls_config(context: &Context) -> Result<Arc<ClientConfig>> {
     if !context.ca.is_empty() {
         let names = context.addresses.iter().filter_map(|address| server_name(address).ok());

@@ -1,5 +1,5 @@
-//! `ursactl completion`: the script by which a shell completes command lines. Commands and flags stand in the script. Types and names are those of the
-//! control plane, so the script asks this program for them (`ursactl _complete`).
+//! `ursactl completion`: prints a shell completion script. The script contains the commands and flags. Types and names come from the control plane,
+//! so the script calls `ursactl _complete` for them.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::kinds::{Kinds, part};
 use crate::resource::{label, text};
 use crate::terminal::{line, print};
 
-/// Nobody waits longer for a suggestion.
+/// Timeout for fetching completions.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What a shell adds to the script, to have types and names completed. It knows nothing of them if the program finds none.
+/// Appended to the generated script to complete types and names. If the program finds none, the generated completion is used.
 const BASH: &str = r#"
 _ursactl_with_names() {
     _ursactl "$@"
@@ -42,7 +42,7 @@ complete -c ursactl -f -a '(ursactl _complete -- (commandline -opc)[2..-1] (comm
 
 #[derive(Args, Clone, Debug)]
 pub struct Completion {
-    /// For bash: `source <(ursactl completion bash)`
+    /// The shell. For bash, run `source <(ursactl completion bash)`
     shell: Shell,
 }
 
@@ -69,10 +69,10 @@ impl Completion {
     }
 }
 
-/// What the last word of a command line may be.
+/// The kind of value to complete for the last word of a command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Wanted {
-    /// Nothing that this program knows more of than the shell.
+enum WordKind {
+    /// This program has no completions to add to the shell's.
     Nothing,
     Type,
     Name(String),
@@ -85,7 +85,7 @@ impl Complete {
     pub fn run(&self) -> Result<()> {
         let (wanted, flags) = wanted(&self.words);
         let last = self.words.last().map_or("", String::as_str);
-        if wanted == Wanted::Nothing {
+        if wanted == WordKind::Nothing {
             return Ok(());
         }
         let flag = |long: &str| flags.iter().find(|(name, _)| name == long).map(|(_, value)| value.clone());
@@ -100,13 +100,13 @@ impl Complete {
         access.token_file = flag("token-file").map(Into::into).or(access.token_file.take());
         access.config = flag("config").map(Into::into).or(access.config.take());
         let found = match wanted {
-            Wanted::Context => Contexts::read(access.config.as_deref())?
+            WordKind::Context => Contexts::read(access.config.as_deref())?
                 .all()
                 .map(|context| context.name.clone())
                 .collect(),
             wanted => {
                 let (client, mesh) = place.open()?;
-                suggestions(&mut client.in_haste(PATIENCE), &mesh, &wanted, last)?
+                suggestions(&mut client.without_retries(PATIENCE), &mesh, &wanted, last)?
             }
         };
         let fitting = found.iter().filter(|word| word.starts_with(last));
@@ -114,7 +114,7 @@ impl Complete {
     }
 }
 
-fn suggestions(client: &mut Client, mesh: &str, wanted: &Wanted, last: &str) -> Result<BTreeSet<String>> {
+fn suggestions(client: &mut Client, mesh: &str, wanted: &WordKind, last: &str) -> Result<BTreeSet<String>> {
     let kinds = Kinds::read(client)?;
     let mut names = |word: &str, prefix: &str| -> Result<BTreeSet<String>> {
         let kind = kinds.find(word)?;
@@ -128,27 +128,27 @@ fn suggestions(client: &mut Client, mesh: &str, wanted: &Wanted, last: &str) -> 
     };
     match wanted {
         // `TYPE/NAME`.
-        Wanted::Type => match last.split_once('/') {
+        WordKind::Type => match last.split_once('/') {
             Some((word, _)) => names(word, &format!("{word}/")),
             None => Ok(kinds.all().iter().map(|kind| kind.path.clone()).collect()),
         },
-        Wanted::Name(word) => names(word, ""),
-        Wanted::Caller => {
+        WordKind::Name(word) => names(word, ""),
+        WordKind::Caller => {
             let mut found = names("dataplanes", "")?;
             found.extend(names("workloads", "").unwrap_or_default());
             Ok(found)
         }
-        Wanted::Nothing | Wanted::Context => Ok(BTreeSet::new()),
+        WordKind::Nothing | WordKind::Context => Ok(BTreeSet::new()),
     }
 }
 
 /// Flags with their values, by their long names.
 type Flags = Vec<(String, String)>;
 
-/// What the last word means, and the flags before it.
-fn wanted(words: &[String]) -> (Wanted, Flags) {
+/// Parses a partial command line: the kind of its last word, and the flags before it.
+fn wanted(words: &[String]) -> (WordKind, Flags) {
     let Some((last, before)) = words.split_last() else {
-        return (Wanted::Nothing, Flags::new());
+        return (WordKind::Nothing, Flags::new());
     };
     let mut command = Cli::command();
     command.build();
@@ -179,7 +179,7 @@ fn wanted(words: &[String]) -> (Wanted, Flags) {
         }
     }
     if last.starts_with('-') {
-        return (Wanted::Nothing, flags);
+        return (WordKind::Nothing, flags);
     }
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     (of_place(&path, &given), flags)
@@ -194,38 +194,38 @@ fn is_called(arg: &Arg, word: &str) -> bool {
     }
 }
 
-/// The value of a flag is the next word, unless it may be left out.
+/// Whether a flag takes the next word as its value. A flag with an optional value does not.
 fn takes_next(arg: &Arg) -> bool {
     let is_set = matches!(arg.get_action(), ArgAction::Set | ArgAction::Append);
     is_set && arg.get_num_args().is_none_or(|count| count.min_values() > 0)
 }
 
-fn of_flag(long: &str) -> Wanted {
+fn of_flag(long: &str) -> WordKind {
     match long {
-        "mesh" => Wanted::Name("meshes".to_owned()),
-        "zone" => Wanted::Name("zones".to_owned()),
-        "context" => Wanted::Context,
-        _ => Wanted::Nothing,
+        "mesh" => WordKind::Name("meshes".to_owned()),
+        "zone" => WordKind::Name("zones".to_owned()),
+        "context" => WordKind::Context,
+        _ => WordKind::Nothing,
     }
 }
 
-/// By the command, and the words behind it.
-fn of_place(path: &[&str], given: &[&str]) -> Wanted {
+/// The kind of the next positional argument, given the command and the arguments so far.
+fn of_place(path: &[&str], given: &[&str]) -> WordKind {
     let resource = |given: &[&str]| match given {
-        [] => Wanted::Type,
-        [kind, ..] if kind.contains('/') => Wanted::Type,
-        [kind, ..] => Wanted::Name((*kind).to_owned()),
+        [] => WordKind::Type,
+        [kind, ..] if kind.contains('/') => WordKind::Type,
+        [kind, ..] => WordKind::Name((*kind).to_owned()),
     };
-    let names = |kind: &str| Wanted::Name(kind.to_owned());
+    let names = |kind: &str| WordKind::Name(kind.to_owned());
     match (path, given) {
         (["get" | "describe" | "edit" | "delete" | "inspect" | "events" | "history"], given) => resource(given),
         (["rollback"] | ["auth", "can-i"], [_, given @ ..]) => resource(given),
         (["proxies"], _) => names("dataplanes"),
         (["zones"], _) | (["zone", "deletions"], []) => names("zones"),
-        (["why"], []) => Wanted::Caller,
+        (["why"], []) => WordKind::Caller,
         (["why"], [_]) => names("meshservices"),
-        (["context", "use" | "remove"], []) => Wanted::Context,
-        _ => Wanted::Nothing,
+        (["context", "use" | "remove"], []) => WordKind::Context,
+        _ => WordKind::Nothing,
     }
 }
 
@@ -235,29 +235,29 @@ mod tests {
 
     #[test]
     fn the_words_before_say_what_comes_next() {
-        let name = |kind: &str| Wanted::Name(kind.to_owned());
+        let name = |kind: &str| WordKind::Name(kind.to_owned());
         for (line, expected) in [
-            ("get ", Wanted::Type),
-            ("get mt", Wanted::Type),
+            ("get ", WordKind::Type),
+            ("get mt", WordKind::Type),
             ("get mt ", name("mt")),
-            ("get mt/a ", Wanted::Type),
+            ("get mt/a ", WordKind::Type),
             ("-m shop get -o yaml mt ", name("mt")),
             ("get --mesh ", name("meshes")),
             ("events --zone=a --zone ", name("zones")),
-            ("get --wat", Wanted::Nothing),
+            ("get --wat", WordKind::Nothing),
             ("dataplanes ", name("dataplanes")),
             ("rollback 7 mt ", name("mt")),
             ("delete mt a --wait ", name("mt")),
-            ("why ", Wanted::Caller),
+            ("why ", WordKind::Caller),
             ("why web ", name("meshservices")),
-            ("context use ", Wanted::Context),
-            ("vm ", Wanted::Nothing),
+            ("context use ", WordKind::Context),
+            ("vm ", WordKind::Nothing),
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             assert_eq!(wanted(&words).0, expected, "{line}");
         }
         let words = ["--context", "a", "get", "-m", "shop", ""].map(str::to_owned);
         let flags = [("context", "a"), ("mesh", "shop")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(wanted(&words), (Wanted::Type, flags.to_vec()));
+        assert_eq!(wanted(&words), (WordKind::Type, flags.to_vec()));
     }
 }

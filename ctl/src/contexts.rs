@@ -1,5 +1,5 @@
-//! The control planes that the user knows, in `~/.config/ursa/config.yaml` (mode 0600, since it holds tokens), and beside them those of
-//! kumactl, which are only read.
+//! The saved control planes, in `~/.config/ursa/config.yaml` (mode 0600, because it holds tokens). The contexts of kumactl are available too,
+//! read-only.
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 /// Largest configuration file. A context has a CA and a token, which are some KiB.
 const MAX_FILE: u64 = 4 * 1024 * 1024;
 
-/// One control plane, and as whom it is used.
+/// One control plane and the credentials for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Context {
@@ -21,13 +21,13 @@ pub struct Context {
     /// PEM of the CA of its certificates. Empty: the authorities that this machine trusts.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca: String,
-    /// Empty: anonymous, who may read most things.
+    /// The user's token. Empty for anonymous access, which may read most things.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub token: String,
-    /// The mesh that is meant if none is named.
+    /// The default mesh.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub mesh: String,
-    /// It is one of kumactl's.
+    /// Whether the context comes from kumactl's configuration.
     #[serde(skip)]
     pub foreign: bool,
 }
@@ -69,7 +69,7 @@ impl Contexts {
             Some(value) => serde_json::from_value(value).map_err(|error| damaged(&path, &error.to_string()))?,
             None => File::default(),
         };
-        // With a file of one's own choice, nothing else is meant.
+        // With an explicit configuration file, kumactl's contexts are not read.
         let (foreign, foreign_current) = match home.filter(|_| named.is_none()) {
             Some(home) => kumactl(&home.join(".kumactl/config")),
             None => Default::default(),
@@ -82,7 +82,7 @@ impl Contexts {
         })
     }
 
-    /// Those of this program first. One of kumactl's with the name of another is left out.
+    /// Lists ursactl's contexts, then kumactl's. A kumactl context is skipped if its name is taken.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Context> {
         let own = &self.file.contexts;
         let others = self.foreign.iter().filter(|other| own.iter().all(|own| own.name != other.name));
@@ -165,7 +165,7 @@ fn damaged(path: &Path, reason: &str) -> Error {
     Error::usage(format!("the configuration {} cannot be used: {reason}", path.display()))
 }
 
-/// The contexts of kumactl, and its current one. A file that cannot be read counts as none, since nobody asked for it.
+/// Reads kumactl's contexts and the name of its current one. An unreadable file is ignored, because the user did not ask for it.
 /// Source: Kuma, `pkg/config/app/kumactl/v1alpha1/config.proto`; the file is YAML.
 fn kumactl(path: &Path) -> (Vec<Context>, String) {
     let Ok(Some(file)) = open(path) else { return Default::default() };

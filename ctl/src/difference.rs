@@ -6,8 +6,8 @@ use crate::error::Result;
 use crate::resource::yaml;
 use crate::terminal::{Colour, Paint, safe};
 
-/// Lines that are shown around a change.
-const AROUND: usize = 3;
+/// Lines of context around a change.
+const CONTEXT_LINES: usize = 3;
 
 /// The lines that differ; empty if none do. `None` stands for a resource that is not there.
 pub(crate) fn lines(before: Option<&Value>, after: Option<&Value>, paint: Paint) -> Result<String> {
@@ -17,7 +17,7 @@ pub(crate) fn lines(before: Option<&Value>, after: Option<&Value>, paint: Paint)
     let (before_text, after_text) = (text(before, None)?, text(after, before)?);
     let diff = TextDiff::from_lines(&before_text, &after_text);
     let mut shown = String::new();
-    for (number, group) in diff.grouped_ops(AROUND).iter().enumerate() {
+    for (number, group) in diff.grouped_ops(CONTEXT_LINES).iter().enumerate() {
         if number > 0 {
             shown += &paint.paint(Colour::Faint, "  ...");
             shown.push('\n');
@@ -39,7 +39,7 @@ fn side_name(is_new: bool) -> &'static str {
     if is_new { "*** (another one)" } else { "***" }
 }
 
-/// The resource with the content of a secret replaced. It only shows whether it is another one than before.
+/// Masks the data of a secret. The mask shows only whether the data has changed.
 fn masked(resource: &Value, before: Option<&Value>, other: &str) -> Value {
     let mut resource = resource.clone();
     let is_secret = matches!(resource["type"].as_str(), Some("Secret" | "GlobalSecret"));

@@ -13,11 +13,11 @@ use crate::kinds::{Kind, Kinds};
 
 /// Largest file. A control plane takes 2 MiB for one resource.
 const MAX_FILE: u64 = 64 * 1024 * 1024;
-/// Most resources of one command.
+/// Maximum number of resources per command.
 const MAX_RESOURCES: usize = 100_000;
-/// Deepest folder, so that links that lead in a circle end.
+/// Maximum folder depth, which stops symbolic link loops.
 const MAX_DEPTH: usize = 32;
-/// Keys that are the same in every resource. People write them with capitals too.
+/// Keys that every resource has. They are matched case-insensitively.
 const IDENTITY: [&str; 4] = ["type", "mesh", "name", "labels"];
 
 /// One resource as it was written.
@@ -38,7 +38,7 @@ pub(crate) struct Files {
     /// A file or folder, `-` for standard input; may be repeated
     #[arg(short = 'f', long = "file", alias = "filename", value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Also the folders in a folder
+    /// Also read subfolders
     #[arg(short = 'R', long)]
     pub recursive: bool,
     /// Replace `{{ name }}` in the files; may be repeated
@@ -46,7 +46,7 @@ pub(crate) struct Files {
     pub variables: Vec<String>,
 }
 
-/// What others need is made first: a policy needs its mesh, an identity the secret with its key.
+/// Types that are created first, because others depend on them: a policy needs its mesh, and an identity needs the secret with its key.
 const FIRST: [&str; 4] = ["Mesh", "Zone", "GlobalSecret", "Secret"];
 
 impl Files {
@@ -177,7 +177,7 @@ fn variables(flags: &[String]) -> Result<BTreeMap<String, String>> {
     Ok(all)
 }
 
-/// The text with the values in place of `{{ name }}`. What begins with a dot, such as `{{ .Zone }}`, is for the control plane and stays.
+/// Replaces each `{{ name }}` with its value. Names that begin with a dot, such as `{{ .Zone }}`, are left for the control plane.
 fn filled(text: &str, variables: &BTreeMap<String, String>) -> Result<String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -230,7 +230,7 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
     let mut found = Vec::new();
     for (start, part) in parts {
         let value = parse(&part).map_err(|_| {
-            // Again, with as many lines in front as there are in the file, so that the message has the right line.
+            // Parse again with the skipped lines as padding, so that the error has the right line number.
             let reason = parse(&("\n".repeat(start) + &part)).err().unwrap_or_default();
             Error::usage(format!("{origin}: {reason}"))
         })?;
@@ -241,7 +241,7 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
         };
         match value {
             Value::Null => {}
-            // As `get -o json` writes several.
+            // A list, as `get -o json` prints it.
             Value::Object(mut list)
                 if !list.keys().any(|key| key.eq_ignore_ascii_case("type")) && list.get("items").is_some_and(Value::is_array) =>
             {
@@ -303,7 +303,7 @@ fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Doc
     })
 }
 
-/// `Type` for `type`, and so on.
+/// Normalizes the case of a key in [`IDENTITY`], such as `Type` to `type`.
 fn as_known(key: String) -> String {
     let known = IDENTITY.iter().find(|known| known.eq_ignore_ascii_case(&key));
     known.map_or(key, |known| (*known).to_owned())

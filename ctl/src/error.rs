@@ -1,8 +1,8 @@
-//! What went wrong: a message for the person at the terminal, and an exit code for scripts. A code stands for what the caller can do.
+//! The error of a command: a message for the user and an exit code for scripts. Each code tells the caller what it can do next.
 use std::fmt;
 use std::process::ExitCode;
 
-/// How a command ended, if it did not do what it was asked for.
+/// The exit code of a command that did not finish normally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// Refused by the control plane, or impossible.
@@ -11,7 +11,7 @@ pub enum Exit {
     Usage = 2,
     /// There is no such resource.
     NotFound = 3,
-    /// The change was made, and is not everywhere yet.
+    /// The change was made, but has not reached all zones yet.
     Late = 4,
     /// No control plane could be reached, or none can answer at the moment: try again.
     Unreachable = 5,
@@ -21,7 +21,7 @@ pub enum Exit {
     Differs = 7,
     /// `auth can-i` has said no.
     No = 8,
-    /// Whoever read the output has closed it, such as `head`. That is no failure.
+    /// The reader closed the output, as `head` does. This is not a failure.
     Closed = 0,
 }
 
@@ -54,7 +54,7 @@ impl Error {
         self.exit
     }
 
-    /// The same error, with what was being done in front.
+    /// Prefixes the message with what the command was working on.
     #[must_use]
     pub fn about(mut self, what: impl fmt::Display) -> Self {
         self.message = format!("{what}: {}", self.message);

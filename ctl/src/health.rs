@@ -1,4 +1,4 @@
-//! Works out from what the control plane knows whether a proxy, a zone or another resource works, and why not. Pure.
+//! Computes the health of a proxy, a zone or another resource from API responses. Does no I/O.
 use serde_json::Value;
 use time::OffsetDateTime;
 
@@ -57,7 +57,7 @@ fn offline(insight: &Value, never: &str) -> Option<Health> {
     })
 }
 
-/// Of a Dataplane, from its overview. One that was removed because its proxy died has only the field `lost`.
+/// Computes a Dataplane's health from its overview. A Dataplane that was removed because its proxy died has only the field `lost`.
 pub(crate) fn of_proxy(overview: &Value) -> Health {
     if let Some(lost) = overview.get("lost") {
         return Health {
@@ -96,7 +96,7 @@ pub(crate) fn of_proxy(overview: &Value) -> Health {
     }
 }
 
-/// Of a Zone, from its overview.
+/// Computes a Zone's health from its overview.
 pub(crate) fn of_zone(overview: &Value) -> Health {
     if overview.pointer("/zone/enabled") == Some(&Value::Bool(false)) {
         return Health {
@@ -104,7 +104,7 @@ pub(crate) fn of_zone(overview: &Value) -> Health {
             reason: "it is disabled".to_owned(),
         };
     }
-    // The control plane of a zone knows nothing of others, and a global one nothing of a zone that never came.
+    // A zone control plane does not know other zones, and a global one has no data on a zone that never connected.
     if connection(&overview["zoneInsight"]).is_none() {
         return Health {
             state: State::Unknown,
@@ -117,7 +117,7 @@ pub(crate) fn of_zone(overview: &Value) -> Health {
     })
 }
 
-/// What the conditions in a resource's status say that is not as it should be.
+/// Returns a message for each status condition that is `False`.
 pub(crate) fn of_conditions(resource: &Value) -> Vec<String> {
     let failed = |condition: &&Value| text(condition, "/status") == "False";
     let told = |condition: &Value| {

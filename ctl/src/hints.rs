@@ -1,7 +1,7 @@
-//! Answers for people who know kubectl, kumactl or istioctl and type what is called otherwise here.
+//! Hints for users who type a command of kubectl, kumactl or istioctl that has another name in ursactl.
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Words of other programs, and what does the same here.
+/// Commands of other tools, each with a hint about its equivalent.
 const HINTS: [(&[&str], &str); 13] = [
     (
         &["logs", "log"],
@@ -49,7 +49,7 @@ const HINTS: [(&[&str], &str); 13] = [
     (&["export"], "`ursactl get TYPE -o yaml` writes what `apply` takes"),
 ];
 
-/// What the user may have meant, if the command line has a word that is a command elsewhere.
+/// Returns the hint for an unknown subcommand that another tool has.
 pub(crate) fn of(error: &clap::Error) -> Option<&'static str> {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return None;

@@ -6,12 +6,12 @@ use crate::client::Client;
 use crate::error::{Error, Exit, Result};
 use crate::resource::{label, text};
 
-/// Resources of one name that are listed: one of each zone, mostly.
+/// Maximum number of resources with the same display name to list. Usually there is one per zone.
 const SAME_NAME: usize = 20;
-/// Names that are suggested in place of one that does not exist.
+/// Maximum number of suggestions for a name that does not exist.
 const NEAR: usize = 3;
-/// Least likeness (0 to 1) of a word that is suggested.
-const LIKE: f64 = 0.75;
+/// Minimum similarity (0 to 1) for a type to be suggested.
+const MIN_SIMILARITY: f64 = 0.75;
 
 /// A type, as `GET /_resources` describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -39,8 +39,8 @@ pub(crate) struct Target {
 pub(crate) struct Kinds(Vec<Kind>);
 
 impl Target {
-    /// The same resource by its stored name. What comes from a zone has a longer name at the global control plane; people know it by the one that it was
-    /// given.
+    /// Resolves a display name to the stored name. At the global control plane, a resource from a zone has a longer name than the one its author gave
+    /// it.
     pub(crate) fn locate(mut self, client: &mut Client) -> Result<Self> {
         let Some(name) = self.name.clone() else { return Ok(self) };
         if client.find(&self.kind.item(&self.mesh, &name))?.is_some() {
@@ -55,7 +55,7 @@ impl Target {
         let found = client.list(&given, SAME_NAME).map_err(|error| error.about(&title))?;
         match found.as_slice() {
             [] => {
-                // Many know a proxy by its workload: `web` for `web-1`.
+                // Users often type the workload instead of the proxy: `web` for `web-1`.
                 let near = client.list(&format!("{}?name={}", self.kind.list(&self.mesh), part(&name)), NEAR);
                 let near: Vec<String> = near.iter().flatten().map(|one| text(one, "/name").to_owned()).collect();
                 let hint = match near.as_slice() {
@@ -99,17 +99,17 @@ impl Kind {
         format!("{}/{}", self.list(mesh), part(name))
     }
 
-    /// The content is secret: it is never shown beside other things.
+    /// Whether the type holds secret data, which summaries and diffs must not show.
     pub(crate) fn is_secret(&self) -> bool {
         matches!(self.name.as_str(), "Secret" | "GlobalSecret")
     }
 
-    /// There is an overview with what is known of its connection.
+    /// Whether the type has an overview with its connection state.
     pub(crate) fn has_overview(&self) -> bool {
         matches!(self.name.as_str(), "Dataplane" | "Zone")
     }
 
-    /// How the user is told which resource it is.
+    /// Formats a resource's type and name for messages.
     pub(crate) fn title(&self, mesh: &str, name: &str) -> String {
         match self.is_in_mesh() {
             true => format!("{} {mesh}/{name}", self.name),
@@ -129,7 +129,7 @@ impl Kind {
     }
 }
 
-/// A word as it is compared.
+/// Normalizes a word for comparison: lower case, without separators.
 fn plain(word: &str) -> String {
     word.chars()
         .filter(|c| !matches!(c, '-' | '_' | ' '))
@@ -157,7 +157,7 @@ impl Kinds {
     /// The type that a word means.
     pub(crate) fn find(&self, word: &str) -> Result<&Kind> {
         let wanted = plain(word);
-        // Proxies are what everybody calls them.
+        // Accept the common names of types.
         let wanted = match wanted.as_str() {
             "proxy" | "proxies" => "dataplane".to_owned(),
             "svc" => "service".to_owned(),
@@ -183,7 +183,7 @@ impl Kinds {
                 .fold(0.0, f64::max)
         };
         let near = self.0.iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
-        let hint = match near.filter(|near| likeness(near) >= LIKE) {
+        let hint = match near.filter(|near| likeness(near) >= MIN_SIMILARITY) {
             Some(near) => format!("did you mean {}?", near.path),
             None => "`ursactl types` lists all".to_owned(),
         };
@@ -221,7 +221,7 @@ impl Kinds {
         }
     }
 
-    /// As [`Kinds::targets`], where one resource is wanted.
+    /// Like [`Kinds::targets`], but requires exactly one named resource.
     pub(crate) fn one(&self, words: &[String], mesh: &str) -> Result<(Target, String)> {
         let mut all = self.targets(words, mesh)?;
         match (all.pop(), all.is_empty()) {

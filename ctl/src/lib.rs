@@ -41,7 +41,7 @@ use error::{Error, Exit, Result};
 use terminal::{Colour, Paint, print, safe};
 use ursa_runtime::version;
 
-/// Works with the control planes of Ursa.
+/// Manage Ursa's control planes.
 #[derive(Parser)]
 #[command(name = "ursactl", version = version::TEXT, arg_required_else_help = true, disable_help_subcommand = true)]
 #[command(after_help = "Begin with `ursactl login HOST:PORT --ca-file FILE --token-file FILE`.")]
@@ -52,7 +52,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Flags that many people write in front of the command. They are shown with the commands.
+/// Connection flags given before the command. They are hidden here, and each command's help shows them.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Early {
     #[arg(long = "context", id = "early_context", hide = true)]
@@ -71,11 +71,11 @@ pub(crate) struct Early {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Show resources: a table, YAML, JSON
+    /// Show resources as a table, YAML or JSON
     Get(get::Get),
-    /// Show all about a resource, and why it does not work
+    /// Show the details of a resource, and why it does not work
     Describe(describe::Describe),
-    /// Make the resources what files say
+    /// Create or update resources from files
     Apply(apply::Apply),
     /// Show what `apply` would change, or what has changed since a revision
     Diff(apply::Diff),
@@ -83,71 +83,71 @@ pub enum Command {
     Edit(edit::Edit),
     /// Delete resources
     Delete(delete::Delete),
-    /// Show and steer changes that go to the zones in waves
+    /// Show and control rollouts: changes that go to the zones in waves
     #[command(subcommand)]
     Rollout(rollout::Rollout),
-    /// Show who calls whom, what fails, and which change did it
+    /// Show who calls whom, what fails, and which change caused it
     Traffic(traffic::Traffic),
-    /// As `traffic`, again every 2 seconds
+    /// Like `traffic`, refreshed every 2 seconds
     Top(traffic::Top),
-    /// Print permissions or timeouts that fit the calls of the last week
+    /// Suggest permissions or timeouts based on the last week's calls
     Suggest(suggest::Suggest),
-    /// Show what happened, or follow what happens
+    /// Show or follow events
     Events(events::Events),
-    /// Open the pages of the control plane in a browser on this machine
+    /// Serve the control plane's GUI to a browser on this machine
     #[command(alias = "dashboard")]
     Gui(gui::Gui),
     /// Show the zones: whether they are connected and have the newest changes
     Zones(zones::Zones),
-    /// Let new zones join, and decide about what a zone has lost
+    /// Enroll a new zone, or handle a zone's pending deletions
     #[command(subcommand)]
     Zone(zones::Zone),
     /// Show the proxies: whether they are connected, and why not
     #[command(aliases = ["dataplanes", "proxy-status", "ps"])]
     Proxies(get::Proxies),
-    /// Say whether a proxy can call a service, and if not, where the call ends and what to do
+    /// Check whether a proxy can call a service; if not, show where the call fails and how to fix it
     Why(why::Why),
-    /// Check the control plane, its zones and its proxies, and say what to do
+    /// Check the control plane, its zones and its proxies, and suggest fixes
     #[command(alias = "analyze")]
     Check(check::Check),
-    /// Show who may call whom, and which policy says so
+    /// Show who may call whom, and which policy decides it
     Inspect(inspect::Inspect),
     /// Show who changed what
     History(history::History),
-    /// Go back to how it was at a revision
+    /// Roll resources back to an earlier revision
     Rollback(history::Rollback),
     /// Issue a token for a user, a zone or a proxy
     #[command(subcommand, alias = "generate")]
     Token(token::Token),
-    /// Show who you are to the control plane, and what you may do there
+    /// Show your identity and permissions
     #[command(subcommand)]
     Auth(auth::Auth),
     /// Show and rotate the certificate authorities of a mesh
     #[command(subcommand)]
     Ca(ca::Ca),
-    /// The nodes of a control plane
+    /// Show and manage the nodes of a control plane
     #[command(subcommand)]
     Cluster(cluster::Cluster),
-    /// This machine as a zone of a mesh, or as the host of a service
+    /// Install and manage Ursa on this machine: a control plane or sidecars
     #[command(subcommand)]
     Vm(vm::Command),
-    /// Add a control plane, and use it from now on
+    /// Add a control plane as a context, and switch to it
     Login(context::Login),
-    /// Choose between control planes
+    /// List the saved control planes, or switch between them
     #[command(subcommand, alias = "config")]
     Context(context::ContextCommand),
     /// Show the types of resources that the control plane has
     #[command(alias = "api-resources")]
     Types(get::Types),
-    /// Print the script that completes commands, types and names in a shell
+    /// Print a shell completion script for commands, types and names
     Completion(completion::Completion),
     /// Show the help of a command
     Help {
-        /// Such as `token user`
+        /// The command, such as `token user`
         #[arg(value_name = "COMMAND")]
         words: Vec<String>,
     },
-    /// What may stand at the end of a command line. For the scripts of `completion`
+    /// Print completions for the last word of a command line; the scripts of `completion` call it
     #[command(name = "_complete", hide = true)]
     Complete(completion::Complete),
     /// Show the versions of this program and of the control plane
@@ -156,7 +156,7 @@ pub enum Command {
 
 #[derive(Args, Clone, Debug)]
 pub struct Version {
-    /// Only of this program
+    /// Show only the version of ursactl
     #[arg(long)]
     client: bool,
     #[command(flatten)]
@@ -164,7 +164,7 @@ pub struct Version {
 }
 
 impl Command {
-    /// Takes what was written in front of the command, unless the command has it itself.
+    /// Applies the flags given before the command, unless the same flags follow the command.
     fn with(mut self, early: Early) -> Self {
         let place: Option<&mut InMesh> = match &mut self {
             Self::Get(get::Get { place, .. })
@@ -218,7 +218,7 @@ impl Command {
     }
 }
 
-/// Reads the command line. Ends the program where it is wrong, or asks for help alone.
+/// Parses the command line. Exits if it is invalid or only asks for help.
 pub fn parse() -> Cli {
     Cli::try_parse().unwrap_or_else(|error| {
         let _ = error.print();
@@ -229,7 +229,7 @@ pub fn parse() -> Cli {
     })
 }
 
-/// Does what was asked for, and tells how it ended.
+/// Runs the command, prints any error and returns the exit code.
 pub fn run(cli: Cli) -> ExitCode {
     let done = match cli.command.with(cli.early) {
         Command::Vm(command) => return vm::run(command),
@@ -285,7 +285,7 @@ fn dispatch(command: &Command) -> Result<()> {
     }
 }
 
-/// The same as `--help` behind the words.
+/// Prints the long help of a command, as `--help` does.
 fn help(words: &[String]) -> Result<()> {
     let mut command = Cli::command();
     command.build();
@@ -304,7 +304,7 @@ impl Version {
         if self.client {
             return Ok(());
         }
-        // Whoever has chosen no control plane only wants to know this program's.
+        // Without a control plane, print only this program's version.
         let Ok(mut client) = self.access.open() else { return Ok(()) };
         let index = client.get("/")?;
         print(&format!(
@@ -315,7 +315,7 @@ impl Version {
     }
 }
 
-/// The help of all commands, as Markdown for the documentation. What every command takes is there once. `vm` has a page of its own.
+/// Renders the help of all commands as Markdown for the manual. It omits the common flags, and `vm`, which has its own page.
 pub fn reference() -> String {
     fn own(command: &clap::Command) -> clap::Command {
         let is_common = |arg: &clap::Arg| arg.get_help_heading() == Some(access::HEADING) || arg.get_id() == "help";

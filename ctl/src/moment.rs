@@ -1,7 +1,7 @@
-//! Times as people say them: how long ago something was, how long something still lasts.
+//! Formats ages and durations for people.
 use time::{Duration, OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// A time of the API; `None` if it has none, which it writes as the year 1.
+/// Parses a timestamp from the API. Returns `None` for an unset one, which the API writes as the year 1.
 pub(crate) fn parse(text: &str) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(text, &Rfc3339).ok().filter(|time| time.year() > 1)
 }
@@ -11,7 +11,7 @@ pub(crate) fn age(text: &str) -> String {
     parse(text).map_or_else(String::new, |time| short(OffsetDateTime::now_utc() - time))
 }
 
-/// In one unit, or two where one would say too little. A clock that is behind makes no negative ages.
+/// Formats a duration in one unit, or in two where one is too coarse. A negative duration, caused by clock skew, becomes `0s`.
 pub(crate) fn short(duration: Duration) -> String {
     let seconds = duration.whole_seconds().max(0);
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);

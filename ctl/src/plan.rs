@@ -51,7 +51,7 @@ fn of_group(group: &Value, paint: Paint) -> String {
     out + &more(group, "/resources", "resourceCount", "    ", "resources")
 }
 
-/// The line for what a list that was cut lacks.
+/// The "and N more" line for a truncated list.
 fn more(owner: &Value, list: &str, count: &str, indent: &str, what: &str) -> String {
     match owner[count].as_u64().unwrap_or(0).saturating_sub(items(owner, list).len() as u64) {
         0 => String::new(),

@@ -1,4 +1,4 @@
-//! What was found, one line each: whether it is as it should be, in words, and what to do if not. Pure.
+//! Formats findings: a verdict, a message and advice. Does no I/O.
 use serde::{Deserialize, Serialize};
 
 use crate::terminal::{Colour, Paint, line};
@@ -6,7 +6,7 @@ use crate::text::wrap;
 
 /// Width of the column with the verdicts, and of the gap behind it.
 const INDENT: usize = 9;
-/// A terminal may be narrower than a sentence can be.
+/// Minimum width for wrapping, even on a narrower terminal.
 const LEAST: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub(crate) enum Verdict {
     Ok,
     Warning,
     Failed,
-    /// Nobody knows, or the user may not see it.
+    /// The result is not known, or the user may not see it.
     Unknown,
 }
 

@@ -1,5 +1,5 @@
-//! The health of a service: by its connected proxies, and by its calls. A service's own status counts the Dataplanes that there are, also of proxies that
-//! have died. Pure.
+//! Computes the health of a service from its connected proxies and its calls. The service's own status is not enough, because it also counts the
+//! Dataplanes of dead proxies. Does no I/O.
 use serde_json::{Value, json};
 
 use crate::health::{Health, State, of_proxy};
@@ -8,13 +8,14 @@ use crate::resource::{items, label, text};
 const ZONE: &str = "kuma.io/zone";
 const DISPLAY_NAME: &str = "kuma.io/display-name";
 const NAMESPACE: &str = "k8s.kuma.io/namespace";
-/// Calls that always failed raise no alarm. So a service is degraded also when this share fails, of so many calls or more. The GUI has the same rule.
+/// The share of failed calls and the minimum call count at which a service is degraded. Calls that have always failed raise no alarm, so this rule
+/// catches them. The GUI has the same rule.
 const FAILING: (f64, u64) = (0.05, 20);
 /// The field in which [`note_calls`] says what is wrong with the calls. It is only shown, never written.
 const CALLS: &str = "callsWrong";
 
-/// Replaces the counts of services by those of the proxies that are connected. `proxies`: overviews of all Dataplanes of the mesh. `here`: the zone of the
-/// control plane, which knows no other's proxies; empty at a global one.
+/// Recounts each service's proxies from their connection state. `proxies` holds the overviews of all Dataplanes in the mesh. `here` is the control
+/// plane's zone, or empty at a global one; a zone does not know the proxies of other zones.
 pub(crate) fn count(services: &mut [Value], proxies: &[Value], here: &str) {
     for service in services {
         if !here.is_empty() && label(service, ZONE) != here {
@@ -33,7 +34,7 @@ pub(crate) fn count(services: &mut [Value], proxies: &[Value], here: &str) {
     }
 }
 
-/// Whether a proxy stands behind a service: it is of the service's zone and mesh, and the selector fits.
+/// Whether a proxy belongs to a service: same zone, same mesh, and the selector matches.
 fn is_behind(service: &Value, proxy: &Value) -> bool {
     if service["mesh"] != proxy["mesh"] || label(service, ZONE) != label(proxy, ZONE) {
         return false;
@@ -120,7 +121,7 @@ pub(crate) fn health(service: &Value) -> Health {
     }
 }
 
-/// Whether a service has a proxy that takes calls. Where the proxies are not known, its own zone says it.
+/// Computes a service's state from its proxy counts. Without counts it uses the state that the service's zone reports.
 fn state(service: &Value) -> State {
     let number = |field: &str| service["status"]["dataplaneProxies"][field].as_u64();
     match (number("healthy"), number("total")) {

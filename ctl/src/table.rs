@@ -1,5 +1,5 @@
-//! Tables of plain text. On a terminal they fit its width: a sentence at the end goes on below itself, and columns that matter least are left out. Names are
-//! never cut, since people copy them.
+//! Plain text tables. To fit a terminal, a text column at the end wraps and the least important columns are dropped. Names are never truncated,
+//! because people copy them.
 use unicode_width::UnicodeWidthStr;
 
 use crate::terminal::{Colour, Paint, line};
@@ -98,7 +98,8 @@ impl Table {
         self.render_below(&mut Vec::new(), width, paint)
     }
 
-    /// As [`Table::render`], to be printed below other rows, whose `widths` it keeps and widens. Only the first rows have headings.
+    /// Like [`Table::render`], for rows that continue an earlier table. `known` holds the column widths so far, and is updated. Only the first call
+    /// prints headings.
     pub(crate) fn render_below(&self, known: &mut Vec<usize>, width: Option<usize>, paint: Paint) -> String {
         let is_first = known.is_empty();
         known.resize(self.head.len(), 0);

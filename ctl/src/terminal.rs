@@ -1,5 +1,5 @@
-//! Writes to the terminal: results to standard output, all else to standard error. Texts of users stay texts, so nothing that stands in a
-//! name or a message can move the cursor, change colours or hide other text.
+//! Terminal output: results go to standard output, everything else to standard error. User-provided text is escaped, so a name or message cannot move
+//! the cursor, change colours or hide other text.
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
@@ -53,12 +53,12 @@ pub(crate) fn width() -> Option<usize> {
     size.map(|(_, columns)| usize::from(columns)).filter(|columns| *columns > 0)
 }
 
-/// Characters that a terminal would obey, or that change the order of the text around them.
+/// Whether a character is a control character or changes the text direction.
 fn is_command(character: char) -> bool {
     character.is_control() || matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
 
-/// The text with every such character written out; line ends and tabs stay.
+/// Escapes control and direction characters, except newlines and tabs.
 pub(crate) fn safe(text: &str) -> String {
     escaped(text, |character| matches!(character, '\n' | '\t'))
 }
@@ -89,7 +89,7 @@ pub(crate) fn print(text: &str) -> Result<()> {
     })
 }
 
-/// Writes what a command that changes something does. If nobody reads the output any more, the work goes on.
+/// Prints the progress of a command that changes something. A closed output is ignored, so that the work continues.
 pub(crate) fn print_step(text: &str) -> Result<()> {
     match print(text) {
         Err(error) if error.exit() == Exit::Closed => Ok(()),
@@ -97,7 +97,7 @@ pub(crate) fn print_step(text: &str) -> Result<()> {
     }
 }
 
-/// Writes data, such as YAML. Where a program reads it, it stays as it is.
+/// Prints data, such as YAML. It is escaped only on a terminal.
 pub(crate) fn print_data(text: &str) -> Result<()> {
     match io::stdout().is_terminal() {
         true => print(&safe(text)),
@@ -105,9 +105,9 @@ pub(crate) fn print_data(text: &str) -> Result<()> {
     }
 }
 
-/// Tells the user something that is no result.
+/// Prints a note to standard error.
 pub(crate) fn note(text: &str) {
-    // If nobody reads standard error, there is nobody to tell.
+    // A failed write to standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr().lock(), "{}", safe(text));
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn raw_note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }
 
-/// Tells a warning.
+/// Prints a warning to standard error.
 pub(crate) fn warn(text: &str) {
     let _ = writeln!(
         io::stderr().lock(),
@@ -126,7 +126,7 @@ pub(crate) fn warn(text: &str) {
     );
 }
 
-/// Asks a question that is answered with yes or no. Without a terminal there is nobody to ask: `flag` says yes then.
+/// Asks a yes/no question. Without a terminal it fails, and tells the user to pass `flag`.
 pub(crate) fn confirm(question: &str, flag: &str) -> Result<bool> {
     ask(question)?.ok_or_else(|| Error::usage(format!("{question} Nobody can be asked here: confirm it with {flag}")))
 }
@@ -157,7 +157,7 @@ pub(crate) fn secret(question: &str) -> Result<Option<String>> {
         .map_err(|error| Error::failed(format!("cannot read the answer: {error}")))
 }
 
-/// One line on standard error that is written again and again, while something is waited for. On anything but a terminal nothing is shown.
+/// A progress line on standard error that is redrawn in place. It is shown only on a terminal.
 #[derive(Default)]
 pub(crate) struct Progress {
     shown: bool,

@@ -1,4 +1,4 @@
-//! Fits a text into a width, by what is seen of it: some characters take two columns, and some none.
+//! Truncates and wraps text by display width: some characters take two columns, and some take none.
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// The text, cut to a width; an ellipsis shows that there was more.

@@ -54,7 +54,7 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     head
 }
 
-/// What stands in a column. Each type's special columns are only asked for with that type.
+/// Computes one cell. A type-specific column is requested only for its type.
 fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
     match (kind.name.as_str(), column) {
         (_, "NAME") => text(resource, "/name").into(),

@@ -1,5 +1,5 @@
-//! `ursactl vm`: makes this machine a global control plane, a zone, or the host of a service with a sidecar. The package `ursa` (`deploy/vm`) has brought programs and units;
-//! everything that must be decided is decided here.
+//! `ursactl vm`: makes this machine a global control plane, a zone, or the host of a service with a sidecar. The package `ursa` (`deploy/vm`) only
+//! provides the programs and systemd units; all decisions are made here.
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -31,28 +31,28 @@ Exit codes: 0 done, or nothing to do; 1 failed, and what was there before is in 
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Make this machine a global control plane; or a zone, or its service a part of one elsewhere, by an administrator's token
+    /// Set this machine up as a global control plane or, with an administrator's token, as a zone, a further node or a service host
     #[command(after_help = EXITS)]
     Install(Box<install::Install>),
-    /// Put a sidecar beside a service of this machine, which is a zone
+    /// Add a sidecar to a service on this machine; the machine must be a zone
     #[command(after_help = EXITS)]
     AddWorkload(workload::Add),
-    /// Take the sidecar away again: the service is reached directly
+    /// Remove a service's sidecar, so that the service is reached directly
     RemoveWorkload(workload::Remove),
-    /// Make a token for a service on another machine
+    /// Create a token with which a service on another machine joins the mesh
     Invite(invite::Invite),
-    /// Make a token by which another machine shares the store of this control plane, and goes on when this one is lost
+    /// Create a token with which another machine joins this control plane as a node, for high availability
     InviteNode(node::InviteNode),
-    /// Exchange tokens that end for new ones, and learn of new nodes of the control plane; a timer does it every day
+    /// Renew tokens before they expire, and discover new control plane nodes; a timer runs this daily
     Renew(renew::Renew),
-    /// Say what is wrong, and what to do about it
+    /// Diagnose problems on this machine, and suggest fixes
     Doctor(doctor::Doctor),
-    /// Go over to the version of a bundle, and back if it does not work
+    /// Upgrade to the version in a bundle, and roll back if it does not work
     #[command(after_help = EXITS)]
     Upgrade(upgrade::Upgrade),
-    /// Go back to the version before
+    /// Roll back to the previous version
     Rollback,
-    /// Remove Ursa from this machine: its services are reached as before
+    /// Remove Ursa from this machine; its services are reached directly again
     Uninstall(uninstall::Uninstall),
 }
 

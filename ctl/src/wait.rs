@@ -10,7 +10,7 @@ use crate::kinds::part;
 use crate::resource::{items, text};
 use crate::terminal::{Progress, note};
 
-/// How long one request waits, which is how often the progress is shown.
+/// Duration of one long poll, and so the interval of progress updates.
 const STEP: Duration = Duration::from_secs(2);
 
 /// What can be waited for.
@@ -22,10 +22,10 @@ pub(crate) enum Until {
 
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct Wait {
-    /// Wait until the change is there
+    /// Wait until the change has reached the zones
     #[arg(long, value_name = "WHERE", num_args = 0..=1, default_missing_value = "zones")]
     pub wait: Option<Until>,
-    /// How long to wait at most, such as 30s or 5m
+    /// Maximum time to wait, such as 30s or 5m
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
 }
@@ -43,7 +43,7 @@ pub(crate) fn duration(text: &str) -> std::result::Result<Duration, String> {
 }
 
 impl Wait {
-    /// Waits for the change that was answered like this, if that is asked for.
+    /// With `--wait`, waits until the zones have the revision of `change`.
     pub(crate) fn after(&self, client: &mut Client, change: &Answer) -> Result<()> {
         let Some(Until::Zones) = self.wait else { return Ok(()) };
         let deadline = Deadline::after(self.timeout);
@@ -87,7 +87,7 @@ fn names(zones: &[Value], which: impl Fn(&Value) -> bool) -> Vec<&str> {
     zones.iter().filter(|zone| which(zone)).map(|zone| text(zone, "/name")).collect()
 }
 
-/// Says where the change is, and which zones could not be waited for.
+/// Prints which zones have the change, and which could not be waited for.
 fn told(zones: &[Value], revision: u64) {
     let applied = names(zones, |zone| is(zone, "applied"));
     note(&match applied.as_slice() {

@@ -1,4 +1,4 @@
-//! Follows the events of a control plane, or a list that is watched, as server-sent events. A connection that is lost is made again, and nothing is missed in between.
+//! Follows events or a watched list as server-sent events. After a lost connection it reconnects and resumes without a gap.
 //! Source: <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use ursa_runtime::{Backoff, CancellationToken};
 use super::{Attempt, Broken, Client};
 use crate::error::{Error, Exit, Result};
 
-/// The control plane says something at least every 15 s.
+/// Idle timeout. The control plane sends something at least every 15 s.
 const SILENCE: Duration = Duration::from_secs(50);
-/// Longest message: a resource may have some MiB.
+/// Maximum message size. A resource can be several MiB.
 const MAX_MESSAGE: usize = 16 * 1024 * 1024;
 
 /// One message of the stream.
@@ -22,7 +22,7 @@ pub(super) struct Event {
     pub data: Value,
 }
 
-/// Puts messages together from pieces of the stream. Pure.
+/// Assembles messages from chunks of the stream. Does no I/O.
 #[derive(Default)]
 struct Reader {
     rest: Vec<u8>,
@@ -66,7 +66,7 @@ impl Reader {
 }
 
 impl Client {
-    /// Hands on every event, until `take` fails. Ends by itself only if the control plane refuses.
+    /// Calls `take` for every event. Returns only when `take` fails or the control plane refuses the request.
     pub fn follow(&mut self, path: &str, mut take: impl FnMut(&Value) -> Result<()>) -> Result<()> {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         let mut last = String::new();
@@ -77,10 +77,10 @@ impl Client {
                 take(event)
             });
             match ended {
-                // A control plane that has no leader at the moment will have one.
+                // Wait until the control plane has elected a leader.
                 Err(Broken::Final(error)) if connected && error.exit() == Exit::Unreachable => {}
                 Err(Broken::Final(error)) => return Err(error),
-                // The first time nobody knows whether the address is right.
+                // Give up if no connection has ever succeeded: the address may be wrong.
                 Err(Broken::Again(error) | Broken::Later(error)) if !connected && backoff.attempts() as usize >= self.addresses.len() => {
                     return Err(error);
                 }
@@ -92,7 +92,7 @@ impl Client {
         }
     }
 
-    /// Follows over one connection. `Ok`: it was made, and has ended.
+    /// Follows over one connection. Returns `Ok` if the connection was established and then ended.
     fn follow_once(&self, path: &str, last: &mut String, take: &mut dyn FnMut(&Value) -> Result<()>) -> Attempt<()> {
         let headers = [("accept", "text/event-stream"), ("last-event-id", last.as_str())];
         let request = self.request(&Method::GET, path, None, &headers)?;
@@ -100,7 +100,7 @@ impl Client {
         let work = async {
             let mut answer = connection.send(request, SILENCE).await?;
             if answer.status() == StatusCode::GONE && !last.is_empty() {
-                // What came after the last message is forgotten: the next connection begins anew.
+                // The server cannot resume from the last message, so the next connection starts from the beginning.
                 last.clear();
                 return Ok(());
             }
@@ -111,7 +111,7 @@ impl Client {
             let mut reader = Reader::default();
             while let Ok(Some(piece)) = connection.piece(&mut answer, SILENCE).await {
                 for event in reader.take(&piece).map_err(Broken::Final)? {
-                    // The last message of a stream says why it ends; the next connection goes on.
+                    // The server ends the stream with this message. The next connection resumes.
                     if event.kind == "end" {
                         return Ok(());
                     }

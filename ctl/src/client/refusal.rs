@@ -1,10 +1,10 @@
-//! Puts into words why a control plane refuses: its own words, and what the user can do. Pure.
+//! Turns an error response into a message for the user, with advice. Does no I/O.
 use hyper::StatusCode;
 use serde_json::Value;
 
 use crate::error::{Error, Exit};
 
-/// The error for an answer that is none of success.
+/// Builds the error for an unsuccessful response.
 pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, token: &str) -> Error {
     let text = |field: &str| body.and_then(|body| body.get(field)).and_then(Value::as_str).unwrap_or_default();
     let (title, detail) = (text("title"), text("detail"));
@@ -35,7 +35,7 @@ pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, t
             Exit::Denied
         }
         StatusCode::FORBIDDEN => {
-            // Others are refused for another reason than who asks, such as a machine whose token was used.
+            // Other 403 responses are not about authentication, for example when a machine's token was already used.
             if token.is_empty() && title == "Access Denied" {
                 message += "; you are not logged in: `ursactl login` takes a token";
             }

@@ -1,4 +1,4 @@
-//! `ursactl apply` and `diff`: make the control plane's resources what the files say, or show what that would change.
+//! `ursactl apply` and `diff`: create or update resources from files, or show what would change.
 use std::collections::BTreeSet;
 
 use clap::Args;
@@ -25,10 +25,10 @@ pub struct Apply {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "client", hide_possible_values = true,
         value_parser = ["client", "none"])]
     dry_run: Option<String>,
-    /// Show which proxies would change in each zone, and how. With the hash that this prints: apply only if the plan is still true
+    /// Show which proxies would change in each zone, and how. With the printed HASH: apply only if the plan is still the same
     #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "HASH", conflicts_with = "dry_run")]
     plan: Option<String>,
-    /// One line for each resource, without the differences
+    /// Print one line per resource, without the differences
     #[arg(short, long)]
     quiet: bool,
     #[command(flatten)]
@@ -43,10 +43,10 @@ pub struct Apply {
 pub struct Diff {
     #[command(flatten)]
     files: Files,
-    /// Without files: what has changed since then, a revision or a time
+    /// Show what has changed since this revision or time, instead of comparing files
     #[arg(long, value_name = "REVISION", conflicts_with = "files", required_unless_present = "files")]
     from: Option<String>,
-    /// Up to then, in place of now
+    /// With --from: stop at this revision or time [default: now]
     #[arg(long, value_name = "REVISION", requires = "from")]
     to: Option<String>,
     /// With --from: only this type, or this resource
@@ -56,11 +56,11 @@ pub struct Diff {
     pub place: InMesh,
 }
 
-/// A resource of the files beside that of the control plane.
+/// A resource from the files, paired with its stored version.
 struct Step {
     document: Document,
     before: Option<Value>,
-    /// What the control plane would make of the document. `None`: it was not asked, or cannot say it.
+    /// The resource as the control plane would store it. `None` if it was not asked or cannot tell.
     after: Option<Value>,
     /// The active rollout that changes or deletes the stored resource. Zones in its waves do not have `before`.
     rollout: Option<String>,
@@ -71,12 +71,12 @@ impl Step {
         safe(&self.document.kind.title(&self.document.mesh, &self.document.name))
     }
 
-    /// The present state, as far as the file could say it.
+    /// The stored resource, without what the control plane adds.
     fn present(&self) -> Option<Value> {
         self.before.as_ref().map(|before| written(before, Some(&self.document.value)))
     }
 
-    /// What the file wants, in the words of the control plane if they are known: it writes 90s as 1m30s.
+    /// The desired state, normalized by the control plane if possible: for example, it writes 90s as 1m30s.
     fn wanted(&self) -> Value {
         written(self.after.as_ref().unwrap_or(&self.document.value), Some(&self.document.value))
     }
@@ -95,14 +95,14 @@ impl Step {
     }
 }
 
-/// The resources of the files beside those of the control plane.
+/// All resources from the files, paired with their stored versions.
 struct Steps {
     all: Vec<Step>,
-    /// What the control plane says to a dry run. `None`: it has none, or the user may not ask for one.
+    /// The result of a dry run. `None` if the control plane has no dry runs, or the user may not request one.
     preview: Option<Result<Value>>,
 }
 
-/// `is_dry`: what new resources would become is wanted too, with the warnings about them. `force`: the write may abort rollouts.
+/// Compares the files with the stored resources. `is_dry` also previews new resources and their warnings. `force` lets the write abort rollouts.
 fn steps(client: &mut Client, files: &Files, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
     if files.files.is_empty() {
         return Err(Error::usage("name the files: -f FILE, a folder, or - for standard input"));
@@ -142,12 +142,12 @@ fn find_rollouts(client: &mut Client, steps: &mut [Step]) -> Result<()> {
     Ok(())
 }
 
-/// The end of a query that has other parameters before it.
+/// The `force` parameter, to append to a non-empty query.
 fn and_force(force: bool) -> &'static str {
     if force { "&force=true" } else { "" }
 }
 
-/// Asks the control plane what it would make of documents.
+/// Asks the control plane for a dry run of the documents.
 fn preview(client: &mut Client, mut asked: Vec<&mut Step>, force: bool) -> Result<Option<Result<Value>>> {
     if asked.is_empty() {
         return Ok(None);
@@ -156,7 +156,7 @@ fn preview(client: &mut Client, mut asked: Vec<&mut Step>, force: bool) -> Resul
     let path = format!("/changesets?dryRun=true{}", and_force(force));
     let answer = match client.call(Method::POST, &path, Some(&json!(documents))) {
         Ok(answer) => answer.body,
-        // Who may only read sees the words of the files instead.
+        // A read-only user sees the files as written, without normalization.
         Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Denied) => return Ok(None),
         Err(error) if error.exit() == Exit::Failed => return Ok(Some(Err(error))),
         Err(error) => return Err(error),
@@ -166,7 +166,7 @@ fn preview(client: &mut Client, mut asked: Vec<&mut Step>, force: bool) -> Resul
         let is_meant =
             |change: &&Value| text(change, "/type") == kind.name && text(change, "/mesh") == mesh && text(change, "/name") == name;
         let change = items(&answer, "/changes").iter().find(is_meant);
-        // What is not among the changes stays as it is.
+        // A resource that is not among the changes is unchanged.
         step.after = change.map_or_else(|| step.before.clone(), |change| change.get("after").cloned());
     }
     Ok(Some(Ok(answer)))
@@ -178,7 +178,7 @@ impl Apply {
         let shows_plan = self.plan.as_deref() == Some("");
         let is_dry = shows_plan || self.dry_run.as_deref().is_some_and(|how| how == "client");
         let Steps { all: steps, preview } = steps(&mut client, &self.files, &mesh, is_dry, self.waves.force)?;
-        // What would be refused is refused again when it is written.
+        // Without a dry run, the write itself reports the errors.
         if let Some(preview) = preview.filter(|_| is_dry) {
             warnings(&preview?);
         }
@@ -207,7 +207,7 @@ impl Apply {
                     let difference = if self.quiet { String::new() } else { difference };
                     print_step(&format!("{} {what}\n{difference}", step.title()))?;
                 }
-                // Where the control plane is away, the others would fail too.
+                // These errors would also hit the remaining resources.
                 Err(error) if matches!(error.exit(), Exit::Unreachable | Exit::Denied | Exit::Closed) => {
                     return Err(error.about(step.title()));
                 }
@@ -234,7 +234,7 @@ impl Apply {
         }
     }
 
-    /// Writes resources in one revision: all of them or none. `None`: one resource needs no changeset, or this control plane takes them one by one.
+    /// Writes resources atomically, in one revision. Returns `None` for a single resource, or if this control plane has no changesets.
     fn together(&self, client: &mut Client, new: &[&Document]) -> Result<Option<Answer>> {
         let path = match &self.plan {
             _ if new.is_empty() => return Ok(None),
@@ -278,7 +278,7 @@ impl Step {
         }
     }
 
-    /// The difference; nothing for a resource that is new, since it is just what is in the file.
+    /// The diff to print. Empty for a new resource, because it would only repeat the file.
     fn shown(&self) -> Result<String> {
         if self.before.is_none() {
             Ok(String::new())
@@ -294,13 +294,13 @@ impl Step {
         self.outcome(client)
     }
 
-    /// What became of it once it was written.
+    /// Returns the status word and the diff of the resource after the write.
     fn outcome(&self, client: &mut Client) -> Result<(&'static str, String)> {
         let Some(before) = self.present() else {
             return Ok(("created", String::new()));
         };
         let path = self.document.kind.item(&self.document.mesh, &self.document.name);
-        // What the control plane made of it, which may have other words for the same.
+        // Read the stored version back, because the control plane may have normalized it.
         let after = client.find(&path)?.map(|after| written(&after, Some(&self.document.value)));
         let shown = difference::lines(Some(&before), after.as_ref(), Paint::stdout())?;
         if !shown.is_empty() {
@@ -320,7 +320,7 @@ impl Step {
     }
 }
 
-/// Tells what a control plane warns of in its answer to a write.
+/// Prints the warnings in the response to a write.
 pub(crate) fn warnings(answer: &Value) {
     for warning in items(answer, "/warnings") {
         warn(warning.as_str().unwrap_or_default());
@@ -329,7 +329,7 @@ pub(crate) fn warnings(answer: &Value) {
 
 impl Diff {
     pub fn run(&self) -> Result<()> {
-        // As with kubectl, 1 says that there are differences; so what fails has another code.
+        // As with kubectl, exit code 1 means that there are differences, so failures need another code.
         self.compare().map_err(|error| match error.exit() {
             Exit::Failed => Error::usage(error.to_string()),
             _ => error,
@@ -360,7 +360,7 @@ impl Diff {
                 );
             }
         } else {
-            // With force, a rollout does not keep the control plane from showing what it would make of the files.
+            // Use force, so that an active rollout does not block the preview.
             let Steps { all, preview } = steps(&mut client, &self.files, &mesh, false, true)?;
             for step in &all {
                 if let Some(rollout) = &step.rollout {
@@ -395,7 +395,7 @@ impl Diff {
     }
 }
 
-/// The query for a type or one resource in the routes of the history. Without words, a mesh only counts if the user named it.
+/// Builds the history query for a type or one resource. Without `words`, it filters by mesh only if the user named one.
 pub(crate) fn selection(client: &mut Client, words: &[String], mesh: &str, is_named: bool) -> Result<String> {
     if words.is_empty() {
         return Ok(if is_named { format!("&mesh={}", part(mesh)) } else { String::new() });

@@ -1,4 +1,4 @@
-//! `ursactl auth`: who the user is to the control plane, and what it lets them do. The words are kubectl's.
+//! `ursactl auth`: shows the user's identity and permissions. The subcommands follow kubectl's.
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
@@ -11,9 +11,9 @@ use crate::terminal::{Paint, line, note, print, width};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Auth {
-    /// Show who the control plane takes you for, and what you may do
+    /// Show your user name, groups and permissions
     Whoami(Whoami),
-    /// Say whether you may do something, such as `can-i create meshtimeout`. Exit code 0: yes, 1: no
+    /// Check whether you may do something, such as `can-i create meshtimeout`. Exit code 0: yes, 1: no
     CanI(CanI),
 }
 
@@ -31,7 +31,7 @@ pub struct CanI {
     /// The type of the resource
     #[arg(value_name = "TYPE")]
     kind: Option<String>,
-    /// Its name
+    /// The name of the resource
     #[arg(value_name = "NAME")]
     name: Option<String>,
     /// Print nothing
@@ -42,7 +42,7 @@ pub struct CanI {
 }
 
 impl Auth {
-    /// Where the access of the chosen command is.
+    /// The connection flags of the chosen subcommand.
     pub fn access(&mut self) -> &mut Access {
         match self {
             Self::Whoami(whoami) => &mut whoami.access,

@@ -14,24 +14,24 @@ use crate::resource::{self, items, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, print_data, safe, width};
 
-/// Between two looks of `--follow`.
+/// Poll interval of `--follow`.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Hexadecimal digits of a fingerprint that are shown.
 const DIGITS: usize = 12;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Ca {
-    /// Show each zone's CAs: when they end, who uses them, and what a rotation waits for
+    /// Show each zone's CAs: when they expire, who uses them, and what a rotation waits for
     Status(Status),
     /// Replace the CAs that the zones have generated for a MeshIdentity, step by step
     Rotate(Rotate),
-    /// End a rotation; zones that use their new CA keep it
+    /// Abort a rotation; zones that already use their new CA keep it
     Abort(Abort),
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Status {
-    /// Print the answer of the API
+    /// Print the API response as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -48,10 +48,10 @@ pub struct Rotate {
     /// Do not wait for proxies that are offline. Their calls fail until they are connected again
     #[arg(long)]
     ignore_offline_proxies: bool,
-    /// Only show whom it would wait for
+    /// Only show what the rotation would wait for
     #[arg(long, conflicts_with = "follow")]
     dry_run: bool,
-    /// Stay until it is done
+    /// Wait until the rotation is done
     #[arg(long)]
     follow: bool,
     #[command(flatten)]

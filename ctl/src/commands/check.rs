@@ -1,6 +1,6 @@
-//! `ursactl check`: looks whether a control plane, its zones and its proxies are as they should be, and says what to do if not.
+//! `ursactl check`: checks the health of a control plane, its zones and its proxies, and suggests fixes.
 //!
-//! [`Facts`] are asked for first, then each row of [`CHECKS`] judges them. A row is pure, so it is tested with what a control plane would answer.
+//! It first fetches the [`Facts`], then runs each of the [`CHECKS`] on them. A check does no I/O, so tests can give it prepared responses.
 use std::collections::BTreeMap;
 
 use clap::Args;
@@ -22,19 +22,19 @@ mod planes;
 mod retries;
 mod webhooks;
 
-/// Names that are listed in one finding.
+/// Maximum number of names in one finding.
 const NAMES: usize = 5;
 
 #[derive(Args, Clone, Debug)]
 pub struct Check {
-    /// Form of the output
+    /// Output format
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
     output: Form,
     #[command(flatten)]
     pub access: Access,
 }
 
-/// One check: its name, and what it finds. None: there is nothing of the kind here.
+/// One check: its name and its function. The function returns no findings if the check does not apply.
 type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
 
 const CHECKS: [Row; 16] = [
@@ -56,7 +56,7 @@ const CHECKS: [Row; 16] = [
     (retries::NAME, retries::old_defaults),
 ];
 
-/// What is asked for, once each. Lists are read whole.
+/// The API paths to fetch, once each. Lists are read completely.
 const PATHS: [&str; 13] = [
     "/",
     "/cluster",
@@ -73,12 +73,12 @@ const PATHS: [&str; 13] = [
     webhooks::RESTORED,
 ];
 
-/// What the control plane says, and what the user has.
+/// The input of all checks: API responses and the user's context.
 #[derive(Default)]
 struct Facts {
-    /// Answers by path. A path without one is not there, or the user may not see it.
+    /// Responses by path. A path is missing if the control plane does not serve it or the user may not read it.
     answers: BTreeMap<&'static str, Value>,
-    /// Each node by its address, and why it does not answer.
+    /// Each node's address, with the error if it does not respond.
     nodes: Vec<(String, Option<String>)>,
     context: Context,
     /// The flags that chose the control plane. A printed command repeats them.
@@ -92,7 +92,7 @@ impl Facts {
         let nodes: Vec<(String, Option<String>)> = context
             .addresses
             .iter()
-            .map(|address| (address.clone(), client.why_silent(address).map(|error| error.to_string())))
+            .map(|address| (address.clone(), client.probe(address).map(|error| error.to_string())))
             .collect();
         let mut answers = BTreeMap::new();
         for path in PATHS {
@@ -139,7 +139,7 @@ fn look(context: Context, access: Access) -> Result<Vec<(&'static str, Finding)>
     Ok(CHECKS.iter().flat_map(of_row).collect())
 }
 
-/// What is not as it should be, for the end of an installation.
+/// The warnings and failures as text, printed at the end of an installation.
 pub(crate) fn problems(context: Context) -> Result<String> {
     let mut found = look(context, Access::default())?;
     found.retain(|(_, finding)| finding.verdict != Verdict::Ok);
@@ -184,7 +184,7 @@ fn text(found: &[(&str, Finding)]) -> String {
     format!("{lines}\n{result}\n")
 }
 
-/// Some names, and how many there are besides.
+/// Joins the first few names and counts the rest.
 fn listed<S: AsRef<str>>(names: &[S]) -> String {
     let shown: Vec<&str> = names.iter().take(NAMES).map(AsRef::as_ref).collect();
     match names.len().saturating_sub(NAMES) {

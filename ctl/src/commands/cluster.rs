@@ -1,4 +1,4 @@
-//! `ursactl cluster`: the nodes of a control plane, and changes of them.
+//! `ursactl cluster`: shows and changes the nodes of a control plane.
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -16,21 +16,21 @@ use crate::wait::duration;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Cluster {
-    /// Whether the nodes work, which one leads, and how full the store is
+    /// Show the health of the nodes, the leader, and how full the store is
     #[command(alias = "members", alias = "list")]
     Status {
-        /// All that the control plane says, as JSON
+        /// Print the full API response as JSON
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         access: Access,
     },
-    /// Let a new node join; prints its token
+    /// Add a node, and print the token that it joins with
     Add {
-        /// Where the other nodes will reach it
+        /// Address at which the other nodes will reach the new node
         #[arg(long = "member-address", value_name = "HOST:PORT")]
         at: String,
-        /// Its number, one that was never used [default: the control plane chooses]
+        /// Node number; it must never have been used [default: the control plane chooses]
         #[arg(long, value_name = "N")]
         id: Option<u64>,
         /// How long the token is valid
@@ -39,39 +39,39 @@ pub enum Cluster {
         #[command(flatten)]
         access: Access,
     },
-    /// Give a node that has joined a vote, once it has caught up
+    /// Make a new node a voting member, once it has caught up
     Promote {
-        /// Its number, as `status` shows it
+        /// Node number, as `status` shows it
         id: u64,
-        /// This node leaves in the same step, to replace one that is dead
+        /// Remove this node in the same step; use it to replace a dead node
         #[arg(long, value_name = "N")]
         instead_of: Option<u64>,
         #[command(flatten)]
         access: Access,
     },
-    /// Remove a node for good; its number is never used again
+    /// Remove a node permanently; its number is never used again
     Remove {
-        /// Its number, as `status` shows it
+        /// Node number, as `status` shows it
         id: u64,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
         access: Access,
     },
-    /// Say where a node is from now on
+    /// Change the address of a node
     Move {
-        /// Its number, as `status` shows it
+        /// Node number, as `status` shows it
         id: u64,
-        /// Where the other nodes will reach it
+        /// New address at which the other nodes will reach the node
         #[arg(long = "member-address", value_name = "HOST:PORT")]
         at: String,
         #[command(flatten)]
         access: Access,
     },
-    /// Give the lead to another node
+    /// Transfer leadership to another node
     Transfer {
-        /// The node that is to lead [default: the one that has the most]
+        /// The new leader [default: the most up-to-date node]
         #[arg(long, value_name = "N")]
         to: Option<u64>,
         #[command(flatten)]

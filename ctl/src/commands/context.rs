@@ -1,4 +1,4 @@
-//! `ursactl login` and `context`: which control planes the user knows, and which one is in use.
+//! `ursactl login` and `context`: manage the saved control planes, and choose the current one.
 use clap::{Args, Subcommand};
 
 use crate::access::Access;
@@ -11,19 +11,19 @@ use crate::terminal::{Colour, Paint, note, print, secret, width};
 
 #[derive(Args, Clone, Debug)]
 pub struct Login {
-    /// The REST API of the control plane; several of its nodes with commas between them, so that the loss of one does no harm
+    /// Address of the REST API; list several nodes with commas, so that ursactl can fail over
     #[arg(value_name = "HOST:PORT", conflicts_with = "address")]
     server: Option<String>,
-    /// What to call it [default: its host]
+    /// Name of the context [default: the host name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// The mesh that is meant if none is named
+    /// Default mesh for this context
     #[arg(short, long, value_name = "NAME")]
     mesh: Option<String>,
-    /// Of kumactl: `token=TOKEN`. Other users of this machine can read the command line, so better use --token-file
+    /// For kumactl compatibility: `token=TOKEN`. Prefer --token-file, because other users of this machine can read the command line
     #[arg(long, value_name = "token=TOKEN", hide = true)]
     auth_conf: Option<String>,
-    /// Of kumactl: `tokens` is the only one
+    /// For kumactl compatibility; only `tokens` is accepted
     #[arg(long, hide = true, value_parser = ["tokens"])]
     auth_type: Option<String>,
     #[command(flatten)]
@@ -32,54 +32,54 @@ pub struct Login {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ContextCommand {
-    /// Show all; the current one has a star
+    /// List the contexts; a star marks the current one
     #[command(alias = "ls", alias = "get-contexts")]
-    List(Place),
-    /// Use another one from now on
+    List(ConfigFile),
+    /// Switch to another context
     #[command(alias = "switch", alias = "use-context")]
     Use(Named),
-    /// Add one, as `login` does
+    /// Add a context, as `login` does
     Add(Box<Login>),
-    /// Forget one
+    /// Remove a context
     #[command(alias = "rm", alias = "delete", alias = "delete-context")]
     Remove(Named),
-    /// Print the name of the current one
+    /// Print the name of the current context
     #[command(alias = "current-context")]
-    Current(Place),
-    /// As kumactl calls it
+    Current(ConfigFile),
+    /// The context commands under their kumactl names
     #[command(subcommand, hide = true)]
     ControlPlanes(ControlPlanes),
 }
 
-/// The same under the words of kumactl.
+/// The context commands under their kumactl names.
 #[derive(Subcommand, Clone, Debug)]
 pub enum ControlPlanes {
-    /// Show all; the current one has a star
-    List(Place),
-    /// Use another one from now on
+    /// List the contexts; a star marks the current one
+    List(ConfigFile),
+    /// Switch to another context
     Switch(Named),
-    /// Add one, as `login` does
+    /// Add a context, as `login` does
     Add(Box<Login>),
-    /// Forget one
+    /// Remove a context
     Remove(Named),
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct Place {
-    /// The file with the contexts [default: ~/.config/ursa/config.yaml]
+pub struct ConfigFile {
+    /// File that stores the contexts [default: ~/.config/ursa/config.yaml]
     #[arg(long, value_name = "FILE", env = "URSACTL_CONFIG", hide_env_values = true, alias = "config-file")]
     config: Option<std::path::PathBuf>,
 }
 
 #[derive(Args, Clone, Debug)]
 pub struct Named {
-    /// Its name
+    /// Name of the context
     #[arg(value_name = "NAME", required_unless_present = "name")]
     context: Option<String>,
     #[arg(long, value_name = "NAME", hide = true)]
     name: Option<String>,
     #[command(flatten)]
-    place: Place,
+    place: ConfigFile,
 }
 
 impl Named {
@@ -125,7 +125,7 @@ impl Login {
     }
 }
 
-/// Asks the control plane who the user is there, so that a wrong address or token is noticed now.
+/// Asks the control plane who the user is, to detect a wrong address or token at once.
 fn check(context: &Context) -> Result<String> {
     let mut client = Client::new(context)?;
     let index = client.get("/")?;

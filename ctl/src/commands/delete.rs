@@ -1,4 +1,4 @@
-//! `ursactl delete`: removes resources, by name or as files have them. Where others go with them, such as all that is in a mesh, it asks first.
+//! `ursactl delete`: deletes resources by name or from files. It asks first if the deletion cascades, as it does for a mesh.
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::resource::{items, text};
 use crate::terminal::{ask, note, print_step, safe, warn};
 use crate::wait::Wait;
 
-/// Types of resources that are named in the question.
+/// Maximum number of resource types that the confirmation prompt lists.
 const TYPES: usize = 5;
 
 #[derive(Args, Clone, Debug)]
@@ -27,10 +27,10 @@ pub struct Delete {
     words: Vec<String>,
     #[command(flatten)]
     files: Files,
-    /// It is no failure if something is not there
+    /// Do not fail if a resource does not exist
     #[arg(long)]
     ignore_not_found: bool,
-    /// Do not ask, also if other resources are deleted with it
+    /// Do not ask for confirmation, even if other resources are deleted too
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -46,7 +46,7 @@ impl Delete {
         let (mut client, mesh) = self.place.open()?;
         let kinds = Kinds::read(&mut client)?;
         let targets = if self.words.is_empty() {
-            // What was made first is needed longest.
+            // Delete in reverse order of creation, so that dependencies go last.
             let documents = self.files.in_order(&kinds, &mesh)?;
             let target = |document: crate::documents::Document| Target {
                 kind: document.kind,
@@ -97,7 +97,7 @@ impl Delete {
         }
     }
 
-    /// Asks if other resources are deleted too. Scripts were never asked, so they are told what goes.
+    /// Asks for confirmation if the deletion cascades. Without a terminal it prints a warning and continues.
     fn may_go_on(&self, client: &mut Client, targets: &[Target]) -> Result<bool> {
         let is_owner = |target: &&Target| target.name.is_some() && !target.kind.is_in_mesh();
         let owners: Vec<&Target> = targets.iter().filter(is_owner).collect();
@@ -108,7 +108,7 @@ impl Delete {
         let body = json!({"delete": references.collect::<Vec<_>>()});
         let others = match client.call(Method::POST, "/changesets?dryRun=true", Some(&body)) {
             Ok(answer) => others(items(&answer.body, "/changes"), targets),
-            // What is refused is refused again when it is deleted, and not every control plane has dry runs.
+            // The deletion itself reports these errors, and not every control plane has dry runs.
             Err(error) if matches!(error.exit(), Exit::Failed | Exit::NotFound | Exit::Denied) => None,
             Err(error) => return Err(error),
         };
@@ -125,7 +125,7 @@ impl Delete {
     }
 }
 
-/// What is deleted besides the resources that the user has named: how many of each type, most first. `None`: nothing.
+/// Summarizes the resources that are deleted in addition to the named ones: counts per type, largest first. `None` if there are none.
 fn others(changes: &[Value], named: &[Target]) -> Option<String> {
     let is_named = |change: &&Value| {
         let of = |field: &str| text(change, field);

@@ -1,4 +1,5 @@
-//! `ursactl zone deletions`: what a zone no longer had when it came back, and which is therefore not deleted yet. An administrator decides.
+//! `ursactl zone deletions`: shows resources that were missing when a zone reconnected. Their deletion is pending, and an administrator confirms or
+//! cancels it.
 use clap::Args;
 use serde_json::Value;
 use ursa_client::Change;
@@ -13,13 +14,13 @@ use crate::terminal::{Paint, note, print, width};
 
 #[derive(Args, Clone, Debug)]
 pub struct Deletions {
-    /// Only of this zone; `global` at the control plane of a zone
+    /// Only this zone; at a zone control plane, use `global`
     #[arg(value_name = "ZONE", required_if_eq_any([("confirm", "true"), ("keep", "true")]))]
     zone: Option<String>,
-    /// Delete them now: they are really gone in the zone
+    /// Delete the resources now, because the zone has really deleted them
     #[arg(long, conflicts_with = "keep")]
     confirm: bool,
-    /// Keep them until they are confirmed
+    /// Keep the resources until someone confirms their deletion
     #[arg(long)]
     keep: bool,
     /// With --confirm: only this type, such as MeshService

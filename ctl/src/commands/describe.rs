@@ -1,4 +1,4 @@
-//! `ursactl describe`: all that is known of a resource, first of all why it does not work.
+//! `ursactl describe`: shows the details of a resource, starting with its health.
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -15,9 +15,9 @@ use crate::services;
 use crate::terminal::{Colour, Paint, line, print, safe, width};
 use crate::text::wrap;
 
-/// Events that are shown.
+/// Maximum number of events to show.
 const EVENTS: usize = 10;
-/// Proxies that are named.
+/// Maximum number of proxies to list.
 const NAMES: usize = 20;
 
 #[derive(Args, Clone, Debug)]
@@ -164,7 +164,7 @@ fn state(page: &mut Page, health: &Health, events: &[Value]) {
     };
     page.text += &format!("{:<13} {}\n", "Status:", page.paint.paint(colour, word));
     page.field("Why", &health.reason);
-    // What does not work is mostly explained by the last thing that went wrong.
+    // The latest warning usually explains the problem.
     let warning = events.iter().find(|event| text(event, "/type") == "Warning");
     if let Some(warning) = warning.filter(|_| health.state != State::Online) {
         page.field(
@@ -220,7 +220,7 @@ fn proxies(selected: &[Value]) -> String {
     }
 }
 
-/// What somebody wrote, without the identity that stands above.
+/// The fields that the user wrote, without type, mesh, name and labels, which are printed above.
 fn content(resource: &Value, is_secret: bool) -> Result<String> {
     let mut own = written(resource, None);
     if let Some(map) = own.as_object_mut() {

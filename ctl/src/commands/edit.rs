@@ -1,4 +1,4 @@
-//! `ursactl edit`: opens a resource in the user's editor and writes what comes back.
+//! `ursactl edit`: opens a resource in the user's editor and applies the result.
 use std::io::Write;
 use std::path::Path;
 use std::process::Command;
@@ -38,7 +38,7 @@ impl Edit {
         let path = target.kind.item(&target.mesh, &name);
         let title = target.kind.title(&target.mesh, &name);
         let read = client.call(Method::GET, &path, None).map_err(|error| error.about(&title))?;
-        // The control plane's own labels stay, since some of them can be set, such as the origin.
+        // Keep the control plane's own labels, because users can set some of them, such as the origin.
         let before = written(&read.body, Some(&read.body));
         let mut content = yaml(&before)?;
         let mut problem = String::new();
@@ -53,7 +53,7 @@ impl Edit {
             let edited = edited.strip_prefix(HEAD).unwrap_or(&edited);
             let edited = edited.strip_prefix(told.as_str()).unwrap_or(edited).to_owned();
             if edited.trim().is_empty() || edited == content {
-                // After a refusal, the same again means that the user gives up.
+                // An unchanged file after an error means that the user gives up.
                 return match problem.as_str() {
                     "" => {
                         note("Nothing was changed.");
@@ -94,7 +94,7 @@ impl Edit {
     }
 }
 
-/// Nobody else may have changed the resource meanwhile.
+/// Fails if someone else has changed the resource in the meantime.
 fn same_as(before: &Value, now: Option<&Value>, title: &str) -> Result<()> {
     if now.map(|now| written(now, Some(now))).as_ref() == Some(before) {
         return Ok(());
@@ -109,7 +109,7 @@ fn save(path: &Path, text: &str) -> Result<()> {
     written.map_err(|error| Error::failed(format!("cannot write {}: {error}", path.display())))
 }
 
-/// The editor may be a command with arguments, such as `code --wait`; a shell takes it apart, as git does.
+/// Runs the editor through a shell, as git does, because it may have arguments: `code --wait`.
 fn open_editor(path: &Path) -> Result<()> {
     let named = ["URSACTL_EDITOR", "VISUAL", "EDITOR"]
         .into_iter()

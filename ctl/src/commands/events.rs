@@ -1,4 +1,4 @@
-//! `ursactl events`: what happened, newest last; with `-f`, what happens.
+//! `ursactl events`: lists events, newest last, or follows new ones with `-f`.
 use clap::Args;
 use serde_json::Value;
 
@@ -13,31 +13,31 @@ use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
 
 #[derive(Args, Clone, Debug)]
 pub struct Events {
-    /// About what: `proxy web-1`, `zone/east`, `meshtimeouts`, `node 2`, `user joe`
+    /// Only events about this: `proxy web-1`, `zone/east`, `meshtimeouts`, `node 2`, `user joe`
     #[arg(value_name = "TYPE [NAME]")]
     words: Vec<String>,
-    /// Go on with what happens from now on
+    /// Keep printing new events
     #[arg(short, long)]
     follow: bool,
-    /// Only what went wrong
+    /// Only warnings
     #[arg(short, long)]
     warnings: bool,
     /// Only with this reason, such as ProxyRefused
     #[arg(long, value_name = "REASON")]
     reason: Option<String>,
-    /// Only of this zone
+    /// Only events from this zone
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
-    /// Since then: 10m, 2h, 7d, or a time such as 2026-01-31T10:00:00Z
+    /// Only events since this time: 10m, 2h, 7d, or a timestamp such as 2026-01-31T10:00:00Z
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Until then
+    /// Only events until this time
     #[arg(long, value_name = "TIME", conflicts_with = "follow")]
     until: Option<String>,
-    /// How many at most; the newest
+    /// Maximum number of events; the newest are shown
     #[arg(short = 'n', long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     limit: u32,
-    /// One event a line, as JSON
+    /// Print JSON, one event per line
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -81,7 +81,7 @@ impl Events {
         print(&table(&events, !self.is_about_one()).render(width(), Paint::stdout()))
     }
 
-    /// All events are about the same thing, which the user has named.
+    /// Whether the user asked about a single named subject.
     fn is_about_one(&self) -> bool {
         self.words.len() > 1 || self.words.iter().any(|word| word.contains('/'))
     }
@@ -117,7 +117,7 @@ impl Events {
     }
 }
 
-/// A node or a user, as `GET /events` names them: they have events, but are no resources.
+/// The `GET /events` subject for a node or a user. They have events, but are not resources.
 fn no_resource(words: &[String]) -> Option<String> {
     let (kind, name) = match words {
         [word] => word
@@ -156,7 +156,7 @@ fn colour(event: &Value) -> Option<Colour> {
     (text(event, "/type") == "Warning").then_some(Colour::Yellow)
 }
 
-/// Events as a table, in the order in which they are given. `named`: with what each is about.
+/// Builds a table of events in the given order. `named` adds a column with each event's subject.
 pub(crate) fn table(events: &[Value], named: bool) -> Table {
     let mut table = Table::new(["LAST", "TIMES", "REASON", "ABOUT", "ZONE", "MESSAGE"]).with_text();
     for event in events {
@@ -177,7 +177,7 @@ pub(crate) fn table(events: &[Value], named: bool) -> Table {
     table.without_empty()
 }
 
-/// The newest events about a resource. A control plane that keeps none is no reason to fail.
+/// The newest events about a resource. Empty if the control plane keeps no events.
 pub(crate) fn newest(client: &mut Client, target: &Target, limit: usize) -> Vec<Value> {
     client
         .list(&format!("/events?subject={}", part(&subject(target))), limit)

@@ -13,33 +13,33 @@ use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, print_data, width};
 use crate::views;
 
-/// Form of the output.
+/// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// A table that fits the terminal
     #[default]
     Table,
-    /// A table with labels, identifiers and the last change
+    /// A table that adds labels, identifiers and the time of the last change
     Wide,
-    /// `TYPE/NAME`, one a line, as the other commands take it
+    /// One `TYPE/NAME` per line, as the other commands accept it
     Name,
-    /// YAML that `apply` takes
+    /// YAML that `apply` accepts
     Yaml,
     Json,
 }
 
 #[derive(Args, Clone, Debug, Default)]
-pub(crate) struct Shown {
-    /// Form of the output
+pub(crate) struct ListOptions {
+    /// Output format
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t, hide_possible_values = false)]
     pub output: Format,
-    /// Of all meshes
+    /// List the resources of all meshes
     #[arg(short = 'A', long, alias = "all-namespaces")]
     pub all_meshes: bool,
-    /// Only with these labels; with commas between several
+    /// Only resources with these labels; separate several with commas
     #[arg(short = 'l', long, value_name = "LABEL=VALUE")]
     pub selector: Vec<String>,
-    /// Go on with what changes, until Ctrl-C
+    /// Keep printing changes until Ctrl-C
     #[arg(short, long)]
     pub watch: bool,
 }
@@ -50,8 +50,8 @@ pub struct Get {
     #[arg(value_name = "TYPE [NAME]", required = true)]
     words: Vec<String>,
     #[command(flatten)]
-    shown: Shown,
-    /// As it was then: a revision, or a time such as 2026-01-31T10:00:00Z
+    shown: ListOptions,
+    /// Show the state at this revision, or at a time such as 2026-01-31T10:00:00Z
     #[arg(long, value_name = "REVISION", conflicts_with = "watch")]
     revision: Option<String>,
     #[command(flatten)]
@@ -60,11 +60,11 @@ pub struct Get {
 
 #[derive(Args, Clone, Debug)]
 pub struct Proxies {
-    /// Only these
+    /// Only these proxies
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    shown: Shown,
+    shown: ListOptions,
     #[command(flatten)]
     pub place: InMesh,
 }
@@ -126,15 +126,15 @@ pub(super) fn filters(selectors: &[String]) -> Result<Vec<String>> {
         let (name, value) = text
             .split_once('=')
             .ok_or_else(|| Error::usage(format!("--selector {text:?} is not LABEL=VALUE")))?;
-        // kubectl allows two of them.
+        // kubectl also accepts `==`.
         let value = value.strip_prefix('=').unwrap_or(value);
         Ok(format!("filter%5Blabels.{}%5D={}", part(name.trim()), part(value.trim())))
     };
     all.map(filter).collect()
 }
 
-/// Prints resources in the form that is asked for; with `--watch` also those that change.
-pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &Shown, revision: Option<&str>) -> Result<()> {
+/// Prints resources in the requested format. With `--watch` it keeps printing changes.
+pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOptions, revision: Option<&str>) -> Result<()> {
     if shown.watch {
         return watch(client, targets, shown);
     }
@@ -179,7 +179,7 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &Shown, rev
             "Dataplane" if target.name.is_none() && query.is_empty() => found.extend(lost_proxies(client, &target.kind.list(mesh))),
             _ => {}
         }
-        // Several of one type are one table.
+        // Resources of the same type share one table.
         match groups
             .last_mut()
             .filter(|(last, _)| last.kind == target.kind && target.name.is_some())
@@ -212,32 +212,32 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &Shown, rev
     }
 }
 
-/// The proxies that died in the last day, as rows beside the Dataplanes of `list`. A control plane of another program has none.
+/// The proxies that died in the last day, as extra rows for the Dataplanes of `list`. Only Ursa's control planes report them.
 fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
     let lost = client.get(&format!("{list}/_lost")).unwrap_or_default();
     let row = |lost: &Value| json!({"mesh": lost["mesh"], "name": lost["name"], "labels": {"kuma.io/zone": lost["zone"]}, "lost": lost});
     resource::items(&lost, "/items").iter().map(row).collect()
 }
 
-/// Adds to services what their health depends on: the proxies that are connected now, and the calls.
+/// Adds health data to services: their connected proxies and their calls.
 pub(super) fn judge_services(client: &mut Client, mesh: &str, services: &mut [Value]) -> Result<()> {
     let index = client.get("/")?;
     let path = match mesh {
         "" => "/dataplanes/_overview".to_owned(),
         mesh => format!("/meshes/{}/dataplanes/_overview", part(mesh)),
     };
-    // A control plane of another program may have no overviews: then the services' own counts stay.
+    // Other control planes may have no overviews. Then the services keep their own counts.
     if let Ok(proxies) = client.list(&path, usize::MAX) {
         services::count(services, &proxies, resource::text(&index, "/zone"));
     }
-    // The same for calls. The worst services come first.
+    // Traffic data may be unavailable too. The API lists the worst services first.
     let [traffic, alarms] =
         ["/traffic?size=1000&", "/traffic/alarms?"].map(|path| client.get(&format!("{path}mesh={}", part(mesh))).unwrap_or_default());
     services::note_calls(services, &traffic, &alarms);
     Ok(())
 }
 
-fn tables(groups: &[(Target, Vec<Value>)], shown: &Shown) -> Result<()> {
+fn tables(groups: &[(Target, Vec<Value>)], shown: &ListOptions) -> Result<()> {
     let mut texts = Vec::new();
     for (target, resources) in groups {
         if resources.is_empty() {

@@ -1,7 +1,7 @@
-//! `ursactl gui`: the GUI of a control plane for a browser on this machine, with no warning about a certificate and no token to paste.
+//! `ursactl gui`: serves a control plane's GUI to a local browser, with no certificate warning and no token to paste.
 //!
-//! The pages are served on loopback, and passed on from the control plane over TLS, which is checked with the CA of the context. Whoever has the address that is
-//! printed acts as the user: a key in it stands for the token, which no browser sees. Other pages that are open in a browser get nothing here.
+//! It listens on loopback and forwards requests over TLS, verified with the context's CA. The printed URL contains a key that replaces the token, so
+//! the browser never sees the token. Anyone who has the URL acts as the user. Other pages in the browser get no access.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -30,20 +30,20 @@ use crate::terminal::{note, print};
 
 /// Longest time to connect to one node.
 const CONNECT: Duration = Duration::from_secs(5);
-/// A node that is silent for this long may hang: the next one is asked too.
+/// If a node does not respond within this time, the next node is tried in parallel.
 const SILENCE: Duration = Duration::from_secs(2);
 /// A control plane answers within a minute.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A write with an id is done once, however often it is sent.
+/// Header with the id that makes a repeated write apply only once.
 const REQUEST_ID: &str = "ursa-request-id";
-/// Largest request; the API takes less.
+/// Maximum request size. The API's own limit is lower.
 const MAX_BODY: usize = 16 * 1024 * 1024;
-/// Headers about one connection, which say nothing about the next.
-const OF_CONNECTION: [header::HeaderName; 4] = [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE, header::HOST];
+/// Hop-by-hop headers, which are not forwarded.
+const HOP_BY_HOP_HEADERS: [header::HeaderName; 4] = [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE, header::HOST];
 
 #[derive(Args, Clone, Debug)]
 pub struct Gui {
-    /// Port on this machine [default: a free one]
+    /// Local port to listen on [default: a free port]
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     port: u16,
     #[command(flatten)]
@@ -52,13 +52,13 @@ pub struct Gui {
 
 struct Forwarder {
     client: Client<HttpsConnector<HttpConnector>, Body>,
-    /// Of all nodes, `host:port`.
+    /// The `host:port` of each node.
     nodes: Vec<String>,
-    /// Place of the node that answered last. It is asked first.
+    /// Index of the node that responded last. It is tried first.
     best: AtomicUsize,
-    /// Of the user, as a header; `None`: whoever asks is anonymous.
+    /// The user's token as an `Authorization` header. `None` for anonymous access.
     token: Option<HeaderValue>,
-    /// What a browser shows in place of the token.
+    /// The key that the browser sends instead of the token.
     key: String,
     /// The address of this server.
     host: String,
@@ -102,7 +102,7 @@ impl Gui {
     }
 }
 
-/// A refusal in the form of the API, which the pages show.
+/// An error response in the API's format, which the GUI can display.
 fn refuse(status: StatusCode, title: &str, detail: &str) -> Response {
     (
         status,
@@ -119,7 +119,7 @@ async fn forward(State(forwarder): State<Arc<Forwarder>>, request: Request) -> R
             .and_then(|value: &HeaderValue| value.to_str().ok())
             .unwrap_or_default()
     };
-    // A page of another site can make its own name stand for this machine, and then ask here.
+    // Guard against DNS rebinding: another site can point its own name at this machine.
     if shown(header::HOST) != forwarder.host {
         return refuse(StatusCode::FORBIDDEN, "Not here", "open the address that `ursactl gui` has printed");
     }
@@ -149,13 +149,13 @@ async fn forward(State(forwarder): State<Arc<Forwarder>>, request: Request) -> R
 }
 
 fn clean(headers: &mut HeaderMap) {
-    for name in OF_CONNECTION {
+    for name in HOP_BY_HOP_HEADERS {
         headers.remove(name);
     }
 }
 
 type Head = hyper::http::request::Parts;
-/// `Err`: why there is no answer.
+/// A node's response, or the reason why there is none.
 type Answered = std::result::Result<Response, String>;
 
 impl Forwarder {
@@ -168,7 +168,7 @@ impl Forwarder {
             .unwrap_or_else(|why| refuse(StatusCode::BAD_GATEWAY, "The control plane does not answer", &why))
     }
 
-    /// The answer of the first node that gives one. One whose process hangs still takes connections, so the next one is asked beside it.
+    /// Returns the first response from any node. A hung node still accepts connections, so the next one is tried in parallel.
     fn first_answer<'a>(
         &'a self,
         nodes: &'a [usize],

@@ -1,4 +1,4 @@
-//! `ursactl history` and `rollback`: what was changed, by whom, and back to how it was.
+//! `ursactl history` and `rollback`: show who changed what, and restore an earlier revision.
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -14,12 +14,12 @@ use crate::table::{Cell, Table};
 use crate::terminal::{Paint, confirm, note, print, print_step, safe, width};
 use crate::wait::Wait;
 
-/// Resources that are named in one line of the table.
+/// Maximum number of resources that one row lists.
 const NAMES: usize = 4;
 
 #[derive(Args, Clone, Debug)]
 pub struct History {
-    /// Only of this: `meshtimeouts`, `meshtimeout a`
+    /// Only changes to this type or resource: `meshtimeouts`, `meshtimeout a`
     #[arg(value_name = "TYPE [NAME]")]
     words: Vec<String>,
     /// After this revision or time
@@ -28,7 +28,7 @@ pub struct History {
     /// Up to this revision or time
     #[arg(long, value_name = "REVISION")]
     to: Option<String>,
-    /// How many changes at most; the newest
+    /// Maximum number of changes; the newest are shown
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     limit: u32,
     #[command(flatten)]
@@ -40,13 +40,13 @@ pub struct Rollback {
     /// A revision, as `history` shows them, or a time such as 2026-01-31T10:00:00Z
     #[arg(value_name = "REVISION")]
     to: String,
-    /// Only this: `meshtimeouts`, `meshtimeout a`; without it everything, or all of the mesh that --mesh names
+    /// Roll back only this: `meshtimeouts`, `meshtimeout a` [default: everything, or the mesh given by --mesh]
     #[arg(value_name = "TYPE [NAME]")]
     words: Vec<String>,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     yes: bool,
     /// Abort a rollout that is changing one of the resources
@@ -153,7 +153,7 @@ impl Rollback {
             note("Nothing was changed.");
             return Ok(());
         }
-        // The revision that was shown, in its history: a time could mean another one by now.
+        // Use the exact revision and history of the preview: a time could resolve to another revision by now.
         body["to"] = plan["to"].clone();
         body["history"] = plan["history"].clone();
         body["dryRun"] = json!(false);

@@ -1,4 +1,4 @@
-//! `ursactl inspect`: who may call whom, and which policy made it so.
+//! `ursactl inspect`: shows who may call whom, and which policy decides it.
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -10,27 +10,27 @@ use crate::resource::{items, json as as_json, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, print_data, safe, width};
 
-use super::get::{Shown, show};
+use super::get::{ListOptions, show};
 use super::why::verdicts as verdicts_of;
 
 mod envoy;
 
 use envoy::{Details, View};
 
-/// Proxies of a service whose rules are read.
+/// Maximum number of a service's proxies whose rules are read.
 const PROXIES: usize = 20;
-/// Most services of a proxy for which it is worked out whether its calls arrive.
+/// Calls are checked only for a proxy that has at most this many services.
 const SERVICES: usize = 20;
-/// The kind that says who may call.
+/// The policy type that allows or denies callers.
 const PERMISSION: &str = "MeshTrafficPermission";
 
 #[derive(Args, Clone, Debug)]
 pub struct Inspect {
-    /// `proxy NAME`: who may call it, what it may call, and the policies that hold; `meshservice NAME`: who may call it; `meshtimeout NAME` and other
-    /// policies: the proxies that it is for
+    /// `proxy NAME`: its allowed callers, its destinations and the policies that apply; `meshservice NAME`: its allowed callers; `meshtimeout NAME`
+    /// or another policy: the proxies that it applies to
     #[arg(value_name = "TYPE [NAME]", required = true)]
     words: Vec<String>,
-    /// As the API answers
+    /// Print the API response as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -50,11 +50,11 @@ impl Inspect {
             let target = &target.locate(&mut client)?;
             let Some(name) = &target.name else {
                 let mut target = target.clone();
-                // What is known of meshes is in a type of its own.
+                // The status of meshes is in a separate type.
                 if target.kind.name == "Mesh" {
                     target.kind = kinds.find("MeshInsight")?.clone();
                 }
-                show(&mut client, vec![target], &Shown::default(), None)?;
+                show(&mut client, vec![target], &ListOptions::default(), None)?;
                 continue;
             };
             if number > 0 {
@@ -88,7 +88,7 @@ impl Inspect {
         }
         let paint = Paint::stdout();
         let mut out = format!("{}\n", paint.paint(Colour::Bold, &safe(title)));
-        // The global control plane knows that there is a certificate, and only the zone knows its name.
+        // The global control plane knows that there is a certificate, but only the zone knows its SPIFFE ID.
         let overview = client.get(&format!("{path}/_overview"))?;
         let certified = !text(&overview, "/dataplaneInsight/mTLS/issuedBackend").is_empty();
         let identity = match text(&layout, "/spiffeId") {
@@ -187,7 +187,7 @@ fn by(origins: &[Value]) -> String {
     names.join(", ")
 }
 
-/// Port, caller, whether it is let in, and the policy that says so.
+/// Returns rows of port, caller, decision and the deciding policy.
 fn permissions(rules: &Value) -> Vec<[String; 4]> {
     let mut found = Vec::new();
     let of_kind = items(rules, "/rules").iter().filter(|rules| text(rules, "/type") == PERMISSION);
@@ -211,7 +211,7 @@ fn permissions(rules: &Value) -> Vec<[String; 4]> {
     found
 }
 
-/// Who is matched: `spiffe://…`, with a star where only the beginning counts.
+/// Formats a caller match as `spiffe://…`, with a trailing star for a prefix match.
 fn caller(matching: &Value) -> String {
     let id = &matching["spiffeID"];
     match (text(id, "/type"), text(id, "/value")) {
@@ -249,7 +249,7 @@ fn destinations(outbounds: &[Value], verdicts: Option<&[String]>) -> Table {
     table
 }
 
-/// Each kind of policy with the policies that it comes from, and where it holds.
+/// Lists each policy type with where it applies and the policies that contribute to it.
 fn policies(rules: &Value) -> Table {
     let mut table = Table::new(["TYPE", "WHERE", "FROM"]);
     for of_kind in items(rules, "/rules") {

@@ -1,4 +1,4 @@
-//! `ursactl rollout`: starts, shows and steers changes that go to the zones in waves.
+//! `ursactl rollout`: starts, shows and controls changes that go to the zones in waves.
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -17,30 +17,30 @@ use crate::terminal::{Paint, Progress, note, print, print_data, safe, warn, widt
 use crate::views::phase;
 use crate::wait::duration;
 
-/// Between two looks of `--follow`.
+/// Poll interval of `--follow`.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Flags of `apply` and `delete`.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Rollout")]
 pub(crate) struct InWaves {
-    /// Send it to the zones in waves, such as "east 10%; east; west,north; env=prod; rest", and take it back if calls get worse
+    /// Roll the change out in waves, such as "east 10%; east; west,north; env=prod; rest", and roll it back if calls get worse
     #[arg(long, value_name = "WAVES", conflicts_with_all = ["wait", "force"])]
     pub rollout: Option<String>,
     /// How long each wave is watched [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "rollout")]
     bake: Option<Duration>,
-    /// Calls that a wave needs; with fewer the rollout pauses [default: 100]
+    /// Minimum number of calls per wave; with fewer the rollout pauses [default: 100]
     #[arg(long, value_name = "N", requires = "rollout")]
     min_calls: Option<u64>,
-    /// Gates that do not stop it
+    /// Gates that must not stop the rollout
     #[arg(long, value_name = "GATE,GATE", value_delimiter = ',', requires = "rollout", ignore_case = true,
         value_parser = ["failed", "refused", "slow", "volume", "config", "proxies"])]
     ignore: Vec<String>,
-    /// Its name [default: that of the first resource]
+    /// Name of the rollout [default: the name of the first resource]
     #[arg(long, value_name = "NAME", requires = "rollout")]
     rollout_name: Option<String>,
-    /// Stay until it ends or pauses; the exit code is 0 only if it has succeeded
+    /// Wait until the rollout ends or pauses; exit with 0 only if it succeeded
     #[arg(long, requires = "rollout")]
     follow: bool,
     /// Abort a rollout that is changing one of the resources
@@ -75,15 +75,15 @@ impl InWaves {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Rollout {
-    /// Show the rollouts, or one with the numbers of its calls. `apply --rollout` starts one
+    /// List the rollouts, or show one with its call statistics. `apply --rollout` starts one
     Status(Status),
-    /// Begin no further wave; bad calls still take it back
+    /// Start no further wave; the rollout is still rolled back if calls get worse
     Pause(One),
-    /// Watch the wave again, then go on
+    /// Watch the current wave again, then continue
     Resume(One),
-    /// Begin the next wave now, without proof
+    /// Start the next wave now, without waiting for the gates
     Promote(Promote),
-    /// Take the changes back in all zones
+    /// Roll the changes back in all zones
     Abort(One),
 }
 
@@ -108,10 +108,10 @@ pub struct Promote {
 pub struct Status {
     /// Only this rollout, with details
     name: Option<String>,
-    /// Stay until it ends or pauses; the exit code is 0 only if it has succeeded
+    /// Wait until the rollout ends or pauses; exit with 0 only if it succeeded
     #[arg(long, conflicts_with = "json")]
     follow: bool,
-    /// Print the answer of the API
+    /// Print the API response as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -257,7 +257,7 @@ impl Status {
         Ok(())
     }
 
-    /// Active ones first, then the newest.
+    /// Lists the rollouts: active ones first, then the newest.
     fn list(&self, client: &mut Client, mesh: &str) -> Result<()> {
         let mut stored = client.list(&collection(mesh), usize::MAX)?;
         stored.sort_by_key(|rollout| std::cmp::Reverse((is_active(rollout), crate::moment::parse(text(rollout, "/modificationTime")))));

@@ -1,4 +1,4 @@
-//! `ursactl suggest`: prints policies that fit the calls that were seen, as YAML with comments. It changes nothing.
+//! `ursactl suggest`: prints policies that match the observed calls, as commented YAML. It changes nothing.
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -16,7 +16,7 @@ use crate::wait::duration;
 pub struct Suggest {
     #[arg(value_enum, value_name = "WHAT")]
     what: What,
-    /// The calls of this time, at most 7d
+    /// Time window of the calls, at most 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration)]
     window: Duration,
     #[command(flatten)]
@@ -25,9 +25,9 @@ pub struct Suggest {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum What {
-    /// MeshTrafficPermissions that allow just these calls, and the present rules that no call used
+    /// MeshTrafficPermissions that allow only the observed calls; also lists unused rules
     Permissions,
-    /// MeshTimeouts that fit how long the calls took
+    /// MeshTimeouts based on the observed latency
     Timeouts,
 }
 

@@ -13,13 +13,13 @@ use crate::wait::duration;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Token {
-    /// For somebody who uses the API
+    /// Issue a token for a user of the API
     #[command(alias = "user-token")]
     User(User),
-    /// For the control plane of a zone
+    /// Issue a token for a zone control plane
     #[command(alias = "zone-token")]
     Zone(Zone),
-    /// For a proxy
+    /// Issue a token for a proxy
     #[command(alias = "dataplane-token", alias = "proxy")]
     Dataplane(Dataplane),
 }
@@ -32,7 +32,7 @@ pub struct User {
     /// A group of the user, such as mesh-system:admin; may be repeated
     #[arg(long, value_name = "GROUP", value_delimiter = ',')]
     group: Vec<String>,
-    /// How long it is valid, such as 24h or 30d
+    /// How long the token is valid, such as 24h or 30d
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
@@ -44,10 +44,10 @@ pub struct Zone {
     /// The zone's name
     #[arg(long, visible_alias = "name", value_name = "NAME")]
     zone: String,
-    /// What it may be used for: cp, ingress, egress; may be repeated
+    /// What the token may be used for: cp, ingress, egress; may be repeated
     #[arg(long, value_name = "WHAT", value_delimiter = ',', default_value = "cp")]
     scope: Vec<String>,
-    /// How long it is valid, such as 24h or 365d
+    /// How long the token is valid, such as 24h or 365d
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
@@ -65,7 +65,7 @@ pub struct Dataplane {
     /// Only for proxies with this tag; may be repeated
     #[arg(long, value_name = "TAG=VALUE")]
     tag: Vec<String>,
-    /// How long it is valid, such as 24h or 30d
+    /// How long the token is valid, such as 24h or 30d
     #[arg(long, value_name = "TIME", value_parser = duration)]
     valid_for: Duration,
     #[command(flatten)]
@@ -95,7 +95,7 @@ impl Token {
         }
     }
 
-    /// Where the access of the chosen token is.
+    /// The connection flags of the chosen subcommand.
     pub fn access(&mut self) -> &mut Access {
         match self {
             Self::User(user) => &mut user.access,

@@ -1,4 +1,4 @@
-//! `ursactl traffic`: who calls whom, what fails, and which change did it. `ursactl top`: the same, again and again.
+//! `ursactl traffic` shows who calls whom, what fails, and which change caused it. `ursactl top` refreshes that view continuously.
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -15,36 +15,36 @@ use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
 use crate::wait::duration;
 
-/// How often `top` asks. Zones have new numbers every 2 s at most.
+/// Refresh interval of `top`. Zones have new numbers at most every 2 s.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Clears the screen and moves to its first line. Source: <https://man7.org/linux/man-pages/man4/console_codes.4.html>.
 const CLEAR: &str = "\x1b[H\x1b[J";
-/// Changed resources that are named at most.
+/// Maximum number of changed resources to name.
 const CHANGES: usize = 3;
-/// A share of calls from which a number is painted.
-const MUCH: f64 = 0.01;
+/// Shares of failed or refused calls are shown in red from this value on.
+const RED_SHARE: f64 = 0.01;
 
 #[derive(Args, Clone, Debug)]
 pub struct Traffic {
-    /// Only calls to this service, and those that it makes
+    /// Only calls to and from this service
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
     /// Only calls from or to this zone
     #[arg(long, value_name = "ZONE")]
     zone: Option<String>,
-    /// The calls of this time, at most 7d
+    /// Time window of the calls, at most 7d
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
     window: Duration,
     /// Show the calls over time, one row for each step of the window, such as 10m or 1h
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "window", conflicts_with_all = ["sort", "limit"])]
     step: Option<Duration>,
-    /// What comes first
+    /// Sort order
     #[arg(long, value_name = "ORDER", default_value = "worst")]
     sort: Sort,
-    /// How many rows at most
+    /// Maximum number of rows
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
-    /// All numbers, as JSON
+    /// Print all numbers as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -67,7 +67,7 @@ enum Sort {
     Slowest,
 }
 
-/// What is asked for.
+/// The API paths to request.
 struct Question {
     traffic: String,
     alarms: String,
@@ -116,7 +116,7 @@ impl Traffic {
 }
 
 impl Top {
-    /// Until the user ends it.
+    /// Refreshes the view until the user interrupts it.
     pub fn run(&self) -> Result<()> {
         if self.traffic.json || self.traffic.step.is_some() || !std::io::stdout().is_terminal() {
             return self.traffic.run();
@@ -147,14 +147,14 @@ fn ask(client: &mut Client, question: &Question) -> Result<(Value, Value)> {
     Ok((picture, alarms))
 }
 
-/// Adds to the reason of an alarm which resources were changed, if this control plane knows that.
+/// Adds the changed resources to an alarm's cause, if this control plane knows them.
 fn name_changes(client: &mut Client, cause: &mut Value) {
     let range = cause["after"].as_u64().zip(cause["revision"].as_u64());
     let Some((after, revision)) = range.filter(|_| text(cause, "/zone").is_empty()) else {
         return;
     };
     if let Ok(changes) = client.get(&format!("/_changes?from={after}&to={revision}&size=100")) {
-        // What zones tell of themselves is no change that somebody made here.
+        // Skip resources synced from zones: no user changed them here.
         let of_zone = |change: &&Value| {
             ["after", "before"]
                 .iter()
@@ -219,7 +219,7 @@ fn over_time(history: &Value, paint: Paint) -> String {
     missing(history, paint) + &table.without_empty().render(width(), paint)
 }
 
-/// An alarm, as one would say it: what is wrong, since when, why, and what to do.
+/// Formats an alarm: what is wrong, since when, why, and what to do.
 fn sentence(alarm: &Value, paint: Paint) -> String {
     let (service, zone) = (line(text(alarm, "/service/name")), line(text(alarm, "/service/zone")));
     let place = if zone.is_empty() { String::new() } else { format!(" in {zone}") };
@@ -270,7 +270,7 @@ fn rate(figures: &Value) -> String {
     }
 }
 
-/// Per cent, with as many digits as one wants to read. What is not 0 is not shown as 0.
+/// Formats a share as a percentage. A share above zero is never rounded to 0%.
 fn share(figures: &Value, field: &str) -> String {
     match figures[field].as_f64().unwrap_or(0.0) * 100.0 {
         0.0 => "0%".to_owned(),
@@ -287,7 +287,7 @@ const FIGURES: [&str; 7] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99",
 fn figures(of: &Value) -> [Cell; 7] {
     let cell = |name: &str| {
         let cell = Cell::from(share(of, name));
-        match of[name].as_f64().is_some_and(|share| share >= MUCH) {
+        match of[name].as_f64().is_some_and(|share| share >= RED_SHARE) {
             true => cell.colour(Colour::Red),
             false => cell,
         }
@@ -327,11 +327,11 @@ fn name(end: &Value, field: &str) -> String {
 }
 
 fn milliseconds(time: f64) -> String {
-    // Envoy counts whole ones.
+    // Envoy measures whole milliseconds.
     if time < 1.0 { "<1ms".to_owned() } else { format!("{time:.0}ms") }
 }
 
-/// What Envoy counted beside the calls, in words.
+/// Formats Envoy's counters of failure causes.
 fn causes(causes: &Value) -> String {
     const NAMES: [(&str, &str); 5] = [
         ("timeouts", "timed out"),

@@ -1,14 +1,14 @@
 //! `ursactl get --watch`: lists resources, then shows each one that changes, until Ctrl-C.
 //!
-//! The control plane tells the changes. Tables of proxies and zones also show their connections, of which the list of their insights tells; what is shown is
-//! then asked for. A resource is shown again only if something of it is different.
+//! The control plane streams the changes. Tables of proxies and zones also show connection state, so the command watches their insights too and
+//! fetches the overview after each change. A resource is printed again only if it differs.
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use serde_json::{Value, json};
 
-use super::get::{Format, Shown, filters};
+use super::get::{Format, ListOptions, filters};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::kinds::{Kind, Target, part};
@@ -17,15 +17,15 @@ use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, print, print_data, width};
 use crate::views;
 
-/// Changes that wait to be shown; the connection waits for more room.
+/// Maximum number of queued changes. When the queue is full, reading from the connection pauses.
 const QUEUE: usize = 256;
 
 /// Mesh and name.
 type Key = (String, String);
 
-/// What a list tells.
-enum News {
-    /// All that there is.
+/// An event from a watched list.
+enum WatchEvent {
+    /// The complete list.
     Listed(BTreeMap<Key, Value>),
     Put(Key, Value),
     Deleted(Key),
@@ -35,8 +35,8 @@ fn key(resource: &Value) -> Key {
     (text(resource, "/mesh").to_owned(), text(resource, "/name").to_owned())
 }
 
-/// Follows a list, and hands on what it tells. Returns the reason if the control plane refuses.
-fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<News>>) -> Error {
+/// Watches a list and sends its events to `news`. Returns the error that ended the watch.
+fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<WatchEvent>>) -> Error {
     let mut listed = BTreeMap::new();
     let ended = client.follow(path, |message| {
         let resource = || (key(&message["resource"]), message["resource"].clone());
@@ -46,23 +46,23 @@ fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<News>>) -> E
                 listed.insert(key, resource);
                 return Ok(());
             }
-            // Without a total it only tells that there is nothing new.
-            "mark" if message["total"].is_u64() => News::Listed(std::mem::take(&mut listed)),
+            // A mark without a total only means that nothing has changed.
+            "mark" if message["total"].is_u64() => WatchEvent::Listed(std::mem::take(&mut listed)),
             "put" => {
                 let (key, resource) = resource();
-                News::Put(key, resource)
+                WatchEvent::Put(key, resource)
             }
-            "delete" => News::Deleted(resource().0),
+            "delete" => WatchEvent::Deleted(resource().0),
             _ => return Ok(()),
         };
-        // Nobody listens any more: the program ends.
+        // The receiver is gone, so the program is exiting.
         news.send(Ok(told)).map_err(|_| Error::failed("the output was closed"))
     });
     ended.err().unwrap_or_else(|| Error::failed("the control plane tells no changes"))
 }
 
-/// Shows the resources that are meant, and then every change.
-pub(crate) fn watch(client: &mut Client, targets: Vec<Target>, shown: &Shown) -> Result<()> {
+/// Prints the selected resources, and then every change.
+pub(crate) fn watch(client: &mut Client, targets: Vec<Target>, shown: &ListOptions) -> Result<()> {
     let mut names = Vec::new();
     let mut first = None;
     for target in targets {
@@ -101,32 +101,32 @@ pub(crate) fn watch(client: &mut Client, targets: Vec<Target>, shown: &Shown) ->
     let wanted = |key: &Key| names.is_empty() || names.contains(&key.1);
     for news in told {
         let news = match news? {
-            News::Listed(_) if has_overview => {
+            WatchEvent::Listed(_) if has_overview => {
                 let all = client.list(&format!("{list}/_overview?{}", labels.trim_start_matches('&')), usize::MAX)?;
-                News::Listed(all.into_iter().map(|resource| (key(&resource), resource)).collect())
+                WatchEvent::Listed(all.into_iter().map(|resource| (key(&resource), resource)).collect())
             }
-            News::Put(key, _) | News::Deleted(key) if has_overview => {
-                // The labels are in the list alone, so it is asked for this one.
+            WatchEvent::Put(key, _) | WatchEvent::Deleted(key) if has_overview => {
+                // Only the list route filters by label, so query the list for this one name.
                 let path = format!("{}/_overview?name={}{labels}", kind.list(&key.0), part(&key.1));
                 let found = client.list(&path, usize::MAX)?;
                 match found.into_iter().find(|resource| text(resource, "/name") == key.1) {
-                    Some(resource) => News::Put(key, resource),
-                    None => News::Deleted(key),
+                    Some(resource) => WatchEvent::Put(key, resource),
+                    None => WatchEvent::Deleted(key),
                 }
             }
             other => other,
         };
         match news {
-            News::Listed(all) => screen.list(all.into_iter().filter(|(key, _)| wanted(key)).collect())?,
-            News::Put(key, resource) if wanted(&key) => screen.put(key, resource)?,
-            News::Deleted(key) if wanted(&key) => screen.delete(&key)?,
-            News::Put(..) | News::Deleted(_) => {}
+            WatchEvent::Listed(all) => screen.list(all.into_iter().filter(|(key, _)| wanted(key)).collect())?,
+            WatchEvent::Put(key, resource) if wanted(&key) => screen.put(key, resource)?,
+            WatchEvent::Deleted(key) if wanted(&key) => screen.delete(&key)?,
+            WatchEvent::Put(..) | WatchEvent::Deleted(_) => {}
         }
     }
     Ok(())
 }
 
-/// What the user has seen.
+/// The resources that have been printed, and the table layout.
 struct Screen<'a> {
     output: Format,
     kind: &'a Kind,
@@ -150,7 +150,7 @@ impl<'a> Screen<'a> {
         }
     }
 
-    /// Takes a whole list. After a connection was lost, only what is different from before is shown.
+    /// Handles a complete list. After a reconnect it prints only the differences.
     fn list(&mut self, all: BTreeMap<Key, Value>) -> Result<()> {
         let gone: Vec<Key> = self.known.keys().filter(|key| !all.contains_key(*key)).cloned().collect();
         gone.iter().try_for_each(|key| self.delete(key))?;
@@ -181,7 +181,7 @@ impl<'a> Screen<'a> {
         Ok(())
     }
 
-    /// Whether a resource need not be shown again. With connections it changes all the time, so there only what can be seen counts, ages aside.
+    /// Whether a resource is unchanged for the user. Overviews change constantly, so for them only the visible columns count, except ages.
     fn is_same(&self, known: &Value, resource: &Value) -> bool {
         if !self.has_overview {
             return known == resource;

@@ -1,4 +1,4 @@
-//! `ursactl why`: whether one proxy can call a service, and where the call ends if not. The control plane works it out.
+//! `ursactl why`: asks the control plane whether a proxy can call a service, and where the call fails if not.
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use crate::report::{Finding, Verdict};
 use crate::resource::{items, json, yaml};
 use crate::terminal::{Colour, Paint, line, print, print_data, width};
 
-/// Form of a report.
+/// Output format of a report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Form {
     #[default]
@@ -21,11 +21,11 @@ pub(crate) enum Form {
 
 #[derive(Args, Clone, Debug)]
 pub struct Why {
-    /// Who calls: a Dataplane, a workload or a service
+    /// The caller: a Dataplane, a workload or a service
     caller: String,
-    /// What is called, as the application calls it: `backend`, `backend:8080`, `http://backend.svc.mesh.local`, `127.0.0.1:10001`
+    /// The destination, as the application names it: `backend`, `backend:8080`, `http://backend.svc.mesh.local`, `127.0.0.1:10001`
     service: String,
-    /// Form of the output
+    /// Output format
     #[arg(short, long, value_enum, value_name = "FORM", default_value_t)]
     output: Form,
     #[command(flatten)]
@@ -110,8 +110,8 @@ fn text(answer: &Value) -> Result<String> {
     Ok(out)
 }
 
-/// Whether a proxy can call some services, in a few words each. What the Envoys have counted is left out, so nobody is waited for. `None`: the control
-/// plane does not say it.
+/// Returns a short verdict for each service that a proxy calls. It skips Envoy statistics, so it waits for no proxy. `None` if the control plane
+/// gives no verdicts.
 pub(crate) fn verdicts(client: &mut Client, mesh: &str, caller: &str, services: &[&str]) -> Option<Vec<String>> {
     let mut verdict = |service: &&str| {
         let answer = client.get(&(path(mesh, caller, service) + "?statistics=false")).ok()?;

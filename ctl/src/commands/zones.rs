@@ -19,7 +19,7 @@ use crate::wait::duration;
 
 #[derive(Args, Clone, Debug)]
 pub struct Zones {
-    /// Only these
+    /// Only these zones
     #[arg(value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
@@ -28,9 +28,9 @@ pub struct Zones {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Zone {
-    /// Let a machine join as a zone: prints a token that works once, for `ursactl vm install`
+    /// Print a single-use token with which `ursactl vm install` joins a machine as a zone
     Enroll(Enroll),
-    /// What a zone no longer had when it came back: show it, delete it, or keep it
+    /// Show, confirm or cancel pending deletions: resources that were missing when a zone reconnected
     Deletions(Deletions),
 }
 
@@ -41,10 +41,10 @@ pub struct Enroll {
     /// How long the token is valid, at most 30d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
     valid_for: Duration,
-    /// It takes the place of a zone of this name, whose machine is gone
+    /// Replace an existing zone of this name whose machine is gone
     #[arg(long)]
     replace: bool,
-    /// Where the machine reaches the control plane, if not at the address that is used here; may be repeated
+    /// URL at which the machine reaches the control plane, if it differs from the address used here; may be repeated
     #[arg(long, value_name = "URL")]
     reached_at: Vec<String>,
     #[command(flatten)]
@@ -65,7 +65,7 @@ impl Zone {
             Self::Deletions(deletions) => return deletions.run(),
         };
         let context = enroll.access.resolve()?;
-        // All nodes that are known, so that the machine can join while one is away.
+        // List all known nodes, so that the machine can join while one is unreachable.
         let addresses = match enroll.reached_at.as_slice() {
             [] => context.addresses.iter().map(|address| format!("https://{address}")).collect(),
             given => given.to_vec(),
@@ -103,7 +103,7 @@ impl Zones {
             note("There are no zones.");
             return Ok(());
         }
-        // Other control planes than ours, and those of zones, do not know it.
+        // Only Ursa's global control plane has this route.
         let applied = match client.get("/zones/_applied") {
             Ok(applied) => applied,
             Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Value::Null,
@@ -122,7 +122,7 @@ fn table(zones: &[Value], applied: &Value) -> Table {
             .map(|(connection, _)| connection);
         let of_open = |pointer: &str| open.map_or("", |open| text(open, pointer));
         let progress = items(applied, "/zones").iter().find(|other| other["name"] == zone["name"]);
-        // Who knows how far the zones are is the global control plane, to which they connect.
+        // Only the global control plane reports progress, so this zone has never connected.
         if progress.is_some() && health.state == State::Unknown {
             health.state = State::Offline;
             "it was never connected".clone_into(&mut health.reason);

@@ -1,5 +1,5 @@
-//! Writes the configuration of the programs: texts from values that were checked, without looking at the machine. Values are written as JSON, which is
-//! YAML too, so that nothing in them can be mistaken for something else.
+//! Generates the programs' configuration files from validated values, without any I/O. Values are written as JSON, which is also valid YAML, so they
+//! need no further escaping.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -9,9 +9,9 @@ use super::files::{CREDENTIALS, File, Reader, WORKLOADS, ZONE_INGRESS};
 use super::plane::Plane;
 use super::record::Workload;
 
-/// Where a control plane tells how it is, on loopback alone.
+/// The control plane's diagnostics port, on loopback only.
 pub(crate) const DIAGNOSTICS: u16 = 5680;
-/// Where the ingress says whether it is ready.
+/// The readiness port of the ingress.
 pub(crate) const INGRESS_READINESS: u16 = 9902;
 pub(crate) const INGRESS_PORT: u16 = 10001;
 pub(crate) const EGRESS_PORT: u16 = 10002;
@@ -19,10 +19,10 @@ pub(crate) const EGRESS_PORT: u16 = 10002;
 pub(crate) const INGRESS: &str = "zone-ingress";
 /// Longest name of a Dataplane: a DNS label.
 const MAX_NAME: usize = 63;
-/// The folder for Envoy's log is in memory. It is kept twice.
+/// Size limit of Envoy's log. The log folder is in memory and holds two such files.
 const LOG_BYTES: u32 = 8 * 1024 * 1024;
 
-const YOURS: &str = "# Written by `ursactl vm`, and yours from now on: it is not written again. After a change:";
+const FILE_HEADER: &str = "# Written by `ursactl vm`, and yours from now on: it is not written again. After a change:";
 
 /// Where proxies find the CA of their control plane.
 pub(crate) fn ca_file() -> String {
@@ -34,12 +34,12 @@ pub(crate) fn global_file(name: &str) -> String {
     format!("{CREDENTIALS}/{name}")
 }
 
-/// What a node of several has for the others: `crt`, `key`, `ca`, and `join`, by which it joined them.
+/// Path of a node's cluster credential: `crt`, `key`, `ca`, or `join` for its join token.
 pub(crate) fn node_file(what: &str) -> String {
     format!("{CREDENTIALS}/node.{what}")
 }
 
-/// The other machines with which this one shares the control plane's store.
+/// The `node` and `cluster` sections for a control plane with several nodes.
 pub(crate) fn cluster(plane: Plane, node: u64, members: &BTreeMap<u64, String>) -> String {
     let members: Vec<Value> = members.iter().map(|(id, address)| json!({"id": id, "address": address})).collect();
     let join = if node > 1 {
@@ -62,10 +62,10 @@ pub(crate) fn cluster(plane: Plane, node: u64, members: &BTreeMap<u64, String>) 
     )
 }
 
-/// A zone below a global control plane.
+/// The configuration of a zone control plane that connects to a global one.
 pub(crate) fn zone_cp(zone: &str, global: &[String], names: &[String]) -> File {
     let text = format!(
-        "{YOURS} systemctl restart ursa-zone-cp\n\
+        "{FILE_HEADER} systemctl restart ursa-zone-cp\n\
         zone: {}\n\
         global:\n  addresses: {}\n  ca_file: {}\n  token_file: {}\n\
         # What proxies and people on other machines call it.\n\
@@ -80,10 +80,10 @@ pub(crate) fn zone_cp(zone: &str, global: &[String], names: &[String]) -> File {
     File::new(Plane::Zone.configuration(), text, Reader::ControlPlane)
 }
 
-/// A global control plane, by all names that others call it.
+/// The configuration of a global control plane. `names` go into its certificate.
 pub(crate) fn global_cp(names: &[String]) -> File {
     let text = format!(
-        "{YOURS} systemctl restart ursa-global-cp\n\
+        "{FILE_HEADER} systemctl restart ursa-global-cp\n\
         # What zones and people on other machines call it.\n\
         tls: {{ extra_sans: {} }}\n\
         diagnostics: {{ address: \"127.0.0.1:{DIAGNOSTICS}\" }}\n",
@@ -92,14 +92,14 @@ pub(crate) fn global_cp(names: &[String]) -> File {
     File::new(Plane::Global.configuration(), text, Reader::ControlPlane)
 }
 
-/// The ingress, which is the egress too. `advertised` is what other zones call it, if that is not its address.
+/// The configuration of the ingress, which is also the egress. `advertised` is its public host name, if it has one.
 pub(crate) fn zone_ingress(name: &str, address: IpAddr, advertised: Option<&str>) -> File {
     let advertised = advertised
         .map(|host| format!("advertised_address: {}\n", json!(host)))
         .unwrap_or_default();
     let control_planes = ["https://localhost:5678".to_owned()];
     let text = format!(
-        "{YOURS} systemctl restart ursa-zone-ingress\n\
+        "{FILE_HEADER} systemctl restart ursa-zone-ingress\n\
         name: {}\naddress: {}\n{advertised}\
         port: {INGRESS_PORT}                   # for the proxies of other zones\n\
         egress_port: {EGRESS_PORT}            # for this zone's proxies, to external services\n{}",
@@ -124,7 +124,7 @@ fn proxy(name: &str, control_planes: &[String], token: &str, readiness: u16) -> 
     )
 }
 
-/// What a sidecar and its service are: the Dataplane, and the settings of the program that runs it.
+/// The two files of a sidecar: its Dataplane and its settings.
 pub(crate) fn workload(workload: &Workload, address: IpAddr, hostname: &str, control_planes: &[String]) -> [File; 2] {
     let Workload {
         name,
@@ -145,7 +145,7 @@ pub(crate) fn workload(workload: &Workload, address: IpAddr, hostname: &str, con
         ),
     };
     let dataplane = format!(
-        "{YOURS} {restart}\n\
+        "{FILE_HEADER} {restart}\n\
         type: Dataplane\nmesh: {}\nname: {}\nlabels: {{ kuma.io/workload: {} }}\n\
         networking:\n  address: {}\n{inbounds}",
         json!(mesh),
@@ -159,7 +159,7 @@ pub(crate) fn workload(workload: &Workload, address: IpAddr, hostname: &str, con
         "dns": {"enabled": true, "port": workload.resolver_port()},
     }});
     let settings = format!(
-        "{YOURS} {restart}\n\
+        "{FILE_HEADER} {restart}\n\
         dataplane_file: {folder}/dataplane.yaml\n\
         transparent_proxy_config:      # as the traffic of this machine is redirected: dataplane transparent-proxy show\n  - {}\n{}",
         json!(redirect.to_string()),
@@ -171,18 +171,18 @@ pub(crate) fn workload(workload: &Workload, address: IpAddr, hostname: &str, con
     ]
 }
 
-/// By this file the sidecar's unit has DNS queries redirected to it while it runs.
+/// The marker file that makes the sidecar's unit redirect DNS queries to the sidecar while it runs.
 pub(crate) fn names(workload: &Workload) -> File {
     let text = "# While this sidecar runs, DNS queries of this machine are redirected to it, as long as this file is here.\n";
     File::new(format!("{WORKLOADS}/{}/names", workload.name), text, Reader::Proxies)
 }
 
-/// The sidecar that gets what no other one does: connections to the mesh, and queries for its names.
+/// The first sidecar, which handles the machine's outbound connections and DNS queries.
 pub(crate) fn first(workloads: &[Workload]) -> Option<&Workload> {
     workloads.iter().min_by_key(|workload| workload.slot)
 }
 
-/// Unique in the zone, since several machines may have the same workload, and clones of one machine also the same host name. Their addresses differ.
+/// Builds a Dataplane name that is unique in the zone. It includes the address, because cloned machines can share both workload and host name.
 pub(crate) fn dataplane_name(workload: &str, hostname: &str, address: IpAddr) -> String {
     let label = |text: String| -> String {
         let is_plain = |c: &char| c.is_ascii_lowercase() || c.is_ascii_digit();
@@ -205,7 +205,7 @@ pub(crate) fn dataplane_name(workload: &str, hostname: &str, address: IpAddr) ->
     format!("{}-{address}", name.trim_end_matches('-'))
 }
 
-/// How the machine's traffic is redirected to its sidecars, in the words of `dataplane transparent-proxy install --config`. `None`: there is none.
+/// The redirection settings for `dataplane transparent-proxy install --config`. `None` if there are no sidecars.
 pub(crate) fn redirection(workloads: &[Workload]) -> Option<Value> {
     let texts = |workload: &Workload| workload.ports.iter().map(u16::to_string).collect::<Vec<_>>();
     let first = first(workloads)?;

@@ -1,4 +1,4 @@
-//! Says how this machine's part of the mesh is, line by line: what is wrong, why, and what to do. It changes nothing.
+//! `ursactl vm doctor`: diagnoses Ursa on this machine and suggests fixes. It changes nothing.
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -21,12 +21,12 @@ use super::upgrade::UNFINISHED;
 use super::workload::{closed_ports, redirection_state};
 
 const REDIRECT: &str = "ursa-redirect.service";
-/// Of a file system. Below that a store refuses writes soon.
+/// Minimum free disk space. With less, the store will soon refuse writes.
 const FREE_MEBIBYTES: u64 = 256;
 
 #[derive(Args, Clone, Debug)]
 pub struct Doctor {
-    /// Format
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Output,
 }
@@ -46,7 +46,7 @@ enum State {
     Failure,
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Finding {
     state: State,
@@ -213,7 +213,7 @@ fn nodes(findings: &mut Findings, record: &Record, standing: Option<&node::Stand
     }
 }
 
-/// A credential: who may read it, and how long it is valid.
+/// Checks a token file's permissions and expiry.
 fn token(findings: &mut Findings, path: &str, reader: Reader) {
     let Ok(file) = fs::metadata(path) else {
         return findings.failure(format!("{path} is missing"), "ursactl vm install, or add-workload, makes it again");
@@ -243,7 +243,7 @@ fn token(findings: &mut Findings, path: &str, reader: Reader) {
     }
 }
 
-/// Seconds that a token has left, and those that it was given.
+/// Returns a token's remaining and total lifetime, in seconds.
 fn remaining(claims: &Value, now: i64) -> Option<(i64, i64)> {
     let (begin, end) = (claims["iat"].as_i64().or(claims["nbf"].as_i64())?, claims["exp"].as_i64()?);
     Some((end - now, end - begin))
@@ -281,7 +281,7 @@ fn firewall(findings: &mut Findings, ports: &[u16], record: &Record) {
             format!("{}; and keep that rule where the firewall has its others", closed.remedy),
         );
     }
-    // firewalld refuses what it was not told of.
+    // firewalld blocks every port that was not opened explicitly.
     if !system::succeeds("firewall-cmd", &["--state"]) {
         return;
     }

@@ -1,5 +1,5 @@
-//! Shows a token to the control plane that it is of, and gets what this machine needs to connect. Nothing is sent before the server's certificate was
-//! found to be signed by the CA in the token.
+//! Redeems an enrolment token at its control plane, to get this machine's credentials. Nothing is sent until the server's certificate has been
+//! verified with the CA in the token.
 use serde::Deserialize;
 use serde_json::json;
 
@@ -25,15 +25,15 @@ pub(crate) struct Admission {
     pub valid_until: String,
 }
 
-/// The control plane of a token, once it has answered by a certificate that the token vouches for.
-pub(crate) struct Door {
+/// A client for the control plane that issued a token, verified with the token's CA.
+pub(crate) struct Issuer {
     client: Client,
     /// `host:port` of the node that answered.
     pub address: String,
 }
 
-impl Door {
-    /// Changes nothing, neither here nor there.
+impl Issuer {
+    /// Connects to the token's control plane. Changes nothing on either side.
     pub(crate) fn find(token: &Token) -> Result<Self> {
         if token.has_expired() {
             return Err(Stop::refused(format!("the token ended at {}: have a new one made", token.expires)));
@@ -55,7 +55,7 @@ impl Door {
         Ok(Self { client, address })
     }
 
-    /// The same installation may ask again, if an answer was lost.
+    /// Redeems the token. One `installation` may repeat the request if the response was lost.
     pub(crate) fn enter(&mut self, token: &Token, installation: &str) -> Result<Admission> {
         let shown = json!({"secret": token.secret, "installation": installation});
         let path = format!("/enrolments/{}/redeem", token.id);
@@ -66,7 +66,7 @@ impl Door {
 
 fn refusal(why: &Error) -> Stop {
     match why.exit() {
-        // It may have been taken, and the answer lost.
+        // The token may have been redeemed, and only the response lost.
         Exit::Unreachable => Stop::failed(format!(
             "the control plane did not take the token: {why}\nThe same command again may use it still"
         )),

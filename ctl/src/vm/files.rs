@@ -1,4 +1,4 @@
-//! The files that a machine of a mesh has, and a journal of changes, which can be taken back.
+//! Ursa's files on a machine, and a journal that can roll changes back.
 use std::fs::{self, Permissions};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -71,7 +71,7 @@ impl File {
         }
     }
 
-    /// What is there now, if it is something else.
+    /// Returns the file's current content if it differs from `text`.
     pub(crate) fn other(&self) -> Option<String> {
         fs::read_to_string(&self.path).ok().filter(|text| *text != self.text)
     }
@@ -89,7 +89,7 @@ struct Unit {
     ran: bool,
 }
 
-/// What was changed on this machine since a command began. Dropped, it forgets; [`Journal::undo`] takes it back.
+/// Records the changes that a command makes to this machine. [`Journal::undo`] rolls them back; dropping the journal keeps them.
 #[derive(Default)]
 pub(crate) struct Journal {
     files: Vec<Before>,
@@ -118,7 +118,7 @@ impl Journal {
         replace(&file.path, file.text.as_bytes(), mode, 0, group).map_err(failed)
     }
 
-    /// Writes a file that belongs to the operator once it is there: one that says something else is kept and the difference shown, unless `force`.
+    /// Writes a file that the operator may edit. If the existing file differs, it keeps that file and prints the diff, unless `force` is set.
     pub(crate) fn offer(&mut self, file: &File, force: bool) -> Result<()> {
         match file.other() {
             Some(theirs) if !force => {
@@ -136,7 +136,7 @@ impl Journal {
         }
     }
 
-    /// Starts a service now and at every boot. One that runs is started anew if one of its files has changed.
+    /// Enables and starts a service. Restarts a running one if one of `files` has changed.
     pub(crate) fn start(&mut self, unit: &str, files: &[&Path]) -> Result<()> {
         let ran = system::is_active(unit);
         let changed = self.files.iter().any(|before| files.contains(&before.path.as_path()));
@@ -158,7 +158,7 @@ impl Journal {
         self.files.is_empty() && self.units.is_empty()
     }
 
-    /// Puts everything back as it was, the last change first, and says what it could not.
+    /// Rolls back all changes in reverse order, and warns about those that fail.
     pub(crate) fn undo(self) {
         let warn = |done: Result<String>| done.map_or_else(|why| eprintln!("warning: {why}"), drop);
         for unit in self.units.iter().rev().filter(|unit| !unit.ran) {
@@ -183,7 +183,7 @@ impl Journal {
     }
 }
 
-/// Puts a file in the place of another; it has its owner and mode from the first moment on.
+/// Replaces a file atomically, with the owner and mode already set.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32, owner: u32, group: u32) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("/"));
     let mut file = tempfile::Builder::new().prefix(".ursa-").tempfile_in(folder)?;

@@ -16,7 +16,7 @@ use super::token::Token;
 
 const UNIT: &str = "ursa-global-cp.service";
 const PORTS: [(u16, &str); 3] = [(DIAGNOSTICS, UNIT), (5682, UNIT), (5685, UNIT)];
-/// An address for examples (RFC 5737). The way there is the one to everybody else.
+/// An address reserved for documentation (RFC 5737), used to look up the default route.
 const ELSEWHERE: &str = "192.0.2.1:9";
 
 /// `ursactl vm install --global`
@@ -31,7 +31,7 @@ pub(crate) fn install(arguments: &Install, mut record: Record) -> Result<()> {
     with_package(arguments.bundle.as_deref(), || finish(arguments, record, address))
 }
 
-/// A machine of the control plane has made the token.
+/// Joins an existing global control plane, with a token from `invite-node`.
 pub(crate) fn further_node(arguments: &Install, mut record: Record, token: Token, share: Share) -> Result<()> {
     check(&record)?;
     node::check(&share, &record, Plane::Global)?;
@@ -58,7 +58,7 @@ fn check(record: &Record) -> Result<()> {
     Ok(())
 }
 
-/// The name that was given once holds until another one is given.
+/// Records `--advertised-address`. Without the flag, the recorded name stays.
 fn take_name(arguments: &Install, record: &mut Record) {
     if let Some(name) = &arguments.advertised_address {
         record.advertised.clone_from(name);

@@ -1,7 +1,7 @@
-//! Makes this machine a zone, or the host of a workload of a zone elsewhere, by an administrator's token.
+//! `ursactl vm install`: uses an administrator's token to make this machine a zone, or the host of a workload in a remote zone.
 //!
-//! Nothing is changed before all checks have passed. A step that fails takes back what this command did; the credential stays, and the same command goes on
-//! from there.
+//! Nothing is changed before all checks have passed. If a step fails, the command rolls its changes back. It keeps the credentials, so running it
+//! again resumes the installation.
 use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::configuration::{self, DIAGNOSTICS, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, ca_file, global_file};
-use super::enrol::{Admission, Door};
+use super::enrol::{Admission, Issuer};
 use super::files::{CREDENTIALS, File, Journal, Reader};
 use super::global;
 use super::login::{login, tell_problems};
@@ -22,7 +22,7 @@ use super::renew;
 use super::stop::{Left, Result, Stop};
 use super::system::{self, is_active, is_ready, property, wait_for};
 use super::token::{Kind, Token, VARIABLE};
-use super::workload::{Credentials, READY, Service, join, last_words, plan};
+use super::workload::{Credentials, READY, Service, join, recent_log_lines, plan};
 
 pub(crate) const CONTROL_PLANE: &str = "ursa-zone-cp.service";
 pub(crate) const INGRESS_UNIT: &str = "ursa-zone-ingress.service";
@@ -30,11 +30,11 @@ pub(crate) const INGRESS_UNIT: &str = "ursa-zone-ingress.service";
 const MESH: &str = "default";
 /// How long a zone may take to connect to its global control plane and get the mesh.
 const ONLINE: Duration = Duration::from_secs(60);
-/// So often a service may end by itself while it starts.
-const GIVE_UP: u32 = 5;
-/// The store, its snapshots and events; it refuses writes when the disk is full.
+/// A service has failed if it exits this many times while starting.
+const MAX_START_FAILURES: u32 = 5;
+/// Free disk space needed for the store, its snapshots and events. The store refuses writes on a full disk.
 const NEEDED_MEBIBYTES: u64 = 512;
-/// Port, who listens there, and its unit.
+/// The ports that a zone needs, each with the unit that listens on it.
 const PORTS: [(u16, &str); 6] = [
     (5678, CONTROL_PLANE),
     (DIAGNOSTICS, CONTROL_PLANE),
@@ -46,32 +46,32 @@ const PORTS: [(u16, &str); 6] = [
 
 #[derive(Args, Clone, Debug)]
 pub struct Install {
-    /// Make it the global control plane, to which zones connect. It needs no token
+    /// Install a global control plane, to which zones connect; needs no token
     #[arg(long, conflicts_with = "token_file")]
     pub global: bool,
-    /// File with the token of an administrator, `-` for standard input; or the token itself in URSA_ENROLMENT_TOKEN
+    /// File with the token from an administrator, or `-` for standard input; or put the token itself in URSA_ENROLMENT_TOKEN
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Address of this machine at which others reach it [default: the one by which it reaches the control plane]
+    /// IP address at which other machines reach this one [default: the address it uses to reach the control plane]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
-    /// What other machines call it, if that is something else, such as a load balancer: other zones a zone, zones a global control plane
+    /// Public host name of this machine, such as a load balancer's; zones use it to reach this zone or global control plane
     #[arg(long, value_name = "HOST", value_parser = host)]
     pub advertised_address: Option<String>,
     #[command(flatten, next_help_heading = "For the token of a workload")]
     pub service: Service,
-    /// The unpacked bundle, from which the package comes if it is not installed; install.sh says it
+    /// Unpacked bundle to install the package from, if it is missing; install.sh sets this
     #[arg(long, value_name = "DIR", help_heading = "How")]
     pub bundle: Option<PathBuf>,
     /// Print what would be done, and change nothing
     #[arg(long, help_heading = "How")]
     pub dry_run: bool,
-    /// Write the files anew that were changed by hand
+    /// Overwrite files that were edited by hand
     #[arg(long, help_heading = "How")]
     pub force: bool,
 }
 
-/// A name or an address, as it stands in a certificate.
+/// Validates a host name or IP address for use in a certificate.
 fn host(text: &str) -> std::result::Result<String, String> {
     let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c));
     match text.parse::<IpAddr>().is_ok() || text.len() <= 253 && text.split('.').all(is_label) {
@@ -90,7 +90,7 @@ pub(crate) fn install(arguments: &Install) -> Result<()> {
         return global::install(arguments, record);
     }
     let Some(token) = Token::given(arguments.token_file.as_deref())? else {
-        // It was let in, and something failed after that.
+        // Resume an installation that failed after enrolment.
         return match record.plane() {
             Some(Plane::Zone) => zone(arguments, record, None),
             Some(Plane::Global) => global::install(arguments, record),
@@ -126,7 +126,7 @@ fn has_credentials() -> bool {
         .all(|name| Path::new(&global_file(name)).is_file())
 }
 
-/// The address that others reach this machine at: the given one, or that on the way to the control plane.
+/// Returns this machine's address: the given one, the recorded one, or the source address of the route to the control plane.
 pub(crate) fn own_address(given: Option<IpAddr>, record: &Record, control_plane: &str) -> Result<IpAddr> {
     if let Some(address) = given {
         let is_ours = !address.is_unspecified() && UdpSocket::bind((address, 0)).is_ok();
@@ -145,7 +145,7 @@ pub(crate) fn own_address(given: Option<IpAddr>, record: &Record, control_plane:
     found.ok_or_else(|| Stop::refused("at which address do other machines reach this one? Give --address IP"))
 }
 
-/// What a control plane needs of the machine: these ports, for these services, and room for its store.
+/// Checks that the ports are free and that the disk has room for the store.
 pub(crate) fn check_machine(ports: &[(u16, &str)]) -> Result<()> {
     for (port, unit) in ports {
         if let Some(program) = system::taken_by(*port).filter(|_| !is_active(unit)) {
@@ -162,11 +162,11 @@ pub(crate) fn check_machine(ports: &[(u16, &str)]) -> Result<()> {
     }
 }
 
-/// Makes the machine a zone; without a token it goes on where it was let in already.
+/// Makes the machine a zone. Without a token it resumes after an earlier enrolment.
 fn zone(arguments: &Install, record: Record, token: Option<Token>) -> Result<()> {
     check_machine(&PORTS)?;
-    let entrance = token.map(|token| Door::find(&token).map(|door| (token, door))).transpose()?;
-    let control_plane = entrance.as_ref().map_or("", |(_, door)| &door.address);
+    let entrance = token.map(|token| Issuer::find(&token).map(|issuer| (token, issuer))).transpose()?;
+    let control_plane = entrance.as_ref().map_or("", |(_, issuer)| &issuer.address);
     let address = own_address(arguments.address, &record, control_plane)?;
     if arguments.dry_run {
         let name = entrance.as_ref().map_or(&record.zone, |(token, _)| &token.name);
@@ -180,11 +180,11 @@ fn zone(arguments: &Install, record: Record, token: Option<Token>) -> Result<()>
     with_package(arguments.bundle.as_deref(), || become_zone(arguments, record, entrance, address))
 }
 
-fn become_zone(arguments: &Install, mut record: Record, entrance: Option<(Token, Door)>, address: IpAddr) -> Result<()> {
-    if let Some((token, mut door)) = entrance {
-        let admission = enter(&mut record, &token, &mut door)?;
+fn become_zone(arguments: &Install, mut record: Record, entrance: Option<(Token, Issuer)>, address: IpAddr) -> Result<()> {
+    if let Some((token, mut issuer)) = entrance {
+        let admission = enter(&mut record, &token, &mut issuer)?;
         let ca = admission.ca.clone();
-        // They stay when a later step fails.
+        // The credentials are kept even if a later step fails.
         let mut kept = Journal::default();
         kept.write(&File::new(global_file("global-ca.crt"), admission.ca, Reader::ControlPlane))?;
         kept.write(&File::new(global_file("zone.token"), admission.token, Reader::ControlPlane))?;
@@ -195,7 +195,7 @@ fn become_zone(arguments: &Install, mut record: Record, entrance: Option<(Token,
     finish(arguments, record, address)
 }
 
-/// Another machine of the zone has made the token: this one shares the store with it.
+/// Joins an existing control plane as a further node, with a token from `invite-node`.
 fn further_node(arguments: &Install, mut record: Record, mut token: Token) -> Result<()> {
     let share = token
         .share
@@ -203,7 +203,7 @@ fn further_node(arguments: &Install, mut record: Record, mut token: Token) -> Re
         .ok_or_else(|| Stop::usage("the token is damaged: have a new one made"))?;
     if token.kind == Kind::GlobalNode {
         if record.enrolment != token.id {
-            Door::find(&token)?;
+            Issuer::find(&token)?;
         }
         return global::further_node(arguments, record, token, share);
     }
@@ -211,7 +211,7 @@ fn further_node(arguments: &Install, mut record: Record, mut token: Token) -> Re
     node::check(&share, &record, Plane::Zone)?;
     check_machine(&PORTS)?;
     if record.enrolment != token.id {
-        Door::find(&token)?;
+        Issuer::find(&token)?;
     }
     if arguments.dry_run {
         let planned = Record {
@@ -228,7 +228,7 @@ fn further_node(arguments: &Install, mut record: Record, mut token: Token) -> Re
     })
 }
 
-/// Starts what a zone has, once its credentials are there.
+/// Starts the zone's services. The credentials must already be in place.
 fn finish(arguments: &Install, mut record: Record, address: IpAddr) -> Result<()> {
     record.address = address.to_string();
     record.control_planes = vec!["https://localhost:5678".to_owned()];
@@ -263,14 +263,14 @@ fn finish(arguments: &Install, mut record: Record, address: IpAddr) -> Result<()
     Ok(())
 }
 
-/// Shows the token. From here on the same machine may ask again.
-fn enter(record: &mut Record, token: &Token, door: &mut Door) -> Result<Admission> {
+/// Redeems the token. The installation id is saved first, so that this machine can retry.
+fn enter(record: &mut Record, token: &Token, issuer: &mut Issuer) -> Result<Admission> {
     if record.installation.is_empty() {
         record.installation = format!("{:032x}", rand::random::<u128>());
         record.write()?;
     }
-    eprintln!("Enrolling at {}", door.address);
-    let admission = door.enter(token, &record.installation)?;
+    eprintln!("Enrolling at {}", issuer.address);
+    let admission = issuer.enter(token, &record.installation)?;
     record.enrolment.clone_from(&token.id);
     record.entrance.clone_from(&token.addresses);
     Ok(admission)
@@ -294,7 +294,7 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
     journal.start(CONTROL_PLANE, &[&file.path])?;
     ready(CONTROL_PLANE, DIAGNOSTICS)?;
     let mut local = Local::of(Plane::Zone)?;
-    // A further node has no connection of its own while it stands by.
+    // A standby node has no connection of its own to the global control plane.
     let mut online = || ((plane::is_online() || node::stands_by()) && local.has_mesh(MESH)).then_some(());
     if online().is_none() {
         eprintln!("Waiting until the zone is online at {}", record.global.join(", "));
@@ -303,7 +303,7 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
         return Err(Stop::late(format!(
             "the zone runs, and was not online at its global control plane after {} s. It goes on trying; `ursactl vm install` finishes when it is\n{}",
             ONLINE.as_secs(),
-            last_words(CONTROL_PLANE)
+            recent_log_lines(CONTROL_PLANE)
         )));
     }
 
@@ -325,13 +325,13 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
     ready(INGRESS_UNIT, INGRESS_READINESS)
 }
 
-/// Waits until a service is ready. One that ends again and again has failed, and one that is only slow stays.
+/// Waits until a service is ready. A service that keeps exiting has failed; a slow one is left running.
 pub(crate) fn ready(unit: &str, port: u16) -> Result<()> {
     if is_ready(port) {
         return Ok(());
     }
     eprintln!("Waiting until {unit} is ready");
-    // systemd goes on counting where a service is stopped while it waits for its next start.
+    // systemd does not reset the counter if a service is stopped while waiting to restart.
     let counted = || property(unit, "NRestarts").parse::<u32>().unwrap_or_default();
     let before = counted();
     let restarts = || counted().saturating_sub(before);
@@ -339,13 +339,13 @@ pub(crate) fn ready(unit: &str, port: u16) -> Result<()> {
         if is_ready(port) {
             Some(true)
         } else {
-            (restarts() >= GIVE_UP).then_some(false)
+            (restarts() >= MAX_START_FAILURES).then_some(false)
         }
     });
     if is_ready == Some(true) {
         return Ok(());
     }
-    let log = last_words(unit);
+    let log = recent_log_lines(unit);
     if restarts() > 0 || !is_active(unit) {
         return Err(Stop::failed(format!("{unit} ends by itself\n{log}")));
     }
@@ -369,9 +369,9 @@ fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()
         .and_then(|known| read(known.token_file()))
         .zip(read(ca_file()));
     let known = known.filter(|_| record.enrolment == token.id);
-    let mut door = if known.is_none() { Some(Door::find(token)?) } else { None };
-    if let Some(door) = &door {
-        record.address = own_address(arguments.address, &record, &door.address)?.to_string();
+    let mut issuer = if known.is_none() { Some(Issuer::find(token)?) } else { None };
+    if let Some(issuer) = &issuer {
+        record.address = own_address(arguments.address, &record, &issuer.address)?.to_string();
     }
     if arguments.dry_run {
         println!(
@@ -382,10 +382,10 @@ fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()
     }
     with_package(arguments.bundle.as_deref(), || {
         let planned = plan(&record, &token.name, mesh, &arguments.service, arguments.force)?;
-        let credentials = match (known, &mut door) {
+        let credentials = match (known, &mut issuer) {
             (Some((token, ca)), _) => Credentials { token, ca },
-            (None, Some(door)) => {
-                let admission = enter(&mut record, token, door)?;
+            (None, Some(issuer)) => {
+                let admission = enter(&mut record, token, issuer)?;
                 record.control_planes = admission.addresses;
                 learn(&mut record, &admission.ca);
                 Credentials {

@@ -13,7 +13,7 @@ pub struct Invite {
     /// The mesh
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     pub mesh: String,
-    /// How long the token can be used, up to 720h
+    /// How long the token is valid, at most 720h
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub valid_for: String,
 }
@@ -26,7 +26,7 @@ pub(crate) fn invite(arguments: &Invite) -> Result<()> {
         return Err(Stop::refused("this machine is no zone: invite from the one that is"));
     }
     let mut zone = Local::of(Plane::Zone)?;
-    // Machines that joined later than this one are in no file here.
+    // Ask the control plane, because local files do not list nodes that joined later.
     record.members = zone.nodes()?;
     let addresses: Vec<String> = record.hosts().iter().map(|host| format!("https://{host}:5682")).collect();
     let made = zone.invite(&arguments.mesh, &arguments.name, &addresses, &arguments.valid_for)?;

@@ -1,4 +1,4 @@
-//! Lets `ursactl` of the user root use the control plane of this machine, without a log-in by hand.
+//! Logs root's `ursactl` in to the control plane on this machine.
 use std::path::PathBuf;
 
 use super::plane::Plane;
@@ -8,10 +8,10 @@ use crate::commands::check;
 use crate::contexts::{Context, Contexts};
 use crate::error::Error;
 
-/// Name of the context of a global control plane. That of a zone is called as the zone.
+/// Name of the context for a global control plane. A zone's context has the zone's name.
 const GLOBAL: &str = "global";
 
-/// Of root, whoever has called sudo: with the variables of that user, root would own a file in another home.
+/// Returns the path of root's context file. It ignores the environment: under sudo, that could put a root-owned file in another user's home.
 fn file() -> Result<PathBuf> {
     let users = std::fs::read_to_string("/etc/passwd").map_err(|error| Stop::because("cannot read /etc/passwd", &error))?;
     let home = home(&users).unwrap_or("/root");
@@ -30,14 +30,14 @@ fn name(record: &Record, plane: Plane) -> &str {
     }
 }
 
-/// Adds the context, or brings it up to date. Another one that is in use stays so.
+/// Adds or updates the context. If another context is current, it stays current.
 pub(crate) fn login(record: &Record) -> Result<()> {
     let Some(plane) = record.plane() else { return Ok(()) };
     let failed = |why: Error| Stop::failed(format!("ursactl is not logged in here: {why}"));
     let context = Context {
         name: name(record, plane).to_owned(),
         addresses: match plane {
-            // This machine passes on what another one has to answer.
+            // A standby node forwards requests to the active one.
             Plane::Zone => vec!["localhost:5682".to_owned()],
             // They are also what the tokens of `zone enroll` name, so that zones find every node.
             Plane::Global => record.hosts().iter().map(|host| format!("{host}:5682")).collect(),
@@ -60,7 +60,7 @@ pub(crate) fn login(record: &Record) -> Result<()> {
     in_use.map_or(Ok(()), |name| contexts.use_context(&name)).map_err(failed)
 }
 
-/// Prints what is not as it should be at the control plane of this machine. An installation ends with it, and succeeds whatever it finds.
+/// Prints the problems that `ursactl check` finds. They do not make the installation fail.
 pub(crate) fn tell_problems(record: &Record) {
     let Some(plane) = record.plane() else { return };
     let contexts = file().ok().and_then(|file| Contexts::read(Some(&file)).ok());

@@ -1,8 +1,9 @@
-//! Several machines are nodes of one control plane: they share its store. Of a zone one is active, and the others stand by; of a global all answer.
+//! Sets up a control plane with several nodes, which share its store. In a zone, one node is active and the others stand by. In a global control
+//! plane, all nodes serve requests.
 //!
-//! The first machine becomes the first node when it invites the second. What a further node needs besides its own certificate belongs to the control plane:
-//! the CA, an administrator's token, and the credential of a zone at its global. So its token is as precious as the machines themselves, though only one
-//! machine can join by it.
+//! The first machine becomes node 1 when it invites the second. A node token contains the control plane's secrets: the CA key, an administrator's
+//! token and, for a zone, its token for the global control plane. So it must be protected like the machines themselves, although only one machine can
+//! join with it.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -26,33 +27,33 @@ use super::token::{self, Kind, Token};
 
 /// Where the nodes of a control plane talk to each other.
 pub(crate) const PORT: u16 = 5683;
-/// Longer than a machine lives: nothing renews the certificate.
+/// Lifetime of a node certificate. Nothing renews it, so it must outlast the machine.
 const LIFE: Duration = Duration::days(3650);
 const MESH: &str = "default";
-/// What the certificates of its nodes call a global control plane. That of a zone is called as the zone.
+/// The cluster name in the node certificates of a global control plane. A zone uses its own name.
 const GLOBAL: &str = "global";
 
 #[derive(Args, Clone, Debug)]
 pub struct InviteNode {
-    /// Address of the other machine, at which this one reaches it
+    /// IP address at which this machine reaches the new node
     pub address: IpAddr,
-    /// How long the token can be used, up to 720h
+    /// How long the token is valid, at most 720h
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub valid_for: String,
 }
 
-/// What makes a machine a further node of a control plane. What only a zone has is empty for a global one.
+/// The part of a token that a machine needs to join a control plane as a node.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Share {
     pub id: u64,
     pub address: IpAddr,
     /// `host:port` of the nodes, this one too.
     pub members: BTreeMap<u64, String>,
-    /// Lets one node into the group.
+    /// The single-use token for joining the group.
     pub join: String,
     pub certificate: String,
     pub key: String,
-    /// Of the CA of the control plane, by which this node can invite others.
+    /// The private key of the control plane's CA, with which this node can invite others.
     pub ca_key: String,
     /// An administrator's token of the control plane.
     pub admin: String,
@@ -108,7 +109,7 @@ fn signer(material: &CaMaterial, name: &str) -> Result<ClusterCa> {
     ClusterCa::of_servers(material, name).map_err(|error| Stop::because("the CA of the control plane", &error))
 }
 
-/// Certificate and key of a node: for the other nodes, and for all who call it by one of these names.
+/// Issues a node's certificate and key, valid for the other nodes and for clients that use one of `names`.
 fn certificate(ca: &ClusterCa, id: u64, names: &[String]) -> Result<(String, String)> {
     let mut all = ursa_runtime::tls::local_names();
     all.extend(names.iter().cloned());
@@ -119,7 +120,7 @@ fn certificate(ca: &ClusterCa, id: u64, names: &[String]) -> Result<(String, Str
     Ok((made.cert_pem, made.key_pem))
 }
 
-/// The names in a configuration, for which the certificate has held until now.
+/// Reads `tls.extra_sans` from a configuration: the names that the current certificate covers.
 fn names_in(configuration: &str) -> Vec<String> {
     let read = ursa_runtime::document::from_yaml(configuration).unwrap_or_default();
     let names = read.pointer("/tls/extra_sans").and_then(serde_json::Value::as_array);
@@ -159,7 +160,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
         become_first(&mut record, plane, &ca, &material)?;
     }
     let mut local = Local::of(plane)?;
-    // The record also has machines that were invited and never came: those can be invited again.
+    // Do not use the record: it also lists machines that never joined, and those may be invited again.
     if local.nodes()?.values().any(|node| *node == host_port(arguments.address, PORT)) {
         return Err(node_already());
     }
@@ -211,7 +212,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
     Ok(())
 }
 
-/// The control plane of this machine starts anew, as a group of one. Proxies go on meanwhile.
+/// Restarts this machine's control plane as a group of one node. Proxies keep running.
 fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &CaMaterial) -> Result<()> {
     let address: IpAddr = record
         .address
@@ -246,7 +247,7 @@ fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &Ca
     record.write()
 }
 
-/// Writes what the token brings, and what the record must know of it. The node's certificate is made again, for all names of this machine.
+/// Writes the token's credentials and updates the record. Reissues the node certificate for all names of this machine.
 pub(crate) fn take(record: &mut Record, token: Token, share: Share, plane: Plane, names: &[String]) -> Result<()> {
     let material = CaMaterial {
         cert_pem: token.ca.clone(),
@@ -278,7 +279,7 @@ pub(crate) fn take(record: &mut Record, token: Token, share: Share, plane: Plane
     Ok(())
 }
 
-/// What this node says of itself, if it is one of several.
+/// This node's role, and which node is active.
 pub(crate) struct Standing {
     /// `leader` is the active one, `follower` stands by, and `learner` copies the data.
     pub role: String,
@@ -294,7 +295,7 @@ pub(crate) fn standing() -> Option<Standing> {
     })
 }
 
-/// The other members of this node's group, and whether each works. None if it does not run, or most of them do not answer it.
+/// Returns the health of each other node. Empty if this node is not running or has no quorum.
 fn others() -> Vec<bool> {
     let cluster = system::ask(DIAGNOSTICS, "/cluster").and_then(|(_, text)| serde_json::from_str::<serde_json::Value>(&text).ok());
     let cluster = cluster.filter(|cluster| cluster["quorum"] == true).unwrap_or_default();
@@ -303,18 +304,18 @@ fn others() -> Vec<bool> {
     others.map(|member| member["healthy"] == true).collect()
 }
 
-/// Whether the others can go on without this node, as far as it knows: most of them must work. One that is alone, or does not run, is needed by nobody.
+/// Whether this node can leave: a majority of the other nodes must be healthy. A node that is alone or not running can always leave.
 pub(crate) fn can_leave() -> bool {
     let others = others();
     others.is_empty() || others.iter().filter(|works| **works).count() > others.len() / 2
 }
 
-/// There are others, and it can ask them.
+/// Whether this node has other nodes and a quorum.
 pub(crate) fn is_among_others() -> bool {
     !others().is_empty()
 }
 
-/// Another node has the connection to the global control plane.
+/// Whether this node is on standby, so that another node holds the connection to the global control plane.
 pub(crate) fn stands_by() -> bool {
     standing().is_some_and(|standing| standing.role == "follower" && standing.active.is_some())
 }

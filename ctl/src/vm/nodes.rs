@@ -1,5 +1,4 @@
-//! Learns all nodes of the control planes that this machine needs, so that it does not depend on the one that let it in. Any of them names the others:
-//! `GET /cluster`.
+//! Discovers all nodes of this machine's control planes with `GET /cluster`, so that the machine does not depend on the node that enrolled it.
 use std::path::Path;
 
 use serde_json::json;
@@ -16,10 +15,10 @@ use crate::access::addresses;
 use crate::client::Client;
 use crate::contexts::Context;
 
-/// Most addresses that a list may have: a few control planes, and those that they had before.
-const MOST: usize = 16;
+/// Maximum number of addresses in a list: enough for a few nodes and their former addresses.
+const MAX_ADDRESSES: usize = 16;
 
-/// Asks the control plane that let this machine in, whose CA this is, and adds its nodes to the record. One that does not tell is asked again another day.
+/// Adds the nodes of the enrolling control plane to the record. `ca` is its CA. Failures are ignored, because the daily renewal tries again.
 pub(crate) fn learn(record: &mut Record, ca: &str) {
     let ask = || {
         let context = Context {
@@ -44,7 +43,7 @@ pub(crate) fn learn(record: &mut Record, ca: &str) {
     }
 }
 
-/// Adds these hosts to a list of URLs, with the scheme and port of the first one. None is removed: it may be a name that leads to all of them.
+/// Adds hosts to a list of URLs, with the scheme and port of the first URL. It removes none, because an entry may be a name for all nodes.
 fn add(urls: &mut Vec<String>, hosts: &[String]) {
     let Some((scheme, port)) = urls.first().and_then(|first| {
         let (scheme, rest) = first.split_once("://")?;
@@ -54,7 +53,7 @@ fn add(urls: &mut Vec<String>, hosts: &[String]) {
     };
     for host in hosts {
         let url = format!("{scheme}://{host}:{port}");
-        if !urls.contains(&url) && urls.len() < MOST {
+        if !urls.contains(&url) && urls.len() < MAX_ADDRESSES {
             urls.push(url);
         }
     }
@@ -82,14 +81,14 @@ pub(crate) fn update(record: &mut Record) -> Result<()> {
     }
     let zone = Plane::Zone.configuration();
     if replace(zone, Reader::ControlPlane, &before.global, &record.global)? {
-        // It would learn of them at its next start alone, and proxies go on meanwhile.
+        // The control plane reads the addresses only at start. Proxies keep running during the restart.
         system::run("systemctl", &["restart", CONTROL_PLANE])?;
     }
     record.write()?;
     login(record)
 }
 
-/// Whether a file named the old addresses, and names the new ones now. One that was changed by hand is left alone.
+/// Replaces the old addresses in a file, and returns whether it did. A list that was edited by hand is left alone.
 fn replace(path: &str, reader: Reader, old: &[String], new: &[String]) -> Result<bool> {
     if old == new || !Path::new(path).exists() {
         return Ok(false);
@@ -122,7 +121,7 @@ mod tests {
         }
         let many: Vec<String> = (0..99).map(|n| format!("10.0.1.{n}")).collect();
         add(&mut urls, &many);
-        assert_eq!(urls.len(), MOST);
+        assert_eq!(urls.len(), MAX_ADDRESSES);
         let mut none = Vec::new();
         add(&mut none, &hosts);
         assert!(none.is_empty());

@@ -1,7 +1,7 @@
 //! The package `ursa` of this machine: a .deb or a .rpm, from a bundle.
 //!
-//! dpkg works for one at a time, and a new machine installs its updates for minutes. So the lock of dpkg is awaited before anything is stopped, and kept
-//! until all is done. Source: dpkg, `doc/frontend-api.txt`. rpm waits by itself.
+//! Only one program can use dpkg at a time, and a new machine installs updates for minutes. So the installer takes dpkg's lock before it stops
+//! anything, and holds it to the end. Source: dpkg, `doc/frontend-api.txt`. rpm waits by itself.
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,19 +21,19 @@ pub(crate) enum Packages {
     Rpm,
 }
 
-/// The package that is installed, since neither dpkg nor rpm keeps it. An upgrade finds the way back by it.
+/// Folder with a copy of the installed package, which a rollback needs. Neither dpkg nor rpm keeps one.
 pub(crate) const PRESENT: &str = "/var/lib/ursa/package";
 
-/// Whoever runs dpkg has it.
+/// The lock that a caller of dpkg must hold.
 const FRONTEND: &str = "/var/lib/dpkg/lock-frontend";
 /// Tells dpkg that its caller has that lock.
 const LOCKED: &str = "DPKG_FRONTEND_LOCKED=true";
-/// apt has it, also while it only fetches packages, and does not wait for it.
+/// The lock that apt holds, even while it only downloads. apt fails instead of waiting for it.
 const ARCHIVES: &str = "/var/cache/apt/archives/lock";
-/// Updates of a new machine take minutes.
+/// Maximum wait for a lock. Updates of a new machine take minutes.
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
 
-/// Nobody else changes the packages of this machine while it is there.
+/// Keeps other programs from changing packages until it is dropped.
 #[must_use]
 pub(crate) struct Lock {
     _file: Option<fs::File>,
@@ -42,7 +42,7 @@ pub(crate) struct Lock {
 /// The lock of a file; `None` while another program has it.
 fn take(path: &str) -> Result<Option<fs::File>> {
     let locked = || -> io::Result<Option<fs::File>> {
-        // Images are made small by deleting what apt makes again.
+        // Minimal images may lack the folder, because apt recreates it.
         Path::new(path).parent().map_or(Ok(()), fs::create_dir_all)?;
         let file = fs::File::options().create(true).truncate(false).write(true).open(path)?;
         match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -78,7 +78,7 @@ impl Packages {
         }
     }
 
-    /// `None`: it has neither.
+    /// Detects the distribution's package format. `None` if it has neither apt-get nor dnf.
     fn usual() -> Option<Self> {
         let has = |program: &str| Path::new("/usr/bin").join(program).exists();
         if has("apt-get") {
@@ -132,12 +132,12 @@ impl Packages {
         .map(drop)
     }
 
-    /// Installs it with what it depends on, and keeps it for the way back.
+    /// Installs the package with its dependencies, and keeps a copy for rollbacks.
     fn install(self, package: &Path) -> Result<()> {
         let path = package.to_string_lossy();
         match self {
             Self::Deb => loop {
-                // apt takes both locks itself. Somebody may come between.
+                // apt takes both locks itself. Another program may take them first, hence the loop.
                 drop((await_lock(FRONTEND)?, await_lock(ARCHIVES)?));
                 let wait = format!("DPkg::Lock::Timeout={}", PATIENCE.as_secs());
                 let installed = system::run("apt-get", &["-o", &wait, "install", "-qy", "--no-install-recommends", &path]);
@@ -178,13 +178,13 @@ pub(crate) fn check_architecture(package: &Path, machine: &str) -> Result<()> {
     }
 }
 
-/// Notes that this is the package that is installed.
+/// Saves a copy of the installed package.
 pub(crate) fn keep(package: &Path) -> Result<()> {
     fresh(PRESENT)?;
     copy(package, Path::new(PRESENT))
 }
 
-/// Does something that needs the package. One that is missing comes from the bundle, and goes again if nothing was to be changed.
+/// Runs `work` with the package installed. A missing package is installed from the bundle, and removed again if `work` refuses to change anything.
 pub(crate) fn with_package(bundle: Option<&Path>, work: impl FnOnce() -> Result<()>) -> Result<()> {
     if Packages::of_machine().is_some() {
         return work();
@@ -193,7 +193,7 @@ pub(crate) fn with_package(bundle: Option<&Path>, work: impl FnOnce() -> Result<
     let kind = Packages::usual()
         .ok_or_else(|| Stop::refused("neither apt-get nor dnf is here: Ursa needs Debian, Ubuntu, RHEL, or one like them"))?;
     let package = bundle.and_then(|bundle| kind.find(bundle)).ok_or_else(needed)?;
-    // apt would take a name without a slash for that of a package that it knows.
+    // apt would treat a name without a slash as a package from its repositories.
     let package = fs::canonicalize(&package).map_err(|error| Stop::because(format_args!("cannot read {}", package.display()), &error))?;
     eprintln!("Installing the package");
     kind.install(&package).map_err(Stop::before_any_change)?;
@@ -213,14 +213,14 @@ pub(crate) fn remove(folder: &str) -> Result<()> {
     }
 }
 
-/// An empty folder that only root can look into.
+/// Creates an empty folder that only root can read, replacing an existing one.
 pub(crate) fn fresh(folder: &str) -> Result<()> {
     remove(folder)?;
     let made = ursa_runtime::fs::create_dir(Path::new(STATE), 0o755).and_then(|()| ursa_runtime::fs::create_dir(Path::new(folder), 0o700));
     made.map_err(|error| Stop::because(format_args!("cannot make {folder}"), &error))
 }
 
-/// With owners and modes, and without taking space twice where the file system can do that.
+/// Copies with owners and modes, using reflinks where the file system supports them.
 pub(crate) fn copy(from: &Path, into: &Path) -> Result<()> {
     system::run("cp", &["-a", "--reflink=auto", &from.to_string_lossy(), &into.to_string_lossy()]).map(drop)
 }

@@ -1,4 +1,4 @@
-//! The control plane that this machine has: of a zone, or the global one. Their files and names differ, and both are asked as their administrator.
+//! The zone or global control plane on this machine: its paths, and an administrator's client for it.
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::contexts::Context;
 use crate::error::Error;
 
-/// A year; [`super::renew`] exchanges them before.
+/// Token lifetime of one year. [`super::renew`] renews tokens before they expire.
 const TOKEN_LIFE: &str = "8760h";
 const MAX_BYTES: u64 = 1024 * 1024;
 
@@ -47,7 +47,7 @@ impl Plane {
         }
     }
 
-    /// Where a further node has what came with its token.
+    /// Path of a credential that a further node received in its token.
     pub(crate) fn given(self, what: &str) -> String {
         match self {
             Self::Zone => format!("{CREDENTIALS}/zone-{what}"),
@@ -55,7 +55,7 @@ impl Plane {
         }
     }
 
-    /// The first node has what its control plane has made, further ones what came with their token.
+    /// Returns the path `given` if it exists (a further node), or else the file that the control plane generated (the first node).
     fn either(self, given: String, made: &str) -> String {
         if Path::new(&given).exists() {
             given
@@ -85,7 +85,7 @@ impl Plane {
 pub(crate) struct Local(Client);
 
 impl Local {
-    /// It must have been started once: it makes its CA and its administrator's token.
+    /// Creates the client. The control plane must have started once, because that creates its CA and administrator's token.
     pub(crate) fn of(plane: Plane) -> Result<Self> {
         let context = Context {
             // A node of a zone that stands by passes this on to the active one.
@@ -97,7 +97,7 @@ impl Local {
         Client::new(&context).map(Self).map_err(|why| asked(&why))
     }
 
-    /// Lets a further node into the group, once. Its id, its token, and until when that can be used.
+    /// Adds a node to the group. Returns its id, its single-use token and the token's expiry time.
     pub(crate) fn add_node(&mut self, address: &str, valid_for: &str) -> Result<(u64, String, String)> {
         let answer = self.change(&Change::AddNode(None, address.to_owned(), valid_for.to_owned()))?;
         let text = |field: &str| answer[field].as_str().unwrap_or_default().to_owned();
@@ -157,7 +157,7 @@ impl Local {
     }
 }
 
-/// The nodes in what a control plane answers to `GET /cluster`. A node of its own has no address for others.
+/// Extracts the node addresses from a `GET /cluster` response. A standalone node has none.
 pub(crate) fn nodes(cluster: &Value) -> BTreeMap<u64, String> {
     let members = cluster["members"].as_array().map(Vec::as_slice).unwrap_or_default();
     let member = |member: &Value| Some((member["id"].as_u64()?, member["address"].as_str()?.to_owned()));

@@ -1,4 +1,4 @@
-//! What was installed on this machine: `/var/lib/ursa/install.json`. A repeated command, `upgrade` and `uninstall` go by it.
+//! The record of what is installed on this machine: `/var/lib/ursa/install.json`. Repeated commands, `upgrade` and `uninstall` read it.
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -19,9 +19,9 @@ pub(crate) struct Workload {
     pub mesh: String,
     /// Where the service listens.
     pub ports: Vec<u16>,
-    /// What is spoken there.
+    /// The protocol of these ports.
     pub protocol: String,
-    /// Tells the sidecars of a machine apart: it decides their ports.
+    /// The sidecar's index on this machine, which determines its ports.
     pub slot: u16,
 }
 
@@ -39,7 +39,7 @@ impl Workload {
         9910 + self.slot
     }
 
-    /// The sidecar's ports for inbound and outbound connections. The first has those that everyone knows.
+    /// The sidecar's inbound and outbound ports. The first sidecar has the usual ones, 15006 and 15001.
     pub(crate) fn redirect_ports(&self) -> (u16, u16) {
         let step = 1000 * self.slot;
         (15006 + step, 15001 + step)
@@ -51,26 +51,26 @@ impl Workload {
     }
 }
 
-/// Most sidecars of a machine. The ports of more would be among those that the system gives to clients.
+/// Maximum number of sidecars per machine. More would need ports in the ephemeral range.
 pub(crate) const MAX_WORKLOADS: u16 = 16;
 
-/// What this machine is in a mesh.
+/// This machine's role and settings in the mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
-    /// By it a control plane knows the machine again, if an answer was lost.
+    /// A random id by which the control plane recognizes this machine when it retries the enrolment.
     pub installation: String,
-    /// The token that let it in.
+    /// The id of the token that enrolled this machine.
     pub enrolment: String,
-    /// URLs of the control plane that let it in.
+    /// URLs of the control plane that enrolled this machine.
     pub entrance: Vec<String>,
-    /// The zone that it is. Empty: it only has sidecars.
+    /// The name of this machine's zone. Empty if the machine is not a zone.
     pub zone: String,
     /// It is a global control plane, or a node of one.
     pub is_global: bool,
     /// The address by which other machines reach it.
     pub address: String,
-    /// What zones call a global control plane, if that is not its address.
+    /// The public host name of a global control plane, if it has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub advertised: String,
     /// Where a zone connects to its global control plane.

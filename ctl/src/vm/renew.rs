@@ -1,5 +1,5 @@
-//! `ursactl vm renew`: exchanges the tokens by which this machine's programs connect for new ones, long before they end, and learns of new nodes of the
-//! control planes. A timer calls it every day. The programs take up a new token by themselves.
+//! `ursactl vm renew`: renews this machine's tokens long before they expire, and discovers new control plane nodes. A timer runs it every day. The
+//! programs reload a new token by themselves.
 use std::path::Path;
 
 use clap::Args;
@@ -26,7 +26,7 @@ const LOCAL: &str = "https://localhost:5682";
 
 #[derive(Args, Clone, Debug)]
 pub struct Renew {
-    /// Also those that were made not long ago
+    /// Renew all tokens, even recent ones
     #[arg(long)]
     pub all: bool,
 }
@@ -94,7 +94,7 @@ fn credentials(record: &Record) -> Vec<Credential> {
     of_zone.into_iter().flatten().chain(of_workloads).collect()
 }
 
-/// Two thirds of its life are over.
+/// Whether two thirds of the token's lifetime have passed.
 fn is_due(claims: &Value, now: i64) -> bool {
     let begin = claims["iat"].as_i64().or(claims["nbf"].as_i64());
     let life = begin.zip(claims["exp"].as_i64()).map(|(begin, end)| (begin, end - begin));

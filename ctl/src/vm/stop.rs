@@ -1,5 +1,5 @@
-//! Why a command of `ursactl vm` ended without doing what it was asked for. The codes are for scripts that prepare machines, and differ from those of
-//! the other commands: they say what state the machine is in.
+//! The error of an `ursactl vm` command. Its exit codes differ from those of the other commands: they tell provisioning scripts what state the
+//! machine is in.
 use std::fmt;
 use std::process::ExitCode;
 
@@ -18,7 +18,7 @@ pub enum Left {
     NotReady = 4,
 }
 
-/// Why it ended: what, why, and what to do about it.
+/// An error message with advice, and the state in which the machine was left.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stop {
     pub left: Left,
@@ -51,12 +51,12 @@ impl Stop {
         }
     }
 
-    /// For errors of files and the like.
+    /// Wraps an underlying error, such as an I/O error.
     pub fn because(what: impl fmt::Display, error: &(dyn std::error::Error + 'static)) -> Self {
         Self::failed(format!("{what}: {}", Chain(error)))
     }
 
-    /// The same, but nothing had been changed yet.
+    /// Marks the error as one that occurred before anything was changed.
     #[must_use]
     pub fn before_any_change(mut self) -> Self {
         self.left = Left::Refused;

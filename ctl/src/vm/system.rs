@@ -1,4 +1,4 @@
-//! This machine: its programs, services, ports and addresses. Everything here asks the system; nothing decides.
+//! Access to this machine's programs, services, ports and addresses. This module makes no decisions.
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
@@ -11,9 +11,9 @@ use ursa_runtime::lease::Deadline;
 use super::files::PROGRAMS;
 use super::stop::{Result, Stop};
 
-/// How often something is looked at again that nobody tells us of.
-const LOOK: Duration = Duration::from_millis(200);
-/// Somebody on this machine answers within that time, or is stuck.
+/// Interval between the checks of [`wait_for`].
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for connections to this machine. A program that takes longer is stuck.
 const LOCAL: Duration = Duration::from_secs(5);
 /// Largest answer of a diagnostics port.
 const MAX_ANSWER: u64 = 16 * 1024 * 1024;
@@ -23,7 +23,7 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<String> {
     run_with(program, arguments, "")
 }
 
-/// The same with something on its standard input.
+/// Runs a program with `input` on its standard input, and returns what it printed.
 pub(crate) fn run_with(program: &str, arguments: &[&str], input: &str) -> Result<String> {
     let shown = || format!("{program} {}", arguments.join(" "));
     let failed = |error: std::io::Error| Stop::failed(format!("cannot run `{}`: {error}", shown()));
@@ -36,22 +36,22 @@ pub(crate) fn run_with(program: &str, arguments: &[&str], input: &str) -> Result
         .stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that does not want it all has its reasons, which it prints.
+        // A program that stops reading prints its own error.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().map_err(failed)?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text).trim().to_owned());
-    let said = said
+    let output_text = [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text).trim().to_owned());
+    let output_text = output_text
         .into_iter()
         .find(|text| !text.is_empty())
         .unwrap_or_else(|| output.status.to_string());
-    // Our own programs say what is wrong and what to do. Of others one must know who speaks.
-    Err(Stop::failed(match said.strip_prefix("error: ").filter(|_| is_ours) {
-        Some(said) => said.to_owned(),
-        None => format!("`{}` failed: {said}", shown()),
+    // Ursa's programs print complete messages. For other programs, add the command.
+    Err(Stop::failed(match output_text.strip_prefix("error: ").filter(|_| is_ours) {
+        Some(output_text) => output_text.to_owned(),
+        None => format!("`{}` failed: {output_text}", shown()),
     }))
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn property(unit: &str, name: &str) -> String {
     value.map(|value| value.trim().to_owned()).unwrap_or_default()
 }
 
-/// Looks until something is there, or the time is over.
+/// Polls until `look` returns a value or the time limit passes.
 pub(crate) fn wait_for<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Deadline::after(limit);
     loop {
@@ -77,7 +77,7 @@ pub(crate) fn wait_for<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) 
         if found.is_some() || deadline.has_passed() {
             return found;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0)
 }
 
-/// What every command that changes the machine needs.
+/// Checks for root and systemd, which every command that changes the machine needs.
 pub(crate) fn check_rights() -> Result<()> {
     if !is_root() {
         return Err(Stop::refused("this takes root: run it with sudo"));

@@ -1,5 +1,5 @@
-//! The token by which an administrator lets one machine in: `ursa1.` and base64url of JSON. It names the control plane, and the CA by which the machine
-//! knows it. Whoever has it can use it once, so it is taken from a file, standard input or a variable, never from the command line.
+//! The token with which an administrator enrols one machine: `ursa1.` followed by base64url JSON. It contains the control plane's addresses and CA.
+//! Anyone who has it can use it once, so it is read from a file, standard input or a variable, never from the command line.
 use std::io::{IsTerminal, Read};
 use std::path::Path;
 
@@ -32,15 +32,15 @@ pub(crate) enum Kind {
     GlobalNode,
 }
 
-/// What an administrator's control plane has written into it.
+/// The decoded content of an enrolment token.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Token {
     pub kind: Kind,
     pub id: String,
     pub secret: String,
-    /// Of the zone or the workload.
+    /// The name of the zone or workload.
     pub name: String,
-    /// Of a workload.
+    /// The workload's mesh. Only workload tokens have it.
     #[serde(default)]
     pub mesh: Option<String>,
     /// URLs of the control plane.
@@ -49,7 +49,7 @@ pub(crate) struct Token {
     pub ca: String,
     /// RFC 3339.
     pub expires: String,
-    /// Of a node.
+    /// The credentials for joining a control plane. Only node tokens have them.
     #[serde(default)]
     pub share: Option<Share>,
 }
@@ -111,7 +111,7 @@ pub(crate) fn encode(content: &Value) -> String {
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(content.to_string()))
 }
 
-/// What a credential (a JWT) says of itself; null if it is none. Nothing is verified: that is the control plane's business.
+/// Decodes the claims of a JWT without verifying it. Returns null for invalid input.
 pub(crate) fn claims(jwt: &str) -> Value {
     let payload = jwt.trim().split('.').nth(1).and_then(decode);
     payload.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()

@@ -20,10 +20,10 @@ const USERS: [&str; 2] = ["ursa-cp", "ursa-proxy"];
 
 #[derive(Args, Clone, Debug)]
 pub struct Uninstall {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Leave /etc/ursa and /var/lib/ursa, for a later `ursactl vm install`
+    /// Keep /etc/ursa and /var/lib/ursa for a later `ursactl vm install`
     #[arg(long)]
     pub keep_data: bool,
 }
@@ -41,7 +41,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
         return Err(Stop::refused("nothing was changed"));
     }
 
-    // Whoever installs packages now must end before anything is stopped.
+    // Wait for other package installations before stopping anything.
     let package = package.map(|package| package.lock().map(|lock| (package, lock))).transpose()?;
 
     let plane = record.plane();
@@ -49,7 +49,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
         leave(plane, record.node)?;
     }
     stop(TIMER);
-    // First the services are reached directly, then their sidecars end.
+    // Remove the redirection before stopping the sidecars, so that the services stay reachable.
     redirect_to(&[])?;
     for workload in &record.workloads {
         eprintln!("Draining the sidecar of {}", workload.name);
@@ -67,7 +67,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
             eprintln!("warning: {why}");
         }
     }
-    // Connections that went on through the sidecars have ended with them, and with these the last rules.
+    // The connections through the sidecars have ended, so the last rules can be removed.
     redirect_to(&[])?;
     if let Some((package, lock)) = package {
         package.remove(&lock)?;
@@ -94,7 +94,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
     Ok(())
 }
 
-/// Takes this node out of its group, so that the others do not wait for it. Before anything is stopped, since they may need it.
+/// Removes this node from its group, so that the others do not wait for it. Call it before stopping anything: the group may need this node's vote.
 fn leave(plane: Plane, id: u64) -> Result<()> {
     let refused = |why: &str| {
         Err(Stop::refused(format!(
@@ -107,9 +107,9 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
     }
     match Local::of(plane).and_then(|mut local| local.remove_node(id)) {
         Ok(()) => Ok(()),
-        // The leader knows better who answers.
+        // The leader knows better than this node which nodes respond.
         Err(why) if node::is_among_others() => refused(&format!(": {why}")),
-        // Alone it takes the control plane with it. One that does not work cannot ask.
+        // A single node takes the control plane with it, and a broken node cannot ask to leave.
         Err(why) => {
             eprintln!(
                 "warning: this machine has not left its control plane: {why}\nIf there are other machines, on one of them: ursactl cluster remove {id}"

@@ -1,7 +1,7 @@
-//! Goes over to another version of the package, and back if it does not work.
+//! Upgrades the package, and rolls back if the new version does not work.
 //!
-//! The package and the control plane's data are kept before anything is replaced. Proxies go on while the control plane is away; then they are restarted one by one,
-//! each drained.
+//! The old package and the control plane's data are copied before anything is replaced. Proxies keep running while the control plane is down. Then
+//! they are drained and restarted one by one.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,13 +18,13 @@ use super::stop::{Result, Stop};
 use super::system::{self, wait_for};
 use super::workload::redirect_to;
 
-/// The package before, and the data of the control plane as they were then.
+/// Folder with the previous package, and the control plane's data from before the upgrade.
 const PREVIOUS: &str = "/var/lib/ursa/previous";
-/// The same while an upgrade goes on. If it is still there later, that was interrupted.
+/// Folder with the old package and data during an upgrade. If it exists afterwards, the upgrade was interrupted.
 pub(crate) const UNFINISHED: &str = "/var/lib/ursa/upgrade";
 /// Where a bundle is unpacked.
 const UNPACKED: &str = "/var/lib/ursa/bundle";
-/// The number in the store by which an older program knows that it cannot read it.
+/// The file with the store's format level, by which an older program detects data that it cannot read.
 const LEVEL: &str = "level";
 const ONLINE: Duration = Duration::from_secs(60);
 
@@ -90,18 +90,18 @@ fn upgrade_to(bundle: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Keeps what the way back needs: the package, and the data of the zone, whose control plane is stopped then.
+/// Stops the control plane and saves what a rollback needs: the package and the data.
 fn prepare(present: &Path, record: &Record) -> Result<()> {
     let keep = || -> Result<()> {
         fresh(UNFINISHED)?;
         copy(present, Path::new(UNFINISHED))?;
         if let Some(plane) = record.plane() {
             system::run("systemctl", &["stop", plane.unit()])?;
-            // With other nodes the others have the data, and an older copy of this one would break what it promised them.
+            // In a group, the other nodes have the data. Restoring an older copy would undo what this node has acknowledged to them.
             if record.node > 0 {
                 return Ok(());
             }
-            // Under its name only once it is whole, or an interruption could make a part of the data all of it.
+            // Rename only the complete copy, so that a rollback never restores a partial one.
             let part = Path::new(UNFINISHED).join("part");
             copy(Path::new(plane.data()), &part)?;
             fs::rename(&part, kept_data(UNFINISHED, plane)).map_err(|error| Stop::because("cannot keep the data", &error))?;
@@ -127,7 +127,7 @@ fn kept_data(folder: &str, plane: Plane) -> PathBuf {
     Path::new(folder).join(name)
 }
 
-/// Whether the control plane does its part: that of a zone has its global, or stands by for a machine that has it. A global one knows who leads it.
+/// Whether the control plane works: a zone is connected to the global one or is on standby, and a global one has a leader.
 fn is_connected(record: &Record) -> bool {
     match record.plane() {
         Some(Plane::Zone) => plane::is_online() || node::stands_by(),
@@ -163,7 +163,7 @@ fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool,
     Ok(())
 }
 
-/// Starts the control plane, and then each proxy anew. The next one waits until the one before is ready.
+/// Restarts the control plane and then each proxy, waiting for each to be ready.
 fn start_all(record: &Record) -> Result<()> {
     if let Some(plane) = record.plane() {
         restart(plane.unit(), DIAGNOSTICS)?;
@@ -188,7 +188,7 @@ fn restart(unit: &str, port: u16) -> Result<()> {
     ready(unit, port)
 }
 
-/// Back to where the upgrade began, with the data of that moment. May be done again.
+/// Restores the version and data from before the upgrade. Safe to repeat.
 fn go_back(kind: Packages, record: &Record, lock: &Lock) -> Result<()> {
     let package = kind
         .find(Path::new(UNFINISHED))
@@ -232,7 +232,7 @@ pub(crate) fn rollback() -> Result<()> {
             "the data were written in a way that the version before cannot read. Begin anew with it: `ursactl vm uninstall`, and install.sh of its bundle",
         ));
     }
-    // The data stay: they are newer than the copy, and the version before reads them.
+    // Keep the current data: it is newer than the copy, and the previous version can read it.
     let version = kind.version_of(&package)?;
     let changed = kind.replace(&package, &lock).and_then(|()| start_all(&record));
     if let Err(why) = changed {

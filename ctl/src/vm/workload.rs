@@ -1,6 +1,6 @@
-//! Puts a sidecar beside a service of this machine, and takes it away again.
+//! Adds a sidecar to a service on this machine, or removes it.
 //!
-//! The order keeps the service reachable: the redirection comes last, once the sidecar is ready, and goes first.
+//! The service stays reachable: the redirection is added only when the sidecar is ready, and removed before the sidecar stops.
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -17,23 +17,23 @@ use super::renew::TIMER;
 use super::stop::{Left, Result, Stop};
 use super::system::{self, answers, wait_for};
 
-/// A sidecar fetches its configuration and a certificate. Beyond that something is wrong.
+/// Maximum time for a sidecar to fetch its configuration and certificate.
 pub(crate) const READY: Duration = Duration::from_secs(60);
-/// MiB on the disk for its files; its log is in memory.
-const ROOM: u64 = 16;
-/// So long may a service take to answer after it was redirected.
-const ANSWERS: Duration = Duration::from_secs(10);
+/// Free disk space that a sidecar needs, in MiB. Its log is in memory.
+const NEEDED_MEBIBYTES: u64 = 16;
+/// Maximum time for a service to respond after its traffic is redirected.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the sidecar understands of the service's traffic.
+/// The protocol of a service's traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Protocol {
-    /// Anything: connections are passed on as they are
+    /// Any protocol: connections are forwarded unchanged
     Tcp,
     /// HTTP/1.1: requests can be routed, retried and counted
     Http,
-    /// The same for HTTP/2
+    /// HTTP/2: requests can be routed, retried and counted
     Http2,
-    /// The same for gRPC
+    /// gRPC: requests can be routed, retried and counted
     Grpc,
 }
 
@@ -48,13 +48,13 @@ impl Protocol {
 /// A service of this machine.
 #[derive(Args, Clone, Debug)]
 pub struct Service {
-    /// Where the service listens; repeat it for several ports
+    /// Port on which the service listens; may be repeated
     #[arg(long = "port", value_name = "PORT", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     pub ports: Vec<u16>,
-    /// What is spoken there [default: tcp]
+    /// Protocol of these ports [default: tcp]
     #[arg(long, value_enum)]
     pub protocol: Option<Protocol>,
-    /// Nobody calls it, it only calls others: for jobs and the like
+    /// The workload has no ports and only calls others, as a batch job does
     #[arg(long, conflicts_with = "ports")]
     pub only_calls: bool,
 }
@@ -68,7 +68,7 @@ pub struct Add {
     /// The mesh
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     pub mesh: String,
-    /// Write the files anew that were changed by hand
+    /// Overwrite files that were edited by hand
     #[arg(long)]
     pub force: bool,
 }
@@ -79,7 +79,7 @@ pub struct Remove {
     pub name: String,
 }
 
-/// How a sidecar is let into the mesh.
+/// The credentials with which a sidecar joins the mesh.
 pub(crate) struct Credentials {
     pub token: String,
     /// PEM of the CA of the zone control plane.
@@ -116,7 +116,7 @@ pub(crate) fn add(arguments: &Add) -> Result<()> {
 /// Checks whether the machine can have this workload, and chooses its sidecar's ports. Changes nothing.
 pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &Service, force: bool) -> Result<Workload> {
     let workload = choose(record, name, mesh, service, force)?;
-    // Whoever redirects knows best what cannot be, such as the ports of the SSH server.
+    // The redirection's dry run rejects what is not allowed, such as the SSH server's ports.
     redirect(&with(record, &workload), &["--dry-run"]).map_err(Stop::before_any_change)?;
     let sidecar = workload.redirect_ports().0;
     let closed = closed_ports(&[], Some(sidecar).filter(|_| !workload.ports.is_empty()).as_slice());
@@ -130,10 +130,10 @@ pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &Service, f
         .iter()
         .filter_map(|folder| system::free_mebibytes(folder))
         .min()
-        .filter(|free| *free < ROOM)
+        .filter(|free| *free < NEEDED_MEBIBYTES)
     {
         return Err(Stop::refused(format!(
-            "the disk has {free} MiB left, and a sidecar needs {ROOM}: make room"
+            "the disk has {free} MiB left, and a sidecar needs {NEEDED_MEBIBYTES}: make room"
         )));
     }
     Ok(workload)
@@ -259,12 +259,12 @@ fn start(
     let unit = workload.unit();
     journal.start(&unit, &paths)?;
     journal.start(TIMER, &[])?;
-    // Nothing is redirected yet, so one that is late can go again.
+    // Nothing is redirected yet, so a slow sidecar is treated as failed and removed.
     ready(&unit, workload.readiness_port()).map_err(|why| Stop::failed(why.to_string()))?;
     redirect_to(&with(record, workload))?;
     let expected = workload.ports.iter().filter(|port| !silent.contains(port));
     for port in expected {
-        if wait_for(ANSWERS, || listens(address, *port).then_some(())).is_none() {
+        if wait_for(RESPONSE_TIMEOUT, || listens(address, *port).then_some(())).is_none() {
             return Err(Stop::failed(format!(
                 "port {port} no longer answered once its traffic was redirected, so it is reached directly again"
             )));
@@ -273,7 +273,7 @@ fn start(
     Ok(())
 }
 
-/// The service may listen at one address of the machine only.
+/// Whether the service accepts connections at `address` or on loopback. It may listen on only one of them.
 fn listens(address: IpAddr, port: u16) -> bool {
     answers(address, port) || answers([127, 0, 0, 1].into(), port)
 }
@@ -287,14 +287,14 @@ pub(crate) fn redirect_to(workloads: &[Workload]) -> Result<()> {
         if resolver == Some(workload.slot) {
             Journal::default().write(&file)?;
         } else {
-            // It has one only if it was the first before.
+            // The file exists only if this sidecar was the first one before.
             let _ = std::fs::remove_file(file.path);
         }
     }
     Ok(())
 }
 
-/// Without sidecars the redirection ends.
+/// Installs the redirection for these sidecars, or uninstalls it if there are none.
 fn redirect(workloads: &[Workload], flags: &[&str]) -> Result<()> {
     let program = format!("{PROGRAMS}/dataplane");
     match redirection(workloads) {
@@ -314,7 +314,7 @@ pub(crate) struct Closed {
     pub remedy: String,
 }
 
-/// Those of these ports that are closed: where a program listens, and where sidecars get redirected connections.
+/// Returns the ports that the firewall blocks. `direct` are ports that programs listen on, and `redirected` are the sidecars' inbound ports.
 pub(crate) fn closed_ports(direct: &[u16], redirected: &[u16]) -> Vec<Closed> {
     let mut words = vec!["transparent-proxy".to_owned(), "closed".to_owned()];
     words.extend(redirected.iter().map(|port| format!("--redirected={port}")));
@@ -333,9 +333,9 @@ pub(crate) fn redirection_state() -> Option<Value> {
     serde_json::from_str(&shown).ok()
 }
 
-/// What a service said last, and how to see more of it.
-pub(crate) fn last_words(unit: &str) -> String {
-    // Only its own words: those of systemd say that it ended, and not why.
+/// Returns a service's last log lines, and the command that shows the whole log.
+pub(crate) fn recent_log_lines(unit: &str) -> String {
+    // Select only the service's own lines: systemd's lines say that it exited, but not why.
     let log = system::run(
         "journalctl",
         &["--no-pager", "--quiet", "-o", "cat", "-n", "3", &format!("_SYSTEMD_UNIT={unit}")],
@@ -362,7 +362,7 @@ pub(crate) fn remove(arguments: &Remove) -> Result<()> {
 /// Stops a sidecar, which drains its connections, and removes its files.
 pub(crate) fn end(workload: &Workload) -> Result<()> {
     eprintln!("Draining the sidecar of {}", workload.name);
-    // Or its end would end the redirection of DNS, which another sidecar has taken over.
+    // Otherwise stopping this sidecar would remove the DNS redirection that another sidecar has taken over.
     let _ = std::fs::remove_file(names(workload).path);
     system::run("systemctl", &["disable", "--now", "--quiet", &workload.unit()])?;
     let _ = std::fs::remove_file(workload.token_file());

@@ -1,4 +1,4 @@
-//! Checks of what ends by itself: the user's token, certificates of nodes, certificate authorities.
+//! Checks expiry: the user's token, node certificates and certificate authorities.
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 use ursa_pki::Bundle;
@@ -8,12 +8,12 @@ use crate::moment::short;
 use crate::report::{Finding, Verdict};
 use crate::resource::{items, text};
 
-/// Time to have somebody make a new certificate.
+/// Warn this long before a certificate expires, which leaves time to get a new one.
 const SOON: Duration = Duration::days(30);
-/// Tokens of users are often made for a day.
+/// Warn this long before a user token expires. Such tokens are often valid for only a day.
 const SOON_OF_TOKEN: Duration = Duration::hours(4);
 
-/// Judges when something ends. `what` is the subject of the sentence.
+/// Returns the finding for an expiry time. `what` is the subject of the message.
 fn judge(what: &str, ends: OffsetDateTime, now: OffsetDateTime, soon: Duration, advice: &str) -> Finding {
     let left = ends - now;
     match () {
@@ -32,7 +32,7 @@ pub(super) fn token(facts: &Facts) -> Vec<Finding> {
         .collect()
 }
 
-/// The claims of a token. Only the control plane can say whether they are true.
+/// Decodes the claims of a token without verifying them.
 fn claims(part: &str) -> Option<Value> {
     use base64::Engine;
     let bytes = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(part).ok()?;
@@ -48,7 +48,7 @@ pub(super) fn of_node(facts: &Facts) -> Vec<Finding> {
         .collect()
 }
 
-/// The CA by which the user trusts the control plane, and those by which proxies trust each other.
+/// Checks the control plane's CA and the CAs of the meshes' trust domains.
 pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
     let own = [(
         "The CA of the control plane's certificates".to_owned(),

@@ -1,4 +1,4 @@
-//! Checks of what is in the meshes: identities, and the proxies of all zones.
+//! Checks the meshes: identities, and the proxies of all zones.
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -22,7 +22,7 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
         )
     };
     let mut found: Vec<Finding> = unready.map(finding).collect();
-    // A global knows the state of an identity in a zone by what the zone told it.
+    // A global control plane learns the state of an identity in a zone from that zone's events.
     let told = facts.items("/events?type=Warning&reason=CertificateNotIssued&since=1h").iter();
     found.extend(told.filter(|event| !text(event, "/zone").is_empty()).map(|event| {
         let (identity, zone, why) = (text(event, "/subject/name"), text(event, "/zone"), text(event, "/message"));
@@ -40,7 +40,7 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
     }
 }
 
-/// As people know it.
+/// The display name, or the stored name if there is none.
 fn name(resource: &Value) -> &str {
     match label(resource, "kuma.io/display-name") {
         "" => text(resource, "/name"),
@@ -81,7 +81,7 @@ pub(super) fn connections(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// Envoys that refused a configuration, and proxies that were not let in.
+/// Finds Envoys that rejected a configuration, and proxies that the control plane refused.
 pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
     let has_refused = |proxy: &&Value| {
         let open = connection(&proxy["dataplaneInsight"]).filter(|(_, is_open)| *is_open);
@@ -124,13 +124,13 @@ fn version_of(zone: &Value) -> &str {
     open.map_or("", |(open, _)| text(open, "/version/kumaCp/version"))
 }
 
-/// The numbers of a version. That of our control planes stands behind the version of Kuma whose API they have: `3.0.0-preview.ursa.0.1.0`.
+/// Parses a version into numbers. Ursa's version follows the Kuma API version: `3.0.0-preview.ursa.0.1.0`.
 fn numbers(version: &str) -> Vec<u64> {
     let own = version.rsplit_once(".ursa.").map_or(version, |(_, own)| own);
     own.split(['.', '-', '+']).map_while(|part| part.parse().ok()).collect()
 }
 
-/// Proxies that were not started again since the control plane of their zone is newer.
+/// Finds proxies that are older than the control plane of their zone.
 pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
     let own = facts.get("/").map_or("", |index| text(index, "/version"));
     let zones = facts.items("/zones/_overview").iter();

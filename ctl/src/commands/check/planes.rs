@@ -1,4 +1,4 @@
-//! Checks of control planes: the nodes of the one that is asked, and the zones.
+//! Checks the control plane's nodes and its zones.
 use serde_json::Value;
 
 use super::{Facts, listed};
@@ -6,7 +6,7 @@ use crate::health::{State, connection, of_zone};
 use crate::report::{Finding, Verdict};
 use crate::resource::{items, text};
 
-/// From here on the store is called almost full, in percent of its limit.
+/// Warn when the store uses this percentage of its limit.
 const ALMOST_FULL: u64 = 80;
 
 pub(super) fn nodes(facts: &Facts) -> Vec<Finding> {
@@ -84,7 +84,7 @@ pub(super) fn disk(facts: &Facts) -> Vec<Finding> {
 }
 
 pub(super) fn zones(facts: &Facts) -> Vec<Finding> {
-    // The control plane of a zone knows nothing of others.
+    // A zone control plane does not know the other zones.
     if facts.get("/zones/_applied").is_none() {
         return Vec::new();
     }

@@ -1,5 +1,5 @@
-//! `ursactl inspect proxy NAME --type WHAT`: what only the proxy's Envoy knows, and what its control plane configures it with. The answers
-//! are printed as they are, for `jq` and `grep`.
+//! `ursactl inspect proxy NAME --type WHAT`: shows the state of a proxy's Envoy, or the configuration that the control plane generates for it.
+//! Responses are printed unchanged, for `jq` and `grep`.
 use clap::{Args, ValueEnum};
 use hyper::Method;
 use serde_json::{Map, Value};
@@ -9,24 +9,24 @@ use crate::error::{Error, Result};
 use crate::resource::json as as_json;
 use crate::terminal::print_data;
 
-/// What can be seen of a proxy. The first ones are as in kumactl.
+/// The views of a proxy. The first ones have the same names as in kumactl.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Type {
-    /// Who may call it, what it may call, and the policies that hold
+    /// Allowed callers, destinations, and the policies that apply
     Policies,
     #[value(hide = true)]
     Rules,
-    /// The whole configuration that its Envoy has
+    /// Envoy's complete configuration
     ConfigDump,
-    /// The statistics of its Envoy
+    /// Envoy's statistics
     Stats,
-    /// What its Envoy calls, with each endpoint and how it is
+    /// Envoy's clusters, with the health of each endpoint
     Clusters,
-    /// What the control plane configures it with
+    /// The configuration that the control plane generates for the proxy
     Config,
-    /// The certificates that its Envoy has
+    /// Envoy's certificates
     Certs,
-    /// The loggers of its Envoy and their levels
+    /// Envoy's loggers and their levels
     LogLevels,
 }
 
@@ -35,26 +35,26 @@ pub(crate) struct View {
     /// What to show of a proxy
     #[arg(long = "type", value_name = "WHAT", value_enum, default_value = "policies")]
     view: Type,
-    /// Changes what the proxy's Envoy logs, until that starts anew: `debug`, or `http=debug` for one logger
+    /// Set Envoy's log level until it restarts: `debug`, or `http=debug` for one logger
     #[arg(long, value_name = "LEVEL", conflicts_with = "view")]
     log_level: Option<String>,
 }
 
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Details {
-    /// With `--type config-dump`: the endpoints too
+    /// With `--type config-dump`: include the endpoints
     #[arg(long)]
     include_eds: bool,
-    /// With `--type config`: as if policies with the label `kuma.io/effect: shadow` were in force
+    /// With `--type config`: also apply the policies with the label `kuma.io/effect: shadow`
     #[arg(long)]
     shadow: bool,
-    /// With `--type config`: `diff` adds what differs from the configuration without them
+    /// With `--type config`: `diff` adds the difference that the shadow policies make
     #[arg(long, value_name = "WHAT", value_parser = ["diff"])]
     include: Option<String>,
 }
 
 impl View {
-    /// What is asked for below the proxy's path; `None`: its policies.
+    /// The API path segment below the proxy's path. `None` for the policies view.
     fn question(&self) -> Option<&'static str> {
         match self.view {
             _ if self.log_level.is_some() => Some("logging"),
@@ -68,12 +68,12 @@ impl View {
         }
     }
 
-    /// Whether it is about a proxy's Envoy, and so for proxies alone.
+    /// Whether this view needs an Envoy, so that only proxies have it.
     pub(super) fn is_of_envoy(&self) -> bool {
         self.question().is_some()
     }
 
-    /// Prints the answer. `false`: nothing of this was asked for.
+    /// Prints the Envoy view. Returns `false` if none was requested.
     pub(super) fn show(&self, details: &Details, client: &mut Client, path: &str) -> Result<bool> {
         let question = self.question();
         details.check(question)?;
