@@ -11,7 +11,7 @@ use serde::{
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GoDuration(pub Duration);
 
-/// A text that is no Go duration.
+/// Why a string is not a valid Go duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidDuration {
     #[error("invalid duration {0:?}, write it like 15s, 250ms or 1h30m")]
@@ -120,7 +120,7 @@ impl<'de> Deserialize<'de> for GoDuration {
     }
 }
 
-/// What a field with a duration asks for.
+/// The `expecting` text of the duration visitor.
 pub(crate) const EXPECTED: &str = "a duration such as 15s";
 
 struct Text;
@@ -143,8 +143,8 @@ impl Visitor<'_> for Text {
     }
 }
 
-/// Durations in kinds that are protobuf messages in Kuma. protobuf's JSON form knows seconds alone (`90s`, `0.25s`): another text could not
-/// be sent to a peer. Go's texts are read too. Source: `google/protobuf/duration.proto`, "JSON Mapping".
+/// Serde format for durations in kinds that are protobuf messages in Kuma. It writes seconds only (`90s`, `0.25s`), because peers accept no other
+/// unit in protobuf's JSON form. It also reads Go's format. Source: `google/protobuf/duration.proto`, "JSON Mapping".
 pub mod protobuf {
     use serde::{Deserialize, Deserializer, Serializer};
 

@@ -1,4 +1,4 @@
-//! Envoy's messages by name, for what people write of them: YAML and JSON in, [`DynamicMessage`]s out.
+//! Parses user-written Envoy messages from YAML or JSON into [`DynamicMessage`]s, by message name.
 //! Source: protobuf's JSON mapping; the descriptors are those of the crate `envoy-types`.
 
 use std::sync::LazyLock;
@@ -20,7 +20,7 @@ const ANY: &str = "google.protobuf.Any";
 /// Deepest nesting of YAML, in levels.
 const MAX_DEPTH: usize = 64;
 
-/// Read when somebody first writes such a message: it is large.
+/// Envoy's descriptors. Decoded on first use, because they are large.
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(ursa_proto::ENVOY_DESCRIPTOR_SET).expect("envoy-types comes with a valid descriptor set"));
 
@@ -29,10 +29,10 @@ fn descriptor(name: &str) -> Result<MessageDescriptor, String> {
         .ok_or_else(|| format!("there is no message {name:?} in Envoy"))
 }
 
-/// Reads a message as somebody wrote it. `strict`: a field that is not known is a mistake.
+/// Parses the Envoy message `name` from YAML. With `strict`, unknown fields are errors.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The text is not valid YAML, or does not match the message.
 pub fn from_yaml(name: &str, text: &str, strict: bool) -> Result<DynamicMessage, String> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! { max_depth: MAX_DEPTH, flow_nesting_limit: MAX_DEPTH, max_aliases: 100 },
@@ -42,17 +42,17 @@ pub fn from_yaml(name: &str, text: &str, strict: bool) -> Result<DynamicMessage,
     from_json(name, &value.unwrap_or_default(), strict)
 }
 
-/// The same of JSON.
+/// Parses the Envoy message `name` from JSON. With `strict`, unknown fields are errors.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The message name is unknown, or the JSON does not match the message.
 pub fn from_json(name: &str, json: &Value, strict: bool) -> Result<DynamicMessage, String> {
     let options = DeserializeOptions::new().deny_unknown_fields(strict);
     DynamicMessage::deserialize_with_options(descriptor(name)?, json, &options).map_err(|error| error.to_string())
 }
 
 /// # Errors
-/// It holds a message that is not known here.
+/// The message contains a message of an unknown type.
 pub fn to_json(message: &DynamicMessage) -> Result<Value, String> {
     let options = SerializeOptions::new();
     message
@@ -61,15 +61,15 @@ pub fn to_json(message: &DynamicMessage) -> Result<Value, String> {
 }
 
 /// # Errors
-/// The bytes are no such message.
+/// The bytes are not a message of this type.
 pub fn decode(name: &str, bytes: &[u8]) -> Result<DynamicMessage, String> {
     DynamicMessage::decode(descriptor(name)?, bytes).map_err(|error| error.to_string())
 }
 
-/// What is in an `Any`.
+/// Decodes the message inside an `Any`.
 ///
 /// # Errors
-/// It is of a type that is not known here.
+/// The type is unknown, or the bytes do not match it.
 pub fn unpack(any: &DynamicMessage) -> Result<DynamicMessage, String> {
     let (url, value) = (any.get_field_by_name("type_url"), any.get_field_by_name("value"));
     let url = url.as_deref().and_then(Field::as_str).unwrap_or_default();
@@ -77,7 +77,7 @@ pub fn unpack(any: &DynamicMessage) -> Result<DynamicMessage, String> {
     decode(name, value.as_deref().and_then(Field::as_bytes).map_or(&[][..], AsRef::as_ref))
 }
 
-/// A message in an `Any`.
+/// Wraps a message in an `Any`.
 ///
 /// # Errors
 /// Never.

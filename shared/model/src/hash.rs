@@ -27,7 +27,7 @@ pub fn hashed(mesh: &str, name: &str, extra: &[&str]) -> String {
     out
 }
 
-/// As much of a name as has room before the suffix.
+/// Truncates a name to leave room for the suffix.
 fn cut(name: &str) -> &str {
     let mut end = name.len().min(MAX_NAME - SUFFIX);
     while !name.is_char_boundary(end) {
@@ -36,7 +36,7 @@ fn cut(name: &str) -> &str {
     &name[..end]
 }
 
-/// Whether `stored` looks like what [`hashed`] makes of `name`, in any mesh, zone and namespace: for those who do not know all of these.
+/// Whether `stored` could be the result of [`hashed`] for `name`. Use it when the mesh, zone or namespace is unknown.
 pub fn is_hashed_from(stored: &str, name: &str) -> bool {
     let suffix = stored.strip_prefix(cut(name)).and_then(|rest| rest.strip_prefix('-'));
     suffix.is_some_and(|suffix| suffix.len() == SUFFIX - 1 && suffix.bytes().all(|c| ALPHABET.contains(&c)))

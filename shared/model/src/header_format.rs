@@ -1,7 +1,9 @@
-//! Header values as Envoy reads them: `%COMMAND%`, `%COMMAND(argument)%` and `%COMMAND(argument):length%` are replaced, `%%` is a
-//! percent sign, and for anything else Envoy refuses the whole route configuration. Users write `100%` too, and mean it.
-//! In: a value. Out: whether it can be given to Envoy as it is.
-//! Source: Envoy, "Access log command operators"; which of them Envoy 1.40 takes in a header is a test with a real one. Access logs take the same.
+//! Checks whether Envoy accepts a header value as it is.
+//!
+//! Envoy substitutes `%COMMAND%`, `%COMMAND(argument)%` and `%COMMAND(argument):length%`, and reads `%%` as a percent sign. Any other percent sign
+//! makes it reject the whole route configuration, but users also write literal values such as `100%`.
+//! Source: Envoy, "Access log command operators". A test with a real Envoy 1.40 checks which of them work in a header. Access logs accept the same
+//! ones.
 
 /// Commands without an argument.
 pub const PLAIN: &[&str] = &[
@@ -169,21 +171,21 @@ const OF_TIMES: &[&str] = &[
 /// Further commands with an argument.
 const OTHERS: &[&str] = &["ENVIRONMENT", "QUERY_PARAM", "FILTER_STATE", "UPSTREAM_FILTER_STATE"];
 
-/// Longest argument of a command that is looked for. Without a limit a text of many opened brackets takes time with the square of its length.
+/// Maximum length of a command's argument. Without a limit, a text with many opening parentheses would take quadratic time.
 const MAX_ARGUMENT: usize = 1_024;
 
-/// What a header value is.
+/// How the percent signs in a header value must be treated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reading<'a> {
-    /// Its percent signs, if any, are commands and `%%`: Envoy takes it as it is.
+    /// All percent signs, if any, belong to commands or `%%`. Envoy accepts the value as it is.
     Formatted,
-    /// Its percent signs mean themselves, and have to be doubled for Envoy.
+    /// The percent signs are literal, and must be doubled for Envoy.
     Literal,
     /// It has the form of a command that Envoy does not know.
     Unknown(&'a str),
 }
 
-/// Reads a header value.
+/// Classifies a header value.
 pub fn read(value: &str) -> Reading<'_> {
     let mut rest = value;
     let mut unknown = None;
@@ -204,7 +206,7 @@ pub fn read(value: &str) -> Reading<'_> {
     unknown.map_or(Reading::Formatted, Reading::Unknown)
 }
 
-/// A text in which every percent sign that belongs to no known command means itself, and every command is one.
+/// Doubles every percent sign that is not part of `%%` or of a known command.
 pub fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -237,7 +239,7 @@ struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// A command after its first percent sign, and what follows it.
+    /// Parses a command that starts after its first percent sign. Also returns the remaining text.
     fn parse(text: &'a str) -> Option<(Self, &'a str)> {
         let name_end = text
             .find(|c: char| !(c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_'))
@@ -298,7 +300,7 @@ fn is_time_format(format: &str) -> bool {
     !format.is_empty() && format.bytes().all(|c| (b' '..=b'~').contains(&c))
 }
 
-/// What follows the specifier of a time whose percent sign stood before `text`.
+/// Skips one time specifier at the start of `text`, which follows a percent sign. Returns the remaining text.
 fn after_specifier(text: &str) -> Option<&str> {
     let is_width = |c: char| matches!(c, '1'..='9' | '*');
     if let Some(added) = text.strip_prefix('E') {
@@ -309,7 +311,7 @@ fn after_specifier(text: &str) -> Option<&str> {
     fraction.or_else(|| text.strip_prefix(|c: char| TIME_LETTERS.contains(c)))
 }
 
-/// Why a command is not taken, for whoever wrote it. `command`: as in [`Reading::Unknown`].
+/// The error message for an unknown command, as reported by [`Reading::Unknown`].
 pub fn refusal(command: &str) -> String {
     let name = command.trim_matches('%').split(['(', ':']).next().unwrap_or_default();
     if OF_TIMES.contains(&name) {

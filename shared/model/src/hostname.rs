@@ -5,7 +5,7 @@ use std::{cmp::Reverse, net::IpAddr};
 
 use crate::{name::is_dns1123_subdomain, validate::Violations};
 
-/// Every host. Users write no host name for it.
+/// The pattern for every host. Users select it by omitting the host name.
 pub const ANY: &str = "*";
 
 pub fn validate(at: &str, pattern: &str, out: &mut Violations) {
@@ -24,7 +24,7 @@ pub fn covers(wide: &str, narrow: &str) -> bool {
     wide == narrow || wide.strip_prefix('*').is_some_and(|domain| narrow.ends_with(domain))
 }
 
-/// The hosts that both have.
+/// The pattern of the hosts that match both `a` and `b`, if there are any.
 pub fn intersection<'a>(a: &'a str, b: &'a str) -> Option<&'a str> {
     if covers(a, b) { Some(b) } else { covers(b, a).then_some(a) }
 }

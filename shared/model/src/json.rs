@@ -1,4 +1,4 @@
-//! The spec of a resource in memory: JSON that does not change, kept as text where a tree would be much larger.
+//! The in-memory form of a resource's spec: immutable JSON, kept as text if a tree would be much larger.
 //!
 //! Each object of a [`Value`] is a B-tree whose nodes have room for eleven fields. So a Dataplane with five outbounds takes about ten times the memory
 //! of its text. Source: `alloc::collections::btree::node`, `CAPACITY`.
@@ -18,7 +18,7 @@ const NODE: u64 = 640;
 /// Deepest value that is kept as text. `serde_json` reads at most 127 levels (`Deserializer::new`, `remaining_depth`).
 const MAX_TEXT_DEPTH: usize = 100;
 
-/// See the module's text. Clones share everything.
+/// An immutable JSON value, kept as text if that saves memory. Clones share their data.
 ///
 /// It dereferences to a [`Value`], and **keeps that tree from then on**. Code that goes through all resources uses [`Json::value`] or [`Json::read`].
 #[derive(Clone)]
@@ -27,13 +27,13 @@ pub struct Json(Arc<Inner>);
 struct Inner {
     /// Empty if the value is kept as a tree from the start.
     text: Box<str>,
-    /// The type that wrote the text, with the fields in its own order. `None`: a tree did, so they are sorted.
+    /// The type that was serialized into `text`, with its own field order. `None` if the text came from a tree, whose fields are sorted.
     written_by: Option<&'static str>,
     tree: OnceLock<Value>,
     length: OnceLock<u64>,
 }
 
-/// Length of the value as JSON, escapes aside. Replicas decide by it, so it must never change.
+/// The length of the value as JSON, ignoring escapes. Replicas base decisions on it, so the formula must never change.
 pub fn length(value: &Value) -> u64 {
     match value {
         Value::Null | Value::Bool(true) => 4,
@@ -51,7 +51,7 @@ pub fn length(value: &Value) -> u64 {
     }
 }
 
-/// The number of objects that are not empty. `None`: the value is deeper than `depth`.
+/// Counts the non-empty objects. Returns `None` if the value is deeper than `depth`.
 fn objects(value: &Value, depth: usize) -> Option<u64> {
     let below = |value| objects(value, depth.checked_sub(1)?);
     match value {
@@ -94,7 +94,7 @@ impl Json {
         })))
     }
 
-    /// The tree, without keeping it.
+    /// Returns the tree, without caching it.
     pub fn value(&self) -> Cow<'_, Value> {
         self.0.tree.get().map_or_else(|| Cow::Owned(self.parse()), Cow::Borrowed)
     }
@@ -117,7 +117,7 @@ impl Json {
         *self.0.length.get_or_init(|| length(&self.value()))
     }
 
-    /// Whether it takes the memory of a tree.
+    /// Whether the tree is held in memory.
     pub fn has_tree(&self) -> bool {
         self.0.tree.get().is_some()
     }
@@ -149,7 +149,7 @@ impl From<&Value> for Json {
 }
 
 impl PartialEq for Json {
-    /// As for the trees. Equal values have the same text if the same type wrote both, except that `-0.0` equals `0.0`.
+    /// Compares like the trees. Equal values have the same text if the same type wrote both, except that `-0.0` equals `0.0`.
     fn eq(&self, other: &Self) -> bool {
         let (a, b) = (&*self.0.text, &*other.0.text);
         if Arc::ptr_eq(&self.0, &other.0) || (!a.is_empty() && a == b) {

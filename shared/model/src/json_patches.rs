@@ -1,10 +1,10 @@
-//! Changes of a JSON document by JSON patches, where what is on the way is made and what is gone already is no error.
+//! Applies JSON patches. `add` creates missing parents, and `remove` accepts a missing target.
 //! Source: RFC 6901 and 6902; Kuma, `pkg/plugins/policies/core/jsonpatch`, and `EnsurePathExistsOnAdd` of github.com/evanphx/json-patch.
 
 use crate::kind::mesh_proxy_patch::{JsonOperation, JsonPatch};
 use serde_json::{Map, Value};
 
-/// A place in a document: the tokens of a JSON pointer.
+/// Splits a JSON pointer into its tokens.
 fn tokens(path: &str) -> Vec<String> {
     path.split('/')
         .skip(1)
@@ -12,7 +12,7 @@ fn tokens(path: &str) -> Vec<String> {
         .collect()
 }
 
-/// An index in a list of this length; below zero it counts from the end.
+/// Parses an index into a list of length `len`. A negative index counts from the end.
 fn index(token: &str, len: usize) -> Option<usize> {
     match token.strip_prefix('-') {
         Some(back) => len.checked_sub(back.parse().ok()?),
@@ -36,7 +36,7 @@ fn at<'a>(document: &'a mut Value, tokens: &[String]) -> Option<&'a mut Value> {
 }
 
 /// # Errors
-/// The place is not there.
+/// A path of the patch does not exist.
 pub fn apply(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
     let missing = |path: &str| format!("there is nothing at {path}");
     let value = || patch.value.clone().unwrap_or_default();
@@ -61,7 +61,7 @@ pub fn apply(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
     }
 }
 
-/// Objects and lists on the way there are made, as Kuma does.
+/// Creates missing parent objects and lists, as Kuma does.
 fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
     let tokens = tokens(path);
     let Some((last, way)) = tokens.split_last() else {
@@ -97,7 +97,7 @@ fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
     Ok(())
 }
 
-/// What is not there is gone already, as in Kuma.
+/// Removing a missing value is not an error, as in Kuma.
 fn remove(document: &mut Value, path: &str) {
     let tokens = tokens(path);
     let Some((last, way)) = tokens.split_last() else { return };

@@ -59,18 +59,18 @@ pub mod zone_insight;
 
 /// A typed spec. Deserialising ignores unknown fields, as Kuma does; serialising gives the canonical JSON that is stored.
 pub trait Spec: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Adds what is wrong; field paths are relative to the spec (`rules[0].default`), the caller adds `spec.`.
+    /// Adds the spec's violations to `out`. Field paths are relative to the spec (`rules[0].default`); the caller adds `spec.`.
     fn validate(&self, out: &mut Violations);
 
-    /// Adds what is wrong besides with a document that somebody writes now. A rule that comes later belongs here: what is stored already,
-    /// or comes from a peer, may break it. `written` is the document itself, which shows what was left out.
+    /// Adds violations that apply only to documents that a user writes. Put new rules here, because stored resources and those from peers may break
+    /// them. `written` is the original document, which shows the omitted fields.
     fn validate_written(&self, _written: &Value, _out: &mut Violations) {}
 
-    /// Adds what would do harm if somebody wrote it now. What says so already stays in force: without an identity, say, its proxies would speak in
-    /// plain text. So this is not asked where a resource is only read again, such as from the API of Kubernetes.
+    /// Adds violations that reject a new write but leave an existing resource in force. For example, dropping a faulty identity would make its
+    /// proxies use plain text. They are not enforced when a resource is only read again, such as from the Kubernetes API.
     fn validate_new(&self, _out: &mut Violations) {}
 
-    /// Adds what is valid and has no effect, or another one than it seems to have. Each text begins with the path of the field.
+    /// Adds warnings for valid fields that have no effect or a surprising one. Each warning begins with the field's path.
     fn warn(&self, _out: &mut Vec<String>) {}
 }
 
@@ -132,7 +132,7 @@ pub enum Encoding {
     Proto(&'static str),
 }
 
-/// Which tier holds the kind, and so what a write of it costs.
+/// The storage tier of a kind, which determines the cost of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tier {
     /// A Raft entry; survives everything.
@@ -141,7 +141,7 @@ pub enum Tier {
     Observed,
 }
 
-/// Facts of a target-ref policy.
+/// The parts that a target-ref policy has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PolicyInfo {
     /// It has `to` items (outbound).
@@ -155,16 +155,16 @@ pub struct PolicyInfo {
 }
 
 impl PolicyInfo {
-    /// It only selects proxies.
+    /// The policy only selects proxies.
     const NONE: Self = Self {
         to: false,
         rules: false,
         routes: false,
         proxy: false,
     };
-    /// About inbound traffic alone.
+    /// The policy configures only inbound traffic.
     const RULES: Self = Self { rules: true, ..Self::NONE };
-    /// About outbound traffic alone.
+    /// The policy configures only outbound traffic.
     const TO: Self = Self { to: true, ..Self::NONE };
     const BOTH: Self = Self {
         to: true,
@@ -176,11 +176,11 @@ impl PolicyInfo {
         routes: true,
         ..Self::NONE
     };
-    /// About the proxy as a whole.
+    /// The policy configures the proxy as a whole.
     const PROXY: Self = Self { proxy: true, ..Self::NONE };
 }
 
-/// One row of the table.
+/// The properties of a resource kind: one row of the table of kinds.
 #[derive(Debug)]
 pub struct Descriptor {
     pub kind: Kind,
@@ -210,7 +210,7 @@ pub struct Descriptor {
     pub label_name: bool,
     /// It shows `snis` in REST.
     pub destination: bool,
-    /// Kuma does not have it, and is neither asked for it nor told of it.
+    /// The kind exists only in Ursa. It is never requested from or sent to Kuma.
     pub is_ours: bool,
     pub policy: Option<PolicyInfo>,
     pub tier_global: Tier,
@@ -296,7 +296,8 @@ const Z2G: KdsFlags = KdsFlags(12);
 const BOTH: KdsFlags = KdsFlags(29);
 const Z2G_ACROSS: KdsFlags = KdsFlags(12 | 32);
 const POLICY: KdsFlags = KdsFlags(29 | 32);
-/// Flows down, and a zone may make its own, which stay there. In Kuma a zone's own HostnameGenerators go up to the global, which has no use for them.
+/// Synced from global to zones. A zone may also create its own, which stay local. Kuma sends a zone's HostnameGenerators to the global, which does
+/// not use them.
 const DOWN_AND_OWN: KdsFlags = KdsFlags(25);
 /// Each control plane manages its own; never on KDS.
 const OWN: KdsFlags = KdsFlags(24);
@@ -408,9 +409,9 @@ impl Kind {
         self.descriptor().name
     }
 
-    /// Reads a spec as somebody wrote it, and refuses what [`Descriptor::canonical`] drops: an unknown field, by its path and with the
-    /// nearest name. For kinds that are protobuf messages, `spec` may be the whole document: what only says which resource it is, is
-    /// passed over. Violations' fields are relative to `spec`.
+    /// Parses a user-written spec strictly. Unlike [`Descriptor::canonical`], it rejects an unknown field, and reports its path and the closest known
+    /// name. For protobuf kinds, `spec` may be the whole document: the fields that identify the resource are skipped. Field paths in violations are
+    /// relative to `spec`.
     pub fn written(self, spec: &Value) -> Result<Written, Violations> {
         (self.descriptor().written)(spec)
     }

@@ -33,7 +33,7 @@ impl Kri {
         })
     }
 
-    /// The same resource, one of its ports or rules.
+    /// Returns the KRI of a section of this resource, such as a port or a rule.
     pub fn with_section(mut self, section: impl Into<String>) -> Self {
         self.section = section.into();
         self
@@ -54,7 +54,7 @@ impl fmt::Display for Kri {
     }
 }
 
-/// Why a text is no KRI.
+/// Why a string is not a valid KRI.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKri {
     #[error("invalid identifier string: {0:?}")]

@@ -21,7 +21,7 @@ pub const POLICY_ROLE: &str = "kuma.io/policy-role";
 pub const EFFECT: &str = "kuma.io/effect";
 pub const KDS_SYNC: &str = "kuma.io/kds-sync";
 pub const MANAGED_BY: &str = "kuma.io/managed-by";
-/// Its value for what a zone makes from the Pods and Services of its Kubernetes cluster.
+/// Value of [`MANAGED_BY`] on resources that a zone derives from Kubernetes Pods and Services.
 pub const OF_CLUSTER: &str = "k8s-controller";
 pub const LISTENER_ZONE_INGRESS: &str = "kuma.io/listener-zoneingress";
 pub const LISTENER_ZONE_EGRESS: &str = "kuma.io/listener-zoneegress";
@@ -35,7 +35,7 @@ pub const KUBERNETES: &str = "kubernetes";
 pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
 pub const DELETION_GRACE: &str = "kuma.io/deletion-grace-period-started-at";
 
-/// Most labels a resource may carry, and so the bound on what a peer can make us keep.
+/// Maximum number of labels a resource may carry, and so the bound on what a peer can make us keep.
 pub const MAX_LABELS: usize = 256;
 
 /// Where a resource was made.
@@ -75,7 +75,7 @@ pub fn matches(labels: &Labels, display_name: &str, wanted: &Labels) -> bool {
     })
 }
 
-/// What a write knows about where it happens; decides the computed labels.
+/// The control plane that handles a write. It determines the computed labels.
 #[derive(Clone, Copy, Debug)]
 pub enum Site<'a> {
     Global,
@@ -116,8 +116,8 @@ pub fn computed(site: Site<'_>, kind: Kind, mesh: &str, name: &str, mut labels: 
     labels
 }
 
-/// Checks the labels that a proxy on a VM brings with its Dataplane: those that say where it runs are not its to choose. SPIFFE ids
-/// may be made of the ones under `k8s.kuma.io/`, which only a Kubernetes control plane sets, from what it knows of a Pod.
+/// Validates the labels of a Dataplane that a proxy on a VM submits. The proxy may not choose the labels that say where it runs. It may not set
+/// labels under `k8s.kuma.io/` either: SPIFFE ids can contain them, so only a Kubernetes control plane sets them, from the Pod.
 pub fn validate_brought(given: &Labels, zone: &str, mesh: &str, out: &mut Violations) {
     validate(given, out);
     for (label, want) in [(ZONE, zone), (MESH, mesh), (ENV, UNIVERSAL)] {

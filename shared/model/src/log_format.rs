@@ -31,7 +31,7 @@ const PLACEHOLDERS: [(&str, Placeholder); 8] = [
     ("%KUMA_WORKLOAD%", Placeholder::Workload),
 ];
 
-/// A part of a text.
+/// A piece of a log format: text for Envoy, or one of Kuma's placeholders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part<'a> {
     /// What Envoy reads.
@@ -39,10 +39,10 @@ pub enum Part<'a> {
     Placeholder(Placeholder),
 }
 
-/// A text in its parts, of which some texts may be empty.
+/// Splits a log format at Kuma's placeholders. Some text parts may be empty.
 pub fn parts(text: &str) -> Vec<Part<'_>> {
     let mut parts = Vec::new();
-    // Up to `seen` there is none of them in the rest: each place is looked at once.
+    // `rest[..seen]` contains no placeholder, so each position is scanned once.
     let (mut rest, mut seen) = (text, 0);
     while let Some(at) = rest[seen..].find("%KUMA_").map(|found| seen + found) {
         let (before, from) = rest.split_at(at);

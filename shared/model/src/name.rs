@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::hash::MAX_NAME;
 
-/// Why a text is no valid name.
+/// Why a string is not a valid name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
     #[error("cannot be empty")]

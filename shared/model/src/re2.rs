@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 const MAX_REPEAT: u64 = 1_000;
 /// RE2's bound of nested groups is 1000.
 const MAX_DEPTH: usize = 250;
-/// Most instructions, as estimated here: half of what RE2 can hold (87,000), since this is an estimate.
+/// Maximum number of instructions, as estimated here: half of what RE2 can hold (87,000), since this is an estimate.
 const MAX_COST: u64 = 40_000;
-/// Instructions of a class with a name, at most: of 256 bytes, none of them is more than a dozen ranges.
+/// Maximum instructions of a named class. No such class has more than a dozen ranges within 256 bytes.
 const NAMED_CLASS: u64 = 24;
 /// Instructions of `.`, of a range, and of an assertion.
 const RANGE: u64 = 4;
@@ -90,7 +90,7 @@ const POSIX: [&str; 14] = [
 /// Longest text between the braces of a repetition: two numbers of nine digits and a comma, and the brace.
 const MAX_COUNTS: usize = 20;
 
-/// Why RE2 does not take a pattern.
+/// Why RE2 rejects a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     #[error("no argument for repetition operator")]
@@ -134,10 +134,10 @@ pub fn check(pattern: &str) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// What is known of a part of a pattern.
+/// The size estimates for a part of a pattern.
 #[derive(Clone, Copy, Debug, Default)]
 struct Node {
-    /// Instructions, about.
+    /// Estimated number of instructions.
     cost: u64,
     /// The greatest product of nested repetitions.
     repeats: u64,
@@ -179,7 +179,7 @@ fn bytes(c: char) -> u64 {
 struct Parser<'a> {
     rest: &'a str,
     names: BTreeSet<&'a str>,
-    /// How much is left at the last `:]`, which ends a class with a name. Where less is left, none is looked for.
+    /// The remaining length at the pattern's last `:]`, which closes a named class. Past that point the parser stops searching for one.
     last_class_end: usize,
 }
 
@@ -322,7 +322,7 @@ impl<'a> Parser<'a> {
         if self.skip("Q") {
             let (text, rest) = self.rest.split_once("\\E").unwrap_or((self.rest, ""));
             self.rest = rest;
-            // A repetition after the quotation is about its last character; that of all of it is not less.
+            // A repetition after the quotation applies only to its last character. Using the cost of the whole quotation is a safe overestimate.
             let cost = text.chars().map(bytes).sum();
             return Ok((cost > 0).then(|| Node::of(cost)));
         }

@@ -1,11 +1,11 @@
-//! Reads a document as the type of its kind, and tells at once all that is wrong with it.
+//! Parses a document into its kind's type, and reports all its violations at once.
 //!
-//! serde stops at the first value that does not fit. Such a value is noted, and the document is read again with a blank in its place, until
-//! the whole can be read; then the kind's own validation looks at it, and what it says because of the blanks alone is left out.
+//! serde stops at the first invalid value. The parser records that value and reads the document again with a blank (a default value) in its place,
+//! until the whole document parses. Then the kind's validation runs, and violations caused only by blanks are dropped.
 //!
-//! What people write is read strictly ([`Kind::written`]): an unknown field is refused, for it may be a typo in the one field that keeps a
-//! policy from being about everybody. What is stored, or comes from a peer, is read leniently ([`crate::kind::Descriptor::canonical`]), so
-//! that nothing that was ever accepted is lost.
+//! User input is read strictly ([`Kind::written`]): an unknown field is rejected, because it may be a typo in the field that keeps a policy from
+//! applying to everything. Stored resources and those from peers are read leniently ([`crate::kind::Descriptor::canonical`]), so that nothing once
+//! accepted is lost.
 
 use std::cell::RefCell;
 
@@ -25,44 +25,44 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-use place::{Fault, Place, Step};
+use place::{Fault, FieldPath, Step};
 use unknown::Former;
 pub use unknown::{nearest, unknown_field};
 use value::{Reader, Type};
 
-/// Most unknown fields that are told.
+/// Maximum number of unknown fields reported.
 const MAX_UNKNOWN: usize = 100;
 
-/// What says which resource a document is, or is added when it is shown. In kinds that are protobuf messages it stands beside the spec's fields.
+/// Fields that identify a resource or are added for display. In protobuf kinds they are at the same level as the spec's fields.
 const IDENTITY: [&str; 7] = ["type", "mesh", "name", "labels", "creationTime", "modificationTime", "kri"];
 
-/// A spec that somebody wrote, as it is stored.
+/// The result of parsing a user-written spec: its canonical form, and warnings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Written {
     pub spec: Value,
-    /// What is accepted and has no effect, or another one than it seems to have.
+    /// Warnings about accepted fields that have no effect or a surprising one.
     pub warnings: Vec<String>,
-    /// What nobody may write anew. A resource that is there already is used nevertheless.
+    /// Violations from [`Spec::validate_new`]. They reject a new write, but an existing resource stays in use.
     pub harmful: Violations,
 }
 
-/// How a document is read, and what is found on the way.
+/// The options and the collected state of one parse.
 struct Notes<'de> {
     /// In protobuf's JSON form numbers may stand in quotes, names have a second spelling, and `null` means absent.
     is_proto: bool,
     is_strict: bool,
-    /// Places where a blank is read.
+    /// The paths at which a blank replaces the value.
     blanks: Vec<Vec<Step<'de>>>,
     passed: RefCell<Passed>,
-    /// Notes what a type asks for. Only set when there is no document to read.
+    /// Records what a type requests. Set only for schema discovery, which has no document.
     tracer: Option<&'de Tracer<'de>>,
 }
 
-/// Members that were passed over, of a document that is read strictly.
+/// The fields that were skipped during a strict read.
 #[derive(Default)]
 struct Passed {
     refused: Violations,
-    /// Each once, with the first place that has it.
+    /// The ignored Kuma 2 fields, each with the path of its first occurrence.
     ignored: Vec<(&'static Former, String)>,
 }
 
@@ -83,12 +83,12 @@ impl<'de> Notes<'de> {
         of.fields.iter().find(is_named).copied()
     }
 
-    fn is_blank(&self, place: &Place<'_, 'de>) -> bool {
+    fn is_blank(&self, place: &FieldPath<'_, 'de>) -> bool {
         self.blanks.iter().any(|steps| place.is(steps))
     }
 
-    /// Fields of the object at a place that are read as blanks because it does not have them.
-    fn missing(&self, place: &Place<'_, 'de>, object: &Map<String, Value>, of: Type) -> Vec<&'de str> {
+    /// The missing fields of the object at `place` that are read as blanks.
+    fn missing(&self, place: &FieldPath<'_, 'de>, object: &Map<String, Value>, of: Type) -> Vec<&'de str> {
         let below = |steps: &Vec<Step<'de>>| match steps.split_last() {
             Some((Step::Field(name), above)) if place.is(above) => Some(*name),
             _ => None,
@@ -101,14 +101,14 @@ impl<'de> Notes<'de> {
         self.blanks.iter().filter_map(below).filter(|name| !is_there(name)).collect()
     }
 
-    /// A field is there without a value. Whoever left only a comment below `labels:` does not mean all proxies.
-    fn pass_null(&self, place: &Place<'_, 'de>, name: &'de str) {
+    /// Rejects a null field in strict mode. A user who left only a comment below `labels:` does not mean all proxies.
+    fn pass_null(&self, place: &FieldPath<'_, 'de>, name: &'de str) {
         if self.is_strict && !self.is_proto {
             self.refuse(place, name, "has no value: write one, or leave the field out".to_owned());
         }
     }
 
-    fn pass_unknown(&self, place: &Place<'_, 'de>, key: &'de str, of: Type) {
+    fn pass_unknown(&self, place: &FieldPath<'_, 'de>, key: &'de str, of: Type) {
         let is_beside_identity = self.is_proto && place.is_document();
         if !self.is_strict || (is_beside_identity && IDENTITY.contains(&key)) {
             return;
@@ -129,7 +129,7 @@ impl<'de> Notes<'de> {
         }
     }
 
-    fn refuse(&self, place: &Place<'_, 'de>, name: &'de str, reason: String) {
+    fn refuse(&self, place: &FieldPath<'_, 'de>, name: &'de str, reason: String) {
         let refused = &mut self.passed.borrow_mut().refused;
         if refused.0.len() < MAX_UNKNOWN {
             refused.add(place::text(&place.below(Step::Field(name)).steps()), reason);
@@ -160,9 +160,9 @@ pub(crate) fn written<T: Spec>(kind: Kind, spec: &Value) -> Result<Written, Viol
     read::<T>(kind, spec, true)
 }
 
-/// A spec as it is stored.
+/// Parses a stored spec, without validation.
 pub(crate) fn stored<T: Spec>(spec: &Value) -> Result<T, serde_json::Error> {
-    let (document, notes) = (Place::default(), Notes::new(false, false));
+    let (document, notes) = (FieldPath::default(), Notes::new(false, false));
     let read = T::deserialize(Reader {
         value: Some(spec),
         place: &document,
@@ -174,11 +174,11 @@ pub(crate) fn stored<T: Spec>(spec: &Value) -> Result<T, serde_json::Error> {
     })
 }
 
-/// Tells a tracer what a type asks for.
+/// Runs `T`'s deserializer so that `tracer` records what it requests.
 pub(crate) fn ask<T: Spec>(tracer: &Tracer<'_>) {
-    let (document, mut notes) = (Place::default(), Notes::new(false, false));
+    let (document, mut notes) = (FieldPath::default(), Notes::new(false, false));
     notes.tracer = Some(tracer);
-    // It fails where something was noted, if not before.
+    // The error is expected: deserializing stops at the latest where the tracer records a request.
     let _ = T::deserialize(Reader {
         value: None,
         place: &document,
@@ -188,7 +188,7 @@ pub(crate) fn ask<T: Spec>(tracer: &Tracer<'_>) {
 
 fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<Written, Violations> {
     let mut reading = Reading::new(kind, is_strict);
-    let document = Place::default();
+    let document = FieldPath::default();
     loop {
         let reader = Reader {
             value: Some(spec),
@@ -220,11 +220,11 @@ fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<Written, V
     }
 }
 
-/// A document that is read again and again.
+/// The state of parsing one document, across repeated attempts.
 struct Reading<'de> {
     notes: Notes<'de>,
     found: Violations,
-    /// Places that validation cannot judge.
+    /// The paths at which validation results are unreliable, because of blanks.
     unjudged: Vec<String>,
 }
 
@@ -237,7 +237,7 @@ impl<'de> Reading<'de> {
         }
     }
 
-    /// Notes a value that does not fit. Says whether to read again: not if even a blank does not fit there, or there is enough to mend.
+    /// Records an invalid value and returns whether to try again. Stops if a blank is invalid there too, or after `MAX_UNREAD` errors.
     fn goes_on(&mut self, fault: Fault<'de>) -> bool {
         let place = fault.place().to_vec();
         if self.notes.blanks.contains(&place) || self.notes.blanks.len() == MAX_UNREAD {
@@ -250,7 +250,7 @@ impl<'de> Reading<'de> {
         true
     }
 
-    /// Leaves out what validation said, after the first `unread` violations, of blanks and of what is around them.
+    /// Drops validation results at, above or below a blank. The first `unread` violations come from parsing and are kept.
     fn forget_blanks(&mut self, unread: usize) {
         let judged = self.found.0.split_off(unread);
         self.add_judged(judged);
@@ -270,7 +270,7 @@ impl<'de> Reading<'de> {
             }
         }
         if !self.found.is_empty() {
-            // It is refused, so all that is wrong is told at once.
+            // The document is rejected anyway, so report these violations too.
             self.add_judged(harmful.0);
             return Err(self.found);
         }
@@ -283,7 +283,7 @@ impl<'de> Reading<'de> {
     }
 }
 
-/// Whether a place is `around`, or in it.
+/// Whether the path `place` equals `around` or lies below it.
 fn is_within(place: &str, around: &str) -> bool {
     let rest = place.strip_prefix(around);
     rest.is_some_and(|rest| around.is_empty() || rest.is_empty() || rest.starts_with(['.', '[']))

@@ -33,7 +33,7 @@ struct RawKey {
     name: String,
 }
 
-/// Why three texts are no key.
+/// Why a kind, mesh and name do not form a valid key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
     #[error("name {0}")]
@@ -87,7 +87,7 @@ impl ResourceKey {
         }
     }
 
-    /// The same identity under another name. Errors as [`ResourceKey::new`].
+    /// Returns a key with the same kind and mesh and another name. Fails like [`ResourceKey::new`].
     pub fn renamed(&self, name: &str) -> Result<Self, InvalidKey> {
         Self::new(self.kind, &self.mesh, name)
     }
@@ -183,7 +183,7 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// One that is in no store: without status, owner, times and revisions.
+    /// Creates a resource that is not stored: it has no status, owner, times or revisions.
     pub fn unstored(key: ResourceKey, labels: Labels, spec: Value) -> Self {
         Self {
             key,
@@ -220,7 +220,7 @@ impl Resource {
             .unwrap_or_else(|| self.name())
     }
 
-    /// What the proxy of a Dataplane runs: by its label, or if it has none, its own name.
+    /// The workload of a Dataplane: label `kuma.io/workload`, else the display name.
     pub fn workload(&self) -> &str {
         let named = self.label(labels::WORKLOAD).filter(|workload| !workload.is_empty());
         named.unwrap_or_else(|| self.display_name())
@@ -254,7 +254,7 @@ impl Resource {
         self.status.as_ref().map_or_else(|| Ok(T::default()), T::deserialize)
     }
 
-    /// Same content for a consumer: labels, spec and status, not versions and times.
+    /// Whether labels, spec and status are equal. Ignores versions and times.
     pub fn same_content(&self, other: &Self) -> bool {
         self.spec == other.spec && self.labels == other.labels && self.status == other.status
     }

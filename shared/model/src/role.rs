@@ -1,5 +1,5 @@
-//! Whom a policy of a Kubernetes namespace is for, worked out from what it says: whoever may write in one namespace decides for that one alone.
-//! Source: Kuma, `ComputePolicyRole` in `pkg/core/resources/labels/compute.go`. It allows `rules` beside `to`, which would be about everybody's proxies.
+//! Derives the role of a policy in a Kubernetes namespace from its spec, so that a user who may write in one namespace affects only that namespace.
+//! Source: Kuma, `ComputePolicyRole` in `pkg/core/resources/labels/compute.go`. Kuma allows `rules` beside `to`, which would apply to all proxies.
 
 use serde_json::Value;
 
@@ -8,19 +8,19 @@ use crate::{
     labels::{DISPLAY_NAME, K8S_NAMESPACE},
 };
 
-/// Value of label `kuma.io/policy-role` of a policy in the control plane's own namespace, and on machines: it is about the whole mesh.
+/// The `kuma.io/policy-role` of a policy in the control plane's own namespace, or on VMs. It applies to the whole mesh.
 pub const SYSTEM: &str = "system";
-/// It is about calls to services of its namespace, by whoever.
+/// The role of a policy for calls to the services of its namespace, from any caller.
 pub const PRODUCER: &str = "producer";
-/// It is about calls by the proxies of its namespace.
+/// The role of a policy for calls from the proxies of its namespace.
 const CONSUMER: &str = "consumer";
-/// It is about calls to the proxies of its namespace.
+/// The role of a policy for calls to the proxies of its namespace.
 const WORKLOAD_OWNER: &str = "workload-owner";
 
 /// The role of a policy that somebody wrote in a namespace.
 ///
 /// # Errors
-/// It has several, for whoever wrote it.
+/// The policy mixes several roles. The error is a message for its author.
 pub fn in_namespace(spec: &Value, namespace: &str) -> Result<&'static str, &'static str> {
     let items = |field: &str| spec.get(field).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
     let (to, is_about_callers) = (items("to"), !items("rules").is_empty() || !items("from").is_empty());
@@ -39,7 +39,7 @@ pub fn in_namespace(spec: &Value, namespace: &str) -> Result<&'static str, &'sta
     }
 }
 
-/// Whether a policy of another zone is for all callers, whatever its label says.
+/// Whether a policy from another zone has the producer role according to its spec. Its role label is ignored.
 pub fn is_producer(policy: &Resource) -> bool {
     let namespace = policy.label(K8S_NAMESPACE).filter(|namespace| !namespace.is_empty());
     namespace.is_some_and(|namespace| in_namespace(&policy.spec, namespace) == Ok(PRODUCER))

@@ -1,10 +1,10 @@
 //! The schema of a kind's spec, as Kubernetes wants it (an OpenAPI schema that is "structural": every value has a type). `kubectl explain` shows it.
 //!
-//! It is found out from the types themselves: they are read from blanks, and a [`Tracer`] notes what a type asks for at one place; then reading fails. Which
-//! fields a struct has shows once it is asked for, so each field takes another try.
+//! The schema is derived from the Rust types. Each type is deserialized from blanks, and a [`Tracer`] records what it requests at one path; then
+//! reading fails. A struct's fields are known only once the struct is requested, so each field takes another pass.
 //!
-//! It says what there is, not what is refused: unknown fields pass, and the names of a choice stand in its description alone. Whoever writes a document
-//! is told by [`Kind::written`], which knows more.
+//! The schema describes fields but does not validate: unknown fields pass, and enum values appear only in descriptions. [`Kind::written`] does the
+//! validation.
 //! Source: <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#specifying-a-structural-schema>.
 
 use std::cell::RefCell;
@@ -17,16 +17,16 @@ use crate::{
     read,
 };
 
-/// Deeper ones are not described: a type may hold itself.
+/// Maximum depth of the schema. A limit is needed because types may be recursive.
 const DEPTH: usize = 16;
 /// The step into a map or a list.
 const ANY: &str = "key";
 
-/// What a type asks for at a place.
+/// The kind of value that a type requests at a path.
 pub(crate) enum Shape {
-    /// Whatever there is.
+    /// Any JSON value.
     Any,
-    /// A value without parts.
+    /// A scalar, with its schema.
     Value(Value),
     Object(&'static [&'static str]),
     Map,
@@ -35,14 +35,14 @@ pub(crate) enum Shape {
     Choice(&'static [&'static str]),
 }
 
-/// Gives a type what it asks for down to a place, and notes what it asks for there.
+/// Guides a deserializer down to one path, and records what the type requests there.
 pub(crate) struct Tracer<'a> {
     steps: &'a [&'static str],
     found: RefCell<Option<Shape>>,
 }
 
 impl Tracer<'_> {
-    /// The step down from a place at this depth; `None` at the place that is looked at.
+    /// The next step at this depth. `None` at the target path.
     pub(crate) fn step(&self, depth: usize) -> Option<&'static str> {
         self.steps.get(depth).copied()
     }
@@ -53,7 +53,7 @@ impl Tracer<'_> {
         }
     }
 
-    /// A value of a type of its own may say what it expects, such as a duration.
+    /// Records a scalar. A custom `expecting` text, such as a duration's, becomes its description.
     pub(crate) fn note_value(&self, depth: usize, kind: &str, expected: &dyn Expected) {
         let expected = expected.to_string();
         let is_plain = ["a string", "a boolean", "i", "u", "f"]
@@ -80,7 +80,7 @@ pub(crate) fn of<T: Spec>() -> Value {
     below(read::ask::<T>, &mut Vec::new()).unwrap_or_else(|| json!({"type": "object"}))
 }
 
-/// The schema of what is at a place; `None`: there is no value.
+/// The schema of the value at `steps`, or `None` if the type requests nothing there.
 fn below(ask: fn(&Tracer<'_>), steps: &mut Vec<&'static str>) -> Option<Value> {
     let tracer = Tracer {
         steps,

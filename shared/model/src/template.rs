@@ -7,7 +7,7 @@ use crate::read::nearest;
 /// Longest template and longest result, in bytes; a SPIFFE id has at most 2048.
 const MAX: usize = 4096;
 
-/// Why a template gives no text.
+/// Why a template cannot be rendered.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("template {0:?} is not closed")]
@@ -47,10 +47,10 @@ pub fn render(template: &str, value: impl Fn(&str) -> Option<String>, label: imp
     Ok(out)
 }
 
-/// What a template gives where every value and label is `a`. `known`: the variables that there are.
+/// Renders a template with `a` for every variable and label, to validate it. `known` lists the valid variables.
 ///
 /// # Errors
-/// What is wrong with it, for whoever wrote it.
+/// The template is invalid. The error is a message for its author.
 pub fn sample(template: &str, known: &[&str]) -> Result<String, String> {
     let a = || Some("a".to_owned());
     let rendered = render(template, |name| a().filter(|_| known.contains(&name)), |_| a());

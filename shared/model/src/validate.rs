@@ -11,7 +11,7 @@ pub struct Violation {
     pub reason: String,
 }
 
-/// Most fields of one document that are told to be unreadable: each costs another reading.
+/// Maximum number of unreadable fields reported per document. Each costs another parse.
 pub(crate) const MAX_UNREAD: usize = 20;
 
 /// All violations found; empty means valid.
@@ -26,7 +26,7 @@ impl Violations {
         });
     }
 
-    /// That a field could not be read. This is found before validation begins, and told of a few fields only.
+    /// The parse violation at `field`, if there is one. Parse violations come first in the list, and their number is limited.
     pub(crate) fn unread_at(&mut self, field: &str) -> Option<&mut Violation> {
         self.0.iter_mut().take(MAX_UNREAD).find(|violation| violation.field == field)
     }
@@ -41,7 +41,7 @@ impl Violations {
     }
 }
 
-/// What to say of a value that is not among those that are allowed at its place.
+/// The violation message for a value that is not among the `allowed` ones.
 pub fn one_of(allowed: impl IntoIterator<Item = &'static str>) -> String {
     let allowed: Vec<&str> = allowed.into_iter().collect();
     format!("must be one of: {}", allowed.join(", "))

@@ -24,7 +24,7 @@ const TYPE_PREFIX: &str = "type.googleapis.com/";
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(ursa_proto::FILE_DESCRIPTOR_SET).expect("the build script wrote a valid descriptor set"));
 
-/// Why bytes or JSON from a peer are no resource.
+/// Why bytes or JSON from a peer are not a valid resource.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the message is no KumaResource: {0}")]
@@ -55,7 +55,7 @@ pub fn json_to_proto(full_name: &str, json: &Value) -> Result<Vec<u8>, serde_jso
     Ok(dynamic.encode_to_vec())
 }
 
-/// The other way; default values are left out, 64-bit integers become texts, as Go's jsonpb does.
+/// Converts protobuf bytes to JSON. Like Go's jsonpb, it omits default values and writes 64-bit integers as strings.
 pub fn proto_to_json(full_name: &str, bytes: &[u8]) -> Result<Value, Error> {
     let dynamic = DynamicMessage::decode(message(full_name), bytes)?;
     Ok(dynamic.serialize_with_options(serde_json::value::Serializer, &SerializeOptions::new())?)

@@ -30,16 +30,16 @@ pub(crate) fn is_default_retry_on(policy: &Resource, retry_on: &Value) -> bool {
 /// `skipCreatingInitialPolicies`: names of kinds, or `*` for all.
 pub fn initial_policies(mesh: &str, skip: &[String]) -> Vec<(Kind, String, Value)> {
     let target = json!({"kind": "Mesh"});
-    // Inbound: twice the outbound's values, or off, so that the caller's timeout is the one that strikes.
+    // Inbound timeouts are twice the outbound ones, or off, so that the caller's timeout fires first.
     let inbound_timeout = json!({
         "connectionTimeout": "10s",
         "idleTimeout": "2h0m0s",
         "http": {"requestTimeout": "0s", "streamIdleTimeout": "1h0m0s", "maxStreamDuration": "0s"}
     });
-    // What is left out here has another default for services of several zones, which Kuma's values would undo: how long a connection may take, and
-    // how many requests may be repeated at a time.
-    // A request may last as long as something moves: Kuma's 15 s for the whole answer cut off downloads, server-sent events and streams of gRPC. For the
-    // same reason no attempt has a limit. It would also repeat what a slow server is still working on.
+    // The connection timeout and the limit on concurrent retries are omitted: multi-zone services have other defaults for them, which Kuma's values
+    // would override.
+    // A request may last as long as data flows. Kuma's 15 s for the whole response cuts off downloads, server-sent events and gRPC streams. For the
+    // same reason there is no per-try timeout, which would also repeat requests that a slow server is still processing.
     let outbound_timeout = json!({
         "idleTimeout": "1h0m0s",
         "http": {"requestTimeout": "0s", "streamIdleTimeout": "30m0s"}

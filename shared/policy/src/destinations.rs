@@ -53,7 +53,7 @@ pub struct External {
 }
 
 impl Destination {
-    /// The resource that stands for it.
+    /// The resource that defines the destination.
     pub fn resource(&self) -> &Arc<Resource> {
         match self {
             Self::Service(service) => &service.resource,
@@ -75,7 +75,7 @@ impl Destination {
         }
     }
 
-    /// Whether it is one that another zone answers for when its callers' own cannot.
+    /// Whether other zones can serve it when the caller's zone cannot.
     pub fn spans_zones(&self) -> bool {
         matches!(self, Self::MultiZone(_))
     }
@@ -89,7 +89,7 @@ impl Destination {
         }
     }
 
-    /// What is known of the servers, if they are outside of the mesh: then a zone egress answers, and there are no members.
+    /// The MeshExternalService, if the destination is outside the mesh. Such a destination has no members; a zone egress serves it.
     pub fn outside(&self) -> Option<&Arc<Parsed<MeshExternalService>>> {
         match self {
             Self::External(external) => Some(&external.service),
@@ -113,15 +113,15 @@ impl Destination {
     }
 }
 
-/// Where a destination stands among all of its mesh: by age, then by name.
+/// The sort key of a destination in its mesh: creation time, then name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct SortKey {
     created: Timestamp,
     name: Arc<str>,
     kind: Kind,
 }
 
-impl Place {
+impl SortKey {
     fn of(resource: &Resource) -> Self {
         Self {
             created: resource.created,
@@ -149,10 +149,10 @@ impl<K: Hash + Eq> Index<K> {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// Replaces or removes the destination at a place.
-    fn set(&mut self, key: K, place: &Place, destination: Option<&Destination>) {
+    /// Inserts, replaces or removes the destination with the sort key `place`.
+    fn set(&mut self, key: K, place: &SortKey, destination: Option<&Destination>) {
         let mut all = self.get(&key).to_vec();
-        let found = all.binary_search_by(|other| Place::of(other.resource()).cmp(place));
+        let found = all.binary_search_by(|other| SortKey::of(other.resource()).cmp(place));
         let (Ok(at) | Err(at)) = found;
         all.splice(at..at + usize::from(found.is_ok()), destination.cloned());
         if all.is_empty() {
@@ -166,11 +166,11 @@ impl<K: Hash + Eq> Index<K> {
 /// All destinations of one mesh, indexed, and shared by its proxies. A copy is cheap, and so is a change of one of them.
 #[derive(Clone, Debug, Default)]
 pub struct Destinations {
-    all: RedBlackTreeMapSync<Place, Destination>,
-    /// Without section. Of several with one KRI the oldest is found.
+    all: RedBlackTreeMapSync<SortKey, Destination>,
+    /// Indexed by KRI without section. If several destinations share a KRI, lookups return the oldest.
     by_kri: Index<Kri>,
     by_display_name: Index<String>,
-    /// Those that stand for several services.
+    /// The MeshMultiZoneServices.
     multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>,
 }
 
@@ -201,7 +201,7 @@ impl Destinations {
         out
     }
 
-    /// Takes in that a service came, changed or went. Gives the display names of the destinations that are others now.
+    /// Applies the creation, update or deletion of a service. Returns the display names of the destinations that changed.
     pub fn change(&mut self, before: Option<&Arc<Parsed<MeshService>>>, after: Option<&Arc<Parsed<MeshService>>>) -> BTreeSet<String> {
         if let Some(before) = before {
             self.remove(&before.resource);
@@ -232,7 +232,7 @@ impl Destinations {
         self
     }
 
-    /// Takes in that an external service came, changed or went.
+    /// Applies the creation, update or deletion of an external service.
     pub fn change_external(&mut self, before: Option<&Arc<Parsed<MeshExternalService>>>, after: Option<&Arc<Parsed<MeshExternalService>>>) {
         if let Some(before) = before {
             self.remove(&before.resource);
@@ -245,7 +245,7 @@ impl Destinations {
         }
     }
 
-    /// Replaces the destinations that stand for several services.
+    /// Replaces all MeshMultiZoneServices.
     pub fn set_multi_zone(&mut self, multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>) {
         for before in std::mem::take(&mut self.multi_zone) {
             self.remove(&before.resource);
@@ -269,7 +269,7 @@ impl Destinations {
 
     fn add(&mut self, destination: Destination) {
         let resource = destination.resource();
-        let place = Place::of(resource);
+        let place = SortKey::of(resource);
         self.by_kri.set(destination.kri(), &place, Some(&destination));
         self.by_display_name
             .set(resource.display_name().to_owned(), &place, Some(&destination));
@@ -277,7 +277,7 @@ impl Destinations {
     }
 
     fn remove(&mut self, resource: &Resource) {
-        let place = Place::of(resource);
+        let place = SortKey::of(resource);
         if !self.all.remove_mut(&place) {
             return;
         }
@@ -325,8 +325,8 @@ impl Destinations {
             .filter(move |d| d.resource().kind() == kind && d.resource().matches_labels(wanted))
     }
 
-    /// The oldest destination with these labels, and its port. No label selects nothing. One that lacks the port is not
-    /// passed over for a younger one that has it.
+    /// The oldest destination with these labels, and its port. Empty labels select nothing. If the oldest lacks the port, the result is `None`, even
+    /// if a newer one has it.
     fn resolve(&self, kind: Kind, wanted: &Labels, section: &str) -> Option<Backend<'_>> {
         if wanted.is_empty() {
             return None;
@@ -350,7 +350,7 @@ fn find_port<'a>(destination: &'a Destination, section: &str) -> Option<&'a Port
     destination.ports().iter().find(|p| destination.is_called(p, section))
 }
 
-/// Adds the namespace of who refers, if a name is given without one.
+/// Adds the referrer's namespace to a selector that has a name but no namespace.
 fn in_namespace<'a>(wanted: &'a Labels, namespace: &str) -> Cow<'a, Labels> {
     let named = wanted.get(labels::DISPLAY_NAME).is_some_and(|n| !n.is_empty());
     let placed = wanted.get(labels::K8S_NAMESPACE).is_some_and(|n| !n.is_empty());
@@ -370,25 +370,25 @@ pub fn resolve_backend<'a>(backend: &BackendRef, namespace: &str, destinations: 
 
 /// The display name by which an outbound of a Dataplane finds its destination; `None` if it goes by other labels alone.
 pub fn name_of_outbound(outbound: &OutboundRef) -> Option<String> {
-    let wanted = Wanted::new(&outbound.labels, &outbound.name, "", outbound.port, "")?;
+    let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, "")?;
     wanted.labels.get(labels::DISPLAY_NAME).cloned()
 }
 
 /// The port that an outbound of a Dataplane means; `None` when there is none. `namespace`: of the Dataplane.
 pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
-    let wanted = Wanted::new(&outbound.labels, &outbound.name, "", outbound.port, namespace)?;
+    let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, namespace)?;
     destinations.resolve(outbound.kind.parse().ok()?, &wanted.labels, &wanted.section)
 }
 
 /// What a reference in a Dataplane selects. Labels win over the name; a name `service_namespace_svc_port` is Kuma's old tag.
-struct Wanted<'a> {
+struct BackendSelector<'a> {
     /// Never empty.
     labels: Cow<'a, Labels>,
     /// The port's number as text; empty when none is named.
     section: String,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> BackendSelector<'a> {
     /// `None`: it has neither labels nor a name. `home`: the namespace of the Dataplane, for a name without one.
     /// Source: Kuma, `pkg/xds/context/backendref_normalization.go`.
     fn new(labels: &'a Labels, name: &'a str, namespace: &'a str, port: u32, home: &'a str) -> Option<Self> {
@@ -457,11 +457,11 @@ fn listed(dataplane: &Parsed<Dataplane>) -> Option<&ReachableBackends> {
     dataplane.spec.networking.transparent_proxying.as_ref()?.reachable_backends.as_ref()
 }
 
-/// The display names by which [`callable`] looks for destinations, `None` in place of one that goes by other labels; `None` for all: it looks at
-/// everything.
+/// The display names that [`callable`] looks up. An entry is `None` if it selects by other labels. Returns `None` if the proxy has no
+/// `reachableBackends`, and so may call everything.
 pub fn names_of_callable(dataplane: &Parsed<Dataplane>) -> Option<Vec<Option<String>>> {
     let name = |listed: &ReachableBackendRef| {
-        let wanted = Wanted::new(&listed.labels, &listed.name, &listed.namespace, 0, "")?;
+        let wanted = BackendSelector::new(&listed.labels, &listed.name, &listed.namespace, 0, "")?;
         wanted.labels.get(labels::DISPLAY_NAME).cloned()
     };
     Some(listed(dataplane)?.refs.iter().map(name).collect())
@@ -473,7 +473,7 @@ fn listed_ports<'a>(listed: &ReachableBackendRef, home: &str, destinations: &'a 
         return Vec::new();
     };
     let port = listed.port.unwrap_or_default();
-    let Some(wanted) = Wanted::new(&listed.labels, &listed.name, &listed.namespace, port, home) else {
+    let Some(wanted) = BackendSelector::new(&listed.labels, &listed.name, &listed.namespace, port, home) else {
         return Vec::new();
     };
     let selected = destinations.with_labels(kind, &wanted.labels);

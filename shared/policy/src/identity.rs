@@ -14,7 +14,7 @@ use crate::parsed::Parsed;
 
 const DEFAULT_TRUST_DOMAIN: &str = "{{ .Mesh }}.{{ .Zone }}.mesh.local";
 const DEFAULT_PATH: &str = "/workload/{{ .Workload }}";
-/// The same of Pods: accounts of the same name in two namespaces are two callers.
+/// The default path for Pods. It includes the namespace, because service accounts in different namespaces may share a name.
 const DEFAULT_PATH_OF_PODS: &str = "/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}";
 
 /// Labels that a Dataplane must have; `None`: the identity selects nothing. Empty labels select every Dataplane.
@@ -22,8 +22,7 @@ fn wanted(identity: &MeshIdentity) -> Option<&Labels> {
     Some(&identity.selector.as_ref()?.dataplane.as_ref()?.match_labels)
 }
 
-/// All identities that select a proxy. The first one issues its certificate: it asks for the most labels, and of several such has the
-/// smallest name.
+/// All identities that select a proxy, best first: most labels in the selector, then smallest name. The first one issues the certificate.
 pub fn selecting<'a>(
     identities: impl IntoIterator<Item = &'a Arc<Parsed<MeshIdentity>>>,
     dataplane: &Parsed<Dataplane>,
@@ -40,7 +39,7 @@ pub fn selecting<'a>(
     found
 }
 
-/// The trust domain that an identity has in `zone`. One that was made in a zone keeps that zone's.
+/// The trust domain of an identity in `zone`. An identity created in a zone always uses that zone's name.
 pub fn trust_domain(identity: &Parsed<MeshIdentity>, zone: &str) -> Result<String, template::Error> {
     let resource = &identity.resource;
     let written = identity.spec.spiffe_id.as_ref().and_then(|s| s.trust_domain.as_deref());

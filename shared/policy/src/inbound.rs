@@ -1,7 +1,7 @@
-//! What holds for one inbound or listener of a proxy. Source: Kuma, `pkg/plugins/policies/core/rules/inbound`.
+//! The rules that apply to one inbound or listener of a proxy. Source: Kuma, `pkg/plugins/policies/core/rules/inbound`.
 //!
-//! Rules are about all traffic, or about callers. A proxy tells callers apart by routes of its own for each of them ([`callers`]), and to
-//! each of these applies the merge of all rules that hold for it ([`CallerRules::get`]), of whatever kind.
+//! A rule applies to all traffic or to specific callers. A proxy has separate routes for each such caller ([`callers`]). For every kind of policy,
+//! each route gets the merge of all rules that apply to its caller ([`CallerRules::get`]).
 
 use std::{
     cmp::Reverse,
@@ -23,7 +23,7 @@ use crate::{
 /// One item of a policy's `rules`, for one of its matches.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct InboundRule {
-    /// Callers it is about; `None` means all.
+    /// The callers that the rule applies to. `None` means all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub matching: Option<Match>,
     pub conf: Arc<Value>,
@@ -31,7 +31,7 @@ pub struct InboundRule {
 }
 
 impl InboundRule {
-    /// The configuration as its kind's type. The schemas rule out that it is none.
+    /// Parses the configuration as its kind's type. Validation ensures that this succeeds.
     pub fn conf<C: DeserializeOwned>(&self) -> Option<C> {
         typed::read(&self.conf)
     }
@@ -43,7 +43,7 @@ impl InboundRule {
 #[serde(transparent)]
 pub struct InboundRules {
     rules: Vec<InboundRule>,
-    /// What is said of all traffic.
+    /// Cache of the merged configuration for all traffic.
     #[serde(skip)]
     for_all: Typed,
 }
@@ -87,38 +87,38 @@ impl InboundRules {
     }
 
     fn merged<C: DeserializeOwned>(&self, rules: impl Fn(&InboundRule) -> bool) -> Option<C> {
-        let holding = || self.rules.iter().filter(|r| rules(r)).map(|r| &r.conf);
-        let merged = merge_confs(holding())?;
-        // If the merge is no configuration of the kind, the most important rule stands alone.
-        typed::read(&merged).or_else(|| typed::read(holding().last()?))
+        let applicable = || self.rules.iter().filter(|r| rules(r)).map(|r| &r.conf);
+        let merged = merge_confs(applicable())?;
+        // If the merged value does not parse as the kind's type, use only the rule with the highest precedence.
+        typed::read(&merged).or_else(|| typed::read(applicable().last()?))
     }
 
-    /// What is said of all traffic; `None`: nothing.
+    /// The merged configuration for all traffic, if there is any.
     pub fn for_all<C: Conf>(&self) -> Option<C> {
         self.for_all.get(|| self.merged(|rule| rule.matching.is_none()))
     }
 
-    /// What is said of traffic that asks for exactly this SNI, whoever calls; `None`: nothing.
+    /// The merged configuration for traffic with exactly this SNI from any caller, if there is any.
     pub fn for_sni<C: DeserializeOwned>(&self, sni: &str) -> Option<C> {
         let names_it = |m: &Match| m.spiffe_id.is_none() && m.sni.as_ref().is_some_and(|s| s.value == sni);
         self.merged(|rule| rule.matching.as_ref().is_some_and(names_it))
     }
 
-    /// What holds where all traffic asks for this SNI: rules about other SNIs are gone, and what is said of this one counts more than what is
-    /// said of any.
+    /// Specializes the rules for traffic that always has this SNI. Rules for other SNIs are dropped, and rules for this SNI override those without
+    /// one.
     #[must_use]
     pub fn asking_for(self: &Arc<Self>, sni: &str) -> Arc<Self> {
         let asked = |rule: &InboundRule| rule.matching.as_ref().and_then(|m| m.sni.clone());
         if !self.rules.iter().any(|rule| asked(rule).is_some()) {
             return self.clone();
         }
-        let holding = self.rules.iter().filter(|rule| asked(rule).is_none_or(|asked| asked.value == sni));
+        let applicable = self.rules.iter().filter(|rule| asked(rule).is_none_or(|asked| asked.value == sni));
         let without_sni = |rule: &InboundRule| InboundRule {
             matching: rule.matching.clone().map(|m| Match { sni: None, ..m }).filter(|m| !m.is_empty()),
             ..rule.clone()
         };
-        let mut rules: Vec<(bool, InboundRule)> = holding.map(|rule| (asked(rule).is_some(), without_sni(rule))).collect();
-        // Of equally specific ones the last counts most.
+        let mut rules: Vec<(bool, InboundRule)> = applicable.map(|rule| (asked(rule).is_some(), without_sni(rule))).collect();
+        // Among equally specific rules, the last one wins.
         rules.sort_by_key(|(names_sni, rule)| (specificity(rule.matching.as_ref()), *names_sni));
         Arc::new(Self {
             rules: rules.into_iter().map(|(_, rule)| rule).collect(),
@@ -126,13 +126,13 @@ impl InboundRules {
         })
     }
 
-    /// The rule about all traffic whose say counts where `says` is true of its configuration: the last of them.
+    /// The origin of the last rule for all traffic whose configuration satisfies `says`.
     pub fn source(&self, says: impl Fn(&Value) -> bool) -> Option<&RuleOrigin> {
         let mut for_all = self.rules.iter().rev().filter(|rule| rule.matching.is_none());
         for_all.find(|rule| says(&rule.conf)).map(|rule| &rule.origin)
     }
 
-    /// The rules that name callers, ready to be asked for many of them.
+    /// Indexes the rules that name callers, for many lookups.
     pub fn of_callers(&self) -> CallerRules<'_> {
         let named: Vec<(&Match, &InboundRule)> = self
             .rules
@@ -150,38 +150,38 @@ impl InboundRules {
     }
 }
 
-/// Rules that name callers, by the text of the SPIFFE id: so many callers cost no comparison of each with each.
+/// The rules that name callers, indexed by SPIFFE id so that a lookup does not scan them all.
 #[derive(Debug, Default)]
 pub struct CallerRules<'a> {
-    /// What is said of all traffic.
+    /// The merged configuration for all traffic.
     all: Option<Arc<Value>>,
     named: Vec<(&'a Match, &'a InboundRule)>,
     by_text: BTreeMap<(SpiffeIdMatchType, &'a str), Vec<usize>>,
 }
 
 impl CallerRules<'_> {
-    /// What is said of all traffic, overridden by what rules say that name the caller, or more callers than it; the most specific one counts
-    /// most. `None`: nothing.
+    /// The merged configuration for a caller, if there is any. Rules that match the caller override those for all traffic; the most specific one
+    /// wins.
     pub fn get<C: DeserializeOwned>(&self, caller: &Match) -> Option<C> {
-        let named = self.holding(caller)?.into_iter().map(|rule| &rule.conf);
+        let named = self.applicable(caller)?.into_iter().map(|rule| &rule.conf);
         typed::read(&*merge_confs(self.all.iter().chain(named))?)
     }
 
-    /// The rule naming the caller whose say counts where `says` is true of its configuration. `None`: what is said of all traffic counts
-    /// ([`InboundRules::source`]).
+    /// The origin of the most specific rule that matches the caller and whose configuration satisfies `says`. If `None`, the rules for all traffic
+    /// apply ([`InboundRules::source`]).
     pub fn source(&self, caller: &Match, says: impl Fn(&Value) -> bool) -> Option<&RuleOrigin> {
-        let mut named = self.holding(caller)?.into_iter().rev();
+        let mut named = self.applicable(caller)?.into_iter().rev();
         named.find(|rule| says(&rule.conf)).map(|rule| &rule.origin)
     }
 
-    /// The rules that name the caller, or more callers than it, the most specific one last.
-    fn holding(&self, caller: &Match) -> Option<Vec<&InboundRule>> {
+    /// The rules that match the caller exactly or by prefix, the most specific last.
+    fn applicable(&self, caller: &Match) -> Option<Vec<&InboundRule>> {
         let id = caller.spiffe_id.as_ref()?;
         let prefixes = (0..=id.value.len())
             .filter_map(|end| id.value.get(..end))
             .map(|text| (SpiffeIdMatchType::Prefix, text));
         let itself = (id.kind == SpiffeIdMatchType::Exact).then_some((id.kind, id.value.as_str()));
-        let mut holding: Vec<&(&Match, &InboundRule)> = itself
+        let mut applicable: Vec<&(&Match, &InboundRule)> = itself
             .into_iter()
             .chain(prefixes)
             .filter_map(|text| self.by_text.get(&text))
@@ -189,9 +189,9 @@ impl CallerRules<'_> {
             .filter_map(|i| self.named.get(*i))
             .filter(|(wide, _)| wide.sni.is_none() || wide.sni == caller.sni)
             .collect();
-        // Equally specific ones stay as they are, which is in rising precedence.
-        holding.sort_by_key(|(m, _)| Reverse(rank(m)));
-        Some(holding.into_iter().map(|(_, rule)| *rule).collect())
+        // The sort is stable, so equally specific rules stay in rising precedence.
+        applicable.sort_by_key(|(m, _)| Reverse(rank(m)));
+        Some(applicable.into_iter().map(|(_, rule)| *rule).collect())
     }
 }
 
@@ -219,7 +219,7 @@ fn specificity(matching: Option<&Match>) -> (u8, bool) {
     (by_caller, matching.is_none_or(|m| m.sni.is_none()))
 }
 
-/// As [`specificity`]; of prefixes the longer one is more specific.
+/// Like [`specificity`], but a longer prefix is also more specific than a shorter one.
 fn rank(matching: &Match) -> ((u8, bool), Reverse<usize>) {
     let prefix = matching.spiffe_id.as_ref().filter(|id| id.kind == SpiffeIdMatchType::Prefix);
     (specificity(Some(matching)), Reverse(prefix.map_or(0, |id| id.value.len())))

@@ -1,4 +1,4 @@
-//! Which policies apply to a proxy, merged how; and where its requests can go. Pure: no I/O, no clock, no Envoy types.
+//! Selects and merges the policies that apply to a proxy, and resolves its destinations. Pure: no I/O, no clock, no Envoy types.
 //!
 //! In: the policies of one mesh ([`Policies`]), its [`Destinations`] and a proxy's Dataplane. Out: [`Matched`], the merged rules of each kind for
 //! each inbound and each destination, for whoever builds Envoy's configuration from them or shows them. Equal input gives equal output, in
@@ -9,12 +9,12 @@
 //! let destinations = Destinations::new(services, multi_zone);        // once per change of one of them
 //! let matched = match_proxy(&policies, &destinations, &dataplane, "default");
 //! let timeouts = &matched.inbound["http"][&Kind::MeshTimeout];
-//! timeouts.for_all::<mesh_timeout::Conf>();                          // what is said of all traffic, merged
+//! timeouts.for_all::<mesh_timeout::Conf>();                          // the configuration for all traffic, merged
 //! let timeouts = &matched.outbound[&Kind::MeshTimeout];
 //! timeouts.get(&destination)?.conf::<mesh_timeout::Conf>();          // merged, the destination by its KRI with section
 //! matched.proxy[&Kind::MeshPassthrough].conf::<mesh_passthrough::Conf>();    // of the proxy as a whole, merged
 //! ```
-//! Here also: the policies a new Mesh gets ([`defaults`]), and which MeshIdentity a proxy has ([`identity`]).
+//! The crate also defines the default policies of a new Mesh ([`defaults`]) and selects a proxy's MeshIdentity ([`identity`]).
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
@@ -38,7 +38,7 @@ mod typed;
 
 #[cfg(test)]
 mod testing;
-// The builders for tests are used by another crate too, where this one has its name.
+// Another crate includes the test builders too, so they refer to this crate by name.
 #[cfg(test)]
 extern crate self as ursa_policy;
 

@@ -1,4 +1,4 @@
-//! What of a mesh's policies holds for one proxy. Source: Kuma, `pkg/plugins/policies/core/matchers/dataplane.go`.
+//! Finds and merges the policies of a mesh that apply to one proxy. Source: Kuma, `pkg/plugins/policies/core/matchers/dataplane.go`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
     shared::SharedRules,
 };
 
-/// What holds for one proxy.
+/// The merged policies that apply to one proxy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Matched {
     /// By section name and kind of policy. Every inbound and every listener of the proxy has an entry, and in it every kind with `rules`.
@@ -27,23 +27,23 @@ pub struct Matched {
     /// By kind of policy; every kind with `to` has an entry. Destinations are KRIs of services with their port as section; routes are KRIs of
     /// policies.
     pub outbound: BTreeMap<Kind, Arc<ResourceRules>>,
-    /// By kind of policy, what is said of the proxy as a whole, if anything is.
+    /// The configuration for the proxy as a whole, by kind of policy. Kinds without any have no entry.
     pub proxy: BTreeMap<Kind, ProxyRule>,
-    /// The gateway that the proxy is. Its listeners are sections of `inbound`.
+    /// The MeshGateway that this proxy implements. Its listeners are sections of `inbound`.
     #[serde(skip)]
     pub gateway: Option<Parsed<MeshGateway>>,
     /// Policies that could not be used, and why; to be shown to the operator.
     pub warnings: Vec<String>,
 }
 
-/// Whether policies count that only show what they would do.
+/// Whether to include shadow policies, which only preview their effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shadow {
     Ignored,
     Included,
 }
 
-/// The policies that are about a proxy, merged; shadow policies are ignored. `mesh` is the name of the mesh that everything is in.
+/// Merges the policies that apply to a proxy in the mesh named `mesh`. Ignores shadow policies.
 pub fn match_proxy(policies: &Policies, destinations: &Destinations, dataplane: &Parsed<Dataplane>, mesh: &str) -> Matched {
     match_proxy_with(policies, destinations, dataplane, mesh, Shadow::Ignored)
 }
@@ -65,18 +65,18 @@ pub fn match_proxy_with(
     mesh.matched(dataplane, shadow)
 }
 
-/// Everything of a mesh that decides over its policies, for whoever matches many proxies.
+/// The inputs of policy matching for one mesh. Use it to match many proxies with a shared cache.
 #[derive(Clone, Copy, Debug)]
 pub struct Mesh<'a> {
     pub name: &'a str,
     pub policies: &'a Policies,
     pub destinations: &'a Destinations,
-    /// Of these policies and destinations.
+    /// The cache of merged rules. It must belong to these policies and destinations.
     pub shared: &'a SharedRules,
 }
 
 impl Mesh<'_> {
-    /// The policies that are about a proxy, merged.
+    /// Merges the policies that apply to a proxy.
     pub fn matched(&self, dataplane: &Parsed<Dataplane>, shadow: Shadow) -> Matched {
         let net = &dataplane.spec.networking;
         let inbounds = net.inbound.iter().map(|i| i.section());
@@ -140,13 +140,13 @@ impl Mesh<'_> {
         Parsed::parse(chosen.resource.clone()).ok()
     }
 
-    /// What policies of one kind say of a proxy as a whole, merged.
+    /// The merged configuration of one kind for a proxy as a whole.
     pub fn of_proxy(&self, kind: Kind, dataplane: &Parsed<Dataplane>) -> Option<ProxyRule> {
         let selected = self.selected(kind, dataplane, Shadow::Ignored, &mut Vec::new());
         ProxyRule::new(selected.iter().map(|((_, policy), _)| *policy))
     }
 
-    /// The policies of a kind that are about a proxy, with their places, in rising precedence.
+    /// The policies of a kind that apply to a proxy, with their indexes, in rising precedence.
     fn selected(
         &self,
         kind: Kind,

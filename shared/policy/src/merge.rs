@@ -52,7 +52,7 @@ pub fn merge_confs<'a>(confs: impl IntoIterator<Item = &'a Arc<Value>>) -> Optio
     Some(Arc::new(merged))
 }
 
-/// A rule of merged routes, and which of the given lists has the most important rule with its matches.
+/// A merged route rule, with the index of the highest-precedence list that contributed to it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergedRule {
     pub rule: Value,
@@ -69,7 +69,7 @@ pub fn merge_rules<'a>(lists: impl IntoIterator<Item = &'a [Value]>) -> Vec<Merg
         defaults: Vec<&'a Value>,
         list: usize,
     }
-    // In the order of precedence; rules whose matches come again move to the end with all they had.
+    // Groups are in order of precedence. A group whose matches occur again moves to the end, with its defaults.
     let mut groups: Vec<Option<Group<'a>>> = Vec::new();
     let mut by_matches: BTreeMap<String, usize> = BTreeMap::new();
     for (list, rules) in lists.into_iter().enumerate() {

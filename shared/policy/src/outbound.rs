@@ -1,8 +1,8 @@
-//! What holds for a proxy's requests to a destination: `to` items resolved to real resources, merged per resource, and looked up.
+//! The rules that apply to a proxy's requests to a destination. Resolves `to` items to resources, merges them per resource, and looks them up.
 //! Source: Kuma, `pkg/plugins/policies/core/rules/{outbound,resolve}`.
 //!
-//! Merging happens when rules are built: what is said about the mesh is folded into every rule of a service or route. A lookup
-//! merges nothing: the first rule found, from the most specific on, is the answer.
+//! Merging happens when rules are built: the mesh-wide configuration is folded into every rule for a service or route. A lookup merges nothing; it
+//! returns the most specific rule.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,11 +41,11 @@ pub struct RuleOrigin {
 /// Merged configuration for one resource or one section of it.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ResourceRule {
-    /// Of routes: `{"rules": […]}`, as an item of `to` is written; the first rule is the most important one.
+    /// The merged configuration. For routes it is `{"rules": […]}`, as in a `to` item, with the highest-precedence rule first.
     pub conf: Arc<Value>,
     /// Contributors, in rising precedence.
     pub origins: Vec<RuleOrigin>,
-    /// Of routes: for each of the rules, the most important policy that has one with its matches.
+    /// For routes: the origin of each rule, which is the highest-precedence policy that has a rule with the same matches.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub of_rules: Vec<RuleOrigin>,
     #[serde(skip)]
@@ -53,7 +53,7 @@ pub struct ResourceRule {
 }
 
 impl ResourceRule {
-    /// The configuration as its kind's type. The schemas rule out that it is none.
+    /// Parses the configuration as its kind's type. Validation ensures that this succeeds.
     pub fn conf<C: Conf>(&self) -> Option<C> {
         self.typed.get(|| typed::read(&self.conf))
     }
@@ -74,12 +74,12 @@ impl ResourceRules {
         self.exactly(destination).or_else(|| self.rules.get(&self.mesh))
     }
 
-    /// The rule for a route to a destination: as [`Self::get`], but what is said of the route goes first.
+    /// Like [`Self::get`], but a rule for the route takes precedence over one for the destination.
     pub fn get_for_route(&self, route: &Kri, destination: &Kri) -> Option<&ResourceRule> {
         self.exactly(route).or_else(|| self.get(destination))
     }
 
-    /// The rule for a destination, without regard to what is said of the mesh.
+    /// The rule for a destination, without falling back to the mesh-wide rule.
     pub fn exactly(&self, kri: &Kri) -> Option<&ResourceRule> {
         self.rules.get(kri).or_else(|| {
             if kri.section.is_empty() {
@@ -100,7 +100,7 @@ impl ResourceRules {
 pub(crate) struct Resolver<'a> {
     pub(crate) mesh: &'a str,
     pub(crate) destinations: &'a Destinations,
-    /// All policies of the mesh, also those that are not about the proxy: a route may be a target.
+    /// All policies of the mesh, including those that do not apply to the proxy, because a route may be a target.
     pub(crate) policies: &'a Policies,
 }
 
@@ -114,8 +114,8 @@ fn mesh_kri(mesh: &str) -> Kri {
 }
 
 impl Resolver<'_> {
-    /// The resources an item is about, each once, with the section it names. An item with a section that is no port's name
-    /// (or number, where the port has no name) is about nothing.
+    /// The resources that an item targets, each with the section that it names. A section must be a port's name, or the number of an unnamed port;
+    /// otherwise the item targets nothing.
     fn resolve(&self, target: &TargetRef) -> BTreeSet<Kri> {
         if target.kind == TargetKind::Mesh {
             return BTreeSet::from([mesh_kri(self.mesh)]);
@@ -139,7 +139,7 @@ impl Resolver<'_> {
     }
 }
 
-/// A `to` item of a policy, and where it stands.
+/// A `to` item with its policy and index.
 struct Item<'a> {
     policy: &'a Policy,
     index: usize,
@@ -159,8 +159,8 @@ impl Item<'_> {
     }
 }
 
-/// Merges the `to` items of policies of one kind, for each resource (and section) that some item names: those about the mesh, about the
-/// resource, and about the section.
+/// Merges the `to` items of policies of one kind. Each targeted resource or section gets the merge of the items for the mesh, for the resource and
+/// for the section.
 pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Policy>, resolver: &Resolver<'_>) -> ResourceRules {
     let of_policy = |policy: &'a Policy| policy.to.iter().enumerate().map(move |(index, item)| Item { policy, index, item });
     let mut items: Vec<Item<'a>> = policies.into_iter().flat_map(of_policy).collect();

@@ -16,25 +16,25 @@ use ursa_model::{
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
     pub resource: Arc<Resource>,
-    /// Proxies it is about; `None` means the whole mesh.
+    /// The proxies that the policy applies to. `None` means the whole mesh.
     pub target: Option<TargetRef>,
     pub to: Vec<ToItem>,
     pub rules: Vec<RuleItem>,
-    /// What is said of the proxy as a whole.
+    /// The configuration for the proxy as a whole.
     pub conf: Option<Arc<Value>>,
 }
 
-/// An item of `to`: what is said of requests to a destination.
+/// An item of `to`: the configuration for requests to a destination.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ToItem {
     pub target: TargetRef,
     pub conf: Arc<Value>,
 }
 
-/// An item of `rules`: what is said of inbound traffic.
+/// An item of `rules`: the configuration for inbound traffic.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RuleItem {
-    /// Callers it is about, ORed; none means all traffic.
+    /// The item applies to callers that match any of these. Empty means all traffic.
     pub matches: Vec<Match>,
     pub conf: Arc<Value>,
 }
@@ -50,7 +50,7 @@ impl Policy {
         let items = |list: &str| spec.get(list).and_then(Value::as_array).into_iter().flatten();
         let target = spec.get("targetRef").map(Option::<TargetRef>::deserialize).transpose()?.flatten();
         let to = items("to").map(ToItem::read).collect::<Result<_, _>>()?;
-        // What Kuma 2 says by `from` is about all inbound traffic.
+        // Kuma 2's `from` items apply to all inbound traffic.
         let rules = items("rules").chain(items("from")).map(RuleItem::read).collect::<Result<_, _>>()?;
         let is_about_proxy = resource.kind().descriptor().policy.is_some_and(|policy| policy.proxy);
         let conf = spec.get("default").filter(|_| is_about_proxy).cloned().map(Arc::new);
@@ -119,8 +119,8 @@ impl RuleItem {
 pub struct Policies(BTreeMap<Kind, Arc<Vec<Arc<Policy>>>>);
 
 impl Policies {
-    /// The policies among some resources, of which `list` gives those of a kind in key order. What did not change since `self` is taken over.
-    /// One that cannot be read is left out and reported: one bad policy must not take the others away.
+    /// Builds the next set of policies, reusing the unchanged ones from `self`. `list` returns the resources of a kind in key order. An unreadable
+    /// policy is skipped and added to `problems`, so that it does not affect the others.
     pub fn next<L>(&self, list: impl Fn(Kind) -> L, problems: &mut Vec<String>) -> Self
     where
         L: IntoIterator<Item: Borrow<Arc<Resource>>>,
@@ -155,7 +155,7 @@ impl Policies {
         next
     }
 
-    /// Replaces those of a kind.
+    /// Replaces the policies of one kind.
     pub fn set(&mut self, kind: Kind, policies: Vec<Arc<Policy>>) {
         if policies.is_empty() {
             self.0.remove(&kind);
@@ -168,17 +168,17 @@ impl Policies {
         Arc::make_mut(self.0.entry(policy.kind()).or_default()).push(policy);
     }
 
-    /// Those of a kind.
+    /// The policies of one kind.
     pub fn of(&self, kind: Kind) -> &[Arc<Policy>] {
         self.0.get(&kind).map_or(&[], |policies| policies.as_slice())
     }
 
-    /// Those of all kinds.
+    /// Iterates over the policies of all kinds.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Policy>> {
         self.0.values().flat_map(|policies| policies.iter())
     }
 
-    /// The same policies, told by identity: never true for different content.
+    /// Whether both sets hold the same policies, compared by pointer. Never true for different content.
     pub fn same(&self, other: &Self) -> bool {
         let same_list = |a: &Arc<Vec<Arc<Policy>>>, b: &Arc<Vec<Arc<Policy>>>| {
             Arc::ptr_eq(a, b) || (a.len() == b.len() && a.iter().zip(b.iter()).all(|(a, b)| Arc::ptr_eq(a, b)))

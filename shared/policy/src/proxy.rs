@@ -1,4 +1,4 @@
-//! What is said of a proxy as a whole. Source: Kuma, `BuildProxyConf` in `pkg/plugins/policies/core/rules/rules.go`.
+//! Policy configuration for a proxy as a whole. Source: Kuma, `BuildProxyConf` in `pkg/plugins/policies/core/rules/rules.go`.
 
 use std::sync::Arc;
 
@@ -16,20 +16,20 @@ pub struct ProxyRule {
 }
 
 impl ProxyRule {
-    /// From policies in rising precedence; `None` when none says anything.
+    /// Merges policies given in rising precedence. Returns `None` if none has a configuration.
     pub(crate) fn new<'a>(policies: impl Iterator<Item = &'a Policy>) -> Option<Self> {
-        let said: Vec<(&Policy, &Arc<Value>)> = policies.filter_map(|policy| Some((policy, policy.conf.as_ref()?))).collect();
+        let confs: Vec<(&Policy, &Arc<Value>)> = policies.filter_map(|policy| Some((policy, policy.conf.as_ref()?))).collect();
         let origin = |(policy, _): &(&Policy, _)| RuleOrigin {
             policy: policy.kri(),
             rule_index: 0,
         };
         Some(Self {
-            conf: merge_confs(said.iter().map(|(_, conf)| *conf))?,
-            origins: said.iter().map(origin).collect(),
+            conf: merge_confs(confs.iter().map(|(_, conf)| *conf))?,
+            origins: confs.iter().map(origin).collect(),
         })
     }
 
-    /// The configuration as its kind's type. The schemas rule out that it is none.
+    /// Parses the configuration as its kind's type. Validation ensures that this succeeds.
     pub fn conf<C: DeserializeOwned>(&self) -> Option<C> {
         typed::read(&self.conf)
     }

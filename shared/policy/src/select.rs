@@ -1,5 +1,5 @@
-//! Whether a policy is about a proxy, and about which of its inbounds and listeners.
-//! Source: Kuma, `pkg/plugins/policies/core/matchers/dataplane.go`. There, no policy is about a proxy without inbounds that is no gateway.
+//! Decides whether a policy applies to a proxy, and to which of its inbounds and listeners.
+//! Source: Kuma, `pkg/plugins/policies/core/matchers/dataplane.go`. In Kuma, no policy applies to a proxy without inbounds, unless it is a gateway.
 //!
 //! Kuma's engine still knows MeshHTTPRoute as a top-level target, which its validators refuse; here it is
 //! [`UnsupportedTarget`], as is every other kind that may not stand there.
@@ -19,7 +19,7 @@ use ursa_model::{
 
 use crate::parsed::Parsed;
 
-/// What of a proxy a policy is about.
+/// The parts of a proxy that a policy applies to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Selected {
     /// Section names of inbounds and of listeners.
@@ -29,7 +29,7 @@ pub struct Selected {
 }
 
 impl Selected {
-    /// The policy is not about the proxy.
+    /// Whether the policy does not apply to the proxy at all.
     pub fn is_empty(&self) -> bool {
         self.sections.is_empty() && !self.whole
     }
@@ -83,7 +83,7 @@ pub fn selects(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed
     })
 }
 
-/// A policy made in a zone is about that zone's proxies only, unless it is a producer's.
+/// A policy created in a zone applies only to that zone's proxies, unless it has the producer role.
 fn same_zone(policy: &Resource, proxy: &Resource) -> bool {
     if Role::of(policy) == Role::Producer || proxy.origin() != Some(Origin::Zone) || policy.origin() != Some(Origin::Zone) {
         return true;
@@ -94,7 +94,7 @@ fn same_zone(policy: &Resource, proxy: &Resource) -> bool {
     }
 }
 
-/// A policy of a namespace's user is about that namespace's proxies only.
+/// A consumer or workload-owner policy applies only to the proxies of its namespace.
 fn same_namespace(policy: &Resource, proxy: &Resource) -> bool {
     match Role::of(policy) {
         Role::Consumer | Role::WorkloadOwner => policy

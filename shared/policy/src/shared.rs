@@ -1,5 +1,5 @@
-//! Merged rules, worked out for one proxy and used for every other that the same policies are about.
-//! Invariant: one [`SharedRules`] belongs to one set of policies and destinations; whoever changes one of these begins a new one.
+//! A cache of merged rules, shared by all proxies to which the same policies apply.
+//! Invariant: a [`SharedRules`] belongs to one set of policies and destinations. Create a new one when either changes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,10 +20,10 @@ use crate::{
     policy::{Policies, Policy},
 };
 
-/// Policies of one kind by their places in rising precedence.
+/// Policies of one kind, as indexes into their list in rising precedence.
 type Chosen = Vec<u32>;
 
-/// See the module's text.
+/// Caches merged rules for proxies to which the same policies apply. Create a new one when the policies or destinations change.
 #[derive(Debug, Default)]
 pub struct SharedRules {
     sorted: OnceLock<BTreeMap<Kind, Sorted>>,
@@ -36,9 +36,9 @@ pub struct SharedRules {
 struct Sorted {
     /// In rising precedence.
     all: Vec<Arc<Policy>>,
-    /// Places of those that are about the proxies of one workload, by workload. In a large mesh that is most of them.
+    /// Indexes of the policies that target a single workload, by workload. In a large mesh, most policies do.
     by_workload: HashMap<String, Chosen>,
-    /// Places of all others.
+    /// Indexes of all other policies.
     others: Chosen,
 }
 
@@ -61,7 +61,7 @@ impl Sorted {
 }
 
 impl SharedRules {
-    /// The policies of a kind that may be about a proxy, with their places, in rising precedence.
+    /// The policies of a kind that may apply to a proxy, with their indexes, in rising precedence.
     pub(crate) fn candidates<'a>(&'a self, policies: &Policies, kind: Kind, dataplane: &Resource) -> Vec<(u32, &'a Policy)> {
         let sorted = self.sorted.get_or_init(|| {
             let kinds = ALL.iter().filter(|kind| kind.descriptor().policy.is_some());
@@ -85,7 +85,7 @@ impl SharedRules {
         })
     }
 
-    /// The rules of these policies for destinations, made by `build` if nobody needed them before.
+    /// The outbound rules of these policies. Calls `build` if they are not cached.
     pub(crate) fn outbound(&self, kind: Kind, chosen: &[(u32, &Policy)], build: impl FnOnce() -> ResourceRules) -> Arc<ResourceRules> {
         once(&self.outbound, kind, chosen, build)
     }
@@ -96,7 +96,7 @@ fn once<T>(known: &Mutex<HashMap<(Kind, Chosen), Arc<T>>>, kind: Kind, chosen: &
     if let Some(rules) = known.lock().get(&key) {
         return rules.clone();
     }
-    // Not under the lock: two proxies may make the same at once, and the first one's stays.
+    // Build outside the lock. If two proxies build the same rules at once, the first result is kept.
     let made = Arc::new(build());
     known.lock().entry(key).or_insert(made).clone()
 }

@@ -1,5 +1,4 @@
-//! A configuration as its kind's type, read once. Rules are shared by all proxies that the same policies are about, and each asks for every
-//! destination and route.
+//! Caches a configuration parsed as its kind's type. Many proxies share a rule, and each reads it for every destination and route.
 
 use std::{
     any::Any,
@@ -10,17 +9,17 @@ use std::{
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// What can be read of a configuration.
+/// A type that a policy configuration can be parsed into.
 pub trait Conf: DeserializeOwned + Clone + Send + Sync + 'static {}
 
 impl<C: DeserializeOwned + Clone + Send + Sync + 'static> Conf for C {}
 
-/// See the module's text. It says nothing of its own, so all are equal.
+/// A cache for one parsed configuration. It holds only derived data, so all instances compare equal.
 #[derive(Clone, Default)]
 pub(crate) struct Typed(OnceLock<Option<Arc<dyn Any + Send + Sync>>>);
 
 impl Typed {
-    /// What `read` gives, or gave the first time. A kind has one type, so another one is read anew each time.
+    /// Returns the cached value, calling `read` on first use. Only the first requested type is cached; other types are read each time.
     pub(crate) fn get<C: Conf>(&self, read: impl Fn() -> Option<C>) -> Option<C> {
         let first = self
             .0
@@ -44,7 +43,7 @@ impl PartialEq for Typed {
     }
 }
 
-/// The schemas rule out that a merged configuration is none.
+/// Parses a configuration. Validation ensures that this succeeds for a merged configuration.
 pub(crate) fn read<C: DeserializeOwned>(conf: &Value) -> Option<C> {
     C::deserialize(conf).ok()
 }

@@ -1,8 +1,7 @@
-//! Notices that more calls of an edge fail, are refused or are slow than usual.
+//! Detects that an edge has more failed, refused or slow calls than usual.
 //!
-//! In: what was counted every 10 s. Out: [`Trouble`]s, with the time since when.
-//! The test is a sequential likelihood ratio (CUSUM): each step is evidence that the share of bad calls is either usual or a bad one.
-//! Evidence is summed, never below zero, until it suffices.
+//! Input: the counts of every 10 s. Output: [`Trouble`]s with their start times. The test is a sequential likelihood ratio (CUSUM): each step is
+//! evidence for either the usual share of bad calls or a raised share. Evidence is summed, never below zero, until it passes a threshold.
 //!
 //! ```text
 //! every 10 s, per edge:     watch.count(now, 10, &counts, &usual)
@@ -18,53 +17,53 @@ use serde::{Deserialize, Serialize};
 use crate::counts::Counts;
 use crate::latency::Latency;
 
-/// Evidence over which there is a notice, which the page shows.
+/// Evidence threshold for a notice, which the GUI shows.
 const NOTICE: f64 = 25.0;
-/// Evidence over which there is an alarm, which is sent to people.
+/// Evidence threshold for an alarm, which is sent to people.
 const ALARM: f64 = 60.0;
-/// Bad calls that both need.
-const ENOUGH: u32 = 5;
-/// Part of the bad share that an alarm needs, so that a little more than usual is none, however long it lasts.
+/// Minimum number of bad calls for a notice or an alarm.
+const MIN_BAD_CALLS: u32 = 5;
+/// An alarm needs this fraction of the raised share, so that a small increase never raises one, however long it lasts.
 const NEAR: f64 = 0.8;
-/// Most evidence of one step, so that trouble of less than 50 s is neither.
-const MOST_OF_STEP: f64 = 5.0;
-/// Evidence that each step takes away, so that old bad calls are forgotten and trouble does not seem to have begun with them.
+/// Maximum evidence per step, so that trouble shorter than 50 s raises neither notice nor alarm.
+const MAX_STEP_EVIDENCE: f64 = 5.0;
+/// Evidence subtracted at each step, so that old bad calls fade and are not mistaken for the start of later trouble.
 const DECAY: f64 = 0.4;
-/// Most calls of one step that count: more of the same moment say little more.
-const MOST_CALLS: f64 = 25.0;
-/// Most evidence that is kept.
-const MOST: f64 = 75.0;
-/// Longer steps are skipped, in seconds: trouble of a moment would look like one that lasts.
+/// Maximum calls that count per step. Further calls at the same moment add little information.
+const MAX_STEP_CALLS: f64 = 25.0;
+/// Upper limit of the summed evidence.
+const MAX_EVIDENCE: f64 = 75.0;
+/// Steps longer than this many seconds are skipped: they would make brief trouble look lasting.
 const LONGEST_STEP: u64 = 20;
 
-/// The past of an edge is kept in parts of five minutes, in seconds.
+/// Length of one part of an edge's history, in seconds.
 const PART: u64 = 300;
 /// The first part is shorter, so that a new edge is tested after two minutes.
 const FIRST_PART: u64 = 120;
-/// Parts that make the usual share: an hour.
+/// Number of parts in the baseline: one hour.
 const PARTS: usize = 12;
-/// The newest parts do not count: ten minutes, in which trouble may have grown slowly.
+/// The baseline excludes the newest parts (ten minutes), in which trouble may have grown slowly.
 const TOO_NEW: usize = 2;
-/// Calls by which the past of an edge is taken to be like that of the mesh.
+/// Weight of the mesh's mean in an edge's baseline, in calls.
 const PRIOR: f64 = 100.0;
-/// The usual share is at least and at most this, so that a single bad call is never proof.
+/// Lower and upper limit of the usual share, so that a single bad call is never proof.
 const USUAL: (f64, f64) = (0.0005, 0.5);
-/// The bad share is at most this, so that a single good call is no proof either.
-const MOST_BAD: f64 = 0.95;
+/// Upper limit of the raised share, so that a single good call is never proof.
+const MAX_BAD_SHARE: f64 = 0.95;
 
-/// Evidence that calls are well again, for the end of trouble: by chance, it is seen once in 150 steps.
-const WELL: f64 = 5.0;
-/// Seconds for which they must have been well.
-const WELL_FOR: u64 = 60;
-/// Trouble also ends after so many seconds without any call.
-const SILENT: u64 = 300;
-/// What has been bad for so many seconds becomes usual.
+/// Evidence of recovery that ends trouble. It occurs by chance once in 150 steps.
+const RECOVERY_EVIDENCE: f64 = 5.0;
+/// How long the recovery must last, in seconds.
+const RECOVERY_SECONDS: u64 = 60;
+/// Trouble also ends after this many seconds without calls.
+const IDLE_SECONDS: u64 = 300;
+/// Trouble that lasts this many seconds becomes the new baseline.
 const ACCEPTED: u64 = 3600;
 
 /// The share of answers that are slow by definition.
 const SLOW: f64 = 0.05;
-/// Answers from which a 95th percentile is taken at least.
-const ENOUGH_ANSWERS: u64 = 100;
+/// Minimum number of responses for computing a 95th percentile.
+const MIN_RESPONSES: u64 = 100;
 
 /// Calls that an edge needs after a change, before its health says something about the change.
 const SOME_CALLS: u64 = 10;
@@ -84,25 +83,25 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Level {
-    /// For the page: among 1,000 edges, three a day are false.
+    /// Shown in the GUI. Expect three false notices a day per 1,000 edges.
     Notice,
-    /// To be sent to people: among 1,000 edges, one in ten days is false.
+    /// Sent to people. Expect one false alarm in ten days per 1,000 edges.
     Alarm,
 }
 
-/// What an edge counted in about 10 s.
+/// An edge's counts for about 10 s.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Step {
     /// When it ended, in seconds since 1970.
     pub at: u64,
-    /// How long it was.
+    /// The length of the step.
     pub seconds: u64,
     pub calls: u64,
     pub failed: u64,
     pub refused: u64,
-    /// Calls of which it is known how long they took.
+    /// Calls with a known duration.
     pub answered: u64,
-    /// Of these, longer than the edge's 95th percentile of the past hour.
+    /// Answered calls that took longer than the edge's 95th percentile of the past hour.
     pub slow: u64,
 }
 
@@ -120,13 +119,13 @@ pub struct Usual {
 pub struct Trouble {
     pub kind: Kind,
     pub level: Level,
-    /// When the first bad calls were made, in seconds since 1970: the begin of their step.
+    /// The start of the step with the first bad calls, in seconds since 1970.
     pub since: u64,
     /// Share of bad calls in the second worst five minutes of the past hour, from 0 to 1.
     pub usual: f64,
-    /// Share of bad calls since then.
+    /// Share of bad calls since the trouble began.
     pub share: f64,
-    /// Bad calls since then.
+    /// Number of bad calls since the trouble began.
     pub bad: u64,
 }
 
@@ -134,11 +133,11 @@ pub struct Trouble {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Health {
-    /// The most evidence of all kinds of trouble.
+    /// The highest evidence among all kinds of trouble.
     pub evidence: f64,
-    /// The newest time since when there were ten calls, in seconds since 1970.
+    /// The latest time since which the edge has had ten calls, in seconds since 1970.
     pub called_since: Option<u64>,
-    /// When trouble began, if there is any: the begins of the step of the last good call, and of that of the first bad one.
+    /// If the edge is degraded: the start of the step with the last good call, and of the step with the first bad call.
     pub worse_since: Option<(u64, u64)>,
 }
 
@@ -147,11 +146,11 @@ pub struct Health {
 pub struct Watch {
     tests: [Test; 3],
     latency: LatencyBaseline,
-    /// The newest steps that have ten calls together: begin and calls.
+    /// The newest steps that together have ten calls: start time and number of calls.
     newest: VecDeque<(u64, u64)>,
 }
 
-/// Bad calls, and all of them.
+/// The number of bad calls and of all calls.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     bad: u32,
@@ -169,16 +168,16 @@ struct Test {
     /// Unknown until the first part is complete.
     usual: Option<f64>,
     evidence: f64,
-    /// Begin of the last step with calls and without evidence.
+    /// Start of the last step with calls and without evidence.
     last_good: Option<u64>,
-    /// Begin of the first step with evidence, and what was counted from then on.
+    /// Start of the first step with evidence, and the calls since then.
     since: u64,
     counted: Tally,
     level: Option<Level>,
-    /// Evidence that calls are well again, and since when.
+    /// Evidence of recovery, and when it began.
     well: f64,
     well_since: u64,
-    /// The share of bad calls before that.
+    /// The share of bad calls before the recovery.
     worse: f64,
     last_call: u64,
 }
@@ -202,7 +201,7 @@ impl Default for Watch {
 }
 
 impl Watch {
-    /// Whether nothing is known yet to compare calls with.
+    /// Whether the edge has no baseline yet.
     pub fn is_new(&self) -> bool {
         self.tests.iter().all(|test| test.usual.is_none())
     }
@@ -212,7 +211,7 @@ impl Watch {
         self.latency.usual()
     }
 
-    /// Takes what was counted in the `seconds` before `now`. Call it without calls, too: trouble ends after five minutes of silence.
+    /// Adds the counts of the `seconds` before `now`. Call it even without calls: trouble ends after five idle minutes.
     pub fn count(&mut self, now: u64, seconds: u64, counts: &Counts, usual: &Usual) {
         self.take(&self.step(now, seconds, counts), usual);
         if self.tests.iter().all(|test| test.learns(now)) {
@@ -220,7 +219,7 @@ impl Watch {
         }
     }
 
-    /// Learns what is usual from calls that were counted before this process was started. They raise no alarm. Oldest first.
+    /// Learns the baseline from counts recorded before this process started. They raise no alarm. Pass the oldest first.
     pub fn recall(&mut self, seconds: u64, counts: &Counts) {
         let step = self.step(0, seconds, counts);
         for test in &mut self.tests {
@@ -248,7 +247,7 @@ impl Watch {
         }
     }
 
-    /// As [`Watch::count`], for a caller that knows itself which calls are slow.
+    /// Like [`Watch::count`], for a caller that has already classified the slow calls.
     pub fn take(&mut self, step: &Step, usual: &Usual) {
         if step.seconds > LONGEST_STEP {
             return;
@@ -268,7 +267,7 @@ impl Watch {
         }
     }
 
-    /// What is wrong now, at most one of each kind.
+    /// The current troubles, at most one of each kind.
     pub fn troubles(&self) -> impl Iterator<Item = Trouble> {
         self.tests.iter().filter_map(Test::trouble)
     }
@@ -288,7 +287,7 @@ impl Watch {
 }
 
 impl Usual {
-    /// The mean of all calls that these edges remember. To be made anew every few minutes.
+    /// The mean over the history of these edges. Recompute it every few minutes.
     pub fn of<'a>(watches: impl IntoIterator<Item = &'a Watch>) -> Self {
         let start = Self::default();
         let mut sums = [start.failed, start.refused, start.slow].map(|share| (share * PRIOR, PRIOR));
@@ -305,7 +304,7 @@ impl Usual {
     }
 }
 
-/// For a mesh that has no past yet.
+/// The shares assumed for a mesh without history.
 impl Default for Usual {
     fn default() -> Self {
         Self {
@@ -330,15 +329,15 @@ impl Tally {
         self.calls = self.calls.saturating_add(other.calls);
     }
 
-    /// The share of bad calls, if `calls` more were like `usual`.
+    /// The share of bad calls, smoothed with `calls` extra calls at the share `usual`.
     fn share(self, usual: f64, calls: f64) -> f64 {
         (f64::from(self.bad) + usual * calls) / (f64::from(self.calls) + calls)
     }
 
-    /// Logarithm of how much likelier it is to count this if a share `a` of the calls is bad than if `b` is.
+    /// The log-likelihood ratio of this tally for a bad share of `a` against one of `b`.
     fn evidence(self, a: f64, b: f64) -> f64 {
         let (bad, calls) = (f64::from(self.bad), f64::from(self.calls));
-        let weight = (MOST_CALLS / calls).min(1.0);
+        let weight = (MAX_STEP_CALLS / calls).min(1.0);
         weight * (bad * (a / b).ln() + (calls - bad) * ((1.0 - a) / (1.0 - b)).ln())
     }
 }
@@ -353,7 +352,7 @@ impl Kind {
         }
     }
 
-    /// The share of bad calls that is tested for: the odds grow by this factor, and the share by this much at least.
+    /// The raised share to test for. It multiplies the usual odds by a factor, and exceeds the usual share by a minimum amount.
     fn bad(self, usual: f64) -> f64 {
         let (worse, more) = match self {
             Self::Failed => (6.0, 0.06),
@@ -361,7 +360,7 @@ impl Kind {
             Self::Slow => (5.0, 0.25),
         };
         let odds = worse * usual / (1.0 - usual);
-        (odds / (1.0 + odds)).max(usual + more).min(MOST_BAD)
+        (odds / (1.0 + odds)).max(usual + more).min(MAX_BAD_SHARE)
     }
 }
 
@@ -387,7 +386,7 @@ impl Test {
 
     fn take(&mut self, begin: u64, seconds: u64, step: Tally, mean: f64) {
         if step.calls == 0 {
-            if begin.saturating_sub(self.last_call) >= SILENT {
+            if begin.saturating_sub(self.last_call) >= IDLE_SECONDS {
                 self.end();
             }
             return;
@@ -411,15 +410,15 @@ impl Test {
             self.counted = Tally::default();
         }
         let bad = self.kind.bad(usual);
-        let more = step.evidence(bad, usual).clamp(-MOST_OF_STEP, MOST_OF_STEP);
-        self.evidence = (self.evidence + more - DECAY).clamp(0.0, MOST);
+        let more = step.evidence(bad, usual).clamp(-MAX_STEP_EVIDENCE, MAX_STEP_EVIDENCE);
+        self.evidence = (self.evidence + more - DECAY).clamp(0.0, MAX_EVIDENCE);
         self.counted.add(step);
         if self.evidence <= 0.0 {
             self.last_good = Some(begin);
             return self.end();
         }
         let level = match self.evidence {
-            _ if self.counted.bad < ENOUGH => None,
+            _ if self.counted.bad < MIN_BAD_CALLS => None,
             evidence if evidence > ALARM && self.counted.share(0.0, 0.0) >= NEAR * bad => Some(Level::Alarm),
             evidence if evidence > NOTICE => Some(Level::Notice),
             _ => None,
@@ -431,10 +430,10 @@ impl Test {
     fn is_well(&mut self, begin: u64, seconds: u64, step: Tally, usual: f64) -> bool {
         if self.well <= 0.0 {
             self.well_since = begin;
-            self.worse = self.counted.share(0.0, 0.0).clamp(usual, MOST_BAD);
+            self.worse = self.counted.share(0.0, 0.0).clamp(usual, MAX_BAD_SHARE);
         }
         self.well = (self.well + step.evidence(usual, self.worse)).max(0.0);
-        self.well >= WELL && begin + seconds >= self.well_since + WELL_FOR
+        self.well >= RECOVERY_EVIDENCE && begin + seconds >= self.well_since + RECOVERY_SECONDS
     }
 
     fn end(&mut self) {
@@ -443,7 +442,7 @@ impl Test {
         self.level = None;
     }
 
-    /// Trouble is not usual, unless it lasts, or the past is so short that it may be wrong.
+    /// Whether the baseline may learn now. It pauses during an alarm, unless the alarm lasts long or the history is too short to trust.
     fn learns(&self, now: u64) -> bool {
         self.level < Some(Level::Alarm) || now >= self.since + ACCEPTED || self.past.len() < PARTS
     }
@@ -459,7 +458,7 @@ impl Test {
         if self.past.len() > PARTS + TOO_NEW {
             self.past.pop_front();
         }
-        // Until there is an hour, the oldest parts that there are.
+        // With less than an hour of history, use the oldest parts available.
         let old = self.past.len().saturating_sub(TOO_NEW).max(TOO_NEW);
         let old = || self.past.iter().take(old);
         let mut sum = Tally::default();
@@ -492,7 +491,7 @@ impl LatencyBaseline {
         old.get(old.len() / 2).copied()
     }
 
-    /// Milliseconds from which on an answer is slow: over the bucket of the percentile, in which most of the calls may be.
+    /// The threshold for a slow response, in milliseconds. It lies above the percentile's bucket, which may hold most of the calls.
     fn limit(&self) -> Option<f64> {
         self.usual().map(|usual| (usual * 1.1).max(usual + 1.0))
     }
@@ -500,7 +499,7 @@ impl LatencyBaseline {
     fn take(&mut self, seconds: u64, latency: &Latency) {
         self.part.add(latency);
         self.part_seconds += seconds;
-        if self.part_seconds < if self.past.is_empty() { FIRST_PART } else { PART } || self.part.calls() < ENOUGH_ANSWERS {
+        if self.part_seconds < if self.past.is_empty() { FIRST_PART } else { PART } || self.part.calls() < MIN_RESPONSES {
             return;
         }
         self.part_seconds = 0;

@@ -1,7 +1,7 @@
 //! Alarms for people: which service's calls got worse, since when, for whom, and which change did it.
 //!
-//! In: what the zones noticed. Out: [`Alarm`]s, worst first. A zone makes them of its own findings, a global control plane of those of all zones, since a
-//! change at a service is seen by its callers elsewhere.
+//! Input: the findings of zones. Output: [`Alarm`]s, worst first. A zone uses its own findings. A global control plane uses those of all zones,
+//! because a change to a service also affects its callers in other zones.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
@@ -13,46 +13,46 @@ use crate::edge::{Callee, Caller};
 use crate::ledger::Window;
 use crate::lookout::{Findings, Noticed};
 
-/// Callers that an alarm names.
+/// Maximum number of callers listed in an alarm.
 const CALLERS: usize = 10;
-/// Changes that an alarm names beside the one that fits best.
+/// Maximum number of changes listed in addition to the most likely cause.
 const OTHERS: usize = 3;
 /// Seconds that [`Noticed::counts`] cover.
 const MINUTE: f64 = 60.0;
 
-/// See the module's text.
+/// Reports that the calls to one service got worse: since when, for which callers, and which change probably caused it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Alarm {
     pub mesh: String,
-    /// Without a port.
+    /// The service, without a port.
     pub service: Callee,
     pub what: Kind,
-    /// `false`: a notice. Something may be wrong.
+    /// `true` for an alarm. `false` for a notice, which means that something may be wrong.
     pub certain: bool,
-    /// Seconds since 1970. The API writes it as it writes all times.
+    /// Start of the trouble, in seconds since 1970. The API adds it in its usual time format.
     #[serde(skip)]
     pub since: u64,
     pub callers: Vec<Caller>,
-    /// All of them, of which `callers` has the first.
+    /// Number of affected callers. `callers` lists only the first ones.
     pub caller_count: usize,
     pub calls_per_second: f64,
-    /// Bad calls of the last minute, from 0 to 1.
+    /// Share of bad calls in the last minute, from 0 to 1.
     pub share: f64,
     pub usual_share: f64,
-    /// Milliseconds, of slow calls.
+    /// The 95th percentile in milliseconds. Set only for slow calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub p95: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usual_p95: Option<f64>,
-    /// The change that fits best; `None`: no change of configuration fits.
+    /// The most likely cause. `None` if no configuration change explains the trouble.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Cause>,
 }
 
-/// What tells alarms apart.
+/// Identifies an alarm: mesh, service and kind of trouble.
 pub type Key = (String, Callee, Kind);
 
 impl Alarm {
@@ -61,7 +61,7 @@ impl Alarm {
     }
 }
 
-/// The alarms of some zones, which were asked for their findings.
+/// Builds the alarms from the findings in these zones' windows.
 pub fn of(zones: &[Window]) -> Vec<Alarm> {
     let zones: Vec<&Findings> = zones.iter().filter_map(|zone| zone.findings.as_ref()).collect();
     let edges: Vec<&Noticed> = zones.iter().flat_map(|zone| &zone.edges).collect();
@@ -73,7 +73,7 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
             groups.entry(key).or_default().push(at);
         }
     }
-    // A call that timed out is slow and has failed: once is enough to say.
+    // A call that timed out is both slow and failed. Report only the failure.
     let fails = |(mesh, service, _): &Key| groups.contains_key(&(mesh.clone(), service.clone(), Kind::Failed));
     let repeated: Vec<Key> = groups.keys().filter(|key| key.2 == Kind::Slow && fails(key)).cloned().collect();
     groups.retain(|key, _| !repeated.contains(key));
@@ -96,7 +96,7 @@ fn without_port(callee: &Callee) -> Callee {
     }
 }
 
-/// The changes of all zones, with the places of the edges in trouble that they touched.
+/// The changes of all zones, with the indexes of the degraded edges that they touched.
 fn changes(zones: &[&Findings], edges: &[&Noticed]) -> Vec<Change<usize>> {
     let mut by_service: HashMap<(&str, Callee), Vec<usize>> = HashMap::new();
     for (at, noticed) in edges.iter().enumerate() {
@@ -131,7 +131,7 @@ fn changes(zones: &[&Findings], edges: &[&Noticed]) -> Vec<Change<usize>> {
     changes.collect()
 }
 
-/// For each edge the changes that fit, best first.
+/// The likely causes for each edge, best first.
 fn causes(edges: &[&Noticed], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
     let mut causes = vec![Vec::new(); edges.len()];
     let affected = edges.iter().enumerate().map(|(at, noticed)| Affected {
@@ -151,7 +151,7 @@ fn causes(edges: &[&Noticed], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
     });
     let mut left: Vec<_> = affected.collect();
     let health = |edge: &usize| -> Option<Health> { edges.get(*edge).map(|noticed| noticed.health) };
-    // Trouble that began at another time has another reason.
+    // Trouble that began at another time has another cause.
     while !left.is_empty() {
         let found = cause::find(&left, changes, health);
         if found.edges.is_empty() {

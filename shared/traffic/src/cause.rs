@@ -1,9 +1,9 @@
-//! Tells which change of configuration made calls worse, if one did.
+//! Finds the configuration change, if any, that made calls worse.
 //!
-//! In: edges in trouble, and the changes of the last ten minutes with the edges that they touched. Out: the changes that fit, best first.
-//! A change fits if it was in force just before the trouble began, touched most of the edges in trouble, and few that are well.
+//! Input: the degraded edges, and the changes of the last ten minutes with the edges that they touched. Output: the likely causes, best first. A
+//! change is a likely cause if it took effect just before the trouble began, touched most of the degraded edges, and touched few healthy ones.
 //!
-//! Time: linear in the touched edges. 100 changes that touched 10,000 edges each take 0.15 s, if ten of them are about as old as the trouble.
+//! Time: linear in the touched edges. 100 changes of 10,000 edges each take 0.15 s, if ten of them happened near the start of the trouble.
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::ops::RangeInclusive;
@@ -12,20 +12,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::alarm::Health;
 
-/// Seconds within which edges get into trouble for the same reason.
+/// Edges that degrade within this many seconds are assumed to share a cause.
 const TOGETHER: u64 = 60;
-/// Seconds by which a change may be earlier than the last good call: edges with few calls notice it late.
+/// How many seconds a change may precede the last good call. Edges with few calls show its effect late.
 const EARLIER: u64 = 60;
-/// Seconds by which it may be later than the begin of the step with the first bad call.
+/// How many seconds a change may follow the start of the step with the first bad call.
 const LATER: u64 = 15;
-/// Evidence that an edge suffers, too, although it is not in trouble yet.
-const SUFFERS: f64 = 4.0;
-/// What a second between change and trouble takes from the score, so that the nearer of two equal changes wins.
+/// Evidence above which an edge counts as worse, even if it has no notice or alarm yet.
+const WORSE_EVIDENCE: f64 = 4.0;
+/// Score penalty per second between change and trouble, so that the nearer of two equal changes wins.
 const PER_SECOND: f64 = 0.001;
-/// Least score of a change that fits.
-const LEAST: f64 = 0.35;
+/// Minimum score of a likely cause.
+const MIN_SCORE: f64 = 0.35;
 
-/// An edge in trouble. `S` names a service in the same way, whether it calls or is called.
+/// A degraded edge. `S` identifies a service, in the same way for caller and callee.
 #[derive(Clone, Debug)]
 pub struct Affected<E, S> {
     pub edge: E,
@@ -33,13 +33,13 @@ pub struct Affected<E, S> {
     pub callee: S,
 }
 
-/// Which change it is.
+/// Identifies a configuration change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Revision {
     pub revision: u64,
-    /// Proxies came from this revision. What is between the two may be the reason, too.
+    /// The revision that the proxies had before. Any revision between the two may be the cause too.
     pub after: u64,
-    /// Whose revisions these are: a zone's own, or if empty, the global control plane's.
+    /// The zone that numbered these revisions. Empty for the global control plane.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
 }
@@ -48,54 +48,54 @@ pub struct Revision {
 #[derive(Clone, Debug, Default)]
 pub struct Change<E> {
     pub revision: Revision,
-    /// The edges whose configuration it changed, and when their proxy got that, in seconds since 1970.
+    /// The edges whose configuration changed, each with the time at which its proxy received the change, in seconds since 1970.
     pub touched: Vec<(E, u64)>,
-    /// Further ones, which are not in trouble.
+    /// Counts of further touched edges, which are not degraded.
     pub others: Others,
 }
 
-/// Edges that a change touched and that had ten calls since.
+/// Counts the edges that a change touched and that had at least ten calls since.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Others {
     pub called: usize,
-    /// Of these, the ones that suffer, too, although they are not in trouble yet.
+    /// The counted edges that got worse, even if they have no notice or alarm yet.
     pub worse: usize,
 }
 
 impl Others {
-    /// Counts an edge that was touched then.
+    /// Counts an edge that the change touched at time `at`.
     pub fn count(&mut self, health: &Health, at: u64) {
         if health.called_since.is_some_and(|since| since >= at) {
             self.called += 1;
-            self.worse += usize::from(health.evidence > SUFFERS);
+            self.worse += usize::from(health.evidence > WORSE_EVIDENCE);
         }
     }
 }
 
-/// A change that fits.
+/// A change that probably caused the trouble.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Cause {
     #[serde(flatten)]
     pub revision: Revision,
-    /// From 0.35 to 1: how well it fits.
+    /// How well the change explains the trouble, from 0.35 to 1.
     pub score: f64,
-    /// Edges that it touched and that had ten calls since.
+    /// Number of edges that the change touched and that had at least ten calls since.
     pub touched: usize,
-    /// Of these, the ones that got worse.
+    /// Number of touched edges that got worse.
     pub worse: usize,
 }
 
-/// What is known of the newest trouble.
+/// The edges and likely causes of the most recent trouble.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finding<E> {
-    /// The edges that got into trouble together.
+    /// The edges that degraded together.
     pub edges: Vec<E>,
-    /// Changes that fit, best first. Without any, no change of configuration fits.
+    /// Likely causes, best first. Empty if no configuration change explains the trouble.
     pub causes: Vec<Cause>,
 }
 
-/// Explains the newest trouble. Best asked half a minute after its first notice, when other edges have joined.
+/// Explains the most recent trouble. Works best half a minute after the first notice, when other edges have degraded too.
 pub fn find<E, S>(affected: &[Affected<E, S>], changes: &[Change<E>], health: impl Fn(&E) -> Option<Health>) -> Finding<E>
 where
     E: Eq + Hash + Clone,
@@ -105,7 +105,7 @@ where
     let worse: Vec<_> = affected.iter().filter_map(|one| Some((one, since(&one.edge)?))).collect();
     let newest = worse.iter().map(|(_, (good, _))| *good).max().unwrap_or(0);
     let together: Vec<_> = worse.into_iter().filter(|(_, (_, bad))| bad + TOGETHER >= newest).collect();
-    // Edges whose callee suffers from a callee of its own only pass that on.
+    // If a callee has a degraded callee of its own, the edge to it only passes that trouble on.
     let suffering: HashSet<&S> = together.iter().map(|(one, _)| &one.caller).collect();
     let mut first: HashMap<&E, (u64, u64)> = HashMap::new();
     first.extend(
@@ -127,12 +127,12 @@ where
     }
 }
 
-/// When a change may have been acknowledged to fit an edge whose last good and first bad call were then.
+/// The times at which a change could have caused an edge's trouble, given the times of the edge's last good and first bad call.
 fn fitting((good, bad): (u64, u64)) -> RangeInclusive<u64> {
     good.saturating_sub(EARLIER)..=bad.saturating_add(LATER)
 }
 
-/// How well a change explains the trouble of these edges, of which it is known when it began. `when`: the time that fits any of them.
+/// Scores how well a change explains the trouble of `edges`, which have known start times. `when` covers the candidate times of all of them.
 fn judge<E: Eq + Hash>(
     change: &Change<E>,
     edges: &HashMap<&E, (u64, u64)>,
@@ -150,8 +150,8 @@ fn judge<E: Eq + Hash>(
         .filter_map(apart)
         .collect();
     let explained = share(fits.len(), edges.len());
-    // The score is never higher than that. Most changes end here.
-    if fits.is_empty() || explained < LEAST {
+    // The score never exceeds `explained`. Most changes are ruled out here.
+    if fits.is_empty() || explained < MIN_SCORE {
         return None;
     }
     let mut all = change.others;
@@ -166,7 +166,7 @@ fn judge<E: Eq + Hash>(
     }
     let apart = fits.iter().sum::<f64>() * share(1, fits.len());
     let score = explained * share(worse, touched).sqrt() - PER_SECOND * apart;
-    (score >= LEAST).then_some(Cause {
+    (score >= MIN_SCORE).then_some(Cause {
         revision: change.revision.clone(),
         score,
         touched,

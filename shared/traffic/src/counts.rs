@@ -1,14 +1,14 @@
-//! What was counted of the calls of one edge in some time. Everything can be added.
+//! The call counters of one edge for a period of time. All of them can be summed.
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
 
-/// Most zones of one edge; the tries in further ones are left out.
+/// Maximum number of zones per edge. Attempts in further zones are not counted.
 pub const MAX_ZONES: usize = 64;
 
-/// The tries of calls at the endpoints of one zone. A call that is repeated counts each time.
+/// Attempts at the endpoints of one zone. Each retry counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tries {
@@ -20,28 +20,28 @@ pub struct Tries {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Counts {
-    /// Calls over HTTP that ended, however. A call that was tried again counts once. Envoy: `upstream_rq_completed`.
+    /// Completed HTTP requests, with any result. A retried request counts once. Envoy: `upstream_rq_completed`.
     #[serde(skip_serializing_if = "is_zero")]
     pub requests: u64,
-    /// Of these, answered with a status from 400 to 499. `upstream_rq_4xx`.
+    /// Requests answered with a status from 400 to 499. `upstream_rq_4xx`.
     #[serde(skip_serializing_if = "is_zero")]
     pub status_4xx: u64,
-    /// With one from 500 to 599, also by Envoy itself. `upstream_rq_5xx`.
+    /// Requests answered with a status from 500 to 599, including Envoy's own responses. `upstream_rq_5xx`.
     #[serde(skip_serializing_if = "is_zero")]
     pub status_5xx: u64,
-    /// No answer in time. `upstream_rq_timeout`.
+    /// Requests that timed out. `upstream_rq_timeout`.
     #[serde(skip_serializing_if = "is_zero")]
     pub timeouts: u64,
-    /// The service ended the call without an answer. `upstream_rq_rx_reset`.
+    /// Requests that the service reset without a response. `upstream_rq_rx_reset`.
     #[serde(skip_serializing_if = "is_zero")]
     pub resets: u64,
     /// Refused by the caller's own limits. `upstream_rq_pending_overflow`, `upstream_cx_overflow`.
     #[serde(skip_serializing_if = "is_zero")]
     pub overflows: u64,
-    /// Connections that were begun. `upstream_cx_total`.
+    /// Connection attempts. `upstream_cx_total`.
     #[serde(skip_serializing_if = "is_zero")]
     pub connections: u64,
-    /// Of these, not established. `upstream_cx_connect_fail`.
+    /// Connection attempts that failed. `upstream_cx_connect_fail`.
     #[serde(skip_serializing_if = "is_zero")]
     pub connect_failures: u64,
     /// There was no endpoint to connect to. `upstream_cx_none_healthy`.
@@ -50,13 +50,13 @@ pub struct Counts {
     /// Bytes to the service. `upstream_cx_tx_bytes_total`.
     #[serde(skip_serializing_if = "is_zero")]
     pub sent_bytes: u64,
-    /// Bytes from it. `upstream_cx_rx_bytes_total`.
+    /// Bytes from the service. `upstream_cx_rx_bytes_total`.
     #[serde(skip_serializing_if = "is_zero")]
     pub received_bytes: u64,
-    /// Of calls over HTTP, the time until the answer was whole; without HTTP, the time to connect.
+    /// For HTTP, the time until the response was complete. For other protocols, the time to connect.
     #[serde(skip_serializing_if = "Latency::is_empty")]
     pub latency: Latency,
-    /// Only of a MeshMultiZoneService: the zones that its calls went to.
+    /// Attempts by destination zone. Set only for a MeshMultiZoneService.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, Tries>,
 }
@@ -112,8 +112,8 @@ impl Counts {
         other.zones.iter().for_each(|(zone, tries)| self.add_tries(zone, *tries));
     }
 
-    /// Adds the counts of another edge, which may speak another protocol. Afterwards `requests` and `status_5xx` have the calls of both: otherwise the
-    /// connections of an edge without HTTP would vanish beside the requests of one with it.
+    /// Adds the counts of another edge, which may use another protocol. Afterwards `requests` and `status_5xx` cover the calls of both edges.
+    /// Otherwise the requests of an HTTP edge would hide the connections of a non-HTTP edge.
     pub fn add_calls(&mut self, other: &Self) {
         let calls = (
             self.calls().saturating_add(other.calls()),
@@ -123,7 +123,7 @@ impl Counts {
         (self.requests, self.status_5xx) = calls;
     }
 
-    /// Adds tries at the endpoints of a zone.
+    /// Adds attempts at the endpoints of a zone.
     pub fn add_tries(&mut self, zone: &str, more: Tries) {
         let has_room = self.zones.len() < MAX_ZONES;
         match self.zones.get_mut(zone) {
@@ -133,29 +133,29 @@ impl Counts {
         }
     }
 
-    /// Whether it may come from another program. A zone's name has at most 63 bytes.
+    /// Validates counts received from another process. A zone name has at most 63 bytes.
     pub fn is_valid(&self) -> bool {
         self.latency.is_valid() && self.zones.len() <= MAX_ZONES && self.zones.keys().all(|zone| zone.len() <= 63)
     }
 
-    /// What was counted since `before`. If connections or bytes went down, Envoy or the cluster is new, and all of it was.
-    /// Zones stay as they are: Envoy has no totals of them.
+    /// Returns the difference from `before`. If connections or bytes decreased, Envoy or the cluster is new, and the full values are returned.
+    /// `zones` is copied unchanged, because Envoy keeps no totals for it.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let mut since = self.clone();
-        // Envoy makes the counters of statuses when it first needs them. When it replaces a cluster, each of them may begin again, while the others go on.
+        // Envoy creates status counters on first use. When it replaces a cluster, any of them may reset while the others continue.
         let lasting = |counts: &Self| [counts.connections, counts.sent_bytes, counts.received_bytes];
         if lasting(self).into_iter().zip(lasting(before)).all(|(now, then)| now >= then) {
             for (number, then) in since.numbers_mut().into_iter().zip(before.numbers()) {
                 *number = number.checked_sub(then).unwrap_or(*number);
             }
         }
-        // Envoy merges its histograms later than it counts, so they may be new alone.
+        // Envoy merges histograms later than it updates counters, so a histogram may reset on its own.
         since.latency = self.latency.since(&before.latency).unwrap_or_else(|| self.latency.clone());
         since
     }
 
-    /// Calls: requests, or without HTTP, connections that were wanted.
+    /// The number of calls: requests for HTTP, otherwise attempted connections.
     pub fn calls(&self) -> u64 {
         match self.requests {
             0 => self.connections.saturating_add(self.no_endpoint),
@@ -163,7 +163,7 @@ impl Counts {
         }
     }
 
-    /// Calls that the service or the way to it failed.
+    /// Calls that failed in the service or on the way to it.
     pub fn failed(&self) -> u64 {
         match self.requests {
             0 => self.connect_failures.saturating_add(self.no_endpoint).min(self.calls()),

@@ -1,4 +1,4 @@
-//! Who calls whom.
+//! Edges of the call graph: a calling workload and the service that it calls.
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -17,14 +17,14 @@ pub struct Edge {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Caller {
     pub zone: String,
-    /// In a Kubernetes cluster: workloads of two namespaces may have the same name.
+    /// The Kubernetes namespace. Workloads in different namespaces may have the same name.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub namespace: String,
-    /// By the label `kuma.io/workload`.
+    /// The value of the label `kuma.io/workload`.
     pub workload: String,
 }
 
-/// As in `shop.prod`, without the zone.
+/// Formats as `shop.prod`, without the zone.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.workload)?;
@@ -36,7 +36,7 @@ impl fmt::Display for Caller {
 }
 
 impl Edge {
-    /// The edge in which the calls of this one are summed when there are too many edges.
+    /// Returns the overflow edge that receives this edge's calls when there are too many edges.
     #[must_use]
     pub fn into_others(self) -> Self {
         Self {
@@ -52,7 +52,7 @@ impl Edge {
 }
 
 impl Callee {
-    /// The sum of the services that are too many to keep apart.
+    /// The placeholder for all services beyond the limit, whose calls are summed.
     pub fn others() -> Self {
         Self {
             name: OTHERS.to_owned(),
@@ -67,7 +67,7 @@ pub struct Callee {
     /// Type of the resource: `MeshService`, `MeshMultiZoneService`, `MeshExternalService`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Of the resource; empty for one that belongs to no zone.
+    /// The zone of the resource. Empty if it belongs to no zone.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -77,7 +77,7 @@ pub struct Callee {
     pub port: String,
 }
 
-/// As in `payments:http in west`.
+/// Formats as `payments:http in west`.
 impl fmt::Display for Callee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {

@@ -1,11 +1,11 @@
-//! The past of a zone's traffic: a day of minutes and a week of hours, as rows for a database, and the sums that are made of them.
+//! A zone's traffic history as database rows: one day by minute, and one week by hour. Also sums the rows for queries.
 //!
 //! ```text
 //! key     tier (1 byte) | shard (1 byte) | begin (8 bytes, big-endian, seconds since 1970)
 //! value   format (1 byte) | LZ4 block of the flows, in postcard
 //! ```
-//! The shard follows from the name of the called service, so a question about one service reads a sixteenth of the rows. Each row has the names of its
-//! edges, so the loss of one row does not touch the others.
+//! The shard is a hash of the called service's name, so a query for one service reads a sixteenth of the rows. Each row contains the names of its
+//! edges, so losing one row does not affect the others.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -16,16 +16,16 @@ use crate::latency::Latency;
 use crate::ledger::{Flow, MAX_EDGES, MAX_IDENTITIES, Window};
 use crate::picture::Query;
 
-/// Rows that the edges of one minute or hour are spread over.
+/// Number of rows over which the edges of one minute or hour are spread.
 pub const SHARDS: u8 = 16;
 /// Version of a row's value.
 const FORMAT: u8 = 1;
-/// Most edges of one sum; further ones are summed as `others`. More than a ledger has, because workloads come and go.
+/// Maximum edges in one sum; further edges are summed as `others`. Higher than the ledger's limit, because workloads come and go.
 const MAX_SUMMED: usize = 2 * MAX_EDGES;
-/// A longer window is summed from hours, in seconds.
+/// Windows longer than this many seconds are summed from hourly rows.
 const FROM_MINUTES: u64 = 6 * 3600;
 
-/// How fine the numbers of a row are.
+/// The time resolution of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Tier {
@@ -36,7 +36,7 @@ pub enum Tier {
 impl Tier {
     pub const ALL: [Self; 2] = [Self::Minutes, Self::Hours];
 
-    /// Seconds of one row.
+    /// Seconds that one row covers.
     pub const fn length(self) -> u64 {
         match self {
             Self::Minutes => 60,
@@ -44,7 +44,7 @@ impl Tier {
         }
     }
 
-    /// The longest window that it answers, in seconds.
+    /// The longest window that this tier can answer, in seconds.
     pub const fn kept(self) -> u64 {
         match self {
             Self::Minutes => 24 * 3600,
@@ -52,7 +52,7 @@ impl Tier {
         }
     }
 
-    /// The begin of the row that this time is in.
+    /// The start time of the row that contains `time`.
     pub fn begin(self, time: u64) -> u64 {
         time - time % self.length()
     }
@@ -89,11 +89,11 @@ fn shard(service: &str) -> u8 {
     hash.to_be_bytes().into_iter().fold(0, |folded, byte| folded ^ byte) % SHARDS
 }
 
-/// The flows of some time, each edge once.
+/// The summed flows of a period, one per edge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sums(BTreeMap<Edge, (Counts, BTreeSet<String>)>);
 
-/// A flow as it is stored. A field that is added needs a new [`FORMAT`].
+/// The stored form of a flow. Adding a field requires a new [`FORMAT`].
 #[derive(Serialize, Deserialize)]
 struct Record<'a> {
     #[serde(borrow)]
@@ -129,7 +129,7 @@ impl Sums {
         })
     }
 
-    /// The value of a row.
+    /// Encodes the flows as a row value.
     pub fn encode(&self) -> Vec<u8> {
         let records = self.0.iter().map(|(Edge { mesh, from, to }, (counts, identities))| Record {
             names: [
@@ -154,7 +154,7 @@ impl Sums {
     }
 }
 
-/// The flows in the value of a row. `None`: it has another format, or is damaged.
+/// Decodes a row value. Returns `None` if it has another format or is damaged.
 pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
     let packed = value.strip_prefix(&[FORMAT])?;
     let plain = lz4_flex::decompress_size_prepended(packed).ok()?;
@@ -191,7 +191,7 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
     Some(records.into_iter().map(flow).collect())
 }
 
-/// What these minutes add to the rows of both tiers.
+/// Groups per-minute flows into the sums to add to the rows of both tiers.
 pub fn rows(minutes: Vec<(u64, Flow)>) -> BTreeMap<Key, Sums> {
     let mut rows: BTreeMap<Key, Sums> = BTreeMap::new();
     for (minute, flow) in minutes {
@@ -204,7 +204,7 @@ pub fn rows(minutes: Vec<(u64, Flow)>) -> BTreeMap<Key, Sums> {
     rows
 }
 
-/// The answer to a question, while it is summed from rows.
+/// Accumulates the result of a query from rows.
 #[derive(Debug)]
 pub struct Reading {
     query: Query,
@@ -212,7 +212,7 @@ pub struct Reading {
     until: u64,
     /// The tier to read.
     pub tier: Tier,
-    /// The begin of the first row to read. The window is rounded up to whole rows, or to whole steps.
+    /// The start time of the first row to read. The window is rounded up to whole rows or whole steps.
     pub from: u64,
     sums: Sums,
     steps: BTreeMap<u64, Counts>,
@@ -238,7 +238,7 @@ impl Reading {
         }
     }
 
-    /// The shards that can have wanted edges.
+    /// The shards that can contain matching edges.
     pub fn shards(&self) -> Vec<u8> {
         self.query
             .to
@@ -246,7 +246,7 @@ impl Reading {
             .map_or_else(|| (0..SHARDS).collect(), |to| vec![shard(&to.name)])
     }
 
-    /// Takes a flow of the row, or of the unsaved minute, that begins then.
+    /// Adds a flow from the row or unsaved minute that starts at `begin`.
     pub fn add(&mut self, begin: u64, flow: Flow) {
         if begin < self.from || (self.query.ago.is_some() && begin >= self.until) || !self.query.wants(&flow.edge) {
             return;
@@ -257,7 +257,7 @@ impl Reading {
         }
     }
 
-    /// The answer. `since`: the zone has no numbers of earlier times. `recent`: the edges of the last seconds, which have the open connections.
+    /// Returns the result. The zone has no data from before `since`. `recent` holds the flows of the last seconds, which supply the open connections.
     pub fn finish(mut self, since: u64, recent: Vec<Flow>) -> Window {
         let mut open = BTreeMap::new();
         for flow in recent.into_iter().filter(|flow| flow.open > 0 && self.query.step.is_none()) {

@@ -1,4 +1,4 @@
-//! How long calls took, as counts in buckets that can be added.
+//! Latency histograms that can be summed.
 //!
 //! The buckets are those of Envoy's histograms: two decimal digits and a power of ten, so a quantile is wrong by 5 % at most.
 //! Source: <https://github.com/openhistogram/libcircllhist>, which Envoy uses.
@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 /// Buckets from one power of ten to the next: 1.0, 1.1, … 9.9.
 const PER_DECADE: u16 = 90;
-/// Powers of ten from a millisecond on: the last bucket begins at 99 days.
+/// Number of powers of ten, starting at 1 ms. The last bucket begins at 99 days.
 const DECADES: u16 = 10;
-/// Of what took less than a millisecond.
+/// Bucket for calls under 1 ms.
 const ZERO: u16 = 0;
 
-/// See the module's text. Pairs of bucket and count, in the order of the buckets.
+/// A latency histogram with Envoy's buckets: pairs of bucket and count, sorted by bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Latency(Vec<(u16, u64)>);
@@ -46,7 +46,7 @@ impl Latency {
         }
     }
 
-    /// What was counted since `before`; `None` if that is no earlier state of the same histogram.
+    /// Returns the difference from `before`, or `None` if `before` is not an earlier state of this histogram.
     pub fn since(&self, before: &Self) -> Option<Self> {
         let mut since = Vec::with_capacity(self.0.len());
         let mut earlier = before.0.iter().peekable();
@@ -64,7 +64,7 @@ impl Latency {
         self.0.iter().fold(0, |sum, (_, calls)| sum.saturating_add(*calls))
     }
 
-    /// Where each bucket begins, in milliseconds, and its calls.
+    /// Iterates over the buckets: lower bound in milliseconds, and number of calls.
     pub fn iter(&self) -> impl Iterator<Item = (f64, u64)> {
         self.0.iter().map(|(bucket, calls)| (start(*bucket), *calls))
     }
@@ -76,7 +76,7 @@ impl Latency {
         slower.fold(0, |sum, (_, calls)| sum.saturating_add(*calls))
     }
 
-    /// The time, in milliseconds, within which this share of the calls ended. `None` without calls.
+    /// The time within which `share` of the calls completed, in milliseconds. `None` if there are no calls.
     pub fn quantile(&self, share: f64) -> Option<f64> {
         let calls = self.calls();
         if calls == 0 {
@@ -95,7 +95,7 @@ impl Latency {
         self.0.last().map(|(bucket, _)| start(*bucket))
     }
 
-    /// The same calls in fewer buckets, for keeping them long. A quantile moves by 5 % at most; times below 20 ms stay as they are.
+    /// Merges neighbouring buckets, for long-term storage. Quantiles move by at most 5 %; times below 20 ms are unchanged.
     #[must_use]
     pub fn coarse(&self) -> Self {
         let mut coarse = Self::default();
@@ -105,7 +105,7 @@ impl Latency {
         coarse
     }
 
-    /// Whether it may come from another program: buckets that exist, each once and in order.
+    /// Validates a histogram received from another process: buckets must be in range, unique and sorted.
     pub fn is_valid(&self) -> bool {
         let ordered = self.0.windows(2).all(|pair| matches!(pair, [(a, _), (b, _)] if a < b));
         ordered && self.0.last().is_none_or(|(bucket, _)| *bucket <= PER_DECADE * DECADES)
@@ -122,7 +122,7 @@ fn bucket(milliseconds: f64) -> u16 {
         rest /= 10.0;
         decade += 1;
     }
-    // The division leaves 2.3 a little below or above.
+    // The tolerance is for rounding: after the divisions, 2.3 may be slightly below 2.3.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 10 and 99")]
     let digits = ((rest * 10.0 + 1e-6) as u16).clamp(10, 99);
     1 + decade * PER_DECADE + digits - 10
@@ -143,7 +143,7 @@ fn coarse_bucket(bucket: u16) -> u16 {
     bucket + middle - digits
 }
 
-/// Where a bucket begins, in milliseconds.
+/// The lower bound of a bucket, in milliseconds.
 fn start(bucket: u16) -> f64 {
     let Some(bucket) = bucket.checked_sub(1) else { return 0.0 };
     let (decade, digits) = (bucket / PER_DECADE, bucket % PER_DECADE + 10);

@@ -1,7 +1,7 @@
 //! The traffic of a zone: sums of what its proxies report, per edge and time.
 //!
-//! In: [`Report`]s and the time in seconds since 1970. Out: a [`Window`] of the last two minutes, and whole minutes for the [`crate::history`].
-//! A minute stays here until it is saved, for an hour at most.
+//! Input: [`Report`]s and the time in seconds since 1970. Output: a [`Window`] of the last two minutes, and whole minutes for the [`crate::history`].
+//! A minute stays here until it is saved, for at most an hour.
 //! Memory: some KiB per edge that had calls in the last hour, and at most [`MAX_EDGES`] edges.
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
@@ -14,22 +14,22 @@ use crate::edge::{Callee, Caller, Edge};
 use crate::lookout::Findings;
 use crate::report::{OTHERS, Report};
 
-/// Most edges. The calls of further ones are summed, per mesh.
+/// Maximum number of edges. The calls of further edges are summed per mesh.
 pub const MAX_EDGES: usize = 10_000;
-/// How long the numbers of a step are kept apart.
+/// Length of a step of recent counts, in seconds.
 const STEP: u64 = 2;
-/// The same for older numbers.
+/// Length of a step of the counts that go to the history, in seconds.
 const LONG_STEP: u64 = 60;
 /// How long steps are kept: the longest window that the ledger answers.
 pub const RECENT: u64 = 120;
-/// How long an edge without calls is kept, and a minute that is not saved.
+/// How long idle edges and unsaved minutes are kept, in seconds.
 const KEPT: u64 = 3600;
-/// Most SPIFFE ids of one edge. A workload has one, and two while its MeshIdentity changes.
+/// Maximum SPIFFE ids per edge. A workload has one, or two while its MeshIdentity changes.
 pub const MAX_IDENTITIES: usize = 16;
-/// A proxy reports every 10 s at least. After three times that, its connections do not count as open any more.
+/// A proxy reports at least every 10 s. After this many seconds without a report, its connections stop counting as open.
 const SILENT: u64 = 30;
 
-/// What was counted from `begin` on.
+/// The counts of the step that starts at `begin`.
 #[derive(Debug)]
 struct Step {
     begin: u64,
@@ -39,19 +39,19 @@ struct Step {
 /// The numbers of one edge, newest last.
 #[derive(Debug, Default)]
 struct Series {
-    /// When the edge had its first report, and its last one.
+    /// The times of the edge's first and last report.
     first: u64,
     last: u64,
-    /// Since the first report.
+    /// Counts since the first report.
     total: Counts,
     identities: BTreeSet<String>,
-    /// Since [`Ledger::drain`].
+    /// Counts since the last [`Ledger::drain`].
     new: Counts,
     recent: VecDeque<Step>,
     unsaved: VecDeque<Step>,
 }
 
-/// What is known of one proxy.
+/// The state from a proxy's last report.
 #[derive(Debug, Default)]
 struct Reporter {
     instance: String,
@@ -60,14 +60,14 @@ struct Reporter {
     open: Vec<(Arc<Edge>, u64)>,
 }
 
-/// See the module's text.
+/// Sums the reports of a zone's proxies per edge, in memory. Answers queries for the last two minutes, and keeps whole minutes until they are saved.
 #[derive(Debug, Default)]
 pub struct Ledger {
     edges: HashMap<Arc<Edge>, Series>,
     reporters: BTreeMap<(String, String), Reporter>,
 }
 
-/// The traffic of some time: what a zone tells the global control plane.
+/// The traffic of a period, as a zone sends it to the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Window {
     /// The zone whose proxies made the calls.
@@ -77,15 +77,15 @@ pub struct Window {
     pub until: u64,
     pub seconds: u64,
     pub flows: Vec<Flow>,
-    /// Only if [`crate::Query::step`] asks for it, in place of flows: the sums of all wanted edges, by the begin of their step.
+    /// The sums of all matching edges, by the start of their step. Replaces `flows` if [`crate::Query::step`] is set.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub steps: BTreeMap<u64, Counts>,
-    /// Only if [`crate::Query::alarms`] asks for it, in place of flows.
+    /// The degraded edges and recent changes. Replaces `flows` if [`crate::Query::alarms`] is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub findings: Option<Findings>,
 }
 
-/// The traffic of one edge in that time.
+/// The traffic of one edge in a [`Window`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
     #[serde(flatten)]
@@ -108,7 +108,7 @@ pub struct Source {
     pub identity: Option<String>,
 }
 
-/// What one edge counted since its first report.
+/// The counts of one edge since its first report.
 #[derive(Clone, Debug)]
 pub struct Total {
     pub edge: Arc<Edge>,
@@ -121,7 +121,7 @@ pub struct Total {
 
 fn record(steps: &mut VecDeque<Step>, length: u64, kept: u64, now: u64, counts: &Counts) {
     let begin = now - now % length;
-    // A clock that was set back must not make two steps of one.
+    // If the clock was set back, add to the newest step instead of creating a duplicate.
     match steps.back_mut().filter(|step| step.begin >= begin) {
         Some(step) => step.counts.add(counts),
         None => steps.push_back(Step {
@@ -161,7 +161,7 @@ impl Series {
 }
 
 impl Ledger {
-    /// Takes the report of a proxy. `service` finds what a cluster of Envoy leads to; other clusters are left out. `false`: it was counted before.
+    /// Adds a proxy's report. `service` maps an Envoy cluster to its service; unmapped clusters are skipped. Returns `false` for a duplicate report.
     pub fn take(&mut self, now: u64, from: &Source, report: &Report, service: impl Fn(&str) -> Option<Callee>) -> bool {
         let key = (report.mesh.clone(), report.name.clone());
         let last = self.reporters.get(&key);
@@ -217,14 +217,14 @@ impl Ledger {
         (edge, entry.or_insert_with(new))
     }
 
-    /// Makes an edge known that had calls before this process was started, so that [`Ledger::drain`] names it.
+    /// Registers an edge that had calls before this process started, so that [`Ledger::drain`] includes it.
     pub fn recall(&mut self, now: u64, edge: Arc<Edge>) {
         if self.edges.len() < MAX_EDGES {
             self.series(now, edge);
         }
     }
 
-    /// The minutes that are not saved yet and begin within `begins`, each with its begin. They stay here until [`Ledger::saved`].
+    /// The unsaved minutes that start within `begins`, each with its start time. The ledger keeps them until [`Ledger::saved`] is called.
     pub fn unsaved(&self, begins: Range<u64>, wanted: impl Fn(&Edge) -> bool) -> Vec<(u64, Flow)> {
         let mut minutes = Vec::new();
         for (edge, series) in self.edges.iter().filter(|(edge, _)| wanted(edge)) {
@@ -248,13 +248,13 @@ impl Ledger {
         }
     }
 
-    /// Forgets what is too old for any window. To be called now and then.
+    /// Drops data that is too old for any window. Call it periodically.
     pub fn forget(&mut self, now: u64) {
         self.edges.retain(|_, series| series.last + KEPT > now);
         self.reporters.retain(|_, reporter| reporter.at + SILENT > now);
     }
 
-    /// What every edge counted since this was called last. For one caller.
+    /// Returns and resets each edge's counts since the previous call. Supports only one consumer.
     pub fn drain(&mut self) -> Vec<(Arc<Edge>, Counts)> {
         let take = |(edge, series): (&Arc<Edge>, &mut Series)| (edge.clone(), std::mem::take(&mut series.new));
         self.edges.iter_mut().map(take).collect()
@@ -284,19 +284,19 @@ impl Ledger {
         open
     }
 
-    /// What one edge counted in the last `seconds`, at most [`RECENT`].
+    /// The counts of one edge in the last `seconds`, at most [`RECENT`].
     pub fn counts(&self, edge: &Edge, now: u64, seconds: u64) -> Counts {
         self.edges
             .get(edge)
             .map_or_else(Counts::default, |series| series.sum(now.saturating_sub(seconds)..u64::MAX))
     }
 
-    /// Proxies that report.
+    /// The number of proxies that report.
     pub fn reporters(&self) -> usize {
         self.reporters.len()
     }
 
-    /// The traffic of the last `seconds`, at most [`RECENT`], of the edges that are wanted.
+    /// The traffic of the `wanted` edges in the last `seconds`, at most [`RECENT`].
     pub fn window(&self, now: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
         let seconds = seconds.clamp(STEP, RECENT);
         let flows = self.flows(now.saturating_sub(seconds)..u64::MAX, &self.open(now), wanted);
@@ -308,7 +308,7 @@ impl Ledger {
         }
     }
 
-    /// The traffic of the `seconds` before `until`, as far as it is [`RECENT`]. It has no call that was reported after `until`.
+    /// The traffic of the `seconds` before `until`, as far as it lies within [`RECENT`]. Excludes calls reported after `until`.
     pub fn window_until(&self, until: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
         let until = until - until % STEP;
         Window {

@@ -1,12 +1,12 @@
-//! What proxies count of their calls: who calls whom, how often, how that ends, how long it takes; which calls got worse, and which change did it.
-//! Pure: no clock, no input or output.
+//! Traffic statistics from proxies: who calls whom, how often, with what result and latency. Also detects calls that got worse, and the change that
+//! caused it. The crate is pure: it uses no clock and does no I/O.
 //!
 //! ```text
 //! Envoy's counters -> [`Report`] of one proxy -> [`Ledger`] of a zone -> [`Window`] -> [`Picture`] that users see
 //!                                                  |-> [`history`] of minutes and hours -> [`Window`] -> [`Picture`], [`timeline`]
 //!                             [`alarm`] per edge <-+-> [`Findings`] -> [`alarms`] that users see, with their [`cause`]
 //! ```
-//! The caller's side counts: only there connections that fail are seen, and the proxy's token proves who it is.
+//! Calls are counted at the caller: only the caller sees failed connections, and its proxy's token proves its identity.
 
 pub mod alarm;
 pub mod alarms;

@@ -1,8 +1,8 @@
-//! What a zone notices of its traffic: edges that got worse, and which edges each change of configuration touched.
+//! Watches a zone's traffic for edges that got worse, and records which edges each configuration change touched.
 //!
-//! In: what every edge counted since the last look, and the changes that proxies were sent. Out: [`Findings`], of which [`crate::alarms`] are made.
-//! Memory: see [`crate::alarm`] for an edge; at most [`MAX_TOUCHES`] touches of the last ten minutes, each of some 50 bytes,
-//! since they share the names of their edges.
+//! Input: each edge's counts since the last pass, and the changes sent to proxies. Output: [`Findings`], from which [`crate::alarms`] are built.
+//! Memory: see [`crate::alarm`] for the cost per edge. At most [`MAX_TOUCHES`] touches of the last ten minutes are kept. Each takes about 50 bytes,
+//! because edge names are shared.
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use crate::cause::{Others, Revision};
 use crate::counts::Counts;
 use crate::edge::{Callee, Caller, Edge};
 
-/// Seconds between two looks.
+/// Seconds between two passes.
 pub const STEP: u64 = 10;
-/// Seconds for which changes are kept. What came earlier is no reason for trouble that begins now.
+/// How long changes are kept, in seconds. An older change is not considered a cause of new trouble.
 const KEPT: u64 = 600;
-/// Most touches. Of more, the oldest changes are forgotten.
+/// Maximum number of recorded touches. Above it, the oldest changes are dropped.
 pub const MAX_TOUCHES: usize = 200_000;
-/// How often the mean of a mesh is worked out anew, in seconds.
+/// How often the mean of a mesh is recomputed, in seconds.
 const MEAN: u64 = 300;
 
-/// See the module's text.
+/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Lookout::look`] every [`STEP`] seconds.
 #[derive(Debug, Default)]
 pub struct Lookout {
     watches: HashMap<Arc<Edge>, Watch>,
@@ -37,9 +37,9 @@ pub struct Lookout {
 struct Change {
     revision: Revision,
     began: u64,
-    /// Calls whose sender got another configuration, and when.
+    /// Edges whose caller received new configuration, and when.
     edges: HashMap<Arc<Edge>, u64>,
-    /// Workloads whose inbounds got one, by mesh.
+    /// Workloads whose inbounds received new configuration, by mesh and name, and when.
     workloads: BTreeMap<(String, String), u64>,
 }
 
@@ -49,30 +49,30 @@ impl Change {
     }
 }
 
-/// What one proxy was sent.
+/// What a configuration update changed for one proxy.
 #[derive(Clone, Debug, Default)]
 pub struct Touch {
     pub mesh: String,
     pub workload: Caller,
-    /// Services that it calls in another way now.
+    /// The services whose outbound configuration changed.
     pub services: Vec<Callee>,
-    /// It takes calls in another way now.
+    /// Whether the inbound configuration changed.
     pub inbound: bool,
 }
 
-/// What a zone tells of its trouble.
+/// A zone's report of degraded edges and of the changes that may explain them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Findings {
     pub edges: Vec<Noticed>,
     #[serde(default)]
     pub changes: Vec<Touched>,
-    /// Edges with calls of which nothing is known yet to compare them with.
+    /// Number of edges that have calls but no baseline yet.
     #[serde(default)]
     pub new_edges: usize,
 }
 
-/// An edge in trouble.
+/// A degraded edge.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Noticed {
@@ -80,10 +80,10 @@ pub struct Noticed {
     pub edge: Edge,
     pub troubles: Vec<Trouble>,
     pub health: Health,
-    /// Milliseconds.
+    /// The edge's baseline 95th percentile, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usual_p95: Option<f64>,
-    /// Of the last minute.
+    /// The counts of the last minute.
     pub counts: Counts,
 }
 
@@ -92,17 +92,17 @@ pub struct Noticed {
 pub struct Touched {
     #[serde(flatten)]
     pub revision: Revision,
-    /// Edges in trouble, by their place in [`Findings::edges`], and when.
+    /// The degraded edges that it touched: index in [`Findings::edges`], and time of the change.
     pub edges: Vec<(usize, u64)>,
-    /// Those that are not in trouble.
+    /// Counts of the touched edges that are not degraded.
     pub others: Others,
-    /// Services of the zone whose proxies take calls in another way, and since when.
+    /// The zone's services whose inbound configuration changed: mesh, service and time.
     #[serde(default)]
     pub services: Vec<(String, Callee, u64)>,
 }
 
 impl Lookout {
-    /// Notes what a proxy was sent because of a change.
+    /// Records what a change altered for one proxy.
     pub fn touch(&mut self, now: u64, revision: &Revision, touch: Touch) {
         if !self.changes.iter().any(|change| change.revision == *revision) {
             self.changes.push_back(Change {
@@ -128,7 +128,7 @@ impl Lookout {
                 from: touch.workload.clone(),
                 to,
             };
-            // Where nobody calls, nothing can get worse.
+            // An edge without calls cannot get worse.
             if let Some((known, _)) = self.watches.get_key_value(&edge) {
                 change.edges.entry(known.clone()).or_insert(now);
             }
@@ -144,7 +144,7 @@ impl Lookout {
         }
     }
 
-    /// Takes what the edges counted since the last look. An edge that is missing is forgotten.
+    /// Adds each edge's counts since the last pass. Edges missing from `counted` are dropped.
     pub fn look(&mut self, now: u64, counted: Vec<(Arc<Edge>, Counts)>) {
         let seconds = now.saturating_sub(std::mem::replace(&mut self.looked, now));
         if now >= self.means_at + MEAN {
@@ -167,17 +167,17 @@ impl Lookout {
         }
     }
 
-    /// Takes what is usual for an edge from before this process was started ([`Watch::recall`]).
+    /// Restores an edge's baseline from before this process started (see [`Watch::recall`]).
     pub fn recall(&mut self, edge: Arc<Edge>, watch: Watch) {
         self.watches.insert(edge, watch);
     }
 
-    /// Whether some edge is in trouble.
+    /// Whether any edge is degraded.
     pub fn is_troubled(&self) -> bool {
         self.watches.values().any(|watch| watch.troubles().next().is_some())
     }
 
-    /// What is to be told. `minute`: what an edge counted in the last minute; `services`: those that a workload of a mesh takes calls for.
+    /// Builds the zone's findings. `minute` returns an edge's counts of the last minute. `services` returns the services of a workload in a mesh.
     pub fn findings(
         &self,
         wanted: impl Fn(&Edge) -> bool,
@@ -195,7 +195,7 @@ impl Lookout {
                 others: Others::default(),
                 services: Vec::new(),
             };
-            // Without trouble here, only others can want to know it, whose trouble it may be: that of callers in their zones.
+            // Without degraded edges here, only the services matter: their callers in other zones may be affected.
             for (edge, at) in change.edges.iter().filter(|_| !places.is_empty()) {
                 match places.get(edge.as_ref()) {
                     Some(place) => touched.edges.push((*place, *at)),

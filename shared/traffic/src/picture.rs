@@ -1,4 +1,4 @@
-//! What users see of the traffic: `GET /traffic`. Made of the [`Window`]s of one zone or of all.
+//! The response of `GET /traffic`, built from the [`Window`]s of one zone or of all zones.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -7,18 +7,18 @@ use crate::counts::{Counts, Tries};
 use crate::edge::{Callee, Caller, Edge};
 use crate::ledger::{Flow, RECENT, Window};
 
-/// Edges of an answer, unless more are wanted.
+/// Default number of edges in a response.
 const SIZE: usize = 100;
-/// Seconds of an answer, unless others are wanted.
+/// Default window, in seconds.
 const WINDOW: u64 = 60;
 
-/// Which traffic is wanted. Control planes tell it each other, too.
+/// Selects traffic. Control planes also send it to each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Query {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mesh: Option<String>,
-    /// Of the caller or of the service.
+    /// Matches the zone of the caller or of the service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// Name of a service, or of a workload that calls.
@@ -27,18 +27,18 @@ pub struct Query {
     /// Name of the workload that calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The service that is called. Its name must fit; each other part only if it is not empty.
+    /// The called service. The name must match; the other parts must match only if they are not empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<Box<Callee>>,
-    /// Seconds.
+    /// Length of the window, in seconds.
     pub window: u64,
-    /// The window ends so many seconds before now.
+    /// The window ends this many seconds before now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ago: Option<u64>,
-    /// Sums for each step of so many seconds are wanted, in place of edges.
+    /// Asks for one sum per step of this many seconds, instead of edges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<u64>,
-    /// What got worse is wanted, and why, in place of numbers.
+    /// Asks for degraded edges and their causes, instead of counts.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub alarms: bool,
 }
@@ -88,7 +88,7 @@ impl Query {
     }
 }
 
-/// What comes first.
+/// The sort order of edges and services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Sort {
@@ -100,15 +100,15 @@ pub enum Sort {
     Slowest,
 }
 
-/// The form of an answer.
+/// The order and length of the lists in a [`Picture`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct ListOptions {
     pub sort: Sort,
-    /// Most edges, and most services.
+    /// Maximum number of edges, and of services.
     pub size: usize,
 }
 
-impl Default for Shown {
+impl Default for ListOptions {
     fn default() -> Self {
         Self {
             sort: Sort::default(),
@@ -117,20 +117,20 @@ impl Default for Shown {
     }
 }
 
-/// See the module's text.
+/// The response of `GET /traffic`: figures in total, and per edge, service and pair of zones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Picture {
     /// Seconds that the numbers cover.
     pub seconds: u64,
-    /// Of everything that was asked for.
+    /// The sum of all traffic that matches the query.
     pub total: Figures,
-    /// Edges that there are; `edges` has the first of them.
+    /// Number of matching edges. `edges` lists only the first ones.
     pub edge_count: usize,
     pub edges: Vec<EdgeFigures>,
     pub service_count: usize,
     pub services: Vec<ServiceFigures>,
-    /// From zone to zone.
+    /// Traffic per pair of source and destination zone.
     pub zones: Vec<ZoneFigures>,
     /// Zones whose traffic is missing here, with the reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -149,16 +149,16 @@ pub struct EdgeFigures {
     pub edge: Edge,
     #[serde(flatten)]
     pub figures: Figures,
-    /// Of a MeshMultiZoneService: the zones that the calls went to.
+    /// Attempts by destination zone. Set only for a MeshMultiZoneService.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, Tries>,
 }
 
-/// All calls to a service, whoever makes them.
+/// The calls to a service from all callers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ServiceFigures {
     pub mesh: String,
-    /// Without a port.
+    /// The service, without a port.
     #[serde(flatten)]
     pub service: Callee,
     /// Workloads that call it.
@@ -170,13 +170,13 @@ pub struct ServiceFigures {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ZoneFigures {
     pub from: String,
-    /// Empty: servers outside of the mesh. Calls to a MeshMultiZoneService are in the zones that they went to, without their latency and bytes.
+    /// Empty for servers outside the mesh. Calls to a MeshMultiZoneService count in the zones that they went to, without latency and bytes.
     pub to: String,
     #[serde(flatten)]
     pub figures: Figures,
 }
 
-/// Numbers for people. Shares are between 0 and 1.
+/// Traffic figures for display. Shares are between 0 and 1.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Figures {
@@ -189,10 +189,10 @@ pub struct Figures {
     /// Answered with 400 to 499.
     pub refused: u64,
     pub refused_share: f64,
-    /// Why calls failed, as far as Envoy tells it.
+    /// Why calls failed, as far as Envoy reports it.
     #[serde(skip_serializing_if = "Causes::is_empty")]
     pub causes: Causes,
-    /// Without any call that has a time, none.
+    /// `None` if no call has a measured time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Milliseconds>,
     /// Connections that are open now.
@@ -201,7 +201,7 @@ pub struct Figures {
     pub received_bytes: u64,
 }
 
-/// Counts of events, not of calls: a call that is tried again may have several.
+/// Failure events by cause. A retried call may have several.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Causes {
@@ -218,7 +218,7 @@ impl Causes {
     }
 }
 
-/// Envoy counts whole milliseconds; 0 is less than one. Calls that timed out have no time.
+/// Latency percentiles. Envoy counts whole milliseconds, so 0 means under 1 ms. Calls that timed out are not included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Milliseconds {
     pub p50: f64,
@@ -260,7 +260,7 @@ impl Figures {
         }
     }
 
-    /// What sorts behind the others is smaller.
+    /// The sort key. Larger values come first.
     fn rank(&self, sort: Sort) -> (f64, f64) {
         #[expect(clippy::cast_precision_loss, reason = "only the order counts")]
         let calls = self.calls as f64;
@@ -297,17 +297,17 @@ impl Sum {
     }
 }
 
-fn sorted<T>(mut all: Vec<T>, shown: Shown, figures: impl Fn(&T) -> &Figures) -> Vec<T> {
+fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(&T) -> &Figures) -> Vec<T> {
     all.sort_by(|a, b| {
-        let (a, b) = (figures(a).rank(shown.sort), figures(b).rank(shown.sort));
+        let (a, b) = (figures(a).rank(options.sort), figures(b).rank(options.sort));
         b.0.total_cmp(&a.0).then(b.1.total_cmp(&a.1))
     });
-    all.truncate(shown.size);
+    all.truncate(options.size);
     all
 }
 
 impl Picture {
-    pub fn of(windows: &[Window], missing: Vec<Missing>, shown: Shown) -> Self {
+    pub fn of(windows: &[Window], missing: Vec<Missing>, options: ListOptions) -> Self {
         let seconds = windows.iter().map(|window| window.seconds).max().unwrap_or(0);
         let flows = || windows.iter().flat_map(|window| &window.flows);
         let mut total = Sum::default();
@@ -355,9 +355,9 @@ impl Picture {
             seconds,
             total: total.figures(seconds),
             edge_count: edges.len(),
-            edges: sorted(edges, shown, |edge| &edge.figures),
+            edges: sorted(edges, options, |edge| &edge.figures),
             service_count: services.len(),
-            services: sorted(services, shown, |service| &service.figures),
+            services: sorted(services, options, |service| &service.figures),
             zones: zones.collect(),
             missing,
         }
@@ -412,7 +412,7 @@ mod tests {
 
     #[test]
     fn the_worst_comes_first_and_services_have_all_their_calls() {
-        let picture = Picture::of(&[window()], Vec::new(), Shown::default());
+        let picture = Picture::of(&[window()], Vec::new(), ListOptions::default());
         let names: Vec<&str> = picture.edges.iter().map(|edge| edge.edge.to.name.as_str()).collect();
         assert_eq!(names, ["payments", "shop", "payments"]);
         let payments = &picture.services[0];
@@ -423,7 +423,7 @@ mod tests {
         assert_eq!((picture.total.calls, picture.total.failed, picture.zones.len()), (1120, 5, 1));
         assert!((picture.edges[0].figures.failed_share - 0.05).abs() < 1e-9);
         assert!((picture.total.calls_per_second - 112.0).abs() < 1e-9);
-        let shown = Shown {
+        let shown = ListOptions {
             sort: Sort::Calls,
             size: 1,
         };
@@ -442,7 +442,7 @@ mod tests {
         both.counts.add_tries("east", Tries { calls: 20, failed: 0 });
         both.counts.add_tries("west", Tries { calls: 10, failed: 1 });
         window.flows.push(both);
-        let picture = Picture::of(&[window], Vec::new(), Shown::default());
+        let picture = Picture::of(&[window], Vec::new(), ListOptions::default());
         let zones: Vec<_> = picture
             .zones
             .iter()
@@ -483,7 +483,7 @@ mod tests {
 
     #[test]
     fn the_json_is_flat() {
-        let picture = Picture::of(&[window()], Vec::new(), Shown::default());
+        let picture = Picture::of(&[window()], Vec::new(), ListOptions::default());
         let json = serde_json::to_value(&picture.edges[0]).unwrap();
         assert_eq!(json["from"]["workload"], "web");
         assert_eq!((&json["to"]["type"], &json["failed"]), (&"MeshService".into(), &5.into()));

@@ -1,20 +1,20 @@
-//! What the program beside an Envoy tells the control plane of its zone: `POST /traffic`, an extension of Ursa.
+//! The traffic report that Envoy's companion process sends to its zone control plane: `POST /traffic`, an Ursa extension.
 //!
 //! ```text
 //! POST /traffic {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "instance": "5d..", "number": 7, "seconds": 2,
 //!                "clusters": [{"name": "kri_msvc_default_west__backend_http", "open": 1, "counts": {"requests": 12, "latency": [[51, 12]]}}]}
 //! 200 {"next": 2}     seconds until the next report
 //! ```
-//! A report has the difference to what was acknowledged last. So nothing is lost while no control plane answers, and it takes no memory.
+//! A report holds the difference from the last acknowledged one. While the control plane is unreachable, nothing is lost and no memory accumulates.
 use serde::{Deserialize, Serialize};
 
 use crate::counts::Counts;
 
-/// Largest report, in bytes: [`MAX_CLUSTERS`] with all counters and thirty buckets each.
+/// Maximum report size in bytes. Fits [`MAX_CLUSTERS`] with all counters and thirty buckets each.
 pub const MAX_BYTES: usize = 1024 * 1024;
-/// Most services of one report. Of more, those with the fewest calls are summed.
+/// Maximum services per report. Above it, the services with the fewest calls are summed.
 pub const MAX_CLUSTERS: usize = 1000;
-/// Name of the sum.
+/// The name of the entry that sums everything beyond a limit.
 pub const OTHERS: &str = "others";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -25,16 +25,16 @@ pub struct Report {
     pub name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_token: Option<String>,
-    /// Of this run of the program.
+    /// Identifies this run of the reporting process.
     pub instance: String,
-    /// Counts up. A report whose answer was lost is sent again with the same number, and counted once.
+    /// Sequence number. If the response is lost, the report is sent again with the same number and counted once.
     pub number: u64,
-    /// How long it was counted.
+    /// The period that the report covers.
     pub seconds: u64,
     pub clusters: Vec<Cluster>,
 }
 
-/// What was counted at one cluster of Envoy.
+/// The counts of one Envoy cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Cluster {
@@ -47,11 +47,11 @@ pub struct Cluster {
 /// The control plane's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Received {
-    /// Seconds until the next report is wanted.
+    /// Seconds until the next report is due.
     pub next: u64,
 }
 
-/// Keeps the largest, and sums the others.
+/// Limits a report to [`MAX_CLUSTERS`]: keeps the clusters with the most calls and sums the rest.
 pub fn limit(mut clusters: Vec<Cluster>) -> Vec<Cluster> {
     if clusters.len() <= MAX_CLUSTERS {
         return clusters;

@@ -1,10 +1,10 @@
-//! Calls over time, as users see them: `GET /traffic/history`. Made of the [`Window`]s of one zone or of all.
+//! The time series of `GET /traffic/history`, built from the [`Window`]s of one zone or of all zones.
 use crate::counts::Counts;
 use crate::ledger::Window;
 use crate::picture::Figures;
 
-/// The steps of the `window` before `now`, oldest first, each with its begin. Steps without calls are there too. The last one is not over, so its
-/// rate is that of the time so far. All times are seconds.
+/// Returns the steps of the `window` before `now`, oldest first, each with its start time. Includes steps without calls. The last step is incomplete,
+/// so its rate covers only the elapsed time. All times are in seconds.
 pub fn of(zones: &[Window], now: u64, window: u64, step: u64) -> Vec<(u64, Figures)> {
     let step = step.max(1);
     let figures = |number: u64| {

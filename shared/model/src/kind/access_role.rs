@@ -1,8 +1,8 @@
-//! AccessRole and AccessRoleBinding: what users may do who are no administrators. What no role allows is refused.
+//! AccessRole and AccessRoleBinding: the permissions of users who are not administrators. Anything that no role allows is denied.
 //!
-//! The schema is that of Kong Mesh (<https://developer.konghq.com/mesh/rbac/>), without its selectors for policies of Kuma 2. Ours: `READ` and the
-//! `VIEW_` accesses, and that secrets and roles have to be named, because whoever may change those can become an administrator.
-//! Each control plane has its own; they are not synced.
+//! The schema follows Kong Mesh (<https://developer.konghq.com/mesh/rbac/>), without its selectors for Kuma 2 policies. Ursa adds `READ` and the
+//! `VIEW_` accesses. It also requires rules to name secrets and roles explicitly, because a user who may change them can become an administrator.
+//! Each control plane has its own roles; they are not synced.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -13,9 +13,9 @@ use super::{
 };
 use crate::{resource::ResourceKey, validate::Violations};
 
-/// Most rules, and most items of each list in them.
+/// Maximum number of rules, and most items of each list in them.
 const MAX_ITEMS: usize = 256;
-/// In a rule's `mesh`: all of them.
+/// The value of a rule's `mesh` that matches every mesh.
 const EVERY_MESH: &str = "*";
 const WORKLOAD: &str = "kuma.io/workload";
 
@@ -25,43 +25,43 @@ pub struct AccessRole {
     pub rules: Vec<Rule>,
 }
 
-/// Allows every `access` of its list to every resource that all its other fields are about.
+/// Allows each listed `access` to the resources that match all other fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// Kinds of resources. Empty: all but those that administrators alone see, such as secrets.
+    /// Resource kinds. Empty means all kinds except the admin-only ones, such as secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub types: Vec<String>,
     /// Names of resources. Empty: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
-    /// A mesh: the rule is then about what lives in it. `*`: in any.
+    /// Restricts the rule to the resources in this mesh. `*` means any mesh.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub mesh: String,
     pub access: Vec<Access>,
-    /// Conditions, one of which has to hold. Empty: none.
+    /// Conditions, of which at least one must be met. Empty means no condition.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub when: Vec<Condition>,
 }
 
-/// What can be allowed.
+/// An operation that a role can allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Access {
     Create,
     Update,
     Delete,
-    /// Of kinds that not everybody may read.
+    /// Read resources of kinds that are not readable by everyone.
     Read,
     GenerateDataplaneToken,
     GenerateUserToken,
     GenerateZoneToken,
-    /// The older name of the same in Kong Mesh.
+    /// Kong Mesh's older name for `GenerateZoneToken`.
     GenerateZoneCpToken,
-    /// Everything about a running proxy: its configuration, its statistics, what it knows of others, the level of its log.
+    /// Full access to a running proxy: its configuration, statistics, clusters and log level.
     ViewConfigDump,
     /// The statistics of a running proxy.
     ViewStats,
-    /// What a running proxy knows of others.
+    /// The clusters of a running proxy.
     ViewClusters,
     /// The configuration of the control plane.
     ViewControlPlaneMetadata,
@@ -70,7 +70,7 @@ pub enum Access {
 impl Access {
     const WRITES: [Self; 3] = [Self::Create, Self::Update, Self::Delete];
 
-    /// The same by its present name.
+    /// Maps an alias to the current name.
     fn canonical(self) -> Self {
         match self {
             Self::GenerateZoneCpToken => Self::GenerateZoneToken,
@@ -86,7 +86,7 @@ pub struct Condition {
     /// The policy selects these proxies, or fewer of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
-    /// All that the policy says is about traffic to these destinations.
+    /// The policy configures only traffic to these destinations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<Destination>,
     /// The token of a proxy has these tags.
@@ -136,23 +136,23 @@ pub enum SubjectKind {
     Group,
 }
 
-/// What somebody asks to do.
+/// An operation that a user requests.
 #[derive(Clone, Debug)]
 pub enum Action<'a> {
-    /// Something with a resource. Without `specs` it is asked whether that can be allowed at all, whatever the resource says.
+    /// An operation on a resource. With empty `specs`, it asks whether the operation can be allowed for any content.
     Resource {
         access: Access,
         kind: Kind,
-        /// Empty for kinds that live in no mesh, and for all meshes.
+        /// Empty for kinds without a mesh, and to mean all meshes.
         mesh: &'a str,
         /// Empty for all names.
         name: &'a str,
-        /// What the resource says before and after.
+        /// The resource's spec before and after the operation.
         specs: &'a [&'a Value],
     },
     /// A token for a proxy, with tags and their values.
     DataplaneToken { mesh: &'a str, tags: &'a [(String, Vec<String>)] },
-    /// What is about no resource.
+    /// An operation that concerns no resource.
     Other(Access),
 }
 
@@ -220,7 +220,7 @@ impl Rule {
 }
 
 impl TokenCondition {
-    /// A token with several values of a tag is good for each of them.
+    /// Whether the token has the required tags. A token is valid for each value of a tag, so all values must match.
     fn fits(&self, tags: &[(String, Vec<String>)]) -> bool {
         let has = |wanted: &Tag| {
             let of_name: Vec<_> = tags.iter().filter(|(name, _)| *name == wanted.name).collect();
@@ -239,7 +239,7 @@ pub fn token_tags(workload: &str, tags: impl IntoIterator<Item = (String, Vec<St
     tags.into_iter().chain(workload).collect()
 }
 
-/// Whether each thing that a policy says fits one of the conditions. A condition on destinations allows nothing about other traffic.
+/// Whether every part of a policy meets one of the conditions. A condition on destinations allows nothing for other traffic.
 fn fits(when: &[Condition], policy: &Value) -> bool {
     let target = |at: &Value| {
         at.get("targetRef")
@@ -264,7 +264,7 @@ fn fits(when: &[Condition], policy: &Value) -> bool {
     destinations.iter().all(|destination| fits(Some(destination))) && (!other || fits(None))
 }
 
-/// Whether a reference selects no more than another one.
+/// Whether `target` selects a subset of what `wanted` selects.
 fn is_within(target: &TargetRef, wanted: &TargetRef) -> bool {
     let labels = target.labels.clone().unwrap_or_default();
     let has_labels = |wanted: &crate::Labels| wanted.iter().all(|(label, value)| labels.get(label) == Some(value));

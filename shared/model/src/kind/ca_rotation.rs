@@ -1,5 +1,5 @@
 //! CaRotation: tells the zones how far to go in replacing the CAs that they have generated for a MeshIdentity. It has the name of that identity.
-//! A kind of our own. The global control plane writes it, and moves it on when the zones report that it is safe.
+//! Specific to Ursa. The global control plane writes it, and advances it when the zones report that the next step is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Spec;
 use crate::{labels::is_label_value, validate::Violations};
 
-/// On the Secrets of a CA: the id of the rotation that has made it.
+/// Label on the Secrets of a CA: the id of the rotation that created it.
 pub const LABEL: &str = "ursa.io/ca-rotation";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,10 +20,10 @@ pub struct CaRotation {
     /// Zones that shall issue with their new CA, each with the fingerprint of the root that all proxies trust.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub issuing: BTreeMap<String, String>,
-    /// Zones that take no part, and that nobody waits for.
+    /// Zones that are excluded. The rotation does not wait for them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub without: BTreeSet<String>,
-    /// Nobody waits for proxies that are offline.
+    /// Do not wait for offline proxies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_offline_proxies: bool,
 }
@@ -49,7 +49,7 @@ impl Step {
 }
 
 impl CaRotation {
-    /// Its step, in a sentence.
+    /// Describes the current step in a sentence.
     pub fn describe(&self) -> String {
         match self.step {
             Step::Trust => "step 1 of 3: each zone makes a new CA, and all proxies get its root".to_owned(),

@@ -1,4 +1,4 @@
-//! How policies name a caller: by the identity that its certificate proves and the name that it asks for.
+//! How policies match a caller: by the SPIFFE ID in its certificate and by the SNI that it requests.
 //! Source: Kuma, `api/common/v1alpha1/match.go`; the SPIFFE-ID standard.
 
 use serde::{Deserialize, Serialize};
@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::common::{MAX_ITEMS, validate_len};
 use crate::{name::is_dns1123_subdomain, validate::Violations};
 
-/// Most callers in one list.
+/// Maximum number of callers in one list.
 pub const MAX_MATCHES: usize = 4096;
 /// Longest SPIFFE ID, in bytes (SPIFFE-ID standard, 2.3).
 pub const MAX_SPIFFE_ID: usize = 2048;
 
-/// Names callers by what the connection proves and asks for; the fields that are set are ANDed.
+/// Matches callers by SPIFFE ID and SNI. All fields that are set must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Match {
     #[serde(rename = "spiffeID", default, skip_serializing_if = "Option::is_none")]
@@ -30,7 +30,7 @@ pub struct SpiffeIdMatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SpiffeIdMatchType {
     Exact,
-    /// The text starts with the value, which may end in a slash. Without one, `…/ns/shop` also names those of `…/ns/shop-evil`.
+    /// The ID starts with the value, which may end in a slash. Without the slash, `…/ns/shop` also matches IDs under `…/ns/shop-evil`.
     Prefix,
 }
 
@@ -49,7 +49,7 @@ pub enum SniMatchType {
 /// An item of `rules` of a policy that can tell callers apart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule<C> {
-    /// Callers it is about; absent or empty means all traffic.
+    /// The callers that the rule applies to. Absent or empty means all traffic.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub matches: Vec<Match>,
     #[serde(default)]
@@ -62,7 +62,7 @@ impl SpiffeIdMatch {
         check_spiffe_id(without_slash.unwrap_or(&self.value))
     }
 
-    /// Says whom else a prefix names that ends within a name. One that ends in a separator is meant so.
+    /// Warns if a prefix ends inside a name and so matches longer names too. A prefix that ends in a separator is taken as intended.
     fn warning(&self) -> Option<String> {
         let value = &self.value;
         let is_within_name = self.kind == SpiffeIdMatchType::Prefix && value.ends_with(|last: char| last.is_ascii_alphanumeric());
@@ -73,12 +73,12 @@ impl SpiffeIdMatch {
 }
 
 impl Match {
-    /// Names nobody: neither field is set.
+    /// Whether neither field is set. Such a match selects no caller.
     pub fn is_empty(&self) -> bool {
         self.spiffe_id.is_none() && self.sni.is_none()
     }
 
-    /// Checks the fields that are set, and that one is.
+    /// Checks that at least one field is set, and that the set fields are valid.
     pub fn validate(&self, at: &str, out: &mut Violations) {
         if self.is_empty() {
             out.add(at, "must specify at least one of 'spiffeID' or 'sni'");
@@ -101,7 +101,7 @@ impl Match {
     }
 }
 
-/// Tells of callers that a list names unintentionally. `at`: its path.
+/// Adds a warning for each match that may select unintended callers. `at` is the list's path.
 pub fn warn_of_callers(at: &str, callers: &[Match], out: &mut Vec<String>) {
     for (i, caller) in callers.iter().enumerate() {
         let warning = caller.spiffe_id.as_ref().and_then(SpiffeIdMatch::warning);
@@ -109,14 +109,14 @@ pub fn warn_of_callers(at: &str, callers: &[Match], out: &mut Vec<String>) {
     }
 }
 
-/// The same of the `rules` of a policy.
+/// Calls [`warn_of_callers`] for the matches of each rule.
 pub fn warn_of_rules<C>(rules: &[Rule<C>], out: &mut Vec<String>) {
     for (i, rule) in rules.iter().enumerate() {
         warn_of_callers(&format!("rules[{i}].matches"), &rule.matches, out);
     }
 }
 
-/// Checks the `rules` of a policy: whom each is about, and by `conf` what it says there.
+/// Validates a policy's `rules`: their matches, and through `conf` their configuration.
 pub fn validate_rules<C>(rules: &[Rule<C>], out: &mut Violations, conf: impl Fn(&Rule<C>, &str, &mut Violations)) {
     validate_len("rules", rules, MAX_ITEMS, out);
     for (i, rule) in rules.iter().enumerate() {

@@ -10,7 +10,7 @@ use crate::{
     validate::{Violations, one_of},
 };
 
-/// A part for programs built on Kuma; what holds it says what it comes to here.
+/// An extension point for programs built on Kuma. The kind that contains it defines its effect in Ursa.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extension {
     #[serde(rename = "type", default)]
@@ -54,7 +54,7 @@ impl TargetKind {
     }
 }
 
-/// What labels select, in words: `MeshService backend`, or with all of the labels if there are others than the display name.
+/// Describes a label selector for messages: `MeshService backend` for a display name alone, otherwise the kind with all labels.
 pub fn selected(kind: &str, wanted: &Labels) -> String {
     match wanted.get(labels::DISPLAY_NAME) {
         Some(name) if wanted.len() == 1 => format!("{kind} {name}"),
@@ -65,10 +65,10 @@ pub fn selected(kind: &str, wanted: &Labels) -> String {
     }
 }
 
-/// Most items of `to`, `from` or `rules` in a policy.
+/// Maximum number of items of `to`, `from` or `rules` in a policy.
 pub const MAX_ITEMS: usize = 1024;
 
-/// What the application of a proxy may call, as a policy names it.
+/// The target kinds by which a policy names the destinations of outbound calls.
 pub const DESTINATIONS: [TargetKind; 4] = [
     TargetKind::Mesh,
     TargetKind::MeshService,
@@ -76,7 +76,7 @@ pub const DESTINATIONS: [TargetKind; 4] = [
     TargetKind::MeshMultiZoneService,
 ];
 
-/// The same, and single routes to it.
+/// The kinds of [`DESTINATIONS`] plus MeshHTTPRoute, for policies that can target a single route.
 pub const DESTINATIONS_AND_ROUTES: [TargetKind; 5] = [
     TargetKind::Mesh,
     TargetKind::MeshService,
@@ -85,7 +85,7 @@ pub const DESTINATIONS_AND_ROUTES: [TargetKind; 5] = [
     TargetKind::MeshHTTPRoute,
 ];
 
-/// What a policy or one of its items is about. Absent labels select all; so do empty ones.
+/// The target of a policy or of one of its items. Absent or empty labels select everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetRef {
@@ -94,20 +94,20 @@ pub struct TargetRef {
     pub labels: Option<Labels>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
-    /// Only Kuma 2 writes it: a policy of its default mesh is about gateways alone. Empty means all proxies.
+    /// Only Kuma 2 writes this field, for a policy of its default mesh that applies only to gateways. Empty means all proxies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxy_types: Vec<ProxyType>,
 }
 
-/// What a proxy stands before: a workload, or everything behind a gateway.
+/// Whether a proxy is the sidecar of a workload or a gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProxyType {
     Sidecar,
     Gateway,
 }
 
-/// An item of `to`: a target, and what is said of it. Kuma 2 has items of the same form in `from`, where Kuma 3 has `rules`; they are about all
-/// inbound traffic, for what else Kuma 2 can say there goes by tags.
+/// An item of `to`: a target and its configuration. Kuma 2 uses the same form in `from`, where Kuma 3 has `rules`. Such items apply to all inbound
+/// traffic, because Kuma 2's other `from` targets select by tags.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetItem<C> {
@@ -120,7 +120,7 @@ pub struct TargetItem<C> {
 pub fn validate_target_ref(at: &str, target: &TargetRef, allowed: &[TargetKind], section: bool, out: &mut Violations) {
     let kind = format!("{at}.kind");
     let allowed_here = || one_of(allowed.iter().map(|kind| kind.as_str()));
-    // Whoever read the document found no kind there, and does not know which ones this place allows.
+    // The parser could not read the kind, and does not know which kinds are allowed here. Improve its message.
     if let Some(unread) = out.unread_at(&kind) {
         unread.reason = allowed_here();
         return;
@@ -175,7 +175,7 @@ pub fn validate_target_ref(at: &str, target: &TargetRef, allowed: &[TargetKind],
     }
 }
 
-/// Checks the items of `to` or `from` in a policy: each is about one of `kinds`, and `conf` checks what it says there.
+/// Validates the items of a policy's `to` or `from`. Each must target one of `kinds`; `conf` validates its configuration.
 pub fn validate_items<C>(
     field: &str,
     items: &[TargetItem<C>],
@@ -190,7 +190,7 @@ pub fn validate_items<C>(
     }
 }
 
-/// A port that TCP and UDP know: 1..=65535.
+/// Checks that a port is in 1..=65535.
 pub fn validate_port(at: &str, port: u32, out: &mut Violations) {
     if port == 0 || port > 65_535 {
         out.add(at, "port must be in the range [1, 65535]");
@@ -256,7 +256,7 @@ impl SecureDataSource {
         reference.map(|reference| reference.name.as_str())
     }
 
-    /// For keys: a value in the resource itself would be shown to everybody who reads it.
+    /// Requires a Secret as the source. Use it for keys: an inline value would be visible to everyone who reads the resource.
     pub fn validate_secret(&self, at: &str, out: &mut Violations) {
         match self.kind {
             DataSourceKind::Secret => self.validate(at, out),

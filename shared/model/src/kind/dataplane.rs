@@ -120,7 +120,7 @@ pub struct OutboundRef {
     pub labels: Labels,
 }
 
-/// In words: `MeshService backend with port 8080`.
+/// Formats as `MeshService backend with port 8080`.
 impl fmt::Display for OutboundRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.labels.is_empty() {
@@ -239,12 +239,12 @@ impl Inbound {
         }
     }
 
-    /// Traffic may be sent to it.
+    /// Whether the inbound may receive traffic.
     pub fn is_ready(&self) -> bool {
         self.state == InboundState::Ready && self.health.as_ref().is_none_or(|h| h.ready)
     }
 
-    /// Protocol of the application, `tcp` when not said.
+    /// The application's protocol. Defaults to `tcp`.
     pub fn protocol(&self) -> &str {
         if self.protocol.is_empty() { "tcp" } else { &self.protocol }
     }
@@ -261,13 +261,13 @@ impl Listener {
 }
 
 impl Dataplane {
-    /// Whether it has an ingress and an egress listener.
+    /// Whether it has an ingress listener, and whether it has an egress listener.
     pub fn zone_listeners(&self) -> (bool, bool) {
         let has = |kind| self.networking.listeners.iter().any(|l| l.kind == kind);
         (has(ListenerType::ZoneIngress), has(ListenerType::ZoneEgress))
     }
 
-    /// A proxy of the zone rather than of a workload.
+    /// Whether it is a zone ingress or egress rather than a workload's proxy.
     pub fn is_zone_proxy(&self) -> bool {
         !self.networking.listeners.is_empty()
     }

@@ -130,7 +130,7 @@ pub struct EnvoyVersion {
 }
 
 impl DataplaneInsight {
-    /// A subscription is open.
+    /// Whether a subscription is open.
     pub fn is_online(&self) -> bool {
         self.subscriptions
             .iter()

@@ -1,6 +1,6 @@
-//! Enrolment: lets one machine in, once. Whoever shows its token gets the credential of a zone or of a workload for it.
+//! Enrolment: admits one machine, once. The machine exchanges the enrolment token for the credential of a zone or a workload.
 //!
-//! What is stored has a digest of the token's secret, never the secret. A kind of our own, which is not synced.
+//! Only a digest of the token's secret is stored. The kind is specific to Ursa and is not synced.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,19 +11,19 @@ use crate::{Timestamp, validate::Violations};
 #[serde(rename_all = "camelCase")]
 pub struct Enrolment {
     pub purpose: Purpose,
-    /// Of the zone or the workload.
+    /// The name of the zone or workload.
     pub name: String,
-    /// The workload's.
+    /// The workload's mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<String>,
     /// SHA-256 of the secret, in hexadecimal digits.
     pub digest: String,
-    /// When the token ends (RFC 3339).
+    /// When the token expires (RFC 3339).
     pub expires: String,
     /// URLs of the control plane, as the machine reaches it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
-    /// The machine takes the place of one that is online under this name.
+    /// Allows the machine to replace one that is online under this name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
     /// The machine that used it.
@@ -42,11 +42,11 @@ pub enum Purpose {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Used {
-    /// The id that the machine has given itself. It alone may ask again, when an answer was lost.
+    /// The id that the machine chose for itself. Only this machine may repeat the request if the response was lost.
     pub installation: String,
-    /// When (RFC 3339).
+    /// When the token was used (RFC 3339).
     pub at: String,
-    /// From which address.
+    /// The address that the request came from.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub from: String,
 }

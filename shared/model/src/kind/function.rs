@@ -1,4 +1,4 @@
-//! Functions of the clouds as extensions of a MeshExternalService: where one is, and how the egress proves who calls it.
+//! Cloud functions as extensions of a MeshExternalService: the function's URL, and how the egress authenticates to it.
 
 use serde::Deserialize;
 use serde_json::json;
@@ -8,10 +8,10 @@ use crate::{url::HttpsUrl, validate::Violations};
 
 const AT: &str = "extension.config";
 
-/// The checked configuration of one of these extensions.
+/// The validated configuration of a cloud function extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Function {
-    /// Without a path: callers give it.
+    /// The function's origin. Callers supply the path.
     pub url: HttpsUrl,
     pub cloud: Cloud,
     /// The Secret with the credentials. `None`: the role of the egress' machine.
@@ -54,7 +54,7 @@ enum CredentialsType {
     MachineRole,
 }
 
-/// A field below [`AT`], with the dot before it, and what is wrong with it.
+/// A violation: the field's path below [`AT`], with a leading dot, and the reason.
 type Refusal = (&'static str, String);
 
 fn refuse<T>(field: &'static str, why: &str) -> Result<T, Refusal> {
@@ -62,7 +62,7 @@ fn refuse<T>(field: &'static str, why: &str) -> Result<T, Refusal> {
 }
 
 impl Function {
-    /// `None`: it is another extension.
+    /// Parses and validates the extension. Returns `None` if it is not a cloud function.
     pub fn of(extension: &Extension) -> Option<Result<Self, Violations>> {
         let cloud = match extension.kind.as_str() {
             "AWSLambda" => aws,

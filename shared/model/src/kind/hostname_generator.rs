@@ -26,7 +26,7 @@ pub struct HostnameGenerator {
 /// Variables of the template.
 const VARIABLES: [&str; 5] = ["Name", "DisplayName", "Namespace", "Mesh", "Zone"];
 
-/// Which destinations get the name, by kind. An absent selector selects none of its kind, one without labels all.
+/// Selects the destinations that get a name, by kind. An absent selector selects none of its kind; a selector without labels selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Selector {
@@ -87,7 +87,7 @@ impl HostnameGenerator {
 impl Spec for HostnameGenerator {
     fn validate(&self, _out: &mut Violations) {}
 
-    /// Kuma takes any template, and reports in each service's status what is wrong with it.
+    /// Rejects invalid templates. Kuma accepts them, and reports the problem in each service's status.
     fn validate_written(&self, _written: &Value, out: &mut Violations) {
         if self.template.is_empty() {
             out.add("template", "must be set, as in {{ .DisplayName }}.svc.mesh.local");
@@ -117,8 +117,7 @@ impl Spec for HostnameGenerator {
     }
 }
 
-/// The generators that a control plane has from the start, by name: those of a global control plane are about what comes to a zone from
-/// elsewhere, those of a zone about its own.
+/// The default generators of a control plane, by name. The global ones name resources that are synced into a zone; a zone's name its own resources.
 pub fn defaults(is_global: bool) -> Vec<(&'static str, Value)> {
     let generator = |kind: &str, wanted: &[(&str, &str)], template: &str| {
         let wanted: Labels = wanted.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();

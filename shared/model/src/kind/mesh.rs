@@ -1,5 +1,5 @@
-//! Mesh: a set of services that trust each other. Its one field names the default policies not to create ("*" = all). What Kuma's Mesh has no field
-//! for is a label, which every parser of Kuma's keeps.
+//! Mesh: a set of services that trust each other. Its only field lists the default policies to skip ("*" = all). Settings that Kuma's Mesh lacks are
+//! labels, because Kuma's parsers keep labels.
 
 use std::str::FromStr;
 
@@ -24,19 +24,19 @@ impl Spec for Mesh {
     }
 }
 
-/// What proxies do with the services of another zone none of whose ingresses answers.
+/// How proxies treat the services of another zone when none of its ingresses responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OfflineZones {
-    /// They are called as before.
+    /// Keep calling them.
     Keep,
-    /// They are called once nothing else is left.
+    /// Call them only if nothing else is available.
     #[default]
     Deprioritize,
-    /// They are not called, also if nothing else is left.
+    /// Never call them, even if nothing else is available.
     Withdraw,
 }
 
-/// It is none of the values that there are.
+/// The label [`OFFLINE_ZONES`] has an unknown value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("must be keep, deprioritize or withdraw")]
 pub struct UnknownOfflineZones;
@@ -55,10 +55,10 @@ impl FromStr for OfflineZones {
 }
 
 impl OfflineZones {
-    /// What the labels of a Mesh say; the default without the label.
+    /// Reads the setting from a Mesh's labels. Returns the default if the label is absent.
     ///
     /// # Errors
-    /// The label has another value.
+    /// The label has an unknown value.
     pub fn of(labels: &Labels) -> Result<Self, UnknownOfflineZones> {
         labels.get(OFFLINE_ZONES).map_or(Ok(Self::default()), |text| text.parse())
     }

@@ -12,23 +12,23 @@ use super::{
 };
 use crate::{log_format, validate::Violations};
 
-/// Most backends, fields or attributes in one list.
+/// Maximum number of backends, fields or attributes in one list.
 const MAX_LIST: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshAccessLog {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
-    /// Each of them writes on its own: what several are about is written several times.
+    /// Each rule logs independently: traffic that matches several rules is logged several times.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
 }
 
-/// An empty list writes nothing.
+/// The log backends. An empty list disables logging.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,7 +42,7 @@ pub enum BackendType {
     OpenTelemetry,
 }
 
-/// The field that `type` names is set.
+/// A backend. Only the field that `type` names is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
@@ -66,7 +66,7 @@ pub struct TcpBackend {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileBackend {
-    /// On the proxy's machine.
+    /// A path on the proxy's machine.
     pub path: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<Format>,
@@ -173,7 +173,7 @@ impl Backend {
         match self.kind {
             BackendType::File => {
                 let Some(file) = &self.file else { return undefined("file") };
-                // Envoy refuses a listener whose log it cannot open: a folder is none.
+                // Envoy rejects a listener if it cannot open the log file, so directories are not allowed.
                 if !file.path.starts_with('/') || file.path.ends_with('/') || file.path.contains('\0') {
                     out.add(format!("{at}.file.path"), "file backend requires a valid path");
                 }
@@ -257,7 +257,7 @@ impl Spec for MeshAccessLog {
         validate_rules(&self.rules, out, |rule, at, out| rule.default.validate(at, out));
     }
 
-    /// Peers may know commands that are not known here; these are written as they stand.
+    /// Only user writes are checked for unknown commands. Peers may know more commands; those are logged literally.
     fn validate_written(&self, _written: &Value, out: &mut Violations) {
         let to = self
             .to

@@ -13,19 +13,19 @@ use crate::{duration::GoDuration, validate::Violations};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshCircuitBreaker {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule>,
-    /// Kuma 2's rules.
+    /// Kuma 2's form of `rules`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<TargetItem<Conf>>,
 }
 
-/// About all inbound traffic; it has no matches.
+/// A rule for all inbound traffic. It has no matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     #[serde(default)]

@@ -1,5 +1,5 @@
-//! MeshExternalService: a server outside of the mesh, which applications call like a service of the mesh. Requests take the way through the zone's
-//! egress, which checks who calls.
+//! MeshExternalService: a server outside the mesh that applications call like a mesh service. Requests pass through the zone's egress, which
+//! authorizes the caller.
 //! Source: Kuma, `pkg/core/resources/apis/meshexternalservice`; versions of TLS: `api/common/v1alpha1/tls`.
 
 use std::net::IpAddr;
@@ -15,15 +15,15 @@ use super::{
 };
 use crate::validate::{Violations, one_of};
 
-/// Most endpoints, and most alternative names, of one service.
+/// Maximum number of endpoints, and most alternative names, of one service.
 const MAX_LIST: usize = 256;
-/// Envoy knows no priority below this.
+/// The largest priority number that Envoy accepts.
 const MAX_PRIORITY: u32 = 128;
 const PROTOCOLS: [&str; 4] = ["tcp", "grpc", "http", "http2"];
 /// Longest DNS name, without its dots.
 const MAX_NAME: usize = 255;
 
-/// Label with the zone through whose egress alone the servers are called, from every zone.
+/// Label that names a zone: calls from all zones then use only that zone's egress.
 pub const EGRESS_ZONE: &str = "ursa.io/egress-zone";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ pub struct MeshExternalService {
     pub tls: Option<Tls>,
 }
 
-/// What applications call.
+/// The port and protocol that applications call.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Match {
     #[serde(rename = "type", default)]
@@ -70,7 +70,7 @@ pub struct Endpoint {
     pub priority: Option<u32>,
 }
 
-/// TLS that the egress begins. Without it, or if it is not enabled, bytes go out as they came.
+/// TLS that the egress originates. If it is absent or disabled, the egress forwards the bytes unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
@@ -123,13 +123,13 @@ pub enum TlsVersion {
 pub struct Verification {
     #[serde(default)]
     pub mode: VerificationMode,
-    /// Asked for by SNI, and expected in the server's certificate.
+    /// Sent as SNI, and expected in the server's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
     /// Names that the certificate may have instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subject_alt_names: Vec<SanMatch>,
-    /// Absent: the authorities that the egress' machine trusts.
+    /// If absent, the CAs that the egress' machine trusts are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_cert: Option<SecureDataSource>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -138,7 +138,7 @@ pub struct Verification {
     pub client_key: Option<SecureDataSource>,
 }
 
-/// What of the server's certificate is not checked.
+/// Which checks of the server's certificate are skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VerificationMode {
     /// Everything is checked. Kuma also stores an empty text for it.
@@ -175,7 +175,7 @@ impl MeshExternalService {
         }
     }
 
-    /// The function that it stands for, or what is wrong with that. `None`: it is no function.
+    /// The cloud function behind this service, or its violations. `None` if the service is not a function.
     pub fn function(&self) -> Option<Result<Function, Violations>> {
         Function::of(self.extension.as_ref()?)
     }
@@ -194,7 +194,7 @@ impl MeshExternalService {
         }
     }
 
-    /// What of TLS is asked for, if the egress begins it.
+    /// The TLS settings, if the egress originates TLS.
     pub fn enabled_tls(&self) -> Option<&Tls> {
         self.tls.as_ref().filter(|tls| tls.enabled)
     }
@@ -211,7 +211,7 @@ impl Verification {
         all.into_iter().filter_map(|(field, source)| Some((field, source.as_ref()?)))
     }
 
-    /// What is in the service itself or in a Secret; a file or variable would be one of the control plane.
+    /// Allows only inline values and Secrets. A file or environment variable would be read on the control plane.
     fn validate_sources(&self, out: &mut Violations) {
         for (field, source) in self.sources() {
             let at = format!("tls.verification.{field}");
@@ -244,7 +244,7 @@ impl Spec for MeshExternalService {
             out.add("match.protocol", one_of(PROTOCOLS));
         }
         let verification = self.tls.as_ref().and_then(|tls| tls.verification.as_ref());
-        // An extension may mean something else by endpoints and TLS. What it may not do is to read the control plane's files.
+        // An extension may interpret endpoints and TLS differently, but it must not read the control plane's files.
         if let Some(extension) = &self.extension {
             if extension.kind.is_empty() {
                 out.add("extension.type", "must not be empty");

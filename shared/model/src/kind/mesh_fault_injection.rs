@@ -1,4 +1,4 @@
-//! MeshFaultInjection: an inbound answers some requests with an error, late or slowly, to show what their callers make of it.
+//! MeshFaultInjection: an inbound aborts, delays or throttles some requests, to test how callers cope.
 //! Source: Kuma, `pkg/plugins/policies/meshfaultinjection`. As there, `to` is accepted with kind Mesh, where it has no effect, and violations
 //! name a fault by its index in `http` behind its type: `default.http.abort[0]`.
 
@@ -13,13 +13,13 @@ use super::{
 };
 use crate::{duration::GoDuration, validate::Violations};
 
-/// Most faults in one list: a proxy has a filter for each.
+/// Maximum number of faults in one list: a proxy has a filter for each.
 pub const MAX_FAULTS: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshFaultInjection {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -30,7 +30,7 @@ pub struct MeshFaultInjection {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
-    /// Each may befall a request, in this order, until one answers it.
+    /// Faults are applied in this order, until one of them answers the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<Vec<Fault>>,
 }
@@ -52,29 +52,29 @@ pub struct Fault {
 pub struct Abort {
     /// 200..=599.
     pub http_status: u32,
-    /// Of the requests, 0..=100.
+    /// Percentage of requests to abort, 0..=100.
     pub percentage: IntOrString,
 }
 
-/// The application sees the request later.
+/// Delays the request before the application receives it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delay {
     pub value: GoDuration,
-    /// Of the requests, 0..=100.
+    /// Percentage of requests to delay, 0..=100.
     pub percentage: IntOrString,
 }
 
-/// The answer's body trickles.
+/// Limits the bandwidth of the response body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResponseBandwidth {
     /// Such as `10kbps`; see [`Self::kibibytes`].
     pub limit: String,
-    /// Of the requests, 0..=100.
+    /// Percentage of requests to throttle, 0..=100.
     pub percentage: IntOrString,
 }
 
 impl ResponseBandwidth {
-    /// The limit in KiB a second, which is what Kuma makes of its `kbps`; `None` if it is no number above 0 with a unit.
+    /// The limit in KiB per second, which is how Kuma interprets `kbps`. `None` unless it is a positive number with a unit.
     pub fn kibibytes(&self) -> Option<u64> {
         let units = [("kbps", 1), ("Mbps", 1_000), ("Gbps", 1_000_000)];
         let (number, factor) = units

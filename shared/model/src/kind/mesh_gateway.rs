@@ -19,14 +19,14 @@ use crate::{
 
 /// Twice the Gateway API's limit.
 pub const MAX_LISTENERS: usize = 128;
-/// Most certificates of a listener; the Gateway API's limit.
+/// Maximum number of certificates of a listener; the Gateway API's limit.
 const MAX_CERTIFICATES: usize = 64;
-/// Most backends, and most endpoints of one.
+/// Maximum number of backends, and most endpoints of one.
 const MAX_BACKENDS: usize = 4096;
 const MAX_TRUSTED_HOPS: u32 = 16;
 
-/// Label of a route: of routes that match a request equally well, the one with the smallest value counts. A zone writes the age of a route of the
-/// Gateway API there.
+/// Route label that breaks ties: among routes that match a request equally well, the smallest value wins. For a Gateway API route, the zone derives
+/// it from the route's age.
 pub const ROUTE_ORDER: &str = "ursa.io/route-order";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ pub struct Listener {
 pub enum Protocol {
     Http,
     Https,
-    /// Connections are routed by their server name. With certificates TLS ends at the gateway; without them it passes through.
+    /// Routes connections by SNI. With certificates the gateway terminates TLS; without them it passes TLS through.
     Tls,
 }
 
@@ -184,7 +184,7 @@ impl Listener {
         }
     }
 
-    /// Why it cannot share its port with another listener.
+    /// Why this listener cannot share its port with `other`, if it cannot.
     pub fn conflict(&self, other: &Self) -> Option<Conflict> {
         if self.port != other.port {
             None
@@ -271,7 +271,7 @@ impl Spec for MeshGateway {
     }
 }
 
-/// Whether a resource is a route for a gateway. Kuma and earlier versions of Ursa cannot read it.
+/// Whether a resource is a route for a gateway. Peers without support for MeshGateway, such as Kuma, cannot read it.
 pub fn is_gateway_route(kind: Kind, spec: &Value) -> bool {
     let items = spec.get("to").and_then(Value::as_array).into_iter().flatten();
     let mut targets = items.filter_map(|item| item.pointer("/targetRef/kind"));

@@ -1,6 +1,6 @@
-//! MeshGlobalRateLimit: how many requests a service takes in a time, all its proxies in all zones together.
+//! MeshGlobalRateLimit: a request rate limit for a service, shared by all its proxies in all zones.
 //!
-//! Kong Mesh had a kind of this name, whose shape this one has, with `rules` as Kuma 3 has them. There is no `backend`: control planes count.
+//! The shape follows Kong Mesh's kind of this name, with Kuma 3's `rules`. There is no `backend`, because the control planes do the counting.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::validate::Violations;
 
-/// Below it, what zones ask each other for would be late.
+/// With a shorter interval, the exchange between zones would arrive too late.
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(31 * 24 * 3600);
 /// What Envoy answers to a request above the limit.
@@ -23,7 +23,7 @@ const STATUS: u32 = 429;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshGlobalRateLimit {
-    /// Proxies it is about.
+    /// The proxies that the policy applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -64,7 +64,7 @@ pub enum Mode {
     /// Requests above the rate are refused.
     #[default]
     Limit,
-    /// They are only counted.
+    /// Requests above the rate are only counted.
     Shadow,
 }
 

@@ -1,4 +1,4 @@
-//! MeshHealthCheck: callers ask the endpoints of a service from time to time whether they are well, and leave out those that are not.
+//! MeshHealthCheck: callers probe the endpoints of a service periodically and exclude the unhealthy ones.
 //! Source: Kuma, `pkg/plugins/policies/meshhealthcheck`.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{duration::GoDuration, validate::Violations};
 
-/// Most items of any list of a conf.
+/// Maximum number of items of any list of a conf.
 const MAX_LIST: usize = 64;
 /// Longest text of a conf, in bytes.
 const MAX_TEXT: usize = 1024;
@@ -20,7 +20,7 @@ const MAX_TEXT: usize = 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshHealthCheck {
-    /// Proxies whose outbound traffic it is about; absent means the whole mesh.
+    /// The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -36,30 +36,30 @@ pub struct Conf {
     /// Default 15 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<GoDuration>,
-    /// Failures in a row after which an endpoint is left out. Default 5.
+    /// Consecutive failures after which an endpoint is excluded. Default 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unhealthy_threshold: Option<i32>,
-    /// Successes in a row after which it is back. Default 1.
+    /// Consecutive successes after which an endpoint is used again. Default 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthy_threshold: Option<i32>,
-    /// The first check waits for a random part of this in Kuma; here it has no effect.
+    /// In Kuma, the maximum random delay before the first check. It has no effect in Ursa.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_jitter: Option<GoDuration>,
-    /// Each interval is longer by a random part of this.
+    /// Maximum random time added to each interval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_jitter: Option<GoDuration>,
-    /// The same, in percent of the interval: 0..=100.
+    /// Maximum random time added to each interval, in percent of the interval: 0..=100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_jitter_percent: Option<u32>,
-    /// Requests fail when most endpoints are unwell; otherwise all of these are tried again.
+    /// Fail requests when most endpoints are unhealthy. Otherwise all endpoints are used again (Envoy's panic mode).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fail_traffic_on_panic: Option<bool>,
-    /// File of the caller's machine for what checks find out.
+    /// A file on the caller's machine for health check events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event_log_path: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub always_log_health_check_failures: Option<bool>,
-    /// The interval as long as nothing was sent to the service. Default 1 min.
+    /// The interval until the first request is sent to the service. Default 1 min.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_traffic_interval: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,7 +73,7 @@ pub struct Conf {
     pub reuse_connection: Option<bool>,
 }
 
-/// Without `receive`, a connection is enough.
+/// A TCP health check. Without `receive`, a successful connection passes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tcp {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -81,7 +81,7 @@ pub struct Tcp {
     /// Base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<String>,
-    /// Base64 of what has to be in the answer, in this order.
+    /// Base64 blocks that the response must contain, in this order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receive: Option<Vec<String>>,
 }
@@ -113,12 +113,12 @@ pub struct Grpc {
     pub authority: Option<String>,
 }
 
-/// The bytes that a text of `tcp` means. One that is no base64, which only a peer may have, means itself.
+/// Decodes a payload of `tcp`. Text that is not base64, which only a peer can send, is used as it is.
 pub fn payload(text: &str) -> Vec<u8> {
     STANDARD.decode(text).unwrap_or_else(|_| text.as_bytes().to_vec())
 }
 
-/// A text that goes into a request's head.
+/// Validates a value that goes into the request line or a request header.
 fn validate_line(at: String, text: Option<&String>, out: &mut Violations) {
     if text.is_some_and(|text| text.len() > MAX_TEXT || text.contains(['\0', '\r', '\n'])) {
         out.add(at, format!("must have at most {MAX_TEXT} bytes, without line breaks or NUL"));

@@ -17,15 +17,15 @@ pub mod validate;
 #[cfg(test)]
 mod tests;
 
-/// Label of a backend that a zone writes for one that no service stands for: why.
+/// Label that a zone puts on a backend that resolves to no service. Its value is the reason.
 pub const UNRESOLVED: &str = "ursa.io/unresolved";
-/// There is none because no rule of an HTTPRoute is about the request.
+/// Value of [`UNRESOLVED`] when no rule of an HTTPRoute matches the request.
 pub const NO_MATCHING_RULE: &str = "NoMatchingRule";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshHTTPRoute {
-    /// Proxies whose outbound requests it is about; absent means the whole mesh.
+    /// The proxies whose outbound requests the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -58,7 +58,7 @@ pub struct Rule {
 /// The name that Kuma gives a rule's matches: base64 of the SHA-256 of their JSON.
 /// Source: Kuma, `HashMatches` in `pkg/plugins/policies/meshhttproute/api/v1alpha1/meshhttproute.go`, `pkg/xds/cache/sha256`.
 pub fn hash_matches(matches: &[Match]) -> String {
-    // What Go's encoder escapes and serde_json does not. In JSON these characters stand in texts only.
+    // Characters that Go's encoder escapes and serde_json does not. In JSON they occur only inside strings.
     const ESCAPED: [(char, &str); 5] = [
         ('&', "\\u0026"),
         ('<', "\\u003c"),
@@ -184,7 +184,7 @@ pub struct RuleConf {
     pub request_timeout: Option<GoDuration>,
 }
 
-/// One of the fields after `kind` is set, the one that `kind` names.
+/// A change to requests or responses. Only the field that `kind` names is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Filter {

@@ -113,7 +113,7 @@ pub struct Autogenerate {
     pub enabled: Option<bool>,
 }
 
-/// An operator's own CA. The certificate may have those above it beside it.
+/// A CA that the operator provides. The certificate may include its chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Ca {
@@ -125,7 +125,7 @@ pub struct Ca {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateParameters {
-    /// Life of a workload certificate. Default 24 h (Kuma: 120 h).
+    /// Lifetime of a workload certificate. Default 24 h (Kuma: 120 h).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry: Option<GoDuration>,
 }
@@ -143,7 +143,7 @@ pub struct Condition {
     /// `True`, `False` or `Unknown`.
     pub status: String,
     pub reason: String,
-    /// There also when it is empty: Kuma's schema requires it.
+    /// Serialized even when empty, because Kuma's schema requires it.
     #[serde(default)]
     pub message: String,
 }
@@ -182,7 +182,7 @@ impl MeshIdentity {
         SignedCa::of(self.provider_of(ProviderType::Extension)?.extension.as_ref()?)
     }
 
-    /// Who makes the MeshTrust for its CA: the zone (`true`) or the operator. `None`: it has no CA in the zone.
+    /// Who creates the MeshTrust for its CA: the zone (`true`) or the operator. `None` if the identity has no CA in the zone.
     fn trust_creation(&self) -> Option<bool> {
         match self.bundled() {
             Some(bundled) => Some(bundled.mesh_trust_creation != Some(TrustCreation::Disabled)),
@@ -200,7 +200,7 @@ impl MeshIdentity {
         self.trust_creation() == Some(false)
     }
 
-    /// Life of a workload's certificate, if it is written.
+    /// The lifetime of a workload certificate, if it is set.
     pub fn expiry(&self) -> Option<GoDuration> {
         match self.bundled() {
             Some(bundled) => bundled.certificate_parameters.as_ref()?.expiry,
@@ -230,7 +230,7 @@ impl Spec for MeshIdentity {
         }
     }
 
-    /// Proxies without a CA or a SPIFFE ID take no calls.
+    /// Rejects an invalid CA or SPIFFE ID template, because the selected proxies would accept no calls.
     fn validate_new(&self, out: &mut Violations) {
         if let Some(Err(found)) = self.signed_ca() {
             out.0.extend(found.0);

@@ -1,4 +1,4 @@
-//! MeshJWT: an inbound takes only requests with a valid token (JSON Web Token) of somebody whom the issuer knows, such as an end user.
+//! MeshJWT: an inbound accepts only requests with a valid JSON Web Token, such as an end user's.
 //!
 //! A kind of our own. The terms are those of Envoy and the Envoy Gateway: `providers` issue tokens, and `requirements` say which requests need one.
 
@@ -15,11 +15,11 @@ use super::{
 };
 use crate::{url::HttpsUrl, validate::Violations};
 
-/// Most providers, and most requirements.
+/// Maximum number of providers, and most requirements.
 pub const MAX_ITEMS: usize = 32;
-/// Most values of one claim.
+/// Maximum number of values of one claim.
 const MAX_VALUES: usize = 1024;
-/// Below the issuer: the document with its endpoints. Source: OpenID Connect Discovery 1.0, section 4.
+/// Path of the discovery document, relative to the issuer. Source: OpenID Connect Discovery 1.0, section 4.
 pub const DISCOVERY: &str = "/.well-known/openid-configuration";
 /// Longest set of keys that is written into a policy.
 const MAX_KEYS: usize = 64 * 1024;
@@ -27,7 +27,7 @@ const MAX_KEYS: usize = 64 * 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshJwt {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -38,30 +38,30 @@ pub struct MeshJwt {
 pub struct Conf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub providers: Option<Vec<Provider>>,
-    /// The first one that fits a request decides. A request that fits none needs a token of any provider.
+    /// The first requirement that matches a request applies. If none matches, the request needs a token from any provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requirements: Option<Vec<Requirement>>,
 }
 
-/// Who issues tokens, and where they are in a request.
+/// A token issuer, and where its tokens are in a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Provider {
     pub name: String,
-    /// As it stands in the tokens (`iss`).
+    /// The value of the tokens' `iss` claim.
     pub issuer: String,
-    /// A token is for one of these (`aud`). Empty: for whomever.
+    /// A token's `aud` must be one of these. Empty allows any audience.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub audiences: Vec<String>,
     /// The keys that tokens are signed with.
     pub jwks: Keys,
-    /// Where the token is. Absent: in the header `authorization`, behind `Bearer `.
+    /// Where to find the token. Default: the `authorization` header, after `Bearer `.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Sources>,
-    /// What the application learns of the token.
+    /// Claims that are passed to the application as headers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub claims_to_headers: Vec<ClaimToHeader>,
-    /// The application gets the token as well.
+    /// Forward the token to the application.
     #[serde(default)]
     pub forward: bool,
     /// A token must have each of these claims, with one of the listed values. Others get 403.
@@ -78,7 +78,7 @@ pub struct Provider {
 pub struct Login {
     pub client_id: String,
     pub client_secret: SecureDataSource,
-    /// Asked for beside `openid`, such as `email`.
+    /// Scopes to request in addition to `openid`, such as `email`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scopes: Vec<String>,
     /// Absent: the zone control plane reads them from the issuer's discovery document.
@@ -138,13 +138,13 @@ impl Login {
     }
 }
 
-/// Either of them.
+/// The provider's signing keys. Set either `uri` or `inline`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
-    /// Address of a JSON Web Key Set. The control plane of the zone fetches it, and keeps it while the issuer is away.
+    /// URL of a JSON Web Key Set. The zone control plane fetches it, and keeps it while the issuer is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uri: Option<String>,
-    /// The set itself.
+    /// The JSON Web Key Set as text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inline: Option<String>,
 }
@@ -164,21 +164,21 @@ pub struct Sources {
 #[serde(rename_all = "camelCase")]
 pub struct HeaderSource {
     pub name: String,
-    /// What stands before the token.
+    /// The text before the token in the header value.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub value_prefix: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimToHeader {
-    /// Such as `sub`, or `address.country` for a claim within another. With a slash or a colon in it, as in a URL, it is one name with its dots.
+    /// The claim's name, such as `sub`, or `address.country` for a nested claim. A name with a slash or colon, such as a URL, is not split at dots.
     pub claim: String,
     pub header: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requirement {
-    /// Requests that fulfil one of them. Empty: all.
+    /// The requirement applies to requests that match any of these. Empty means all requests.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub matches: Vec<Match>,
     #[serde(default)]
@@ -192,9 +192,9 @@ pub struct Requirement {
 pub enum TokenNeed {
     #[default]
     Required,
-    /// A request may come without one; an invalid one is refused all the same.
+    /// A request may have no token, but an invalid token is rejected.
     Optional,
-    /// Nobody looks at it.
+    /// The token is not checked.
     Ignored,
 }
 
@@ -239,7 +239,7 @@ impl Conf {
 }
 
 impl Provider {
-    /// The address of its discovery document, if a log-in needs it.
+    /// The URL of the discovery document, if `login` needs it.
     pub fn discovery(&self) -> Option<String> {
         let login = self.login.as_ref().filter(|login| login.endpoints.is_none());
         login.map(|_| format!("{}{DISCOVERY}", self.issuer.trim_end_matches('/')))
@@ -307,7 +307,7 @@ impl Provider {
     }
 }
 
-/// The keys that lead to a claim. A dot leads into a claim, but not in a URL: Auth0 and others name their own claims by URLs.
+/// Splits a claim name at dots into the keys of nested claims. A URL is not split: Auth0 and others use URLs as claim names.
 pub fn claim_path(claim: &str) -> Vec<&str> {
     if claim.contains(['/', ':']) {
         vec![claim]

@@ -14,7 +14,7 @@ mod validate;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshLoadBalancingStrategy {
-    /// Proxies whose outbound traffic it is about; absent means the whole mesh.
+    /// The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -28,7 +28,7 @@ pub struct Conf {
     pub locality_awareness: Option<LocalityAwareness>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load_balancer: Option<LoadBalancer>,
-    /// What of a request is hashed, for RingHash and Maglev.
+    /// The parts of a request to hash, for RingHash and Maglev.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash_policies: Option<Vec<HashPolicy>>,
 }
@@ -36,7 +36,7 @@ pub struct Conf {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalityAwareness {
-    /// All zones are alike. `local_zone` and `cross_zone` count more than this.
+    /// Treat all zones equally. `local_zone` and `cross_zone` override this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
     /// Within the caller's zone.
@@ -50,7 +50,7 @@ pub struct LocalityAwareness {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalZone {
-    /// The first for which an endpoint has the caller's value counts.
+    /// An endpoint is grouped by the first tag for which it has the same value as the caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity_tags: Option<Vec<AffinityTag>>,
 }
@@ -59,8 +59,8 @@ pub struct LocalZone {
 pub struct AffinityTag {
     /// A label of Dataplanes.
     pub key: String,
-    /// Share of the requests, beside the others' and 1 for all other endpoints. All tags say one, or none does: then each has ten times that of the
-    /// next.
+    /// Relative share of the requests; the endpoints that match no tag have weight 1. Set it on all tags or on none. By default, each tag has ten
+    /// times the weight of the next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
 }
@@ -68,7 +68,7 @@ pub struct AffinityTag {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CrossZone {
-    /// In order: where the first leads comes next after the caller's zone.
+    /// Failover rules in order of priority. The zones of the first rule come right after the caller's zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<Vec<Failover>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -106,11 +106,11 @@ pub enum ToZoneType {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverThreshold {
-    /// Requests go to the next zones as soon as less than this share of endpoints is well: above 0, up to 100.
+    /// Requests fail over to the next zones when fewer than this percentage of endpoints is healthy. Above 0, at most 100.
     pub percentage: IntOrString,
 }
 
-/// `kind` decides; what is said of the others has no effect.
+/// The load balancing algorithm. Only the settings of the one that `kind` names have an effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LoadBalancer {
@@ -144,10 +144,10 @@ pub struct Nothing {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LeastRequest {
-    /// Of so many random endpoints the one with the fewest requests is taken. Default 2, which is the least.
+    /// Number of random endpoints to compare; the one with the fewest requests wins. Default and minimum: 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choice_count: Option<u32>,
-    /// How much requests under way count among endpoints of different weights. Not below 0.
+    /// How strongly active requests count when endpoints have different weights. At least 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active_request_bias: Option<IntOrString>,
 }
@@ -178,13 +178,13 @@ pub struct Maglev {
     pub table_size: Option<u32>,
 }
 
-/// `kind` decides which of the others is meant.
+/// One input of the request hash. `kind` names the field that applies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HashPolicy {
     #[serde(rename = "type")]
     pub kind: HashPolicyType,
-    /// What follows counts only if there is no hash yet.
+    /// Skip the remaining hash policies if a hash exists after this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -216,7 +216,7 @@ pub struct Named {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cookie {
     pub name: String,
-    /// A caller without the cookie is given one for so long. Absent: it is not.
+    /// If set, a caller without the cookie gets one with this lifetime.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -231,7 +231,7 @@ pub struct Connection {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilterState {
-    /// Of an object in Envoy's filter state that can be hashed.
+    /// The key of a hashable object in Envoy's filter state.
     pub key: String,
 }
 

@@ -11,17 +11,17 @@ use super::{
 };
 use crate::{duration::GoDuration, name::is_address, re2, validate::Violations};
 
-/// Most applications that one proxy asks.
+/// Maximum number of applications that one proxy scrapes.
 const MAX_APPLICATIONS: usize = 64;
-/// Most backends: each is a listener in every proxy that the policy is about.
+/// Maximum number of backends. Each is a listener in every selected proxy.
 const MAX_BACKENDS: usize = 16;
-/// Most selectors of one list.
+/// Maximum number of selectors of one list.
 const MAX_SELECTORS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshMetric {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default)]
@@ -30,13 +30,13 @@ pub struct MeshMetric {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
-    /// What of the proxy's own metrics counts.
+    /// Which of the proxy's own metrics are exported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<Sidecar>,
-    /// Applications beside the proxy, which it asks for theirs.
+    /// The applications beside the proxy that it scrapes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applications: Option<Vec<Application>>,
-    /// Who gets them; without one nothing is served.
+    /// Where the metrics go. Without a backend, none are exported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backends: Option<Vec<Backend>>,
 }
@@ -46,12 +46,12 @@ pub struct Conf {
 pub struct Sidecar {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profiles: Option<Profiles>,
-    /// Metrics that never changed, too.
+    /// Also export metrics that never changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub include_unused: Option<bool>,
 }
 
-/// What is in one of the profiles and not excluded, and what is included.
+/// Selects the metrics that are in a profile and not excluded, plus the included ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Profiles {
@@ -89,7 +89,7 @@ pub struct Selector {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SelectorType {
     Prefix,
-    /// Anywhere in the name, unless it says otherwise.
+    /// Matches anywhere in the name, unless the expression is anchored.
     Regex,
     Exact,
     Contains,
@@ -101,7 +101,7 @@ pub struct Application {
     pub name: Option<String>,
     #[serde(default = "metrics", deserialize_with = "path")]
     pub path: String,
-    /// Absent: that of the Dataplane.
+    /// Defaults to the Dataplane's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     #[serde(default)]
@@ -112,7 +112,7 @@ fn metrics() -> String {
     "/metrics".into()
 }
 
-/// Kuma's programs put the first slash there if it is missing.
+/// Adds a missing leading slash, as Kuma's programs do.
 fn path<'de, D: Deserializer<'de>>(written: D) -> Result<String, D::Error> {
     let path = String::deserialize(written)?;
     Ok(match path.starts_with('/') {
@@ -127,7 +127,7 @@ pub enum BackendType {
     OpenTelemetry,
 }
 
-/// The field that `type` names is set.
+/// A backend. Only the field that `type` names is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
@@ -139,11 +139,11 @@ pub struct Backend {
     pub open_telemetry: Option<OpenTelemetry>,
 }
 
-/// The proxy listens, and Prometheus asks.
+/// An endpoint of the proxy that Prometheus scrapes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Prometheus {
-    /// Of the Prometheus that finds its proxies at the control plane.
+    /// Identifies the Prometheus server that discovers these proxies through the control plane.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_id: Option<String>,
     #[serde(default = "port")]
@@ -154,7 +154,7 @@ pub struct Prometheus {
     pub tls: Option<Tls>,
 }
 
-/// Kuma's.
+/// Kuma's default port.
 fn port() -> u32 {
     5670
 }
@@ -175,7 +175,7 @@ pub enum TlsMode {
     ActiveMTLSBackend,
 }
 
-/// The proxy sends them.
+/// A collector to which the proxy pushes its metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OpenTelemetry {
@@ -239,7 +239,7 @@ impl Spec for MeshMetric {
         }
     }
 
-    /// Kuma takes these, and they lead nowhere.
+    /// Rejects paths and addresses that Kuma accepts but that cannot work.
     fn validate_written(&self, _written: &Value, out: &mut Violations) {
         let mut path = |at: String, path: &str| {
             if !is_path(path) {

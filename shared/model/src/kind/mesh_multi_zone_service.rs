@@ -13,7 +13,7 @@ use crate::validate::{Violations, one_of};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshMultiZoneService {
     pub selector: Selector,
-    /// Of the selected services, by number.
+    /// The ports of the selected services, matched by number.
     pub ports: Vec<Port>,
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Spec, common::validate_port};
 use crate::{name::is_address, validate::Violations};
 
-/// Port for gRPC, if none is said.
+/// The default port, for gRPC.
 pub const PORT: u32 = 4317;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ pub struct Endpoint {
     pub address: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
-    /// Goes before `/v1/traces` and its like; HTTP only.
+    /// Prefix for paths such as `/v1/traces`. HTTP only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }

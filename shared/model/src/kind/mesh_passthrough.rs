@@ -14,13 +14,13 @@ use super::{
 };
 use crate::validate::Violations;
 
-/// Most items of `appendMatch`: each is a cluster in every proxy that the policy is about.
+/// Maximum items of `appendMatch`. Each is a cluster in every selected proxy.
 const MAX_MATCHES: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshPassthrough {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default)]
@@ -33,7 +33,7 @@ pub struct Conf {
     /// Absent means [`Mode::Matched`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passthrough_mode: Option<Mode>,
-    /// What gets through in the mode [`Mode::Matched`]; of several policies, what any of them lists.
+    /// The allowed destinations in the mode [`Mode::Matched`]. The lists of several policies are concatenated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub append_match: Option<Vec<Match>>,
 }
@@ -74,7 +74,7 @@ pub enum MatchType {
     CIDR,
 }
 
-/// What is spoken there.
+/// The protocol of a destination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
@@ -99,17 +99,17 @@ impl Protocol {
         }
     }
 
-    /// Requests are seen, so that a name is that of the request's host.
+    /// Whether the protocol is based on HTTP, so that names are matched against the request's host.
     pub fn is_http(self) -> bool {
         matches!(self, Self::Grpc | Self::Http | Self::Http2)
     }
 }
 
-/// A network as it is written, `10.0.0.0/8`: its address and length.
+/// Parses a network such as `10.0.0.0/8` into address and prefix length.
 pub fn parse_network(text: &str) -> Option<(IpAddr, u32)> {
     let (ip, bits) = text.split_once('/')?;
     let ip: IpAddr = ip.parse().ok()?;
-    // What `parse` takes besides, such as `+8`, is no length.
+    // Require plain digits: `parse` also accepts forms such as `+8`.
     let bits = bits.parse().ok().filter(|_| bits.bytes().all(|b| b.is_ascii_digit()))?;
     let most = if ip.is_ipv4() { 32 } else { 128 };
     (bits <= most).then_some((ip, bits))

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{envoy, labels::Labels, validate::Violations};
 
-/// Most modifications of a policy, and most JSON patches of one.
+/// Maximum number of modifications of a policy, and most JSON patches of one.
 const MAX_ITEMS: usize = 256;
 /// Longest `value`, in bytes.
 const MAX_VALUE: usize = 64 * 1024;
@@ -18,7 +18,7 @@ const MAX_VALUE: usize = 64 * 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshProxyPatch {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default)]
@@ -28,7 +28,7 @@ pub struct MeshProxyPatch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
-    /// Those of several policies follow each other, the most important policy last.
+    /// The modifications of several policies are concatenated, with those of the highest precedence last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub append_modifications: Option<Vec<Modification>>,
 }
@@ -52,7 +52,7 @@ pub struct Modification {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Change<M> {
-    /// Absent: all of them.
+    /// Selects what to change. Absent means everything.
     #[serde(rename = "match", default = "Option::default", skip_serializing_if = "Option::is_none")]
     pub matching: Option<M>,
     pub operation: Operation,
@@ -64,7 +64,7 @@ pub struct Change<M> {
     pub json_patches: Option<Vec<JsonPatch>>,
 }
 
-/// Filters are added at a place of their list, everything else to a set.
+/// How to change a resource. Filters are added at a position in their list; other resources are unordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     Add,
@@ -76,7 +76,7 @@ pub enum Operation {
     AddLast,
 }
 
-/// What is set has to fit. `origin`: what a resource is for, such as `inbound`.
+/// Selects clusters. All fields that are set must match. `origin` is the purpose of a resource, such as `inbound`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMatch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -162,7 +162,7 @@ impl JsonPatch {
 }
 
 impl<M> Change<M> {
-    /// `names_it`: the match has the name of what is changed. `is_filter`: it is in a list, whose order counts.
+    /// `names_it`: the match includes a name. `is_filter`: the change concerns a filter, whose position matters.
     fn validate(&self, at: &str, names_it: bool, is_filter: bool, out: &mut Violations) {
         use Operation::{Add, AddAfter, AddBefore, AddFirst, AddLast, Patch, Remove};
         let available = if is_filter {
@@ -296,7 +296,7 @@ impl Spec for MeshProxyPatch {
         }
     }
 
-    /// A peer may know another Envoy.
+    /// Only user writes are checked against Envoy's schema, because a peer may use another Envoy version.
     fn validate_written(&self, _written: &Value, out: &mut Violations) {
         for (at, modification) in self.modifications() {
             modification.validate_value(&at, out);

@@ -1,4 +1,4 @@
-//! MeshRateLimit: how many requests or connections an inbound takes in a time; each proxy counts for itself.
+//! MeshRateLimit: limits the rate of requests or connections at an inbound. Each proxy counts separately.
 //! Source: Kuma, `pkg/plugins/policies/meshratelimit`. As there, `rules` need a `targetRef` of kind Dataplane, and `to` is accepted with
 //! kind Mesh, where it has no effect.
 
@@ -14,13 +14,13 @@ use super::{
 };
 use crate::{duration::GoDuration, validate::Violations};
 
-/// Envoy refills no bucket more often.
+/// Envoy's minimum interval for refilling a token bucket.
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshRateLimit {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -76,7 +76,7 @@ pub struct Rate {
 /// The answer to a request above the rate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnRateLimit {
-    /// Absent means 429; so does, in Envoy, anything below 400.
+    /// Defaults to 429. Envoy also uses 429 for any value below 400.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,7 +141,7 @@ impl Conf {
     }
 }
 
-/// Statuses that Envoy has a name for. It refuses the whole route configuration over another one. Source: Envoy, `type/v3/http_status.proto`.
+/// Whether Envoy knows this status. Any other makes it reject the whole route configuration. Source: Envoy, `type/v3/http_status.proto`.
 pub fn is_status(code: u32) -> bool {
     matches!(code, 100 | 200..=208 | 226 | 300..=305 | 307 | 308 | 400..=417 | 421..=424 | 426 | 428 | 429 | 431 | 500..=508 | 510 | 511)
 }

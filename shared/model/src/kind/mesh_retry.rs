@@ -14,13 +14,13 @@ use crate::{
     validate::{Violations, one_of},
 };
 
-/// Most items of any list of a conf.
+/// Maximum number of items of any list of a conf.
 const MAX_LIST: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshRetry {
-    /// Proxies whose outbound traffic it is about; absent means the whole mesh.
+    /// The proxies whose outbound traffic the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -193,7 +193,7 @@ const GRPC_RETRY_ON: [(&str, &str); 5] = [
     ("Unavailable", "unavailable"),
 ];
 
-/// What a table has under a name.
+/// Looks up a name in a table.
 fn named<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
     table.iter().find(|(known, _)| *known == name).map(|(_, value)| *value)
 }

@@ -12,9 +12,9 @@ use crate::{
     validate::Violations,
 };
 
-/// Most ports of a service.
+/// Maximum number of ports of a service.
 pub const MAX_PORTS: usize = 256;
-/// What a port may speak.
+/// The allowed values of a port's `appProtocol`.
 pub const PROTOCOLS: [&str; 4] = ["http", "http2", "grpc", "tcp"];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub struct Selector {
     pub dataplane_labels: Option<LabelSelector>,
 }
 
-/// Whether a proxy stands behind a service: it is of the service's zone and its selector fits.
+/// Whether a proxy belongs to a service: it is in the service's zone and matches the selector.
 pub fn is_behind(service: &Resource, selector: &Selector, dataplane: &Resource) -> bool {
     if service.zone() != dataplane.zone() {
         return false;
@@ -175,7 +175,7 @@ impl Port {
         }
     }
 
-    /// The Dataplane port it stands for; the same number when not said.
+    /// The Dataplane port that it forwards to. Defaults to the same number.
     pub fn target(&self) -> TargetPort {
         self.target_port.clone().unwrap_or(TargetPort::Number(self.port))
     }

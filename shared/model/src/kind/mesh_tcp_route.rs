@@ -10,13 +10,13 @@ use super::{
 };
 use crate::validate::Violations;
 
-/// Most backends of a rule.
+/// Maximum number of backends of a rule.
 const MAX_BACKENDS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTCPRoute {
-    /// Proxies whose outbound connections it is about; absent means the whole mesh.
+    /// The proxies whose outbound connections the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -31,7 +31,7 @@ pub struct To {
     /// At a gateway: the server names of TLS that the rule is for. Empty: all names of its listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostnames: Vec<String>,
-    /// At most one: there is nothing in a connection that could tell several apart.
+    /// At most one rule, because connections have no attributes to match on.
     pub rules: Vec<Rule>,
 }
 

@@ -14,14 +14,14 @@ use crate::{duration::GoDuration, validate::Violations};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTimeout {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
-    /// Kuma 2's rules.
+    /// Kuma 2's form of `rules`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<TargetItem<Conf>>,
 }
@@ -73,7 +73,7 @@ impl Conf {
         }
     }
 
-    /// What cannot depend on who calls: settings of a connection or of the listener.
+    /// Rejects connection and listener settings, which cannot depend on the caller.
     fn validate_for_callers(&self, at: &str, out: &mut Violations) {
         let http = self.http.clone().unwrap_or_default();
         for (field, set) in [

@@ -13,27 +13,27 @@ use crate::validate::Violations;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTls {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule>,
 }
 
-/// About all inbound traffic; it has no matches.
+/// A rule for all inbound traffic. It has no matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     #[serde(default)]
     pub default: Conf,
 }
 
-/// Versions and ciphers are the whole mesh's: the two ends of a connection have to agree.
+/// TLS settings. Versions and ciphers can be set only for the whole mesh, because both ends of a connection must agree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_version: Option<Version>,
-    /// For TLS 1.2; those of 1.3 are not chosen.
+    /// Ciphers for TLS 1.2. The ciphers of TLS 1.3 are not configurable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls_ciphers: Option<Vec<Cipher>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,7 +99,7 @@ impl Conf {
         }
     }
 
-    /// What would leave no connection between proxies.
+    /// Rejects settings under which proxies could not connect to each other.
     fn validate_written(&self, at: &str, out: &mut Violations) {
         let newest = self.tls_version.and_then(|version| version.max);
         match newest {

@@ -11,13 +11,13 @@ use super::{
 };
 use crate::validate::Violations;
 
-/// Most tags.
+/// Maximum number of tags.
 const MAX_TAGS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTrace {
-    /// Proxies it is about; absent means the whole mesh.
+    /// The proxies that the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default)]
@@ -42,7 +42,7 @@ pub enum BackendType {
     OpenTelemetry,
 }
 
-/// The field that `type` names is set.
+/// A backend. Only the field that `type` names is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
@@ -83,9 +83,9 @@ pub enum ApiVersion {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Datadog {
-    /// Of the agent: `http`, host and port.
+    /// The agent's URL: `http`, with host and port.
     pub url: String,
-    /// The service's name says the direction too, and where a request goes.
+    /// Add the traffic direction and the destination to the service name.
     #[serde(default)]
     pub split_service: bool,
 }
@@ -100,13 +100,13 @@ pub struct OpenTelemetry {
 /// Percentages; absent means 100.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sampling {
-    /// Of what the others choose.
+    /// Upper limit on the percentage of traced requests, applied after the other sampling rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overall: Option<IntOrString>,
-    /// Of requests with the header `x-client-trace-id`.
+    /// Percentage of requests with the header `x-client-trace-id` to trace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<IntOrString>,
-    /// Of requests of which nobody said anything.
+    /// Percentage to trace among requests for which tracing was not requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub random: Option<IntOrString>,
 }
@@ -139,7 +139,7 @@ impl Backend {
                 match Address::parse(&zipkin.url) {
                     _ if zipkin.url.is_empty() => out.add(at, "must not be empty"),
                     None => out.add(at, "must be a valid url"),
-                    // Envoy takes no empty one.
+                    // Envoy rejects an empty path.
                     Some(address) if address.path.is_empty() => out.add(at, "must have a path, such as /api/v2/spans"),
                     Some(_) => {}
                 }
@@ -191,7 +191,7 @@ impl Spec for MeshTrace {
             if tag.header.is_some() == tag.literal.is_some() {
                 out.add(&at, "tag must have only one type defined: header, literal");
             }
-            // Envoy takes neither an empty text nor what cannot be a header.
+            // Envoy rejects an empty literal and an invalid header name.
             if tag.literal.as_deref() == Some("") {
                 out.add(format!("{at}.literal"), "must not be empty");
             }

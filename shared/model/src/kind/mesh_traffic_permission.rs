@@ -11,13 +11,13 @@ use super::{
 };
 use crate::validate::Violations;
 
-/// Most rules of one policy.
+/// Maximum number of rules of one policy.
 const MAX_RULES: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTrafficPermission {
-    /// Proxies whose inbounds it is about; absent means the whole mesh.
+    /// The proxies whose inbounds the policy applies to; absent means the whole mesh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Spec, common::validate_port};
 use crate::{name::is_address, validate::Violations};
 
-/// Label with the workloads of the zone's egresses, separated by dots: how other zones know them.
+/// Label that lists the workloads of the zone's egresses, separated by dots. Other zones identify the egresses by it.
 pub const EGRESS_WORKLOADS: &str = "ursa.io/egress-workloads";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! Rollout: changes of resources that reach the zones in waves. A kind of our own, which only the global control plane has.
 //!
-//! The stored resources stay as they are while it runs: zones whose wave has begun are sent its changes in their place. The last step writes the
-//! changes as one changeset.
+//! The stored resources stay unchanged while a rollout runs. Zones whose wave has begun receive the changed versions instead. The last step stores
+//! the changes as one changeset.
 
 use std::collections::BTreeSet;
 
@@ -13,27 +13,27 @@ use crate::{Labels, Resource, ResourceKey, Timestamp, duration::GoDuration, vali
 
 /// All proxies of a zone, in per cent.
 pub const WHOLE: u8 = 100;
-/// Most resources of one rollout.
+/// Maximum number of resources of one rollout.
 pub const MAX_CHANGES: usize = 200;
-/// Most waves of one rollout.
+/// Maximum number of waves of one rollout.
 pub const MAX_WAVES: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
     pub changes: Vec<Change>,
-    /// The last one has all zones.
+    /// The waves in order. The last one covers all zones.
     pub waves: Vec<Wave>,
     /// How long each wave is watched.
     pub bake: GoDuration,
-    /// Calls that a wave needs to pass.
+    /// Minimum number of calls for a wave to pass.
     pub min_calls: u64,
-    /// Gates that do not stop it.
+    /// Gates that do not stop the rollout.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ignore: BTreeSet<Gate>,
 }
 
-/// One resource of the rollout's mesh, as it shall be.
+/// The desired state of one resource in the rollout's mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Change {
@@ -81,12 +81,12 @@ pub enum Gate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     Running,
-    /// No further wave begins. The gates can still take it back.
+    /// No further wave begins. The gates can still roll the changes back.
     Paused,
     Succeeded,
-    /// A gate ended it.
+    /// A gate failed, and the changes were rolled back.
     TakenBack,
-    /// A person ended it.
+    /// A user aborted the rollout.
     #[default]
     Aborted,
 }
@@ -111,9 +111,9 @@ pub struct RolloutStatus {
     /// When the bake time began (RFC 3339). `None`: the zones of the wave do not have the changes yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watched_since: Option<String>,
-    /// Of the proxies that have the changes, those that were connected when the wave began.
+    /// Number of proxies with the changes that were connected when the wave began.
     pub proxies: u64,
-    /// How often these had refused a configuration by then.
+    /// How many configurations those proxies had rejected when the wave began.
     pub rejections: u64,
 }
 
@@ -161,7 +161,7 @@ impl Change {
         ResourceKey::new(self.kind, mesh, &self.name).ok()
     }
 
-    /// The resource as it shall be. `None`: it is deleted.
+    /// The desired resource, or `None` if the change deletes it.
     pub fn resource(&self, mesh: &str) -> Option<Resource> {
         Some(Resource::unstored(self.key(mesh)?, self.labels.clone(), self.spec.clone()?))
     }

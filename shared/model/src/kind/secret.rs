@@ -22,8 +22,8 @@ fn read_data<'de, D: Deserializer<'de>>(d: D) -> Result<Option<String>, D::Error
     Ok(Option::<String>::deserialize(d)?.map(plain))
 }
 
-/// Base64 as `base64`, Kubernetes and protobuf's JSON form have it, in the form that peers take: without line ends, in the standard
-/// alphabet, with padding. What is no base64 stays as it is.
+/// Normalizes base64 from `base64`, Kubernetes or protobuf's JSON form to what peers accept: no line breaks, standard alphabet, with padding. Invalid
+/// base64 is returned unchanged.
 fn plain(data: String) -> String {
     let is_plain = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'+' | b'/' | b'=');
     if (data.len().is_multiple_of(4) && data.bytes().all(is_plain)) || is_pem(&data) {
@@ -41,7 +41,7 @@ fn plain(data: String) -> String {
     if STANDARD.decode(&text).is_ok() { text } else { data }
 }
 
-/// A key or certificate that was not encoded.
+/// Whether the data is a PEM key or certificate that the user did not encode.
 fn is_pem(data: &str) -> bool {
     data.contains("-----BEGIN ")
 }

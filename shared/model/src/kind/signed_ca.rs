@@ -10,19 +10,19 @@ use serde_json::{Value, json};
 use super::mesh_identity::{CertificateParameters, Extension, TrustCreation};
 use crate::{duration::GoDuration, validate::Violations};
 
-/// The zone renews its CA at half of this, so the signer may be away for 15 days.
+/// Default lifetime of a zone's CA. The zone renews it at half time, so the signer may be unreachable for 15 days.
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Proxies change to a new CA ten seconds after it was signed. The old one must last until then.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_NAME: usize = 253;
 const CONFIG: &str = "provider.extension.config";
 
-/// The checked configuration of one of these extensions.
+/// The validated configuration of the `vault` or `certmanager` extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedCa {
     pub signer: Signer,
     pub lifetime: Duration,
-    /// Life of a workload's certificate.
+    /// Lifetime of a workload certificate.
     pub expiry: Option<GoDuration>,
     pub creates_trust: bool,
 }
@@ -50,7 +50,7 @@ impl Default for VaultIssuer {
     }
 }
 
-/// As in cert-manager's own resources, which also has the defaults.
+/// A reference to an issuer, as in cert-manager's own resources. cert-manager supplies the defaults.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct IssuerRef {
@@ -72,7 +72,7 @@ struct Config {
 }
 
 impl SignedCa {
-    /// `None`: it is another extension.
+    /// Parses and validates the extension. Returns `None` if it is neither `vault` nor `certmanager`.
     pub fn of(extension: &Extension) -> Option<Result<Self, Violations>> {
         let is_vault = match extension.name.as_str() {
             "vault" => true,
@@ -123,7 +123,7 @@ impl SignedCa {
     }
 }
 
-/// Whether the text can stand in a URL as it is, and cannot lead to another path. Vault shows mounts with a slash at the end.
+/// Whether the text is safe in a URL path: it needs no escaping and cannot traverse. Allows the trailing slash that Vault shows for mounts.
 pub fn is_vault_path(text: &str) -> bool {
     text.len() <= MAX_NAME && text.trim_matches('/').split('/').all(is_name)
 }

@@ -9,7 +9,7 @@ use crate::{labels::Labels, validate::Violations};
 /// The only kind that a reference may name.
 const KIND: &str = "MeshOpenTelemetryBackend";
 
-/// Of several resources with these labels the oldest is meant.
+/// Selects a MeshOpenTelemetryBackend by labels. If several match, the oldest is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BackendRef {
     #[serde(default)]
@@ -19,7 +19,7 @@ pub struct BackendRef {
 }
 
 impl BackendRef {
-    /// Checks one that has to be there.
+    /// Validates a required reference.
     pub fn validate(given: Option<&Self>, at: &str, out: &mut Violations) {
         let Some(given) = given else {
             out.add(at, "must be defined");
@@ -34,7 +34,7 @@ impl BackendRef {
     }
 }
 
-/// Where a collector is, as a URL says it.
+/// The parsed URL of a collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address<'a> {
     pub is_https: bool,
@@ -78,7 +78,7 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     let bare = written.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let port = port.parse().ok().filter(|port| *port != 0)?;
     let host = bare.unwrap_or(written);
-    // An IPv6 address has brackets, and nothing else has.
+    // Brackets are required for an IPv6 address, and not allowed otherwise.
     (is_address(host) && bare.is_some() == host.contains(':')).then_some((host, port))
 }
 

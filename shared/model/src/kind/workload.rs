@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::Spec;
 use crate::validate::Violations;
 
-/// Everything is in the status.
+/// The empty spec of a Workload. All its data is in [`WorkloadStatus`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Workload {}
 
@@ -22,7 +22,7 @@ pub struct WorkloadStatus {
 pub struct DataplaneProxies {
     #[serde(default)]
     pub connected: u32,
-    /// With an inbound that is ready.
+    /// Proxies with a ready inbound.
     #[serde(default)]
     pub healthy: u32,
     #[serde(default)]

@@ -17,12 +17,12 @@ pub struct ZoneInsight {
     pub health_check: Option<HealthCheck>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kds_streams: Option<KdsStreams>,
-    /// Ours; clients of Kuma ignore it.
+    /// An Ursa extension. Kuma's clients ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ursa_progress: Option<UrsaProgress>,
 }
 
-/// How far the zone is, in revisions of the global; texts of decimal numbers.
+/// The zone's sync progress, as revisions of the global control plane in decimal strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UrsaProgress {
@@ -138,7 +138,7 @@ pub struct KdsStream {
 }
 
 impl ZoneInsight {
-    /// A subscription is open.
+    /// Whether a subscription is open.
     pub fn is_online(&self) -> bool {
         self.subscriptions
             .iter()

@@ -1,4 +1,4 @@
-//! Places in a document, written as Kuma writes them (`to[0].targetRef.labels["kuma.io/zone"]`), and why a value there could not be read.
+//! Field paths in Kuma's notation (`to[0].targetRef.labels["kuma.io/zone"]`), and the errors of values at such paths.
 
 use std::fmt;
 
@@ -17,18 +17,18 @@ pub(super) enum Step<'de> {
     Item(usize),
 }
 
-/// The place of the value that is being read: a chain up to the whole document, so that a step down costs nothing.
+/// The path of the value being read. It links to its parent, so descending allocates nothing.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Place<'a, 'de> {
-    above: Option<(&'a Place<'a, 'de>, Step<'de>)>,
+pub(super) struct FieldPath<'a, 'de> {
+    above: Option<(&'a FieldPath<'a, 'de>, Step<'de>)>,
 }
 
-impl<'a, 'de> Place<'a, 'de> {
+impl<'a, 'de> FieldPath<'a, 'de> {
     pub(super) fn below(&'a self, step: Step<'de>) -> Self {
         Self { above: Some((self, step)) }
     }
 
-    /// The value is the number of a port, by its field's name.
+    /// Whether the field's name indicates a port number.
     pub(super) fn is_port(&self) -> bool {
         matches!(self.above, Some((_, Step::Field(name))) if name == "port" || name.ends_with("Port"))
     }
@@ -60,7 +60,7 @@ impl<'a, 'de> Place<'a, 'de> {
     }
 }
 
-/// The text of a place.
+/// Formats a path.
 pub(super) fn text(steps: &[Step<'_>]) -> String {
     let mut text = String::new();
     for step in steps {
@@ -77,19 +77,19 @@ pub(super) fn text(steps: &[Step<'_>]) -> String {
 /// A value that could not be read.
 #[derive(Debug)]
 pub(super) struct Fault<'de> {
-    /// Known as soon as the error has reached whoever went down to the value.
+    /// The value's path. Set when the error reaches the reader that descended to the value.
     place: Option<Vec<Step<'de>>>,
     why: Why,
 }
 
 #[derive(Debug)]
 enum Why {
-    /// It has another form than its type has.
+    /// The value has the wrong type.
     Unfit,
     Missing(&'static str),
-    /// It is none of the few values that there are.
+    /// The value is not one of the allowed ones.
     NotAmong(&'static [&'static str]),
-    Told(String),
+    Message(String),
 }
 
 impl<'de> Fault<'de> {
@@ -97,11 +97,11 @@ impl<'de> Fault<'de> {
         Self { place: None, why }
     }
 
-    pub(super) fn told(reason: impl Into<String>) -> Self {
-        Self::new(Why::Told(reason.into()))
+    pub(super) fn message(reason: impl Into<String>) -> Self {
+        Self::new(Why::Message(reason.into()))
     }
 
-    /// A type was only asked what it wants, and that is noted: reading ends here.
+    /// Ends a read after the tracer has recorded a request.
     pub(super) fn noted() -> Self {
         Self::new(Why::Unfit)
     }
@@ -110,7 +110,7 @@ impl<'de> Fault<'de> {
         Self::new(Why::NotAmong(values))
     }
 
-    /// The same, or `other` if all that is known is that the value has the wrong form.
+    /// Returns `other` if this fault only says that the type is wrong. Otherwise returns `self`.
     pub(super) fn or(self, other: Self) -> Self {
         match self.why {
             Why::Unfit => other,
@@ -118,8 +118,8 @@ impl<'de> Fault<'de> {
         }
     }
 
-    /// The same at this place, unless it was further down. What is missing is missing right below.
-    pub(super) fn at(mut self, place: &Place<'_, 'de>) -> Self {
+    /// Sets the fault's path, unless a deeper reader has set it. For a missing field, appends the field's name.
+    pub(super) fn at(mut self, place: &FieldPath<'_, 'de>) -> Self {
         if self.place.is_none() {
             let mut steps = place.steps();
             if let Why::Missing(field) = self.why {
@@ -135,8 +135,8 @@ impl<'de> Fault<'de> {
         self.place.as_deref().unwrap_or_default()
     }
 
-    /// What validation cannot judge without the value: the value itself, or all of the object, if this is one of those fields that tell
-    /// what the others of the object mean.
+    /// The part of the document that cannot be validated without this value: the value itself, or its whole object if the field determines the
+    /// meaning of the others.
     pub(super) fn extent(&self) -> &[Step<'de>] {
         match (&self.why, self.place()) {
             (Why::NotAmong(_) | Why::Missing("type" | "kind"), [above @ .., _]) if !above.is_empty() => above,
@@ -151,17 +151,17 @@ impl fmt::Display for Fault<'_> {
             Why::Unfit => f.write_str("has a form that it cannot have"),
             Why::Missing(_) => f.write_str("is required"),
             Why::NotAmong(values) => f.write_str(&one_of(values.iter().copied())),
-            Why::Told(reason) => f.write_str(reason),
+            Why::Message(reason) => f.write_str(reason),
         }
     }
 }
 
 impl std::error::Error for Fault<'_> {}
 
-/// serde's own words name types of this program, so only those that the types themselves choose are kept.
+/// serde's default messages name Rust types, so only custom messages are kept.
 impl de::Error for Fault<'_> {
     fn custom<T: fmt::Display>(reason: T) -> Self {
-        Self::told(reason.to_string())
+        Self::message(reason.to_string())
     }
 
     fn invalid_type(_: de::Unexpected<'_>, _: &dyn de::Expected) -> Self {
@@ -181,6 +181,6 @@ impl de::Error for Fault<'_> {
     }
 
     fn duplicate_field(field: &'static str) -> Self {
-        Self::told(format!("has {field:?} twice"))
+        Self::message(format!("has {field:?} twice"))
     }
 }

@@ -1,6 +1,6 @@
-//! Fields that a type does not have: what was probably meant, and what took the place of those that only Kuma 2 has.
+//! Messages for unknown fields: the likely intended name, or the replacement of a Kuma 2 field.
 
-/// A longer name is no typo of a field's.
+/// Longer names are not checked for typos.
 const MAX_NAME: usize = 64;
 
 /// Fields of Kuma 2 that Kuma 3 no longer has. Source: `reserved` in Kuma's `api/mesh/v1alpha1/{mesh,dataplane}.proto`, and the CRDs of
@@ -9,7 +9,7 @@ pub(super) struct Former {
     /// The type here that would have them.
     of: &'static str,
     fields: &'static [&'static str],
-    /// A document may have them, as those that are exported from Kuma 2 do. Not if they narrow what it is about: it would be about more.
+    /// Whether the fields are accepted and ignored, so that exports from Kuma 2 work. False if ignoring them would widen what the resource selects.
     pub(super) is_ignored: bool,
     instead: &'static str,
 }
@@ -74,7 +74,7 @@ pub(super) fn former(of: &str, field: &str) -> Option<&'static Former> {
     FORMER.iter().find(|former| former.of == of && former.fields.contains(&field))
 }
 
-/// What to say of a field that is not among the `known` ones.
+/// The violation message for a field that is not among the `known` ones.
 pub fn unknown_field(name: &str, known: &[&str]) -> String {
     match nearest(name, known) {
         Some(near) => format!("unknown field, did you mean {near:?}?"),
@@ -83,7 +83,7 @@ pub fn unknown_field(name: &str, known: &[&str]) -> String {
     }
 }
 
-/// The name that differs in at most a third of its letters, whatever their case.
+/// The closest known name, if it differs in at most a third of its letters. Ignores case.
 pub fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     if name.len() > MAX_NAME {
         return None;

@@ -1,10 +1,10 @@
-//! serde's view of a JSON value that knows its place in the document and the fields that each type names, and has plain words for what does
-//! not fit. Where a value is missing or unfit it is a blank, so that the rest of its document can be judged: an empty text, no time, zero, an empty list,
-//! an object of blanks, the first of several values.
+//! A serde deserializer for a JSON value that tracks its path and reports errors in plain words. A missing or invalid value is replaced by a blank,
+//! so that the rest of the document can be validated. A blank is an empty string, a zero duration, zero, an empty list, an object of blanks, or the
+//! first variant of an enum.
 //!
-//! It also asks types what they want, for [`crate::schema`]: then every value is a blank, and a tracer notes the question.
+//! It also discovers the shape of types for [`crate::schema`]. In that mode every value is a blank, and a tracer records what the type requests.
 //!
-//! All this is one [`Deserializer`] because every type of a resource is compiled anew for each, which is most of what this crate takes to build.
+//! One [`Deserializer`] does both, because every resource type is compiled once per deserializer, and that dominates this crate's build time.
 
 use std::{iter::Enumerate, mem, slice};
 
@@ -17,14 +17,14 @@ use serde_json::{Value, map};
 
 use super::{
     Notes,
-    place::{Fault, Place, Step},
+    place::{Fault, FieldPath, Step},
 };
 use crate::{duration, schema::Shape};
 
 pub(super) struct Reader<'a, 'de> {
     /// `None`: a blank.
     pub(super) value: Option<&'de Value>,
-    pub(super) place: &'a Place<'a, 'de>,
+    pub(super) place: &'a FieldPath<'a, 'de>,
     pub(super) notes: &'a Notes<'de>,
 }
 
@@ -38,22 +38,22 @@ impl<'a, 'de> Reader<'a, 'de> {
             Some(Value::Array(_)) => "a list",
             Some(Value::Object(_)) => "an object",
         };
-        Fault::told(format!("must be {wanted}, not {found}"))
+        Fault::message(format!("must be {wanted}, not {found}"))
     }
 
-    /// Tells the tracer that the type wants a value here. With a tracer there is nothing to read.
+    /// If there is a tracer, records that the type requests a scalar here, and stops reading.
     fn wants_value(&self, kind: &str, visitor: &dyn Expected) -> Result<(), Fault<'de>> {
         let Some(tracer) = self.notes.tracer else { return Ok(()) };
         tracer.note_value(self.place.depth(), kind, visitor);
         Err(Fault::noted())
     }
 
-    /// The same for what has no parts to go on with.
+    /// If there is a tracer, records a shape that has no children, and stops reading.
     fn wants(&self, shape: Shape) -> Result<(), Fault<'de>> {
         self.wants_parts(shape)?.map_or(Ok(()), |_| Err(Fault::noted()))
     }
 
-    /// The same for what has parts. Returns the one to go on with.
+    /// If there is a tracer, records a shape that has children. Returns the child to descend into.
     fn wants_parts(&self, shape: Shape) -> Result<Option<&'static str>, Fault<'de>> {
         let Some(tracer) = self.notes.tracer else { return Ok(None) };
         let depth = self.place.depth();
@@ -61,7 +61,7 @@ impl<'a, 'de> Reader<'a, 'de> {
         tracer.step(depth).map(Some).ok_or_else(Fault::noted)
     }
 
-    /// The whole number that this is. `8080.0` is one too, as some templates write it.
+    /// Reads the value as an integer. Accepts `8080.0`, which some templates produce.
     fn whole(&self) -> Result<i128, Fault<'de>> {
         const WANTED: &str = "a whole number";
         let number = match self.value {
@@ -73,13 +73,13 @@ impl<'a, 'de> Reader<'a, 'de> {
                 .or_else(|| n.as_f64()?.to_string().parse().ok()),
             Some(Value::String(text)) => match text.trim().parse() {
                 Ok(number) if self.notes.is_proto => Some(number),
-                Ok(_) => return Err(Fault::told(format!("must be {WANTED}: leave out the quotes"))),
+                Ok(_) => return Err(Fault::message(format!("must be {WANTED}: leave out the quotes"))),
                 Err(_) => None,
             },
             _ => None,
         };
         number.ok_or_else(|| match self.value {
-            Some(Value::Number(_)) => Fault::told(format!("must be {WANTED}")),
+            Some(Value::Number(_)) => Fault::message(format!("must be {WANTED}")),
             _ => self.unfit(WANTED),
         })
     }
@@ -131,8 +131,8 @@ macro_rules! whole_numbers {
             self.wants_value("integer", &visitor)?;
             match <$kind>::try_from(self.whole()?) {
                 Ok(number) => visitor.$visit(number),
-                Err(_) if self.place.is_port() => Err(Fault::told("must be between 1 and 65535")),
-                Err(_) => Err(Fault::told(format!("must be between {} and {}", <$kind>::MIN, <$kind>::MAX))),
+                Err(_) if self.place.is_port() => Err(Fault::message("must be between 1 and 65535")),
+                Err(_) => Err(Fault::message(format!("must be between {} and {}", <$kind>::MIN, <$kind>::MAX))),
             }
         }
     )*};
@@ -180,7 +180,7 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
             }
             Some(Value::Bool(value)) => visitor.visit_bool(*value),
             Some(Value::String(text)) if matches!(text.as_str(), "true" | "false") => {
-                Err(Fault::told("must be true or false: leave out the quotes"))
+                Err(Fault::message("must be true or false: leave out the quotes"))
             }
             Some(_) => Err(self.unfit("true or false")),
         }
@@ -208,10 +208,10 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
                 visitor.visit_borrowed_str(if is_duration { "0s" } else { "" })
             }
             Some(Value::String(text)) => visitor.visit_borrowed_str(text),
-            // A type that is written as a text may know better what is wrong with a number.
+            // Let the visitor see the number first: a type such as a duration has a better message for it.
             Some(Value::Bool(_) | Value::Number(_)) => self
                 .deserialize_any(visitor)
-                .map_err(|fault| fault.or(Fault::told("must be a text: put it in quotes"))),
+                .map_err(|fault| fault.or(Fault::message("must be a text: put it in quotes"))),
             Some(_) => Err(self.unfit("a text")),
         }
     }
@@ -293,11 +293,11 @@ pub(super) struct Type {
     pub(super) fields: &'static [&'static str],
 }
 
-/// Reads one value below another. It is compiled for every type of a field, so whatever can be done elsewhere is.
+/// Deserializes a child value. Keep it small: it is compiled once per field type.
 fn read_below<'de, S: DeserializeSeed<'de>>(
     seed: S,
     value: Option<&'de Value>,
-    place: &Place<'_, 'de>,
+    place: &FieldPath<'_, 'de>,
     notes: &Notes<'de>,
 ) -> Result<S::Value, Fault<'de>> {
     let value = if notes.is_blank(place) { None } else { value };
@@ -309,14 +309,14 @@ fn read_below<'de, S: DeserializeSeed<'de>>(
 
 /// The members of an object, one by one: the fields of a type, or those of a map.
 struct Members<'a, 'de> {
-    place: &'a Place<'a, 'de>,
+    place: &'a FieldPath<'a, 'de>,
     notes: &'a Notes<'de>,
     of: Option<Type>,
     /// `None`: the object is a blank.
     entries: Option<map::Iter<'de>>,
     /// Required fields that are not there; they come last, as blanks.
     missing: Vec<&'de str>,
-    /// The member whose name was told already; a blank has no value.
+    /// The member whose key was returned last, with its value. A blank has no value.
     current: Option<(&'de str, Option<&'de Value>)>,
 }
 
@@ -339,11 +339,11 @@ impl<'a, 'de> Members<'a, 'de> {
         self.missing.pop().map(|name| (name, None))
     }
 
-    /// The value of the member whose name was told, and its place.
-    fn enter(&mut self) -> (Option<&'de Value>, Place<'a, 'de>) {
+    /// Takes the value of the current member, and returns it with its path.
+    fn enter(&mut self) -> (Option<&'de Value>, FieldPath<'a, 'de>) {
         let (name, value) = self.current.take().unwrap_or_default();
         let step = if self.of.is_some() { Step::Field(name) } else { Step::Key(name) };
-        // What is in a blank has no place of its own: the document has none for it.
+        // Values inside a blank use the blank's path, because the document does not contain them.
         let is_in_blank = self.entries.is_none() && self.notes.tracer.is_none();
         (value, if is_in_blank { *self.place } else { self.place.below(step) })
     }
@@ -366,10 +366,10 @@ impl<'de> MapAccess<'de> for Members<'_, 'de> {
 }
 
 struct Items<'a, 'de> {
-    place: &'a Place<'a, 'de>,
+    place: &'a FieldPath<'a, 'de>,
     notes: &'a Notes<'de>,
     entries: Enumerate<slice::Iter<'de, Value>>,
-    /// A blank follows: the type is asked what its items are.
+    /// Whether one blank item follows, so that the tracer learns the item type.
     has_blank: bool,
 }
 

@@ -1,5 +1,5 @@
 //! Which inbounds and outbounds of a Dataplane get no listener, because something else listens at their address and port.
-//! They are no violations: Kuma accepts such a Dataplane (`pkg/core/resources/apis/mesh/dataplane_validator.go`).
+//! These conflicts are only warnings, because Kuma accepts such a Dataplane (`pkg/core/resources/apis/mesh/dataplane_validator.go`).
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use super::Dataplane;
 /// Port of an inbound that has no service; nothing listens for it. Source: Kuma, IANA's reserved port.
 pub const NO_SERVICE_PORT: u32 = 49151;
 
-/// Where a proxy listens. Two names of one host are not known to be the same.
+/// A listening address. Names are not resolved, so two names of one host count as different.
 #[derive(Debug, PartialEq)]
 enum Address<'a> {
     Ip(IpAddr),
@@ -53,12 +53,12 @@ struct Listening<'a> {
     reaches: &'static str,
 }
 
-/// Those that have a listener, by port, in the order in which the proxy's listeners are made.
+/// The inbounds and outbounds that have a listener, by port, in the order in which the proxy's listeners are created.
 #[derive(Default)]
 struct Taken<'a>(BTreeMap<u32, Vec<Listening<'a>>>);
 
 impl<'a> Taken<'a> {
-    /// Gives the place to a listener, or tells who has it already.
+    /// Reserves the address and port for a listener. Returns a warning if they are already in use.
     fn take(&mut self, port: u32, new: Listening<'a>) -> Option<String> {
         let others = self.0.entry(port).or_default();
         if let Some(other) = others.iter().find(|other| other.address.overlaps(&new.address)) {
@@ -73,7 +73,7 @@ impl<'a> Taken<'a> {
 }
 
 impl Dataplane {
-    /// Texts about the inbounds and outbounds that get no listener, for whoever writes the Dataplane.
+    /// Returns a warning for each inbound and outbound that gets no listener.
     pub fn without_listener(&self) -> Vec<String> {
         let networking = &self.networking;
         let (mut taken, mut found) = (Taken::default(), Vec::new());

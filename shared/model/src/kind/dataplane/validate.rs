@@ -1,5 +1,5 @@
 //! Validation of Dataplanes. Source: Kuma, `pkg/core/resources/apis/mesh/dataplane_validator.go`.
-//! What is checked of new documents alone came later: proxies run, and zones are in sync, with Dataplanes that would not pass it.
+//! Some rules apply only to newly written documents, because running proxies and synced zones may have Dataplanes that break them.
 
 use std::{
     collections::BTreeSet,
@@ -19,16 +19,16 @@ use crate::{
     validate::{Violations, one_of},
 };
 
-/// Most inbounds, outbounds or listeners of one proxy.
+/// Maximum number of inbounds, outbounds or listeners of one proxy.
 const MAX_LIST: usize = 1024;
 const BACKEND_KINDS: [&str; 3] = ["MeshService", "MeshExternalService", "MeshMultiZoneService"];
 const PROTOCOLS: [&str; 7] = ["grpc", "http", "http2", "kafka", "mysql", "tcp", "tls"];
-/// `UnSpecified` is the default. Another text could not be sent to a peer.
+/// The values that a peer can decode. `UnSpecified` is the default.
 const IP_FAMILIES: [&str; 4] = ["UnSpecified", "DualStack", "IPv4", "IPv6"];
 const SERVICE_TAG: &str = "kuma.io/service";
 const PROTOCOL_TAG: &str = "kuma.io/protocol";
 
-/// An address, or the default if it is not said.
+/// Returns `address`, or `default` if it is empty.
 fn or<'a>(address: &'a str, default: &'a str) -> &'a str {
     if address.is_empty() { default } else { address }
 }
@@ -150,8 +150,8 @@ impl Spec for Dataplane {
     }
 }
 
-/// Whether what the proxy takes for an inbound's application is its own listener. As in Kuma, the proxy's address counts even if the inbound
-/// has one of its own.
+/// Whether an inbound would forward to its own listener instead of the application. As in Kuma, the proxy's address counts even if the inbound has
+/// its own.
 fn calls_itself(net: &Networking, inbound: &Inbound) -> bool {
     let is_same_port = inbound.service_port == 0 || inbound.service_port == inbound.port;
     is_same_port && !inbound.service_address.is_empty() && [&net.address, &inbound.address].contains(&&inbound.service_address)
@@ -182,7 +182,7 @@ fn validate_admin(net: &Networking, port: u32, out: &mut Violations) {
     }
 }
 
-/// A gateway has no tags, or those of a service.
+/// A gateway has either no tags, or valid tags that include the service tag.
 fn validate_gateway(gateway: &Gateway, out: &mut Violations) {
     const AT: &str = "networking.gateway.tags";
     let is_tag = |text: &str, more: &str| {

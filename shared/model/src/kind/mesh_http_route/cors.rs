@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::validate::validate_header_name;
 use crate::{hostname, kind::common::validate_len, validate::Violations};
 
-/// Most items of each list; the Gateway API's limit.
+/// Maximum number of items of each list; the Gateway API's limit.
 const MAX_ITEMS: usize = 64;
-/// In a list: everything.
+/// The wildcard entry in a list.
 pub const ALL: &str = "*";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,13 +22,13 @@ use crate::{
     validate::Violations,
 };
 
-/// Most items of `to`, and most rules of an item.
+/// Maximum number of items of `to`, and most rules of an item.
 const MAX_ITEMS: usize = 1024;
-/// Most matches of a rule, and most backends.
+/// Maximum number of matches of a rule, and most backends.
 const MAX_BRANCHES: usize = 256;
-/// Most headers or query parameters of a match, and most filters of a rule.
+/// Maximum number of headers or query parameters of a match, and most filters of a rule.
 const MAX_PARTS: usize = 64;
-/// Most headers that one list of a modifier names; Kuma's bound.
+/// Maximum number of headers that one list of a modifier names; Kuma's bound.
 const MAX_MODIFIED: usize = 16;
 /// Longest path, query value or regular expression, in bytes; the Gateway API's bound.
 const MAX_VALUE: usize = 1024;
@@ -43,10 +43,10 @@ const BACKEND_KINDS: [TargetKind; 3] = [
     TargetKind::MeshMultiZoneService,
 ];
 
-/// Said of a field in a route to a service.
+/// The violation for a gateway-only field in a route to a service.
 const ONLY_AT_GATEWAYS: &str = "must not be defined unless targetRef is of kind MeshGateway";
 
-/// Checks what an item of a route's `to` is about. Returns whether that is a gateway.
+/// Validates the target of an item in a route's `to`. Returns whether the target is a gateway.
 pub fn validate_route_target(at: &str, target: &TargetRef, hostnames: &[String], out: &mut Violations) -> bool {
     let kinds = [&BACKEND_KINDS[..], &[TargetKind::MeshGateway]].concat();
     validate_target_ref(&format!("{at}.targetRef"), target, &kinds, false, out);
@@ -69,7 +69,7 @@ pub fn validate_text(at: &str, text: &str, max: usize, out: &mut Violations) {
     }
 }
 
-/// A text that Envoy writes into a header: bounded, and without what would end the header.
+/// Validates a header value: limited length, and no line breaks or NUL.
 fn validate_header_value(at: &str, value: &str, max: usize, out: &mut Violations) {
     validate_text(at, value, max, out);
     if value.contains(['\0', '\r', '\n']) {
@@ -77,7 +77,7 @@ fn validate_header_value(at: &str, value: &str, max: usize, out: &mut Violations
     }
 }
 
-/// A regular expression that Envoy takes.
+/// Checks that Envoy accepts a regular expression.
 fn validate_regex(at: &str, pattern: &str, out: &mut Violations) {
     if pattern.is_empty() {
         out.add(at, "must not be empty");
@@ -375,7 +375,7 @@ impl Spec for MeshHTTPRoute {
         }
     }
 
-    /// Kuma's schema requires what may be absent from a stored route. Without it a route does nothing, which nobody means.
+    /// Requires `rules` and `default`, as Kuma's schema does. A stored route may lack them, but then it has no effect.
     fn validate_written(&self, written: &Value, out: &mut Violations) {
         for (i, to) in items(written, "to").iter().enumerate() {
             if to.get("rules").is_none() {

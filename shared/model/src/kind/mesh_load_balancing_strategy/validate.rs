@@ -1,4 +1,4 @@
-//! What a MeshLoadBalancingStrategy may say.
+//! Validation of MeshLoadBalancingStrategy.
 
 use super::{Conf, CrossZone, HashPolicy, HashPolicyType, LoadBalancer, LocalZone, MeshLoadBalancingStrategy, ToZoneType};
 use crate::{
@@ -10,9 +10,9 @@ use crate::{
     validate::Violations,
 };
 
-/// Most items of any list of a conf.
+/// Maximum number of items of any list of a conf.
 const MAX_LIST: usize = 64;
-/// Most affinity tags. With ten, the weight that the first has by default would not fit into 32 bits.
+/// Maximum number of affinity tags. With ten, the weight that the first has by default would not fit into 32 bits.
 const MAX_TAGS: usize = 9;
 /// Longest text of a conf, in bytes.
 const MAX_TEXT: usize = 1024;
