@@ -12,36 +12,36 @@ use crate::transparent::STDIN;
 
 /// The only type of proxy that Kuma 3 knows; zone proxies are Dataplanes too.
 const PROXY_TYPE: &str = "dataplane";
-/// Where systems name their nameservers.
+/// Default file that lists the nameservers.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// Settings of `dataplane run`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Name of a Dataplane that exists at the control plane. Not together with a Dataplane of our own.
+    /// Name of a Dataplane that exists at the control plane. Cannot be combined with `dataplane` or `dataplane_file`.
     pub name: Option<String>,
-    /// Its mesh.
+    /// Mesh of the Dataplane that `name` refers to.
     pub mesh: Option<String>,
-    /// `dataplane`.
+    /// Type of the proxy. Only `dataplane` is accepted.
     pub proxy_type: String,
-    /// The Dataplane itself, YAML or JSON, `{{ variable }}` replaced.
+    /// The Dataplane as YAML or JSON text. Each `{{ variable }}` in it is replaced.
     pub dataplane: Option<String>,
-    /// File with the Dataplane; `-`: standard input. Wins over `dataplane`.
+    /// File with the Dataplane, or `-` for standard input. Overrides `dataplane`.
     pub dataplane_file: Option<PathBuf>,
-    /// Values for the variables; a dot in a name goes one level down.
+    /// Values of the template's variables. A dot in a name makes a nested value.
     pub dataplane_vars: BTreeMap<String, String>,
     /// This machine's traffic is redirected to the proxy. Default false.
     pub transparent_proxy: bool,
-    /// The same, with other settings than Kuma's defaults: files, `-` (standard input) or YAML, of which later ones win.
+    /// Turns on the transparent proxy with custom settings. Each entry is a file, `-` (standard input) or YAML. Later entries override earlier ones.
     pub transparent_proxy_config: Vec<String>,
     /// In a Pod that the CNI plugin redirects: its annotation `ursa.io/redirect`. The proxy is not ready before the Pod is redirected.
     pub cni_flags: Option<String>,
-    /// Resolve the names of the mesh. Unset: if traffic is redirected, or outbounds are bound.
+    /// Resolve the names of the mesh. Default: on if traffic is redirected or outbounds are bound.
     pub dns_enabled: Option<bool>,
-    /// Port of that resolver. Unset: as in `transparent_proxy_config`, or 15053.
+    /// Port of the DNS resolver. Default: the port in `transparent_proxy_config`, or 15053.
     pub dns_proxy_port: Option<u16>,
-    /// Names the nameservers that are asked for all other names. Default `/etc/resolv.conf`.
+    /// File that lists the nameservers for names outside of the mesh. Default `/etc/resolv.conf`.
     pub resolv_conf: PathBuf,
     /// Listen at the virtual IPs of services, which this machine must have. Default false.
     pub bind_outbounds: bool,
@@ -49,17 +49,17 @@ pub struct Config {
     pub strict_inbound_ports: bool,
     /// Give each worker of Envoy listening sockets of its own. Default true.
     pub reuse_port: bool,
-    /// Certificate of the metrics listener, when the mesh wants it to have one.
+    /// Certificate of the metrics listener, if the mesh requires one.
     pub metrics_cert_path: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the metrics listener.
     pub metrics_key_path: Option<PathBuf>,
-    /// CA bundle of this host. Unset: looked for at the usual places.
+    /// CA bundle of this host. Default: the first one found at the usual paths.
     pub system_ca_path: Option<PathBuf>,
-    /// May Envoy use IPv6, if this host has it? Default true.
+    /// Let Envoy use IPv6 if this host has it. Default true.
     pub ipv6_enabled: bool,
     /// Memory that Envoy may use, in bytes; 0: the cgroup's limit. Default 0.
     pub max_memory_bytes: u64,
-    /// The Envoy and its control plane.
+    /// Settings of Envoy and of the connection to the control plane.
     pub proxy: ProxyConfig,
 }
 
@@ -127,7 +127,7 @@ impl Config {
 /// Flags of `dataplane run`, and kuma-dp's environment names for them.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RunArgs {
-    /// Dataplane (YAML or JSON) that this proxy is, with {{ variables }}; - reads standard input
+    /// File with this proxy's Dataplane (YAML or JSON), which may have {{ variables }}; - reads standard input
     #[arg(
         short = 'd',
         long,
@@ -137,7 +137,7 @@ pub struct RunArgs {
     )]
     dataplane_file: Option<String>,
 
-    /// The same as text
+    /// The Dataplane as text, instead of a file
     #[arg(
         long,
         value_name = "YAML",
@@ -154,7 +154,7 @@ pub struct RunArgs {
     #[arg(long, env = "KUMA_DATAPLANE_NAME", help_heading = "Who the proxy is")]
     name: Option<String>,
 
-    /// Its mesh
+    /// Mesh of the Dataplane that --name refers to
     #[arg(long, env = "KUMA_DATAPLANE_MESH", help_heading = "Who the proxy is")]
     mesh: Option<String>,
 
@@ -172,7 +172,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = "Transparent proxy")]
     transparent_proxy: Option<bool>,
 
-    /// The same with settings of its own: a file, - for standard input, or YAML; repeat it to change some of them
+    /// Like --transparent-proxy, with custom settings: a file, - for standard input, or YAML; a later one overrides earlier ones
     #[arg(
         long,
         value_name = "FILE",
@@ -186,7 +186,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "BOOL", env = "KUMA_DNS_ENABLED", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = "Transparent proxy")]
     dns_enabled: Option<bool>,
 
-    /// Port of that resolver, on loopback [default: 15053]
+    /// Port of the DNS resolver, on loopback [default: 15053]
     #[arg(
         long,
         value_name = "PORT",
@@ -253,10 +253,10 @@ fn variable(text: &str) -> Result<(String, String), String> {
 }
 
 impl RunArgs {
-    /// Flags over environment over file over defaults, checked.
+    /// Loads and checks the settings. Precedence, highest first: flags, environment, file, defaults.
     ///
     /// # Errors
-    /// Everything that is wrong.
+    /// Lists every invalid setting.
     pub fn load(&self) -> Result<Config, Error> {
         self.proxy.load(&self.overrides(), |config: &Config| &config.proxy, Config::check)
     }

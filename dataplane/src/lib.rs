@@ -32,12 +32,12 @@ pub use transparent::Redirection;
 #[derive(Debug, Parser)]
 #[command(name = "dataplane", version = version::TEXT, arg_required_else_help = true)]
 pub struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+/// Subcommands of `dataplane`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the proxy until it is told to stop (SIGTERM or Ctrl-C), then drain it
@@ -50,7 +50,7 @@ pub enum Command {
     CniAgent(AgentArgs),
     /// Print the version
     Version,
-    /// Become Envoy, tied to the life of the process that asked for it
+    /// Exec Envoy, so that it exits when the given parent process does
     #[command(hide = true, name = GUARD_COMMAND)]
     EnvoyGuard(Guarded),
 }
@@ -75,7 +75,7 @@ pub enum Error {
     /// The Dataplane is wrong.
     #[error(transparent)]
     Dataplane(#[from] resource::Error),
-    /// What is redirected to the proxy is not clear.
+    /// The settings of the transparent proxy are invalid.
     #[error(transparent)]
     Redirection(#[from] transparent::Error),
     /// The proxy cannot be started.
@@ -83,14 +83,14 @@ pub enum Error {
     Proxy(#[from] program::Error),
 }
 
-/// `dataplane run`.
+/// Runs `dataplane run`.
 ///
 /// # Errors
-/// The program cannot start. What fails later is in the exit status.
+/// The program cannot start. Later failures are reported by the exit status.
 pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
     let mut config = args.load()?;
     let redirection = transparent::read(&config)?;
-    // So that the effective configuration, which is printed, says it.
+    // Set here so that the printed configuration shows the effective value.
     config.dns_enabled = Some(redirection.dns_port.is_some());
     let spec = spec(&config, &redirection)?;
     warn_of_unknown_kuma_variables(&Cli::command());
@@ -124,7 +124,7 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
 /// The identity and settings of the proxy.
 ///
 /// # Errors
-/// The given resource is no Dataplane.
+/// The given resource is not a valid Dataplane.
 pub fn spec(config: &Config, redirection: &Redirection) -> Result<ProxySpec, Error> {
     let resource = resource::read(config)?;
     let (mesh, name) = match &resource {

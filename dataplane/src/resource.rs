@@ -13,7 +13,7 @@ use ursa_runtime::document;
 
 use crate::Config;
 
-/// A Dataplane is some KiB.
+/// Maximum size of a Dataplane. A typical one has a few KiB.
 const MAX_BYTES: u64 = 1024 * 1024;
 /// `kind` of the resource, in Kuma's universal format.
 const TYPE: &str = "Dataplane";
@@ -23,15 +23,15 @@ const STDIN: &str = "-";
 /// The Dataplane that a proxy brings along.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dataplane {
-    /// Its mesh.
+    /// Mesh of the Dataplane.
     pub mesh: String,
-    /// Its name.
+    /// Name of the Dataplane.
     pub name: String,
-    /// All of it.
+    /// The whole resource as JSON.
     pub json: String,
 }
 
-/// Why there is no Dataplane.
+/// Why the Dataplane cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be read.
@@ -45,7 +45,7 @@ pub enum Error {
     /// Neither YAML nor JSON.
     #[error("the Dataplane cannot be read: {reason}")]
     Document { reason: String },
-    /// Something else than a Dataplane.
+    /// The document is not a Dataplane.
     #[error("this is no Dataplane: {reason}")]
     Other { reason: String },
 }
@@ -136,7 +136,7 @@ fn parse(text: &str) -> Result<Dataplane, Error> {
     })
 }
 
-/// How to write an object for Kubernetes as a Dataplane that is read here.
+/// Returns a hint on how to rewrite a Kubernetes object in the universal format.
 fn for_kubernetes(object: &Map<String, Value>) -> String {
     let metadata = object.get("metadata");
     let name = metadata.and_then(|metadata| metadata.get("name")?.as_str()).unwrap_or("...");

@@ -1,6 +1,6 @@
-//! Reads how traffic is redirected to this proxy: Kuma's configuration of the transparent proxy, of which only what concerns the proxy matters here.
+//! Reads how traffic is redirected to this proxy, from Kuma's transparent proxy configuration.
 //!
-//! What is not given keeps Kuma's default. The rest of the configuration is for the program that redirects, and is accepted unread.
+//! Missing settings keep Kuma's defaults. Settings that concern only the installation of the rules are accepted and ignored.
 //! Source: kuma-dp, `app/kuma-dp/cmd/run.go` and `pkg/transparentproxy/config/config.go`.
 use std::io::Read;
 use std::path::Path;
@@ -11,7 +11,7 @@ use ursa_runtime::{document, text};
 
 use crate::Config;
 
-/// Such a configuration has some KiB.
+/// Maximum size of a configuration. A typical one has a few KiB.
 const MAX_BYTES: u64 = 1024 * 1024;
 /// Standard input, as a file name.
 pub(crate) const STDIN: &str = "-";
@@ -19,7 +19,7 @@ pub(crate) const STDIN: &str = "-";
 /// What is redirected to this proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Redirection {
-    /// As the control plane is told; `None`: nothing is redirected.
+    /// The settings that are sent to the control plane. `None` if nothing is redirected.
     pub transparent_proxy: Option<TransparentProxy>,
     /// Port of the resolver for names of the mesh; `None`: there is none.
     pub dns_port: Option<u16>,
@@ -31,15 +31,15 @@ pub enum Error {
     /// The file cannot be read.
     #[error("cannot read the transparent proxy's configuration from {from}; --transparent-proxy-config takes a file, - or YAML")]
     Read { from: String, source: std::io::Error },
-    /// Something in it is wrong.
+    /// The configuration is invalid.
     #[error("the transparent proxy's configuration from {from} cannot be used: {reason}")]
     Invalid { from: String, reason: String },
 }
 
-/// What `config` says of the redirection.
+/// Reads the redirection settings from `config`.
 ///
 /// # Errors
-/// A configuration cannot be read, or does not fit.
+/// A configuration is unreadable or invalid.
 pub(crate) fn read(config: &Config) -> Result<Redirection, Error> {
     let mut proxy = TransparentProxy::default();
     let mut dns = Given::default();
@@ -67,7 +67,7 @@ pub(crate) fn read(config: &Config) -> Result<Redirection, Error> {
     })
 }
 
-/// What a configuration says of one direction.
+/// The settings that one configuration gives for one direction.
 #[derive(Clone, Copy, Debug, Default)]
 struct Given {
     enabled: Option<bool>,
@@ -111,7 +111,7 @@ fn read_file(path: &str) -> Result<(String, String), Error> {
     }
 }
 
-/// Changes what the text names. Gives what it says of DNS, which flags may overrule.
+/// Applies the settings in `text` to `proxy`. Returns the DNS settings separately, because flags may override them.
 fn apply(proxy: &mut TransparentProxy, text: &str, from: &str) -> Result<Given, Error> {
     let invalid = |reason: String| Error::Invalid {
         from: from.to_owned(),

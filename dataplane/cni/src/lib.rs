@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 /// Annotation of a Pod: the flags of `dataplane transparent-proxy install`, as a JSON list.
 pub const ANNOTATION: &str = "ursa.io/redirect";
 const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
-/// Most bytes of the input. Kubernetes limits the annotations of a Pod to 256 KiB.
+/// Maximum input size. Kubernetes limits the annotations of a Pod to 256 KiB.
 const MAX_INPUT: u64 = 4 * 1024 * 1024;
-/// Most bytes of the agent's answer.
+/// Maximum size of the agent's response.
 const MAX_ANSWER: u64 = 64 * 1024;
 /// Default of `waitSeconds`: how long a Pod waits for an agent that does not run. After an error, the kubelet tries again only 10 s later.
 const WAIT_SECONDS: u64 = 60;
@@ -49,7 +49,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// What the plugin prints, if anything. `input` is the network configuration.
+    /// Handles the call and returns what the plugin prints, if anything. `input` is the network configuration.
     ///
     /// # Errors
     /// The error object to print.
@@ -59,7 +59,7 @@ impl Call {
         let version = version.unwrap_or("1.0.0").to_owned();
         let result = match (self.command.as_str(), config) {
             ("VERSION", _) => Ok(Some(json!({"cniVersion": version, "supportedVersions": VERSIONS}))),
-            // The rules go with the Pod's network namespace.
+            // The rules are deleted with the Pod's network namespace.
             ("DEL" | "CHECK" | "GC" | "STATUS", _) => Ok(None),
             ("ADD", Ok(config)) => {
                 let result = config.get("prevResult").cloned().unwrap_or_else(|| json!({"cniVersion": version}));

@@ -30,9 +30,9 @@ use super::pod;
 /// How often the agent looks for waiting sidecars, and checks that the network plugin has not overwritten the configuration. Neither is on the usual
 /// path of a Pod, and a sidecar that begins to wait causes no event on the node.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Pods that are redirected at the same time. Each takes a few processes.
+/// Maximum number of Pods that are redirected at the same time. Each takes a few processes.
 const AT_ONCE: usize = 4;
-/// The plugin sends its request as soon as it has the connection.
+/// Timeout for the plugin's request, which it sends as soon as it connects.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
@@ -67,7 +67,7 @@ pub struct AgentArgs {
 /// Why the agent cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The system gives no threads.
+    /// The async runtime cannot start.
     #[error("cannot start the runtime")]
     Runtime(#[source] io::Error),
     /// The socket cannot be made.
@@ -89,7 +89,7 @@ impl AgentArgs {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(Error::Runtime)?;
         let status = runtime.block_on(self.serve());
-        // A Pod that never finishes its request must not hold up the end.
+        // A Pod that never finishes its request must not delay the shutdown.
         runtime.shutdown_background();
         status
     }

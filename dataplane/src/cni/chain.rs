@@ -9,7 +9,7 @@ use ursa_runtime::fs::{read_bounded, write_atomic};
 
 /// Name of the plugin's file, and its `type` in a configuration.
 pub(super) const PLUGIN: &str = "ursa-cni";
-/// Such a file has some KiB.
+/// Maximum size of a network configuration. A typical one has a few KiB.
 const MAX_BYTES: u64 = 1024 * 1024;
 
 /// The folder with the network configurations of a node.
@@ -23,7 +23,7 @@ pub(super) struct NetworkConfigs {
 }
 
 impl NetworkConfigs {
-    /// Makes the plugin the last of the chain, unless it is in it. Returns the file.
+    /// Appends the plugin to the chain, unless it is there already. Returns the path of the file.
     ///
     /// # Errors
     /// Why the plugin is not in the chain.

@@ -24,7 +24,7 @@ pub(crate) use waiting::wait_for_redirection;
 
 /// Abstract Unix socket of a sidecar that waits. Each network namespace has its own (`network_namespaces(7)`).
 const SIDECAR_SOCKET: &str = "ursa-redirect";
-/// Most bytes of a request. Kubernetes limits the annotations of a Pod to 256 KiB.
+/// Maximum request size. Kubernetes limits the annotations of a Pod to 256 KiB.
 const MAX_REQUEST: u64 = 1024 * 1024;
 /// Flags of `transparent-proxy install` that a Pod may ask for. The others read or write files, and would do so with the agent's rights.
 const ALLOWED_FLAGS: [&str; 17] = [

@@ -16,7 +16,7 @@ use super::{Request, SIDECAR_SOCKET};
 
 /// The network namespace of the agent, which has `hostNetwork`.
 const NODE: &str = "/proc/self/ns/net";
-/// A sidecar sends its request as soon as it has the connection.
+/// Timeout for a sidecar's request, which it sends as soon as the agent connects.
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 
 /// The network namespace of a Pod, while the current thread is in it. Programs that the thread starts run there too.

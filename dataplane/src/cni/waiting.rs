@@ -17,7 +17,7 @@ use super::{Request, SIDECAR_SOCKET};
 
 /// The rules redirect the sidecar's connections to this address to its own resolver (`shared/redirect/src/ursa.nft`).
 const PROBE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(243, 255, 255, 254), 53);
-/// How often the sidecar probes while it waits, and how long each probe may take. It may not watch the rules, so it gets no event.
+/// Interval and timeout of the probes. The sidecar has no permission to watch the rules, so it must poll.
 const PROBE_EVERY: Duration = Duration::from_millis(200);
 /// When the sidecar warns that it still waits.
 const WARN_AFTER: Duration = Duration::from_secs(15);
@@ -72,7 +72,7 @@ async fn wait(request: &Request, cancel: &CancellationToken) -> bool {
     }
 }
 
-/// Gives the request to everybody who connects. It holds no secret.
+/// Sends the request to every client that connects. The request contains no secret.
 async fn answer_agent(request: &Request) -> io::Result<()> {
     let text = serde_json::to_vec(request)?;
     let listener = net::UnixListener::bind_addr(&SocketAddr::from_abstract_name(SIDECAR_SOCKET)?)?;

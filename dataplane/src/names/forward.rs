@@ -1,7 +1,7 @@
-//! Passes queries on to the nameservers of this machine, byte for byte, so that every type of record works. Nothing is remembered.
+//! Forwards queries unchanged to the nameservers of this machine, so that every record type works. Nothing is cached.
 //!
-//! Each query over UDP has a socket of its own: the socket's port is as hard to guess as the query's id, and both must match an answer.
-//! Invariant: a query that we pass on and that comes back to us, because this process's own traffic is redirected too, is not passed on again.
+//! Each UDP query has its own socket. A response must match both the socket's random port and the query's id.
+//! Invariant: a forwarded query that comes back, because this process's traffic is redirected too, is not forwarded again.
 use std::collections::HashSet;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,17 +14,16 @@ use ursa_runtime::lease::within;
 use super::nameservers::{Nameserver, Nameservers};
 use super::table::Transport;
 
-/// How long one nameserver may take. The C library gives the whole of them 5 s.
+/// Timeout for one nameserver. The C library waits 5 s for all of them together.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// A packet can get lost, so each is asked twice.
+/// Attempts per nameserver, because a packet can get lost.
 const ROUNDS: usize = 2;
-/// Longest message.
+/// Maximum size of a DNS message.
 const MAX_MESSAGE: usize = 65_535;
-/// What the second byte of flags says of a failure that another nameserver may not have: SERVFAIL, NOTIMP and REFUSED, for which the C library asks
-/// the next one too.
+/// Response codes after which the next nameserver is tried, as in the C library: SERVFAIL, NOTIMP and REFUSED.
 const ANOTHER_MAY_KNOW: [u8; 3] = [2, 4, 5];
 
-/// Asks nameservers.
+/// Forwards queries to the nameservers.
 #[derive(Debug)]
 pub(crate) struct Forward {
     nameservers: Nameservers,
@@ -33,7 +32,7 @@ pub(crate) struct Forward {
 }
 
 impl Forward {
-    /// To those that the file names.
+    /// Creates a forwarder that uses `nameservers`.
     pub(crate) fn new(nameservers: Nameservers) -> Self {
         Self {
             nameservers,
@@ -46,7 +45,7 @@ impl Forward {
         self.asking.lock().contains(&(transport, client))
     }
 
-    /// Asks over UDP, one after the other. `None`: nobody has answered.
+    /// Tries the nameservers in order, over UDP. Returns `None` if none responds.
     pub(crate) async fn ask(&self, query: &[u8]) -> Option<Vec<u8>> {
         let mut failure = None;
         for _ in 0..ROUNDS {
@@ -88,10 +87,10 @@ impl Forward {
         }
     }
 
-    /// A connection to the first nameserver that takes one.
+    /// Connects over TCP to the first nameserver that accepts.
     pub(crate) async fn connect(&self) -> Option<(TcpStream, Asking<'_>)> {
         for nameserver in self.nameservers.in_turn() {
-            // One that takes no connection may well answer over UDP, so that is not held against it.
+            // A nameserver that refuses TCP may still answer over UDP, so it is not marked as failed.
             if let Ok(Ok(stream)) = within(PATIENCE, TcpStream::connect(nameserver.address)).await
                 && let Ok(address) = stream.local_addr()
             {
@@ -102,12 +101,12 @@ impl Forward {
     }
 }
 
-/// An answer has the query's id and says that it is one.
+/// Whether `message` has the query's id and the response flag.
 fn is_answer(message: &[u8], query: &[u8]) -> bool {
     message.len() >= 12 && message.get(..2) == query.get(..2) && message.get(2).is_some_and(|flags| flags & 0x80 != 0)
 }
 
-/// For as long as it lives, a socket of ours is known to wait for an answer.
+/// Guard that registers one of our sockets as waiting for a response, until it is dropped.
 pub(crate) struct Asking<'a> {
     forward: &'a Forward,
     socket: (Transport, SocketAddr),

@@ -1,6 +1,6 @@
-//! Keeps the last names in the working folder, so that after a restart they are resolved before a control plane is there.
+//! Caches the latest names in the working folder, so that they resolve after a restart before a control plane is reachable.
 //!
-//! The file belongs to one proxy. Another one that gets the folder does not read it.
+//! The file belongs to one proxy. Another proxy that uses the folder ignores it.
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use ursa_runtime::{Backoff, CancellationToken, fs};
 
 /// Name of the file.
 const FILE: &str = "names.json";
-/// As much as a control plane may send.
+/// Maximum file size. Equals the largest response that a control plane may send.
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
-/// Pause between two writes, since each waits for the disk. No change of a name waits for it.
+/// Minimum interval between writes, because each syncs to disk. Name changes take effect without waiting for a write.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// The file of one proxy.
+/// The on-disk cache of one proxy's names.
 #[derive(Clone, Debug)]
 pub(crate) struct Kept {
     path: PathBuf,
@@ -35,7 +35,7 @@ struct Content<N> {
 }
 
 impl Kept {
-    /// In the folder `dir`.
+    /// Returns the proxy's cache in the folder `dir`.
     pub(crate) fn new(dir: &Path, (mesh, name): (&str, &str)) -> Self {
         Self {
             path: dir.join(FILE),
@@ -78,7 +78,7 @@ impl Kept {
         }
     }
 
-    /// Writes the newest names, until `cancel` or the end of their sender, and once more then.
+    /// Writes the names whenever they change. Writes a last time when `cancel` fires or the sender is dropped.
     pub(crate) async fn follow(self, mut newest: watch::Receiver<Option<Arc<Names>>>, cancel: CancellationToken) {
         let this = Arc::new(self);
         let mut written = None;
@@ -89,7 +89,7 @@ impl Kept {
                 changed = newest.changed() => changed.is_ok(),
             };
             let names = newest.borrow_and_update().clone();
-            // Not asked of the channel, which knows of no change once its sender has ended.
+            // Compares pointers, because the channel reports no change after its sender is dropped.
             let is_new = names.as_ref().map(Arc::as_ptr) != written.as_ref().map(Arc::as_ptr);
             if let Some(names) = names.filter(|_| is_new) {
                 written = Some(names.clone());

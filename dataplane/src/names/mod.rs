@@ -5,7 +5,7 @@
 //!                                    │              └──▶ nameservers of resolv.conf: all other names
 //!                                    └──▶ names.json: for the next start
 //! ```
-//! A table is replaced as a whole, and counts from the next query on. Losing the control plane changes nothing.
+//! A table is replaced as a whole and applies from the next query. It stays in use while the control plane is unreachable.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub(crate) struct Settings {
     pub port: u16,
     /// Listen at `::1` too.
     pub ipv6: bool,
-    /// Names the nameservers for all other names.
+    /// File that lists the nameservers for names outside of the mesh.
     pub resolv_conf: PathBuf,
 }
 
@@ -96,9 +96,9 @@ pub(crate) fn start(settings: Settings, beside: Beside) -> BoxFuture<'static, Re
     })
 }
 
-/// Follows the names from Envoy's start on: the control plane knows the proxy by its Envoy.
+/// Watches the names once Envoy has started. The control plane knows a proxy only after its Envoy connects.
 async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessGuard; 2], cancel: CancellationToken) {
-    // Dropped with the first table, or when that takes too long.
+    // Dropped when the first table arrives, or after `FIRST_TABLE`.
     let waiting = Mutex::new(Some(not_ready));
     let started = tokio::select! {
         biased;
@@ -125,10 +125,10 @@ async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessG
     }
 }
 
-/// Gives a table to everybody who needs it.
+/// Publishes each new table to the resolver and to the cache on disk.
 struct Publisher {
     table: watch::Sender<Option<Arc<Table>>>,
-    /// What the control plane sent, to be kept; `None`: nothing so far.
+    /// The latest names from the control plane, for the cache. `None` before the first.
     newest: watch::Sender<Option<Arc<Names>>>,
     metrics: Metrics,
 }
@@ -154,8 +154,8 @@ impl Publisher {
     }
 }
 
-/// Where the resolver listens. Never at a wildcard: the answer's source would be another address than the one to which the query was redirected, and
-/// the answer would be dropped.
+/// The resolver's sockets. They never bind a wildcard address: the response could then have another source address than the redirected query's
+/// destination, and would be dropped.
 struct Sockets {
     addresses: Vec<SocketAddr>,
     udp: Vec<UdpSocket>,

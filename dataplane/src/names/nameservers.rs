@@ -1,6 +1,7 @@
 //! The nameservers of this machine, from `resolv.conf`, which is read again when it has changed.
 //!
-//! They are asked in the order of the file, as by the C library. One that stayed silent comes last for a while, so that not every query waits for it.
+//! They are tried in the order of the file, as in the C library. One that did not respond is tried last for a while, so that not every query waits
+//! for it.
 //! Source: `resolv.conf(5)`.
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::os::unix::fs::MetadataExt;
@@ -13,16 +14,16 @@ use tracing::{info, warn};
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::text;
 
-/// Port of every nameserver; the file names none.
+/// Port of every nameserver. `resolv.conf` cannot specify one.
 pub(crate) const PORT: u16 = 53;
-/// The file has some lines.
+/// Maximum size of `resolv.conf`.
 const MAX_BYTES: u64 = 1024 * 1024;
-/// The C library uses the first three.
+/// Maximum number of nameservers. The C library uses only the first three.
 const MAX_NAMESERVERS: usize = 8;
-/// How long one that stayed silent is asked last.
+/// How long a nameserver is tried last after it did not respond.
 const REST: Duration = Duration::from_secs(30);
 
-/// Follows the file.
+/// The nameservers in `resolv.conf`, reloaded when the file changes.
 #[derive(Debug)]
 pub(crate) struct Nameservers {
     path: PathBuf,
@@ -34,13 +35,13 @@ pub(crate) struct Nameservers {
 
 #[derive(Debug, Default)]
 struct State {
-    seen: Option<Seen>,
+    seen: Option<FileStamp>,
     list: Vec<Arc<Nameserver>>,
 }
 
-/// What tells one content of the file from another without reading it.
+/// File metadata that shows a change without reading the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Seen {
+enum FileStamp {
     File {
         device: u64,
         inode: u64,
@@ -50,7 +51,7 @@ enum Seen {
     Nothing,
 }
 
-/// One of them.
+/// One nameserver, and whether it failed recently.
 #[derive(Debug)]
 pub(crate) struct Nameserver {
     /// Where it listens.
@@ -66,12 +67,12 @@ impl Nameserver {
         })
     }
 
-    /// It has answered.
+    /// Records that the nameserver responded.
     pub(crate) fn answered(&self) {
         *self.silent_until.lock() = None;
     }
 
-    /// It has not answered in time, or refuses packets.
+    /// Records that the nameserver timed out or refused a packet.
     pub(crate) fn stayed_silent(&self) {
         *self.silent_until.lock() = Some(Deadline::after(REST));
     }
@@ -82,7 +83,7 @@ impl Nameserver {
 }
 
 impl Nameservers {
-    /// Those that `path` names, but for `own`: we never ask ourselves. `port` is [`PORT`], except in tests.
+    /// Uses the nameservers in `path`, except for our own addresses in `own`. `port` is [`PORT`], except in tests.
     pub(crate) fn new(path: PathBuf, port: u16, own: Vec<SocketAddr>) -> Self {
         Self {
             path,
@@ -92,10 +93,10 @@ impl Nameservers {
         }
     }
 
-    /// In the order in which they should be asked now.
+    /// Returns the nameservers in the order in which to try them.
     pub(crate) fn in_turn(&self) -> Vec<Arc<Nameserver>> {
         let mut state = self.state.lock();
-        let seen = Seen::at(&self.path);
+        let seen = FileStamp::at(&self.path);
         if state.seen != Some(seen) {
             state.list = self.read(&state.list);
             state.seen = Some(seen);
@@ -131,7 +132,7 @@ impl Nameservers {
     }
 }
 
-impl Seen {
+impl FileStamp {
     fn at(path: &Path) -> Self {
         std::fs::metadata(path).map_or(Self::Nothing, |file| Self::File {
             device: file.dev(),
@@ -142,7 +143,7 @@ impl Seen {
     }
 }
 
-/// The nameservers in the text of the file. If it names none, this machine has one itself, as for the C library.
+/// Parses `resolv.conf`. If it lists no nameserver, returns localhost, as the C library does.
 fn parse(text: &str, port: u16) -> Vec<SocketAddr> {
     let words = text.lines().map(str::split_whitespace);
     let named = words.filter_map(|mut words| (words.next()? == "nameserver").then(|| words.next())?);
@@ -153,7 +154,7 @@ fn parse(text: &str, port: u16) -> Vec<SocketAddr> {
     list
 }
 
-/// An address; that of a nameserver on the local link names its interface, as in `fe80::1%eth0`.
+/// Parses an address. A link-local one names its interface, as in `fe80::1%eth0`.
 fn address(text: &str, port: u16) -> Option<SocketAddr> {
     let Some((ip, interface)) = text.split_once('%') else {
         return text.parse::<IpAddr>().ok().map(|ip| (ip, port).into());

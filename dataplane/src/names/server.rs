@@ -1,6 +1,6 @@
-//! Serves DNS over UDP and TCP. One task per socket drives everything that arrives there, within limits.
+//! Serves DNS over UDP and TCP. One task per socket handles all its queries, up to a limit.
 //!
-//! What is answered from the table never waits for a nameserver.
+//! A query that the table can answer never waits for a nameserver.
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ use ursa_runtime::{Backoff, CancellationToken};
 use super::forward::{Asking, Forward};
 use super::table::{self, Reply, Table, Transport};
 
-/// Queries over UDP that wait for a nameserver at once; each has a socket. More are dropped, and their clients ask again.
+/// Maximum number of UDP queries that wait for a nameserver. Each uses a socket. Further queries are dropped, and their clients retry.
 const MAX_WAITING: usize = 512;
-/// TCP connections at once; most clients use none.
+/// Maximum number of TCP connections. Most clients use only UDP.
 const MAX_CONNECTIONS: usize = 128;
-/// A TCP connection on which nothing happens for so long is closed.
+/// Idle timeout of a TCP connection.
 const IDLE: Duration = Duration::from_secs(10);
-/// Longest message.
+/// Maximum size of a DNS message.
 const MAX_MESSAGE: usize = 65_535;
-/// Pauses when the system gives no packet or connection, for want of memory or files.
+/// Minimum and maximum backoff after receive or accept fails, for lack of memory or file descriptors.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 /// Label of the queries: who answered them.
@@ -43,25 +43,25 @@ pub(crate) struct Answered {
 }
 
 impl Answered {
-    /// The table.
+    /// Answered from the table.
     pub(crate) const BY_MESH: Self = Self { by: "mesh" };
-    /// A nameserver of this machine.
+    /// Answered by a nameserver of this machine.
     pub(crate) const BY_NAMESERVER: Self = Self { by: "nameserver" };
-    /// Nobody did.
+    /// The query failed or was dropped.
     pub(crate) const BY_NOBODY: Self = Self { by: "nobody" };
 }
 
 /// Metrics of the resolver. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Metrics {
-    /// Queries.
+    /// Queries, by who answered them.
     pub queries: Family<Answered, Counter>,
     /// Names in the table.
     pub names: Gauge,
 }
 
 impl Metrics {
-    /// Registers all of them.
+    /// Adds the metrics to `registry`.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("proxy_dns_queries", "DNS queries, by who answered them", self.queries.clone());
         registry.register("proxy_dns_names", "Names of the mesh that are resolved", self.names.clone());
@@ -74,13 +74,13 @@ impl Metrics {
 
 /// Answers queries.
 pub(crate) struct Resolver {
-    /// The newest table; `None`: there was none yet.
+    /// The latest table. `None` before the first.
     pub table: watch::Receiver<Option<Arc<Table>>>,
-    /// For everything that is not in it.
+    /// Forwards queries for names that are not in the table.
     pub forward: Forward,
     /// Counters.
     pub metrics: Metrics,
-    /// Messages that a client could cause.
+    /// Rate limit for log messages that a client can trigger.
     pub told: Throttle,
 }
 
@@ -201,7 +201,7 @@ async fn send(socket: &UdpSocket, answer: &[u8], client: SocketAddr) {
     }
 }
 
-/// Messages with their length before them, as DNS has them over TCP.
+/// DNS over TCP: each message has a length prefix.
 type Messages = Framed<TcpStream, LengthDelimitedCodec>;
 
 fn messages(stream: TcpStream) -> Messages {
@@ -211,8 +211,8 @@ fn messages(stream: TcpStream) -> Messages {
         .new_framed(stream)
 }
 
-/// One TCP connection of a client. What is not in the table goes over a connection of its own to a nameserver. All that comes from there is passed back,
-/// for a transfer of a zone has several answers.
+/// One TCP connection of a client. Queries that the table cannot answer are forwarded over a dedicated connection to a nameserver. Every message from
+/// the nameserver is relayed, because a zone transfer has several responses.
 struct Conversation<'a> {
     resolver: &'a Resolver,
     address: SocketAddr,
@@ -239,7 +239,7 @@ impl<'a> Conversation<'a> {
     }
 
     async fn run(mut self) {
-        // Each message has the whole time, including what it takes to pass it on.
+        // The timeout restarts for each message, and includes the time to forward it.
         while matches!(within(IDLE, self.turn()).await, Ok(Some(()))) {}
     }
 
@@ -286,7 +286,7 @@ impl<'a> Conversation<'a> {
     }
 }
 
-/// The next message of a connection; never, if there is none.
+/// Returns the nameserver's next message. Waits forever if there is no connection.
 async fn next(nameserver: &mut Option<(Messages, Asking<'_>)>) -> Option<io::Result<BytesMut>> {
     match nameserver {
         Some((messages, _)) => messages.next().await,

@@ -1,11 +1,11 @@
 //! Answers DNS queries for the names of the mesh. Pure: bytes in, bytes out.
 //!
-//! - A name that exists never gets "no such name", whatever type of record is asked for: musl's resolver would give up on the name, although it has
-//!   an address of the other family.
-//! - Nobody else answers for names below `mesh.local`, so that nobody remembers another server's "no such name".
-//! - Every query for another name is left to the nameservers of this machine.
+//! - A name that exists never gets NXDOMAIN, for any record type. musl's resolver would give up on the name, although it has an address of the other
+//!   family.
+//! - Names below `mesh.local` are never forwarded, so that no client caches another server's NXDOMAIN.
+//! - Queries for all other names go to the nameservers of this machine.
 //!
-//! Sources: RFC 1035, RFC 2308 (negative answers), RFC 6891 (EDNS), RFC 8020 (what "no such name" says of the names below).
+//! Sources: RFC 1035, RFC 2308 (negative answers), RFC 6891 (EDNS), RFC 8020 (NXDOMAIN covers the names below).
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
@@ -17,15 +17,15 @@ use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, B
 use tracing::warn;
 use ursa_proxy::bootstrap::Names;
 
-/// A name that is not there may be in a moment; in seconds.
+/// TTL of negative answers, in seconds. It is short, because a missing name may appear soon.
 const NEGATIVE_TTL: u32 = 5;
-/// What we read of a query over UDP, as we tell clients that can say the same of themselves.
+/// Maximum UDP query size that we advertise to clients that use EDNS.
 const MAX_QUERY: u16 = 4096;
 
 /// Kuma's domain for names of the mesh.
 static ZONE: LazyLock<Name> = LazyLock::new(|| Name::from_ascii("mesh.local.").expect("a valid name"));
 
-/// The names that are known, with their addresses. Letters match in either case.
+/// The names of the mesh and their addresses. Lookups ignore case.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     ttl: u32,
@@ -42,25 +42,25 @@ struct Addresses {
 /// What to do about a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
-    /// Send this back.
+    /// Send this response.
     Answer(Vec<u8>),
-    /// It is for the nameservers of this machine.
+    /// Forward the query to the nameservers of this machine.
     PassOn,
-    /// It is no query.
+    /// Drop the message: it is not a query.
     Ignore,
 }
 
-/// How the query came.
+/// The protocol over which a query arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Transport {
-    /// What the client cannot take in one packet is left out, and the answer says so.
+    /// A response that exceeds the client's packet size is truncated, and flagged as such.
     Udp,
-    /// Everything fits.
+    /// A response may have the full size of a DNS message.
     Tcp,
 }
 
 impl Table {
-    /// The table of a control plane. What is no name is left out.
+    /// Builds the table from the control plane's names. Skips invalid names.
     pub(crate) fn new(names: &Names) -> Self {
         let mut table = Self {
             ttl: names.ttl,
@@ -72,7 +72,7 @@ impl Table {
                 continue;
             };
             name.set_fqdn(true);
-            // What is above a name exists too, without addresses.
+            // The parents of a name exist too, without addresses.
             let mut above = name.base_name();
             while ZONE.zone_of(&above) {
                 table.names.entry(above.clone()).or_default();
@@ -90,24 +90,24 @@ impl Table {
         table
     }
 
-    /// How many names it was made from.
+    /// Number of records that the table was built from.
     pub(crate) fn len(&self) -> usize {
         self.records
     }
 }
 
-/// Answers a query. As long as there is no table, names of the mesh get "try again".
+/// Answers a query. Until there is a table, names of the mesh get SERVFAIL.
 pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) -> Reply {
     let mut decoder = BinDecoder::new(query);
     let header = match Header::read(&mut decoder) {
         Ok(header) if header.metadata.message_type == MessageType::Query => header,
-        // To answer an answer could go on forever.
+        // Replying to a response could cause an endless loop.
         _ => return Reply::Ignore,
     };
     if header.metadata.op_code != OpCode::Query || header.counts.queries != 1 {
         return Reply::PassOn;
     }
-    // The rest of the message is not read for others' names: nameservers may know what we do not.
+    // For names outside of the mesh the rest is not parsed: nameservers may support features that we do not.
     let Ok(question) = Query::read(&mut decoder) else {
         return Reply::PassOn;
     };
@@ -138,13 +138,13 @@ pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) 
     }
     let is_negative = matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
     if is_negative && response.answers.is_empty() {
-        // Says how long it may be remembered that there is nothing. A name outside of our domain is a domain of its own.
+        // The SOA record sets the negative TTL. A name outside of our zone is treated as its own zone.
         response.add_authority(start_of(if in_zone { &ZONE } else { question.name() }));
     }
     encode(&response, limit)
 }
 
-/// Answers a query for which there is no other answer with "try again".
+/// Answers a query with SERVFAIL.
 pub(crate) fn failure(query: &[u8]) -> Reply {
     let mut decoder = BinDecoder::new(query);
     match (Header::read(&mut decoder), Query::read(&mut decoder)) {
@@ -169,7 +169,7 @@ fn response_to(asked: &Metadata, question: &Query) -> Message {
 fn encode(response: &Message, limit: u16) -> Reply {
     let mut bytes = Vec::new();
     let mut encoder = BinEncoder::new(&mut bytes);
-    // Records beyond it are left out, and the message is marked as truncated.
+    // Records beyond the limit are left out, and the message is marked as truncated.
     encoder.set_max_size(limit);
     match response.emit(&mut encoder) {
         Ok(()) => Reply::Answer(bytes),

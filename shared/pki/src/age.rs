@@ -1,11 +1,13 @@
 //! Files that are encrypted to recipients, in the format of age (`age -d` opens them): X25519 recipients, no passphrases, no armor.
 //!
-//! A file that was changed, cut short or reordered is never returned as complete. Memory is bounded by one chunk. All cryptography is from aws-lc-rs,
-//! as everywhere; the crate `age` would bring a second implementation of all primitives. `tests` has files that were made by it.
+//! A file that was changed, truncated or reordered is never returned as complete. Memory is bounded by one chunk. All cryptography comes from
+//! aws-lc-rs; the crate `age` would add a second implementation of every primitive. `tests` has files that were made with that crate.
 //!
 //! Source: the specification at age-encryption.org/v1.
 //!
-//! - [`keys`]: recipients and identities as text. - `header`: the key of the file, once for each recipient. - `stream`: the content.
+//! - [`keys`]: recipients and identities as text.
+//! - `header`: the key of the file, once for each recipient.
+//! - `stream`: the content.
 mod header;
 mod keys;
 mod stream;
@@ -17,7 +19,7 @@ use std::io;
 pub use keys::{Identity, Recipient};
 pub use stream::{Reader, Writer};
 
-/// Recipients of one file, at the most.
+/// Maximum number of recipients of one file.
 pub const MAX_RECIPIENTS: usize = 64;
 
 /// Errors, distinguished by what the caller can do about them.

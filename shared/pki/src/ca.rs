@@ -28,14 +28,14 @@ pub(crate) mod tests;
 
 pub use request::SigningRequest;
 
-/// Life of a generated CA, as Kuma's.
+/// Lifetime of a generated CA, as in Kuma.
 pub const CA_LIFE: Duration = Duration::days(3650);
-/// Certificates begin a little before they are made: the clocks of two machines differ. As Kuma's.
+/// Certificates are backdated by this much, to allow for clock skew. Kuma uses the same value.
 pub const BACKDATE: Duration = Duration::seconds(10);
-/// Largest jitter of [`renew_at`], as a part of the life.
+/// Maximum jitter of [`renew_at`], as a fraction of the lifetime.
 pub const MAX_RENEW_JITTER: f64 = 0.1;
 
-/// Why there is no certificate.
+/// Why a CA cannot be loaded or cannot issue a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The CA's certificate or key cannot be used: the operator must give another.
@@ -44,7 +44,7 @@ pub enum Error {
     /// The CA belongs to another trust domain.
     #[error("{id} is not in the trust domain of the CA")]
     TrustDomain { id: SpiffeId },
-    /// A domain itself is no workload.
+    /// The id names a trust domain, not a workload.
     #[error("{id} has no path, so names no workload")]
     NoPath { id: SpiffeId },
     /// The CA, or one above it, is not valid at the time of issuing.
@@ -53,7 +53,7 @@ pub enum Error {
         not_before: OffsetDateTime,
         not_after: OffsetDateTime,
     },
-    /// Zero, negative, or beyond any date.
+    /// The requested validity is zero, negative or too long for a date.
     #[error("a validity of {0} is not possible")]
     Validity(Duration),
     /// The crypto library failed.
@@ -112,7 +112,7 @@ pub struct Svid {
     pub cert_chain_pem: String,
     /// Its private key, PKCS#8.
     pub key_pem: String,
-    /// Begin of validity, whole seconds.
+    /// Start of validity, in whole seconds.
     pub not_before: OffsetDateTime,
     /// End of validity, whole seconds.
     pub not_after: OffsetDateTime,
@@ -130,19 +130,19 @@ impl fmt::Debug for Svid {
     }
 }
 
-/// A CA that can issue.
+/// A CA with its private key, which issues workload certificates.
 pub struct CertificateAuthority {
     key: KeyPair,
     /// Its subject, exactly as its own certificate encodes it: the issuer's name in the certificates that it signs.
     subject: Vec<u8>,
     key_id: Option<Vec<u8>>,
-    /// This CA and those above it, as far as they were given, up to the root if that was given.
+    /// The certification path: this CA, then its issuers, as far as they were given.
     way: Vec<TrustedCa>,
     /// Every self-signed CA that came with it.
     roots: Vec<TrustedCa>,
     trust_domain: Option<TrustDomain>,
     cert_pem: String,
-    /// What is sent with each leaf.
+    /// The intermediate certificates that are sent with each leaf.
     chain_pem: String,
     not_before: OffsetDateTime,
     not_after: OffsetDateTime,
@@ -243,13 +243,13 @@ impl CertificateAuthority {
         &self.cert_pem
     }
 
-    /// The self-signed certificates that came with it, its own if it is one: what the trust bundle needs. Empty when only CAs below a
-    /// root were given.
+    /// The self-signed certificates that were loaded with this CA, including its own. The trust bundle needs them. Empty if only intermediate CAs
+    /// were given.
     pub fn roots(&self) -> &[TrustedCa] {
         &self.roots
     }
 
-    /// Whether every CA above it is known, up to a self-signed one.
+    /// Whether the chain is complete up to a self-signed root.
     pub fn leads_to_root(&self) -> bool {
         self.way.last().is_some_and(TrustedCa::is_root)
     }
@@ -278,22 +278,22 @@ impl CertificateAuthority {
         self.trust_domain.as_ref()
     }
 
-    /// End of the CA's validity, or of the first one above it.
+    /// The earliest expiry among the CA and its issuers.
     pub fn not_after(&self) -> OffsetDateTime {
         self.not_after
     }
 
-    /// That end as text for messages.
+    /// The expiry, formatted for messages.
     pub fn end(&self) -> String {
         text::moment(&self.not_after)
     }
 
-    /// From when until when it can issue.
+    /// The period in which the CA can issue certificates.
     pub fn validity(&self) -> (OffsetDateTime, OffsetDateTime) {
         (self.not_before, self.not_after)
     }
 
-    /// Can it issue at that time?
+    /// Checks that the CA can issue at `now`.
     ///
     /// # Errors
     /// [`Error::OutsideCaValidity`].
@@ -307,8 +307,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// A new P-256 key and a certificate for `id`, from `now` less [`BACKDATE`] for `validity`, but no longer than the CA's own and those
-    /// above it. The key does not follow the CA's: every Envoy takes this type, and it takes microseconds to make.
+    /// Issues a certificate with a new P-256 key for `id`. It is valid from `now` minus [`BACKDATE`] for `validity`, but never outlives the CA's
+    /// chain. The key type does not depend on the CA's: every Envoy accepts P-256, and such a key takes microseconds to generate.
     ///
     /// # Errors
     /// `id` is not a workload of the CA's trust domain; the CA is not valid at `now`; `validity` is not positive.
@@ -326,7 +326,7 @@ impl CertificateAuthority {
             return Err(Error::Validity(validity));
         }
         let not_before = now.checked_sub(BACKDATE).ok_or(Error::Validity(validity))?;
-        // A validity that is too long for any date is cut to the CA's end, like every other that goes beyond it.
+        // A validity that overflows the date is cut to the CA's expiry, like any other that exceeds it.
         let not_after = now.checked_add(validity).unwrap_or(self.not_after).min(self.not_after);
         let pair = KeyPair::generate_for(KeyType::EcP256.algorithm())?;
         let serial = serial()?;
@@ -361,8 +361,8 @@ impl CertificateAuthority {
     }
 }
 
-/// When to renew a certificate that is valid from `not_before` to `not_after`: at two thirds of its life, moved by `jitter` (a part of the
-/// life, -0.1..=0.1, chosen once per certificate) so that certificates that were issued together are not renewed together. Pure.
+/// Returns when to renew a certificate: at two thirds of its lifetime, shifted by `jitter`. The jitter is a fraction of the lifetime (-0.1..=0.1),
+/// chosen once per certificate, so that certificates that were issued together are not renewed together.
 pub fn renew_at(not_before: OffsetDateTime, not_after: OffsetDateTime, jitter: f64) -> OffsetDateTime {
     let jitter = if jitter.is_finite() {
         jitter.clamp(-MAX_RENEW_JITTER, MAX_RENEW_JITTER)
@@ -400,7 +400,7 @@ fn name(ca: &TrustedCa) -> String {
     X509Certificate::from_der(ca.der()).map_or_else(|_| "a CA above it".to_owned(), |(_, parsed)| parsed.subject().to_string())
 }
 
-/// The certificates in a text, without repetition. Other sections are passed over: many keep the key in the same file.
+/// Parses the certificates in `pem`, without duplicates. Skips other sections, because the key is often in the same file.
 fn certificates(pem: &[u8]) -> Result<Vec<TrustedCa>, String> {
     let mut out: Vec<TrustedCa> = Vec::new();
     for section in text::sections(pem)?.iter().filter(|section| section.tag() == text::CERTIFICATE) {

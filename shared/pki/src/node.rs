@@ -22,16 +22,15 @@ use crate::text;
 #[cfg(test)]
 mod tests;
 
-/// Life of a cluster's CA: ten years.
+/// Lifetime of a cluster's CA: ten years.
 pub const CA_LIFE: Duration = Duration::days(3650);
-/// Life of a node's certificate unless asked otherwise: a year.
+/// Default lifetime of a node's certificate: a year.
 pub const NODE_LIFE: Duration = Duration::days(365);
-/// Certificates are valid from this long before they are made: the clocks of two machines differ, and a node whose clock is behind must
-/// find the others' valid.
+/// Certificates are backdated by this much, so that a node whose clock is behind accepts those of the others.
 const BACKDATE: Duration = Duration::minutes(5);
 /// Longest name of a cluster: a DNS label.
 pub const MAX_CLUSTER_NAME: usize = 63;
-/// DNS: longest name.
+/// Maximum length of a DNS name.
 const MAX_DNS_NAME: usize = 253;
 
 const SCHEME: &str = "ursa://";
@@ -63,7 +62,7 @@ pub enum Error {
         not_before: OffsetDateTime,
         not_after: OffsetDateTime,
     },
-    /// Zero, negative, or beyond any date.
+    /// The requested validity is zero, negative or too long for a date.
     #[error("a validity of {0} is not possible")]
     Validity(Duration),
     /// A peer's certificate cannot be read, or names no node.
@@ -155,7 +154,7 @@ pub fn identity_of(certificate: &CertificateDer<'_>) -> Result<NodeIdentity, Err
     }
 }
 
-/// When a certificate ends, in seconds since 1970.
+/// Returns when a certificate expires, in seconds since 1970.
 ///
 /// # Errors
 /// [`Error::Certificate`]: unreadable.
@@ -198,7 +197,7 @@ impl fmt::Debug for NodeCertificate {
     }
 }
 
-/// A cluster's CA that can issue.
+/// A cluster's CA with its private key, which issues node certificates.
 pub struct ClusterCa {
     issuer: Issuer<'static, KeyPair>,
     cluster: ClusterName,
@@ -251,7 +250,7 @@ impl ClusterCa {
         Self::from_parts(&der, pair, None).map_err(of("certificate"))
     }
 
-    /// A CA that signs servers already, for a control plane that began as a single node: its clients go on trusting what they know.
+    /// Loads the server CA of a control plane that began as a single node, for use as its cluster CA. Existing clients keep trusting it.
     ///
     /// # Errors
     /// [`Error::Ca`] with the reason.
@@ -262,7 +261,7 @@ impl ClusterCa {
         Self::from_parts(&der, pair, Some(cluster)).map_err(of("certificate"))
     }
 
-    /// Without a name the CA must have one.
+    /// If `name` is `None`, the CA's certificate must name the cluster.
     fn from_parts(der: &CertificateDer<'_>, pair: KeyPair, name: Option<ClusterName>) -> Result<Self, String> {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| error.to_string())?;
         if !parsed.is_ca() {
@@ -295,8 +294,8 @@ impl ClusterCa {
         self.not_after
     }
 
-    /// A new P-256 key and a certificate for node `id`, good as client and as server, for `addresses` (IPs and DNS names without
-    /// port) as well. From `now` less [`BACKDATE`] for `validity`, but no longer than the CA's own.
+    /// Issues a client and server certificate with a new P-256 key for node `id` and its `addresses` (IPs and DNS names without port). It is valid
+    /// from `now` minus [`BACKDATE`] for `validity`, but never outlives the CA.
     ///
     /// # Errors
     /// The id is 0, an address is invalid, there is no address, the validity is under a second, or the CA is not valid at `now`.

@@ -5,7 +5,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::trust::TrustedCa;
 
-/// At most so many certificates are searched. A company's CAs are two or three above each other, and some are cross-signed.
+/// Maximum number of certificates to search. A company's chain has two or three levels, and some CAs are cross-signed.
 const MAX_LOOKED_AT: usize = 32;
 
 /// Whether `issuer` signed `issued`. Compares the names and checks the signature, as a verifier does: a CA that was renewed has the same
@@ -25,8 +25,8 @@ pub(crate) fn signed(issuer: &TrustedCa, issued: &TrustedCa) -> bool {
         .any(|algorithm| algorithm.verify_signature(key, message, &issued.signature_value.data).is_ok())
 }
 
-/// The path from `from` up to the nearest root; without a root, as far up as `among` goes. Of several shortest paths, the one whose
-/// certificates end last.
+/// Returns the path from `from` to the nearest root, or as far as `among` reaches. Among paths of equal length, prefers certificates that expire
+/// last.
 pub(crate) fn up(from: &TrustedCa, among: &[TrustedCa]) -> Vec<TrustedCa> {
     let mut among: Vec<&TrustedCa> = among.iter().filter(|ca| ca.is_ca()).collect();
     among.sort_by_key(|ca| std::cmp::Reverse(ca.validity().1));

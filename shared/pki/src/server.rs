@@ -1,4 +1,4 @@
-//! Certificates that users bring for a gateway's host names. What Envoy would refuse is refused here, with the reason.
+//! Checks the certificates that users provide for a gateway's host names. A certificate that Envoy would reject is rejected here, with the reason.
 //! Source: Envoy, `source/common/tls/context_impl.cc`.
 
 use std::fmt;

@@ -11,12 +11,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// SPIFFE-ID standard, 2.3: the longest id that implementations must support; longer ones are refused.
 pub const MAX_ID_BYTES: usize = 2048;
-/// SPIFFE-ID standard, 2.3.
+/// Maximum length of a trust domain. Source: SPIFFE-ID standard, 2.3.
 pub const MAX_TRUST_DOMAIN_BYTES: usize = 255;
 
 const SCHEME: &str = "spiffe://";
 
-/// Why a text is no SPIFFE id.
+/// Why a text is not a valid SPIFFE id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("SPIFFE id is longer than {MAX_ID_BYTES} bytes")]

@@ -7,7 +7,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// A key or a CA takes 1 to 4 KB; a bundle of many zones some hundred KB.
+/// Maximum size of a PEM text. A key or a CA takes 1 to 4 KB, a bundle of many zones a few hundred KB.
 pub(crate) const MAX_PEM_BYTES: usize = 1024 * 1024;
 
 /// Label of a certificate.

@@ -31,11 +31,11 @@ pub use key::{KeyError, SigningKey, VerifyingKey};
 pub use stored::{Family, Known};
 pub use verifier::{Verifier, Verifiers, Version};
 
-/// Longest token; one with every tag of a large workload is far below.
+/// Maximum token size. A token with every tag of a large workload is far smaller.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 /// Longest key id; Kuma's are small numbers.
 pub const MAX_KEY_ID_BYTES: usize = 128;
-/// A token begins a little before it was issued: clocks differ. As Kuma's.
+/// Tokens are backdated by this much, to allow for clock skew. Kuma uses the same value.
 pub const BACKDATE: Duration = Duration::seconds(5);
 
 /// A token is accepted this long before it becomes valid: a node whose clock is behind must not refuse new tokens. RFC 7519, 4.1.5 allows
@@ -131,7 +131,7 @@ pub struct Issued {
     pub token: String,
     /// Its id, by which it can be revoked.
     pub jti: String,
-    /// Its end.
+    /// When the token expires.
     pub expires_at: OffsetDateTime,
 }
 
@@ -193,7 +193,7 @@ pub struct Validated<C> {
     pub jti: String,
     /// Id of the key it was signed with.
     pub key_id: String,
-    /// Its end.
+    /// When the token expires.
     pub expires_at: OffsetDateTime,
 }
 
@@ -225,8 +225,8 @@ pub fn validate<C: Claims>(token: &str, keys: &KeySet, revoked: &Revocations, no
     })
 }
 
-/// What is visibly wrong with a token, without the keys of the control plane. It explains to a client why its token was refused, and decides nothing:
-/// anybody can write a token in which nothing is.
+/// Finds the problems of a token that are visible without the signing keys. Use it only to explain why a token was rejected, never to accept one:
+/// anybody can forge a token that passes.
 pub fn visible_fault<C: Claims>(token: &str, now: OffsetDateTime) -> Option<Error> {
     let read = || {
         key_id(token)?;
@@ -239,18 +239,18 @@ pub fn visible_fault<C: Claims>(token: &str, now: OffsetDateTime) -> Option<Erro
     read().err()
 }
 
-/// What a token says of itself. Nothing of it is checked.
+/// The unverified claims of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claimed {
     pub kind: Kind,
-    /// Of a dataplane token.
+    /// The mesh, if it is a dataplane token.
     pub mesh: String,
-    /// From its beginning to its end.
+    /// The token's total lifetime.
     pub life: std::time::Duration,
 }
 
 impl Claimed {
-    /// `None`: it is no token of a zone or proxy.
+    /// Reads the claims without verifying them. Returns `None` unless it is a zone or dataplane token.
     pub fn of(token: &str) -> Option<Self> {
         let payload = token.split('.').nth(1).filter(|part| part.len() <= MAX_TOKEN_BYTES)?;
         let claims = Folded::new(serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?).ok()?;
@@ -268,7 +268,7 @@ impl Claimed {
     }
 }
 
-/// The end of a token that is valid now.
+/// Checks that the token is valid at `now`, and returns its expiry.
 fn expiry(claims: &Folded, now: OffsetDateTime) -> Result<OffsetDateTime, Error> {
     let (expires, begins) = (claims.time("exp")?, claims.time("nbf")?);
     let issued = claims.time("iat")?;
@@ -290,7 +290,7 @@ struct RawHeader {
     crit: Option<Value>,
 }
 
-/// The key id, of a token whose form and algorithm are right.
+/// Checks the token's format and algorithm, and returns its key id.
 fn key_id(token: &str) -> Result<String, Error> {
     let mut parts = token.split('.');
     let (Some(header), Some(_), Some(_), None) = (parts.next(), parts.next(), parts.next(), parts.next()) else {
@@ -316,7 +316,7 @@ fn key_id(token: &str) -> Result<String, Error> {
     }
 }
 
-/// The payload, if the signature fits. Time is checked by the caller, against the caller's clock.
+/// Verifies the signature and returns the payload. The caller checks the times, with its own clock.
 fn verify(token: &str, key: &VerifyingKey) -> Result<Map<String, Value>, Error> {
     let mut validation = Validation::new(Algorithm::RS256);
     validation.required_spec_claims.clear();
@@ -386,7 +386,7 @@ impl Folded {
 pub struct KeySet(BTreeMap<String, VerifyingKey>);
 
 impl KeySet {
-    /// No key: no token is accepted.
+    /// Creates an empty set, which accepts no token.
     pub fn new() -> Self {
         Self::default()
     }
@@ -401,7 +401,7 @@ impl KeySet {
         self.0.get(key_id)
     }
 
-    /// There is no such key.
+    /// Whether the set has no key.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -418,7 +418,7 @@ impl<I: Into<String>> FromIterator<(I, VerifyingKey)> for KeySet {
 pub struct Revocations(BTreeSet<String>);
 
 impl Revocations {
-    /// None.
+    /// Creates an empty list.
     pub fn new() -> Self {
         Self::default()
     }

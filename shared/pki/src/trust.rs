@@ -17,10 +17,10 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::spiffe::TrustDomain;
 use crate::text;
 
-/// A trust domain renews its CA every few years; each zone and each renewal adds one.
+/// Maximum number of certificates in a bundle. Each zone adds one, and so does each CA renewal, every few years.
 pub const MAX_CERTIFICATES: usize = 256;
 
-/// Why a text is no bundle.
+/// Why a text is not a valid bundle.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// Private keys must not be in a bundle, which everyone can read.
@@ -38,7 +38,7 @@ pub enum Error {
     /// More than [`MAX_CERTIFICATES`].
     #[error("more than {MAX_CERTIFICATES} certificates")]
     TooMany,
-    /// Only CAs below a root. See [`TrustedCa::is_root`].
+    /// The bundle has only intermediate CAs. See [`TrustedCa::is_root`].
     #[error(
         "none of the certificates is self-signed: Envoy believes nobody by a CA that is below others; add the certificate of their root"
     )]
@@ -154,7 +154,7 @@ impl TrustedCa {
         self.most_below
     }
 
-    /// Begin and end of its validity.
+    /// Start and end of the certificate's validity.
     pub fn validity(&self) -> (OffsetDateTime, OffsetDateTime) {
         (self.not_before, self.not_after)
     }
@@ -179,7 +179,7 @@ impl fmt::Debug for TrustedCa {
     }
 }
 
-/// CA certificates without repetition, in the order they were first seen.
+/// CA certificates without duplicates, in the order in which they were added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bundle(Vec<TrustedCa>);
 
@@ -249,7 +249,7 @@ impl Bundle {
         &self.0
     }
 
-    /// Names the set of certificates, in whatever order.
+    /// Identifies the set of certificates, regardless of their order.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of_all(&self.0)
     }
@@ -265,7 +265,7 @@ impl Bundle {
 pub struct TrustBundles(BTreeMap<TrustDomain, Bundle>);
 
 impl TrustBundles {
-    /// Without any domain.
+    /// Creates an empty collection.
     pub fn new() -> Self {
         Self::default()
     }
@@ -289,7 +289,7 @@ impl TrustBundles {
         self.0.get(domain)
     }
 
-    /// All, by name of the domain.
+    /// Iterates over the bundles, sorted by trust domain.
     pub fn iter(&self) -> impl Iterator<Item = (&TrustDomain, &Bundle)> {
         self.0.iter()
     }

@@ -19,13 +19,13 @@ use ursa_runtime::lease::within;
 
 use crate::http1::{self, Connection};
 
-/// Envoy's main thread answers in milliseconds; one that needs longer is stuck or starved.
+/// Timeout of an admin call. Envoy's main thread responds in milliseconds unless it is stuck or starved.
 pub const DEADLINE: Duration = Duration::from_secs(3);
-/// A config dump of some thousand clusters is a few MiB; beyond this something is wrong.
+/// Maximum response size. A config dump of a few thousand clusters has a few MiB.
 pub const MAX_BODY: usize = 64 * 1024 * 1024;
 
-/// `^listener\..+\.downstream_cx_(active|total)$`, percent-encoded. Envoy answers only what matches, and looks at the names
-/// of used metrics alone, which keeps a poll cheap. An unused one is 0.
+/// Request with the percent-encoded filter `^listener\..+\.downstream_cx_(active|total)$`. Envoy matches only the names of used metrics, which keeps
+/// a poll cheap. An unused metric is 0.
 const CONNECTION_STATS: &str = "/stats?format=json&usedonly&filter=%5Elistener%5C..%2B%5C.downstream_cx_%28active%7Ctotal%29%24";
 
 /// Where Envoy's admin interface listens.
@@ -46,7 +46,7 @@ impl fmt::Display for AdminAddress {
     }
 }
 
-/// Why Envoy did not do what was asked.
+/// Why a call to the admin interface failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Nothing listens at the address: Envoy has not started yet, or has ended.
@@ -61,10 +61,10 @@ pub enum Error {
     /// Envoy refuses the request, or this version does not know the path.
     #[error("Envoy's admin interface answered {path} with {status}")]
     Status { path: String, status: StatusCode },
-    /// The answer is not what this Envoy version should say.
+    /// The response has an unexpected format.
     #[error("Envoy's answer to {path} is not understood")]
     Answer { path: String, source: serde_json::Error },
-    /// A line of the statistics is not what this Envoy version should say.
+    /// A line of the statistics has an unexpected format.
     #[error("Envoy's statistics have a line in an unknown form: {line:?}")]
     Line { line: String },
 }
@@ -87,14 +87,14 @@ pub struct Connections {
     pub total: u64,
 }
 
-/// Client of one Envoy's admin interface. Cheap to clone; every call makes its own connection, as Envoy closes idle ones at will.
+/// Client of one Envoy's admin interface. Cheap to clone. Every call opens a new connection, because Envoy may close idle ones at any time.
 #[derive(Clone, Debug)]
 pub struct Admin {
     address: AdminAddress,
 }
 
 impl Admin {
-    /// Nothing is connected before the first call.
+    /// Creates a client. It does not connect before the first call.
     pub fn new(address: AdminAddress) -> Self {
         Self { address }
     }
@@ -107,7 +107,7 @@ impl Admin {
     /// Is Envoy serving?
     ///
     /// # Errors
-    /// No answer. An Envoy that is not ready is an answer.
+    /// Envoy does not respond. An Envoy that is not ready is not an error.
     pub async fn ready(&self) -> Result<State, Error> {
         let (status, body) = self.call(Method::GET, "/ready").await?;
         let text = String::from_utf8_lossy(&body).trim().chars().take(64).collect();
@@ -159,10 +159,10 @@ impl Admin {
         self.get("/config_dump?include_eds").await
     }
 
-    /// Passes on what somebody else asks, and gives the answer back as it is.
+    /// Forwards a request to Envoy and returns the response unchanged.
     ///
     /// # Errors
-    /// No answer, or larger than [`MAX_BODY`]. A refusal is an answer.
+    /// Envoy does not respond, or the response exceeds [`MAX_BODY`]. An error status is returned as `Ok`.
     pub async fn relay(&self, method: &str, path: &str) -> Result<(StatusCode, Bytes), Error> {
         let (Ok(method), Ok(_)) = (method.parse(), path.parse::<Uri>()) else {
             return Ok((StatusCode::BAD_REQUEST, Bytes::from_static(b"this is no path")));
@@ -201,7 +201,7 @@ impl Admin {
         ok(path, status)
     }
 
-    /// Gives each line of an answer to `each`, without its end. Only one line is in memory at a time.
+    /// Calls `each` with every line of the response, without its newline. Only one line is in memory at a time.
     pub(crate) async fn lines(&self, path: &str, mut each: impl FnMut(&str)) -> Result<(), Error> {
         let mut lines = Lines::default();
         let status = self.stream(Method::GET, path, |part| lines.add(part, &mut each)).await?;

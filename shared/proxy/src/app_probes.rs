@@ -1,8 +1,9 @@
-//! Answers the kubelet in the application's place. Whoever calls a port of a Pod comes to its Envoy, which wants a certificate that the kubelet does not
-//! have; so the probes of a Pod's containers are sent here, and go on from here. Nobody else needs a certificate for this port either, so it answers just
-//! the probes that the Pod has, and only whether they succeed.
+//! Proxies the kubelet's probes to the application.
 //!
-//! `/8080/health` asks port 8080 for `/health`; `/tcp/6379` and `/grpc/9000` ask whether something listens there.
+//! Connections to a Pod reach its Envoy, which requires a client certificate that the kubelet does not have. So the probes are sent to this port
+//! instead. The port has no authentication, so it serves only the Pod's own probes, and reveals only whether they succeed.
+//!
+//! `/8080/health` requests `/health` from port 8080. `/tcp/6379` and `/grpc/9000` check that the port accepts connections.
 //! Source of paths and headers: kuma-dp, `app/kuma-dp/pkg/dataplane/probes`.
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -22,22 +23,22 @@ use ursa_runtime::lease::within;
 
 use crate::http1;
 
-/// The host that the application is to see.
+/// Header with the `Host` value to send to the application.
 const HOST: &str = "x-kuma-probes-host";
 
 struct Probes {
     /// Where the application's containers listen.
     application: IpAddr,
-    /// Paths of the probes that are answered, decoded: the kubelet encodes what it has to.
+    /// Paths of the allowed probes. They are percent-decoded, because the kubelet encodes some characters.
     allowed: BTreeSet<Vec<u8>>,
 }
 
 fn decoded(path: &str) -> Vec<u8> {
     percent_decode_str(path).collect()
 }
-/// The kubelet gives up before: a probe's `timeoutSeconds` is a second unless somebody wants more.
+/// Timeout of a probe. The kubelet usually gives up first: `timeoutSeconds` defaults to 1.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The kubelet reads 10 KiB.
+/// Maximum response size. The kubelet reads only 10 KiB.
 const MAX_ANSWER: usize = 64 * 1024;
 
 /// What a probe asks.
@@ -68,7 +69,7 @@ impl Probe {
     }
 }
 
-/// The routes; `application`: where its containers listen.
+/// Returns the probe routes. `application` is the address at which the containers listen.
 pub(crate) fn router(application: IpAddr, allowed: &[String]) -> Router {
     let allowed = allowed.iter().map(|path| decoded(path)).collect();
     Router::new().fallback(answer).with_state(Arc::new(Probes { application, allowed }))
@@ -105,7 +106,7 @@ async fn ask(application: IpAddr, probe: &Probe, mut headers: HeaderMap) -> Resu
     answer.map(|(status, _)| status).map_err(|error| format!("{}\n", Chain(&error)))
 }
 
-/// From the address by which Envoy calls the application: any other connection to it is redirected to Envoy.
+/// Connects from the source address that Envoy uses for the application. Connections from other addresses are redirected to Envoy.
 pub(crate) async fn connect(application: IpAddr, port: u16) -> std::io::Result<TcpStream> {
     let (socket, from): (_, IpAddr) = match application {
         // For tests, and where nothing is redirected.

@@ -39,7 +39,7 @@ pub struct ProxyArgs {
     #[arg(long, value_name = "FILE", env = "KUMA_CONTROL_PLANE_CA_CERT_FILE", value_parser = path(), help_heading = "Control plane")]
     pub ca_cert_file: Option<PathBuf>,
 
-    /// The CA as PEM text; wins over the file
+    /// The CA as PEM text; overrides the file
     #[arg(
         long,
         value_name = "PEM",
@@ -72,11 +72,11 @@ pub struct ProxyArgs {
     )]
     pub dataplane_token: Option<String>,
 
-    /// Longest pause between two rounds of asking for the bootstrap [default: 3s]
+    /// Maximum backoff between rounds of bootstrap requests [default: 3s]
     #[arg(long, value_name = "DURATION", env = "KUMA_CONTROL_PLANE_RETRY_BACKOFF", value_parser = humantime::parse_duration, hide_short_help = true, help_heading = "Control plane")]
     pub retry_backoff: Option<Duration>,
 
-    /// Give up, and end, after this long without a bootstrap [default: 5m]
+    /// Exit after this long without a bootstrap [default: 5m]
     #[arg(long, value_name = "DURATION", env = "KUMA_CONTROL_PLANE_RETRY_MAX_DURATION", value_parser = humantime::parse_duration, hide_short_help = true, help_heading = "Control plane")]
     pub retry_max_duration: Option<Duration>,
 
@@ -106,7 +106,7 @@ pub struct ProxyArgs {
     )]
     pub envoy_component_log_level: Option<String>,
 
-    /// Envoy's worker threads [default: as many as this process may use CPUs]
+    /// Envoy's worker threads [default: one for each CPU that this process may use]
     #[arg(long, value_name = "N", env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", help_heading = "Envoy")]
     pub concurrency: Option<u32>,
 
@@ -130,7 +130,7 @@ pub struct ProxyArgs {
     #[arg(long, value_name = "PORT", env = "KUMA_READINESS_PORT", help_heading = "Observing")]
     pub readiness_port: Option<u16>,
 
-    /// Port where probes of the application's containers are answered, as an injected sidecar does; 0: nowhere [default: nowhere]
+    /// Port that serves the probes of the application's containers, as in an injected sidecar; 0 turns it off [default: off]
     #[arg(
         long,
         value_name = "PORT",
@@ -140,7 +140,7 @@ pub struct ProxyArgs {
     )]
     pub app_probe_port: Option<u16>,
 
-    /// A probe that is answered there, such as /8080/health, /tcp/6379 or /grpc/9000. May be given several times
+    /// A probe that --app-probe-port serves, such as /8080/health, /tcp/6379 or /grpc/9000. May be given several times
     #[arg(long = "app-probe", value_name = "PATH", help_heading = "Observing")]
     pub app_probes: Vec<String>,
 

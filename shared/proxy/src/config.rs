@@ -16,7 +16,7 @@ use crate::{host, token};
 
 /// What Envoy's `--log-level` takes.
 pub const LOG_LEVELS: [&str; 8] = ["trace", "debug", "info", "warning", "warn", "error", "critical", "off"];
-/// Longer drains than a day are typing errors.
+/// Maximum drain time. More than a day is taken for a typo.
 const MAX_DRAIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Settings of one proxy.
@@ -25,7 +25,7 @@ const MAX_DRAIN: Duration = Duration::from_secs(24 * 3600);
 pub struct ProxyConfig {
     /// Where the bootstrap comes from.
     pub control_plane: ControlPlaneConfig,
-    /// The dataplane token itself; wins over `token_file`. Prefer the file: a token in the environment is seen by more than the program.
+    /// The dataplane token itself. Overrides `token_file`. Prefer the file, because other programs can see a token in the environment.
     pub token: Option<Secret<String>>,
     /// File with the dataplane token.
     pub token_file: Option<PathBuf>,
@@ -33,18 +33,18 @@ pub struct ProxyConfig {
     pub account_token_file: Option<PathBuf>,
     /// The socket of the SPIRE agent, for a MeshIdentity with the provider `Spire`. Default `/tmp/spire-agent/public/api.sock`.
     pub spire_socket_path: Option<PathBuf>,
-    /// Port where the probes of the Pod's containers are answered, at the address of `readiness`. Unset: nowhere.
+    /// Port that serves the probes of the Pod's containers, at the address of `readiness`. Default: off.
     pub app_probe_port: Option<u16>,
-    /// The probes that are answered there, as the kubelet asks: `/8080/health`, `/tcp/6379`, `/grpc/9000`.
+    /// The probes that `app_probe_port` serves, as the kubelet requests them: `/8080/health`, `/tcp/6379`, `/grpc/9000`.
     pub app_probes: Vec<String>,
     /// The Envoy to run.
     pub envoy: EnvoyConfig,
     /// Folder for the bootstrap, sockets and Envoy's log, made (0700) if missing. Unset: a temporary folder, removed at the end.
     /// Keep the path short: a unix socket's path holds at most 107 bytes.
     pub work_dir: Option<PathBuf>,
-    /// Settings for stopping it.
+    /// Settings for draining and stopping the proxy.
     pub drain: DrainConfig,
-    /// Where probes ask whether it is ready.
+    /// Address of the readiness endpoint.
     pub readiness: ReadinessConfig,
     /// Where `/ready`, `/healthy`, `/metrics` and `/stages` of our own process are served, in plaintext. Unset: nowhere.
     pub diagnostics_address: Option<SocketAddr>,
@@ -60,7 +60,7 @@ pub struct ControlPlaneConfig {
     pub addresses: Vec<String>,
     /// PEM file of the CA that signed the control plane's certificate. Unset: the operating system's CAs.
     pub ca_cert_file: Option<PathBuf>,
-    /// The same as text; wins over the file.
+    /// The CA as PEM text. Overrides `ca_cert_file`.
     pub ca_cert: Option<String>,
     /// Longest pause between two rounds of tries; the first pauses are shorter. Default 3 s.
     #[serde(with = "humantime_serde")]
@@ -92,7 +92,7 @@ pub struct EnvoyConfig {
     pub log_level: String,
     /// Envoy's `--component-log-level`, e.g. `upstream:debug,connection:trace`.
     pub component_log_level: Option<String>,
-    /// Worker threads. Unset or 0: as many as the process may use CPUs.
+    /// Number of worker threads. Unset or 0: one for each CPU that the process may use.
     pub concurrency: Option<u32>,
     /// When Envoy's log has grown to this size it becomes `envoy.log.1` (one is kept). Default 32 MiB.
     pub log_max_bytes: u64,
@@ -114,10 +114,11 @@ impl Default for EnvoyConfig {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DrainConfig {
-    /// Longest time between the request to stop and Envoy's end; what is still open then is cut. Default 30 s.
+    /// Maximum time from the stop request to Envoy's exit. Connections that are still open then are closed. Default 30 s.
     #[serde(with = "humantime_serde")]
     pub time: Duration,
-    /// Part of that time, at most half of it: longest wait until the control plane says that nothing new is sent here. Default 8 s.
+    /// Maximum wait for the control plane to confirm that no new requests are sent here. It is part of `time`, and takes at most half of it. Default
+    /// 8 s.
     #[serde(with = "humantime_serde")]
     pub withdraw: Duration,
     /// The drain ends earlier when nobody has been connected for this long. Default 2 s.
@@ -139,7 +140,7 @@ impl Default for DrainConfig {
     }
 }
 
-/// Where probes ask whether the proxy is ready.
+/// Address of the readiness endpoint.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ReadinessConfig {
@@ -166,14 +167,14 @@ pub struct Loaded {
     pub given_ca: Option<String>,
     /// PEM of the CAs that the bootstrap connection trusts.
     pub trusted_ca: Vec<u8>,
-    /// The dataplane token, whole, without anything around it.
+    /// The dataplane token, without any surrounding text.
     pub token: Option<Secret<String>>,
     /// The token's file holds nothing else, so that Envoy can read it too.
     pub token_is_bare: bool,
 }
 
 impl ProxyConfig {
-    /// Notes everything that is wrong with the values.
+    /// Adds every invalid setting to `problems`.
     pub fn check(&self, problems: &mut Problems) {
         let ControlPlaneConfig {
             addresses,
@@ -216,7 +217,7 @@ impl ProxyConfig {
         }
     }
 
-    /// Longest orderly end of the process: drain, end of Envoy, and some time for the rest.
+    /// Maximum duration of a graceful shutdown: the drain, Envoy's exit and a margin.
     pub fn shutdown_grace(&self) -> Duration {
         self.drain.time + self.drain.stop_grace * 2 + Duration::from_secs(5)
     }
@@ -224,7 +225,7 @@ impl ProxyConfig {
     /// Reads the CA and token files.
     ///
     /// # Errors
-    /// All files that cannot be read, and a token that is not whole.
+    /// Lists every unreadable file, and a token that is incomplete.
     pub fn load_files(&self) -> Result<Loaded, config::Error> {
         let mut problems = Problems::new();
         let control_planes = self

@@ -1,4 +1,4 @@
-//! Reads what Envoy counts of its calls to services. In: its admin interface. Out: totals per cluster, since Envoy's start.
+//! Reads Envoy's counters of calls to services from its admin interface. Returns totals per cluster since Envoy's start.
 //!
 //! Source: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin#get--stats>; the form of the text is Envoy's `source/server/admin/stats_render.cc`, its
 //! order is `stats_request.cc`. The text has half the size of the JSON, and is read line by line: with 1,000 services it has 1 MB.
@@ -11,8 +11,8 @@ use crate::admin::{Admin, Error};
 
 mod hosts;
 
-/// Counters, then histograms, each with the metrics that are read. Envoy's time goes into walking through all its metrics, once for each type,
-/// whatever the filter is. Gauges are left out, which saves a quarter: open connections follow from two counters.
+/// The two requests, for counters and then histograms, each with its metrics. Envoy walks all its metrics once per type, whatever the filter is.
+/// Skipping gauges saves a quarter of the time; open connections are computed from two counters.
 const QUESTIONS: [(&str, &str); 2] = [
     (
         "type=Counters",
@@ -24,12 +24,12 @@ const QUESTIONS: [(&str, &str); 2] = [
         "upstream_rq_time|upstream_cx_connect_ms",
     ),
 ];
-/// Envoy counts calls again by where they came from, and each further try of a call.
+/// Suffixes of metrics that count calls a second time, by origin or as retries.
 const REPEATED: [&str; 4] = [".external", ".internal", ".canary", ".retry"];
 /// Characters of a line that an error quotes.
 const QUOTED: usize = 200;
 
-/// Asks for the clusters of services, whose names are KRIs.
+/// Builds the request path for the clusters of services, whose names are KRIs.
 fn path((kind, metrics): (&str, &str)) -> String {
     let filter = format!(r"^cluster\.kri_.+\.({metrics})$");
     format!("/stats?usedonly&{kind}&filter={}", utf8_percent_encode(&filter, NON_ALPHANUMERIC))
@@ -41,7 +41,7 @@ pub struct Total {
     /// Connections that have ended, or that failed. Source: Envoy, `onConnectionEvent` in `source/common/conn_pool/conn_pool_base.cc`.
     pub closed: u64,
     pub counts: Counts,
-    /// Only of a MeshMultiZoneService.
+    /// Counters per endpoint. Empty unless the cluster is a MeshMultiZoneService.
     pub hosts: hosts::Hosts,
 }
 
@@ -59,7 +59,7 @@ impl Total {
     }
 }
 
-/// By the cluster's name.
+/// Totals by cluster name.
 pub type Totals = BTreeMap<String, Total>;
 
 /// What Envoy has counted of its calls to services.
@@ -146,7 +146,7 @@ impl Reading {
         let Some((total, metric)) = find(&mut self.totals, &self.histogram) else {
             return Some(());
         };
-        // The time to connect is that of a call only where there are no requests.
+        // Connect time counts as latency only for clusters without HTTP requests.
         if (metric == "upstream_rq_time") != (total.counts.requests > 0) {
             return Some(());
         }

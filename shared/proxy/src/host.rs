@@ -10,7 +10,7 @@ const CA_BUNDLES: [&str; 6] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// The groups that this process is in. In a container that is the root, whose limit is the container's.
+/// Lists the cgroups of this process. In a container that is the root cgroup, which has the container's limit.
 const OWN_GROUPS: &str = "/proc/self/cgroup";
 /// cgroup 1 writes a number near 2^63 for "no limit".
 const NO_LIMIT: u64 = 1 << 60;
@@ -37,7 +37,7 @@ pub fn memory_limit() -> u64 {
         .unwrap_or(0)
 }
 
-/// Files with the limits that hold for a process: those of its group, such as that of a systemd unit, and of all above it.
+/// Returns the files with the memory limits that apply to a process: that of its cgroup, such as a systemd unit's, and those of all parents.
 /// Source: cgroups(7), "/proc/PID/cgroup"; `memory.max` of version 2, `memory.limit_in_bytes` of version 1.
 fn limit_files(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();

@@ -8,13 +8,13 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Most bytes that are read at a time, and the longest head of an answer. hyper's default is 400 KiB.
+/// Size of the read buffer, and maximum size of the response headers. hyper's default is 400 KiB.
 const BUFFER: usize = 64 * 1024;
 
-/// Why there is no whole answer.
+/// Why an exchange failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The peer broke off, or speaks no HTTP.
+    /// The peer closed the connection, or does not speak HTTP.
     #[error("no HTTP answer")]
     Http(#[from] hyper::Error),
     /// The body is too large or ended early.
@@ -45,15 +45,15 @@ impl Connection {
         Ok(Self { sender, driver })
     }
 
-    /// Sends `request` and reads the answer. Has no deadline of its own: callers set one. After an error, or when the future was dropped before its
-    /// end, the connection is of no use any more.
+    /// Sends `request` and reads the response. The caller must set a timeout. The connection is unusable after an error, or if the future is dropped
+    /// early.
     pub(crate) async fn exchange(&mut self, request: Request<Full<Bytes>>, limit: usize) -> Result<(StatusCode, Bytes), Error> {
         let mut body = Vec::new();
         let status = self.stream(request, limit, |part| body.extend_from_slice(part)).await?;
         Ok((status, body.into()))
     }
 
-    /// The same, but gives the body to `each` in parts, as it arrives.
+    /// Sends `request` and passes the response body to `each` in parts, as it arrives.
     pub(crate) async fn stream(
         &mut self,
         request: Request<Full<Bytes>>,

@@ -52,7 +52,7 @@ pub enum Error {
     /// No temporary folder.
     #[error("cannot make a temporary working folder; give one with --work-dir")]
     TempDir(#[source] std::io::Error),
-    /// The system gives us no threads.
+    /// The async runtime cannot start.
     #[error("cannot start the runtime")]
     Runtime(#[source] std::io::Error),
     /// A port is taken, or may not be used.
@@ -77,17 +77,17 @@ pub struct Host {
 /// Starts what a program runs beside its Envoy: before Envoy starts, and until after its end.
 pub type Companion = Box<dyn FnOnce(Beside) -> BoxFuture<'static, Result<(), Error>> + Send>;
 
-/// What a [`Companion`] gets.
+/// The parts of the process that a [`Companion`] may use.
 pub struct Beside {
-    /// For its tasks. They are cancelled when Envoy has ended.
+    /// Owns the companion's tasks. They are cancelled when Envoy has exited.
     pub tasks: Tasks,
-    /// For its metrics.
+    /// Registry for the companion's metrics.
     pub registry: SharedRegistry,
     /// The names of the mesh, from the control planes that give the bootstrap.
     pub names: NamesFeed,
     /// The working folder, if it is kept from one run to the next.
     pub kept_dir: Option<PathBuf>,
-    /// What Envoy does.
+    /// The supervisor's current phase.
     pub phases: watch::Receiver<Phase>,
     readiness: [Readiness; 2],
 }
@@ -126,7 +126,7 @@ pub fn start_with<C: Serialize>(
         .build()
         .map_err(Error::Runtime)?;
     let status = runtime.block_on(run(proxy, spec, host, companion));
-    // A name that is still being resolved must not hold up the end.
+    // A pending DNS lookup must not delay the exit.
     runtime.shutdown_background();
     status
 }
@@ -225,9 +225,9 @@ pub fn run(
     })
 }
 
-/// Changes the token of the Pod's account for one of this proxy, unless the process is told to stop.
+/// Exchanges the Pod's ServiceAccount token for a dataplane token. SIGTERM cancels it.
 async fn change_token(client: &Client, spec: &ProxySpec, file: &Path) -> Result<config::Secret<String>, Error> {
-    // The first process of a container gets only the signals that it asks for.
+    // PID 1 of a container receives only the signals for which it has a handler.
     let mut stop = signal(SignalKind::terminate()).map_err(Error::Runtime)?;
     let never = CancellationToken::new();
     let given = tokio::select! {
@@ -238,7 +238,7 @@ async fn change_token(client: &Client, spec: &ProxySpec, file: &Path) -> Result<
     given.map_err(Error::Bootstrap)
 }
 
-/// Starts what others learn from about this proxy: its metrics, and the answers to the control plane's questions.
+/// Starts the tasks that export metrics, report traffic and answer the control plane's questions.
 fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), folder: &Path, redirected: bool) {
     let Beside {
         tasks,
@@ -260,7 +260,7 @@ fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), fo
     tasks.spawn("traffic", OnExit::Ignore, |cancel| traffic.run(counted, cancel));
 }
 
-/// Has a panic in one of the late tasks stop the process like any other.
+/// Makes a panic in a late task stop the process, as a panic in any other task does.
 fn stop_with(late: &Tasks, tasks: &Tasks) {
     let (failed, stopped, owner) = (late.cancel_token(), late.clone(), tasks.clone());
     tasks.spawn("late-tasks", OnExit::Ignore, |cancel| async move {
@@ -319,7 +319,7 @@ fn serve_late(late: &Tasks, name: &'static str, listener: TcpListener, router: R
     });
 }
 
-/// Where the proxy works. Dropping it gives the folder free; a temporary one is removed.
+/// The proxy's working folder. Dropping it releases the lock, and removes a temporary folder.
 struct Folder {
     path: PathBuf,
     /// Temporary folders are locked too: by the lock, the next run recognises that this one is still running.

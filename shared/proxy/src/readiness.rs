@@ -23,7 +23,7 @@ pub enum Phase {
     Terminating,
 }
 
-/// The routes. `beside` is what a proxy needs besides its Envoy.
+/// Returns the route `/ready`. `beside` holds the conditions for readiness other than Envoy's.
 pub fn router(phase: watch::Receiver<Phase>, beside: Readiness) -> Router {
     Router::new().route("/ready", get(ready)).with_state((phase, beside))
 }

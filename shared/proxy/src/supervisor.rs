@@ -32,20 +32,20 @@ pub use spec::ProxySpec;
 
 /// Interval of checks until Envoy is live. This needs a timer, since Envoy does not report it; no change waits for it.
 const STARTING_PERIOD: Duration = Duration::from_millis(50);
-/// Once it is live: only for the log, the metric and the size of Envoy's log file. Probes ask Envoy directly.
+/// Interval of checks once Envoy is live. They serve only the log, the metric and log rotation: probes ask Envoy directly.
 const LIVE_PERIOD: Duration = Duration::from_secs(5);
-/// During a drain. A timer off the path of any change: Envoy does not tell when its last connection closes, so it is asked.
+/// Interval of checks during a drain. Envoy does not report when its last connection closes, so it is polled. No change waits for this timer.
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
-/// Longest drain of a proxy whose calls nobody else can take. It gets new ones all the time, and they fail from its end until the next run serves. So this
-/// is for requests that run.
+/// Maximum drain time when no other proxy can take this one's calls. New calls keep arriving, and fail from its exit until the next run serves. So
+/// the drain only lets running requests finish.
 const LAST: Duration = Duration::from_secs(5);
-/// Interval at which the control plane is told again during a drain.
+/// Interval at which the withdrawal is repeated during a drain.
 const WITHDRAW_PERIOD: Duration = Duration::from_secs(2);
-/// By now an Envoy with a reachable control plane has its configuration.
+/// Time after which a slow start is logged. With a reachable control plane, Envoy has its configuration by then.
 const SLOW_START: Duration = Duration::from_secs(15);
 /// Interval at which a drain logs its progress.
 const DRAIN_REPORT: Duration = Duration::from_secs(5);
-/// Envoy's log levels that are without warnings.
+/// Envoy's log levels that suppress warnings.
 const SILENT_LEVELS: [&str; 3] = ["error", "critical", "off"];
 /// Envoy's component that warns when the control plane refuses its stream.
 const STREAM_WARNINGS: &str = "config:warning";
@@ -94,9 +94,9 @@ pub struct Supervisor {
     /// PEM of the CA that the operator gave; it is sent in the request.
     pub given_ca: Option<String>,
     pub token: Token,
-    /// Owns the thread of Envoy. Must outlive the cancellation, for Envoy does.
+    /// Owns the thread that watches Envoy. Must outlive the cancellation, because Envoy does.
     pub tasks: Tasks,
-    /// Armed with Envoy's pid.
+    /// Receives Envoy's pid, so that the caller can kill it.
     pub switch: KillSwitch,
     /// Start Envoy through `envoy-guard`.
     pub guarded: bool,
@@ -305,7 +305,7 @@ impl Supervisor {
         outcome
     }
 
-    /// Repeats the withdrawal, so that a control plane that was away, or whose connection to Envoy broke, learns of it too. Never ends.
+    /// Repeats the withdrawal forever, for a control plane that was unreachable or lost its connection to Envoy.
     async fn stay_withdrawn(&self) {
         let mut ticker = heartbeat::every(WITHDRAW_PERIOD, &CancellationToken::new());
         loop {
@@ -323,7 +323,7 @@ impl Supervisor {
         }
     }
 
-    /// Ends Envoy: asked first, then by force.
+    /// Stops Envoy with SIGTERM, then with SIGKILL.
     async fn stop(&self, process: &mut Process) {
         let grace = self.config.drain.stop_grace;
         process.terminate();

@@ -1,6 +1,6 @@
-//! The dataplane token, which may be replaced while the proxy runs: its file is read again, and the next connection shows the new one.
+//! The dataplane token, which may be replaced while the proxy runs. Its file is polled, and the next connection uses the new token.
 //!
-//! Envoy gets it as a secret, in a file of the work folder that it watches: what stands in its bootstrap stays for as long as it runs.
+//! Envoy gets the token as a secret in a watched file of the work folder, because its bootstrap cannot change while it runs.
 //! Source: Envoy, `extensions/http/injected_credentials/generic/v3` and `config/core/v3/config_source.proto`, "PathConfigSource".
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,22 +14,22 @@ use ursa_runtime::config::Secret;
 use ursa_runtime::text::NotToken;
 use ursa_runtime::{CancellationToken, fs, heartbeat, text};
 
-/// Tells a control plane that the file is there.
+/// The feature that tells the control plane that the secret file exists.
 pub const FEATURE: &str = "feature-token-secret";
 /// The file's name in the work folder.
 const FILE: &str = "token.json";
-/// A token is some hundred bytes; signatures of large keys make it a few KiB.
+/// Maximum size of a token file. A token has a few hundred bytes, or a few KiB with a large signing key.
 const MAX_BYTES: u64 = 64 * 1024;
-/// How soon a new token is noticed. The one before it is valid for weeks.
+/// Interval at which the token file is read. The previous token stays valid for weeks.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// The token in a file and whether there is nothing else in it, or why there is none.
+/// Reads the token in a file. Also returns whether the file contains nothing else.
 pub(crate) fn read_file(path: &Path) -> Result<(String, bool), String> {
     let bytes = fs::read_bounded(path, MAX_BYTES).map_err(|error| error.to_string())?;
     read(&bytes)
 }
 
-/// The token in a text and whether there is nothing else in it, or why there is none.
+/// Finds the token in a text. Also returns whether the text contains nothing else.
 pub(crate) fn read(bytes: &[u8]) -> Result<(String, bool), String> {
     let text = text::decode(bytes).map_err(|error| error.to_string())?;
     match text::jwt(&text) {
@@ -44,7 +44,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(String, bool), String> {
     }
 }
 
-/// The token as it is now. Clones share it.
+/// The current dataplane token. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Token(Arc<RwLock<Option<Secret<String>>>>);
 
@@ -58,7 +58,7 @@ impl Token {
         self.0.read().as_ref().map(|token| token.expose().clone())
     }
 
-    /// Writes it down for Envoy.
+    /// Writes the token to Envoy's secret file.
     pub(crate) fn write(&self, work_dir: &Path) -> io::Result<()> {
         let Some(token) = self.get() else { return Ok(()) };
         let secret = json!({
@@ -70,7 +70,7 @@ impl Token {
         fs::write_atomic(&work_dir.join(FILE), document.as_bytes(), fs::PRIVATE)
     }
 
-    /// Takes up what the file says, until `cancel`. A file that has no token changes nothing.
+    /// Reloads the token from `file` until `cancel`. Keeps the current token if the file has none.
     pub(crate) async fn follow(self, file: PathBuf, work_dir: PathBuf, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(PERIOD, &cancel);
         while ticker.tick().await {

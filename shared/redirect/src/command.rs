@@ -20,31 +20,31 @@ use crate::values::{Exclusion, Interface, Network, Ports, User};
 /// `dataplane transparent-proxy ...`
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Redirect this machine's traffic to its sidecar; again with other settings, it replaces them
+    /// Redirect this machine's traffic to its sidecar; run it again to replace the settings
     #[command(after_help = AFTER_INSTALL, after_long_help = AFTER_INSTALL)]
     Install(Box<InstallArgs>),
-    /// End it: the application is reached directly again, and connections through the sidecar may end by themselves
+    /// Stop redirecting: new connections reach the application directly, and open ones through the sidecar can finish
     Uninstall(UninstallArgs),
-    /// Say what is redirected, what is left alone, and what is wrong
+    /// Show what is redirected, what is excluded, and any problems
     Show(ShowArgs),
     /// Print as JSON which of these ports a firewall of this machine closes
     #[command(hide = true)]
     Closed {
-        /// Where a program listens
+        /// Ports that a program listens on
         #[arg(value_name = "PORT")]
         direct: Vec<u16>,
-        /// Where a sidecar gets redirected connections
+        /// Ports at which a sidecar receives redirected connections
         #[arg(long, value_name = "PORTS", value_delimiter = ',')]
         redirected: Vec<u16>,
     },
-    /// Install the rules again whenever somebody removes them: for the unit that `install --persist` writes
+    /// Reinstall the rules whenever they are removed; the unit that `install --persist` writes runs this
     #[command(hide = true)]
     Keep {
         /// Settings of `install`
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
-    /// Redirect DNS queries, or no longer: for the unit that runs the resolver
+    /// Turn DNS redirection on or off; the unit of the resolver runs this
     Dns {
         /// on: the resolver runs; off: it ended
         #[arg(value_name = "on|off")]
@@ -55,9 +55,9 @@ pub enum Command {
 /// Whether DNS queries are redirected.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Dns {
-    /// They are.
+    /// Redirect DNS queries.
     On,
-    /// They are not.
+    /// Do not redirect DNS queries.
     Off,
 }
 
@@ -76,7 +76,7 @@ const SIDECAR: &str = "The sidecar";
 /// Flags of `install`.
 #[derive(Debug, Args)]
 pub struct InstallArgs {
-    /// Settings as YAML or JSON: the names of these flags with underscores; flags win; - reads standard input
+    /// Settings file (YAML or JSON) whose keys are these flags with underscores; flags override it; - reads standard input
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -84,11 +84,11 @@ pub struct InstallArgs {
     #[arg(long)]
     dry_run: bool,
 
-    /// Also after a reboot: writes a unit for systemd and its settings file
+    /// Keep the redirection after a reboot: writes a systemd unit and its settings file
     #[arg(long)]
     persist: bool,
 
-    /// Write the files of --persist below this folder, as for the image of a machine
+    /// Write the files of --persist below this folder, for example to build a machine image
     #[arg(long, value_name = "DIR", default_value = "/", hide_short_help = true)]
     root: PathBuf,
 
@@ -96,7 +96,7 @@ pub struct InstallArgs {
     #[arg(long, value_name = "PORTS", value_delimiter = ',', help_heading = CAPTURED)]
     inbound_ports: Vec<Ports>,
 
-    /// Redirect inbound connections; false for one who only calls others [default: true]
+    /// Redirect inbound connections; false for an application that only makes calls [default: true]
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = CAPTURED)]
     redirect_inbound: Option<bool>,
 
@@ -104,7 +104,7 @@ pub struct InstallArgs {
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = CAPTURED)]
     capture_all: Option<bool>,
 
-    /// The ports of the SSH server too. Not on a machine that you reach by SSH: only the mesh could log in then
+    /// The ports of the SSH server too. Do not use this if you reach the machine by SSH: only mesh clients could then connect
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = CAPTURED)]
     redirect_ssh: Option<bool>,
 
@@ -116,7 +116,7 @@ pub struct InstallArgs {
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true, help_heading = CAPTURED)]
     redirect_all_dns_traffic: Option<bool>,
 
-    /// Versions of IP [default: dualstack]
+    /// IP families to redirect [default: dualstack]
     #[arg(long, value_name = "MODE", help_heading = CAPTURED)]
     ip_family_mode: Option<IpFamilyMode>,
 
@@ -136,7 +136,7 @@ pub struct InstallArgs {
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',', help_heading = FREE)]
     exclude_outbound_ips: Vec<Network>,
 
-    /// Ports that some users call, as PROTOCOL:PORTS:USER, such as tcp:3000-5000:106-108, 53:106 or 106; repeat it for several
+    /// Outbound ports of some users, as PROTOCOL:PORTS:USER, such as tcp:3000-5000:106-108, 53:106 or 106; repeat it for several
     #[arg(long, value_name = "RULE", help_heading = FREE)]
     exclude_outbound_ports_for_uids: Vec<Exclusion>,
 
@@ -148,15 +148,15 @@ pub struct InstallArgs {
     #[arg(long, value_name = "USER", help_heading = SIDECAR)]
     kuma_dp_user: Option<User>,
 
-    /// Its port for inbound connections [default: 15006]
+    /// The sidecar's port for inbound connections [default: 15006]
     #[arg(long, value_name = "PORT", help_heading = SIDECAR)]
     redirect_inbound_port: Option<u16>,
 
-    /// Its port for outbound connections [default: 15001]
+    /// The sidecar's port for outbound connections [default: 15001]
     #[arg(long, value_name = "PORT", help_heading = SIDECAR)]
     redirect_outbound_port: Option<u16>,
 
-    /// Its port for DNS [default: 15053]
+    /// The sidecar's port for DNS [default: 15053]
     #[arg(long, value_name = "PORT", help_heading = SIDECAR)]
     redirect_dns_port: Option<u16>,
 
@@ -258,7 +258,7 @@ pub struct UninstallArgs {
 /// Flags of `show`.
 #[derive(Debug, Args)]
 pub struct ShowArgs {
-    /// Format
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
 
@@ -270,7 +270,7 @@ pub struct ShowArgs {
 /// Format of `show`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Output {
-    /// Words.
+    /// Human-readable text.
     Text,
     /// JSON.
     Json,
@@ -288,7 +288,7 @@ enum Failure {
 }
 
 impl Command {
-    /// Does it. What went wrong was told.
+    /// Runs the command, and prints any error.
     pub fn run(&self) -> ExitCode {
         let done = match self {
             Self::Install(args) => args.run(),
@@ -342,7 +342,7 @@ impl InstallArgs {
         for warning in self.kuma.warnings() {
             eprintln!("warning: {warning}");
         }
-        // Only file and flags: variables for `dataplane run` have nothing to say here.
+        // Only the file and flags apply. Environment variables are meant for `dataplane run`.
         let file = self.config.as_deref();
         let file = file.map(|file| if file == Path::new("-") { Path::new("/dev/stdin") } else { file });
         let config: Config = ursa_runtime::config::load_with_env(file, [], self.overrides())?;
@@ -358,7 +358,7 @@ impl InstallArgs {
             return Ok(());
         }
         let settings = host.install(&config, program.as_deref())?;
-        // What else is wrong is worth knowing now; failing to find out is not.
+        // Show any remaining problems. The installation has succeeded even if this check fails.
         if let Ok(report) = Report::of(&host) {
             print!("{report}");
         }
@@ -422,7 +422,7 @@ impl ShowArgs {
         let report = Report::of(&host(&self.root))?;
         match self.output {
             Output::Text => print!("{report}"),
-            // All of it is text and numbers.
+            // Cannot fail: the report has only text and numbers.
             Output::Json => println!("{}", serde_json::to_string_pretty(&report).unwrap_or_default()),
         }
         Ok(())

@@ -1,6 +1,6 @@
-//! What users set, by flags of `install` or in a file, and what it means on this machine.
+//! The settings of `install`, from flags or a file, and how they resolve on this machine.
 //!
-//! Flags have the words of `kumactl install transparent-proxy`, keys are the same with underscores. Source: Kuma,
+//! Flags are named as in `kumactl install transparent-proxy`. Keys in the file use underscores instead of dashes. Source: Kuma,
 //! `app/kumactl/cmd/install/install_transparent_proxy.go`.
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -59,7 +59,7 @@ pub struct Config {
     pub redirect_dns_port: u16,
     /// Capture IPv6 too? Default `dualstack`.
     pub ip_family_mode: IpFamilyMode,
-    /// Ports of the SSH server that cannot be found by themselves.
+    /// Ports of the SSH server that cannot be detected automatically.
     pub ssh_ports: BTreeSet<u16>,
     /// Source address of calls to virtual IPs. Unset: the machine's own.
     pub virtual_ip_source: Option<Ipv4Addr>,
@@ -152,10 +152,10 @@ pub enum Error {
 }
 
 impl Config {
-    /// What is to be redirected on this machine.
+    /// Resolves the settings against this machine's users, nameservers and SSH ports.
     ///
     /// # Errors
-    /// The settings contradict each other, or name what is not here.
+    /// The settings contradict each other, or name a user that does not exist.
     pub fn resolve(&self, machine: &Machine) -> Result<Settings, Error> {
         if self.redirect_dns && self.redirect_all_dns_traffic {
             return Err(Error::TwoKindsOfDns);
@@ -187,7 +187,7 @@ impl Config {
         })
     }
 
-    /// The same user as Kuma takes; one without a name, as in a container, by its id.
+    /// Resolves the sidecar's user id, as Kuma does. A numeric id needs no account, as in a container.
     fn proxy_user(&self, machine: &Machine) -> Result<u32, Error> {
         let Some(user) = &self.kuma_dp_user else {
             let by_id = machine.has_user(PROXY_ID).then_some(PROXY_ID);
@@ -203,7 +203,7 @@ impl Config {
     fn inbound(&self, ssh: &BTreeSet<u16>) -> Result<Vec<(Ports, u16)>, Error> {
         let others = self.other_sidecars.iter();
         let mut listeners = vec![self.redirect_inbound_port, self.redirect_outbound_port, self.redirect_dns_port];
-        // One without users or without inbounds needs only one port.
+        // A sidecar without users or without inbound ports needs only one port.
         for other in others.clone() {
             listeners.extend((!other.inbound_ports.is_empty()).then_some(other.redirect_inbound_port));
             listeners.extend((!other.users.is_empty()).then_some(other.redirect_outbound_port));
@@ -296,19 +296,20 @@ impl Config {
         Dns {
             port: self.redirect_dns_port,
             capture,
-            // Nobody in a Pod could switch it on later: its containers have no such right.
+            // In a Pod it cannot be turned on later, because the containers lack the capability.
             at_once: machine.listens(Protocol::Udp, self.redirect_dns_port) || self.capture_all && !machine.has_systemd(),
         }
     }
 
-    /// Where systemd runs, its resolver asks the nameservers in applications' place. In a container its id may be an application's.
+    /// Exempts systemd's resolver, which queries the nameservers for applications. Without systemd, as in a container, its id may be an
+    /// application's.
     fn free_users(&self, machine: &Machine) -> BTreeSet<u32> {
         let resolver = machine.has_systemd().then(|| machine.local_user(SYSTEM_RESOLVER));
         resolver.flatten().into_iter().collect()
     }
 }
 
-/// These numbers are ports, or parts of them.
+/// Converts a widened port back to `u16`.
 fn narrow(port: u128) -> u16 {
     u16::try_from(port).unwrap_or(u16::MAX)
 }

@@ -1,8 +1,8 @@
-//! Finds ports of this machine that its own firewall closes. The firewall sees a redirected connection at the port of the sidecar, after the port was changed.
+//! Finds the ports that this machine's firewall blocks. The firewall sees a redirected connection at the sidecar's port, after the redirection.
 //!
-//! Looks at chains for inbound packets that drop or refuse what no rule lets in. A rule that lets some callers in at every port, such as those of a private
-//! network, may be all that is needed: then no port of that firewall counts as closed. firewalld is left out, since it lets in what is redirected (its rule
-//! `ct status dnat accept`) and has a program that knows more.
+//! Checks the input chains that drop or reject by default. If a rule accepts some callers at every port, such as a private network, that may be
+//! enough, so no port of that firewall counts as closed. firewalld is skipped: it accepts redirected traffic (`ct status dnat accept`), and its own
+//! tool knows more.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -16,12 +16,12 @@ use crate::values::Ports;
 /// The table of firewalld.
 const FIREWALLD: &str = "table inet firewalld";
 
-/// A port that nobody reaches from outside.
+/// A port that the firewall blocks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Closed {
     /// The port.
     pub port: u16,
-    /// Which rules close it.
+    /// The table whose rules block the port.
     pub place: String,
     /// A command that opens it until the firewall is loaded again.
     pub remedy: String,
@@ -30,19 +30,19 @@ pub struct Closed {
 /// What a rule does with a new TCP connection to this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Effect {
-    /// Lets it in at these ports.
+    /// Accepts it at these ports.
     Ports(Vec<Ports>),
-    /// Lets it in if it was redirected.
+    /// Accepts it if it was redirected.
     Redirected,
-    /// Lets it in under a condition that is not understood, or always.
+    /// Accepts it always, or under a condition that is not understood.
     Open,
-    /// Asks another chain, about all packets or only some; only about these ports, if there are any.
+    /// Jumps to another chain, for all packets or only some. If `ports` is not empty, only for these ports.
     Jump {
         chain: String,
         is_for_all: bool,
         ports: Vec<Ports>,
     },
-    /// Drops or refuses all that comes so far.
+    /// Drops or rejects every packet that reaches the rule.
     Block,
 }
 
@@ -51,14 +51,14 @@ enum Effect {
 struct Firewall {
     /// Rules by their chain.
     chains: BTreeMap<String, Vec<Effect>>,
-    /// The chain that gets inbound packets, if it drops them by default.
+    /// The input chains, each with whether its policy is to drop.
     begins: Vec<(String, bool)>,
-    /// Begins the command that lets something in; the rest is in the words of nft or iptables.
+    /// Start of the nft or iptables command that adds a rule.
     command: String,
     is_iptables: bool,
 }
 
-/// The closed ones among `direct`, where a program of this machine listens, and among `redirected`, those of sidecars. What cannot be read closes nothing.
+/// Returns the blocked ports among `direct` (where programs listen) and `redirected` (where sidecars listen). Unreadable rules count as open.
 pub(crate) fn closed(tools: &Tools, machine: &Machine, direct: &BTreeSet<u16>, redirected: &BTreeSet<u16>) -> Vec<Closed> {
     let ruleset = tools.list(&["ruleset"]).ok().flatten().unwrap_or_default();
     let mut all = read_nftables(&ruleset);
@@ -111,7 +111,7 @@ impl Firewall {
         found
     }
 
-    /// All rules of a chain, and of those that it asks about a port. A chain that is asked about some packets alone blocks only these.
+    /// Returns the rules of a chain and of the chains that it jumps to for `port`. Ignores the blocking rules of chains that only some packets reach.
     fn reached(&self, begin: &str, port: u16) -> Vec<&Effect> {
         let for_all = self.asked(begin, port, false);
         let asked = self.asked(begin, port, true);
@@ -122,7 +122,7 @@ impl Firewall {
         rules.filter(counts).map(|(_, rule)| rule).collect()
     }
 
-    /// This chain and those that it asks about a port: about all packets, or also about `some`.
+    /// Returns `begin` and the chains that it jumps to for `port`. Follows conditional jumps only if `some` is set.
     fn asked<'a>(&'a self, begin: &'a str, port: u16, some: bool) -> BTreeSet<&'a str> {
         let (mut seen, mut next) = (BTreeSet::from([begin]), vec![begin]);
         while let Some(chain) = next.pop() {
@@ -139,7 +139,7 @@ impl Firewall {
         seen
     }
 
-    /// A sidecar's port is opened for redirected connections alone: nobody else has to reach it.
+    /// Returns the command that opens the port. A sidecar's port is opened only for redirected connections.
     fn remedy(&self, chain: &str, port: u16, is_redirected: bool) -> String {
         let (command, redirected) = (
             &self.command,
@@ -231,7 +231,7 @@ fn effect(rule: &[Value]) -> Option<Effect> {
     (!conditions().any(is_other)).then_some(Effect::Open)
 }
 
-/// The TCP ports that a rule of nftables is about. None: it does not name them.
+/// Returns the TCP ports that an nftables rule matches. Empty if it names none.
 pub(crate) fn named_ports(rule: &[Value]) -> Vec<Ports> {
     let right = rule.iter().find_map(|expression| {
         let found = expression.get("match")?;

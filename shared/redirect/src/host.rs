@@ -1,7 +1,7 @@
-//! Puts the redirection in force on this machine, ends it, and tells the table when the resolver runs.
+//! Installs and uninstalls the redirection on this machine, and turns DNS redirection on and off.
 //!
-//! A change is made whole or not at all. Ending it does not break connections: the service is reached directly from then on, and the table goes once the
-//! sidecar has no connection left.
+//! A change is applied completely or not at all. Uninstalling breaks no connection: new ones reach the service directly, and the table can be removed
+//! once the sidecar has none left.
 use std::net::Ipv4Addr;
 use std::path::Path;
 
@@ -29,7 +29,7 @@ pub enum Error {
     Off,
 }
 
-/// What became of an `uninstall`.
+/// The result of an `uninstall`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// Nothing is left.
@@ -41,11 +41,11 @@ pub enum Ended {
 /// This machine, and the programs that change its network.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// The programs.
+    /// The `nft` and `ip` programs.
     pub tools: Tools,
-    /// What is there.
+    /// Read access to the machine's state.
     pub machine: Machine,
-    /// What remains over a reboot.
+    /// The files that restore the redirection after a reboot.
     pub files: Files,
 }
 
@@ -60,7 +60,7 @@ impl Default for Host {
 }
 
 impl Host {
-    /// What [`Self::install`] would do. `program`: also after each reboot, by this program.
+    /// Returns the steps that [`Self::install`] would run. If `program` is set, they add a unit that runs it after each reboot.
     ///
     /// # Errors
     /// The settings do not fit this machine.
@@ -72,7 +72,7 @@ impl Host {
         let mut steps = Vec::new();
         if let Some(program) = program {
             let mut config = config.clone();
-            // At boot neither the SSH server runs nor the network, so a directory service knows nobody.
+            // At boot the SSH server and the network are not up, so SSH ports and users of a directory service are resolved here.
             config.ssh_ports.clone_from(&settings.ssh_ports);
             let is_remote = |user: &User| user.id().is_none() && self.machine.local_user(user.name()).is_none();
             if config.kuma_dp_user.as_ref().is_some_and(is_remote) {
@@ -92,7 +92,7 @@ impl Host {
         Ok((settings, steps))
     }
 
-    /// Puts these settings in force, in place of older ones. Connections that are open go on as they are.
+    /// Installs these settings, replacing older ones. Open connections are not affected.
     ///
     /// # Errors
     /// Nothing was changed.
@@ -119,7 +119,7 @@ impl Host {
         })
     }
 
-    /// Notes in the table how it looks now, so that [`Table::is_altered`] can tell.
+    /// Stores the table's checksum in the table, for [`Table::is_altered`].
     fn note(&self) -> Result<(), Error> {
         if let Some(table) = self.table()? {
             self.tools.apply(&ruleset::add_notes(&table.notes()))?;
@@ -127,7 +127,7 @@ impl Host {
         Ok(())
     }
 
-    /// The table that is in force.
+    /// Reads the installed table, if there is one.
     pub(crate) fn table(&self) -> Result<Option<Table>, tools::Error> {
         let objects = self.tools.table()?;
         Ok(objects.map(|objects| Table::read(&objects)))
@@ -183,7 +183,7 @@ impl Host {
         steps
     }
 
-    /// What [`Self::uninstall`] would do. Without the right to look, it is assumed that the table is there and in use.
+    /// Returns the steps that [`Self::uninstall`] would run. Without permission to read the table, assumes that it exists and is in use.
     pub fn plan_end(&self, now: bool) -> Vec<Step> {
         let mut steps = self.files.stop(self.machine.has_systemd());
         steps.extend(self.without_files());
@@ -208,17 +208,17 @@ impl Host {
         steps
     }
 
-    /// Ends the redirection: new connections reach the application, and other machines, directly. What was made is removed, once no connection runs through
-    /// the sidecar (then another call does it), or `now`, which breaks those.
+    /// Stops redirecting new connections. Removes the table and routes if no connection runs through the sidecar; otherwise a later call does that.
+    /// With `now` it removes them at once, which breaks those connections.
     ///
     /// # Errors
-    /// It is still in force, or files for the next boot could not be removed.
+    /// The redirection is still installed, or the files for the next boot could not be removed.
     pub fn uninstall(&self, now: bool) -> Result<Ended, Error> {
         self.check_rights()?;
         self.run(&self.files.stop(self.machine.has_systemd()))?;
         if let Some(table) = self.table()?.filter(|_| !now) {
             let sidecars = table.sidecars();
-            // Without the module for refusing, callers of virtual IPs wait instead.
+            // Without the kernel's reject module, calls to virtual IPs hang instead of being refused.
             let off = self.tools.apply(&ruleset::off(&sidecars, true));
             off.or_else(|_| self.tools.apply(&ruleset::off(&sidecars, false)))?;
             let open = self.machine.connections(&sidecars);
@@ -232,7 +232,7 @@ impl Host {
         Ok(Ended::Removed)
     }
 
-    /// Sends DNS queries to the resolver, which should run. Whether somebody listens at its port.
+    /// Redirects DNS queries to the resolver. Returns whether its port has a listener.
     ///
     /// # Errors
     /// The table is missing, or cannot be changed.
@@ -248,7 +248,7 @@ impl Host {
         Ok(ports.all(|port| self.machine.listens(Protocol::Udp, port)))
     }
 
-    /// Lets DNS queries go where they are sent. Without a table there is nothing to do.
+    /// Stops redirecting DNS queries. Does nothing without a table.
     ///
     /// # Errors
     /// The table cannot be changed.

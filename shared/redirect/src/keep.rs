@@ -13,9 +13,9 @@ use crate::tools;
 
 /// A table that is made and deleted at once, to learn whether the events arrive.
 const PROBE: &str = "add table inet ursa_watch\ndelete table inet ursa_watch\n";
-/// `nft monitor` does not say when it begins to listen. It needs milliseconds.
+/// Timeout for an event. `nft monitor` starts within milliseconds, but does not report when it is listening.
 const ANSWER: Duration = Duration::from_millis(500);
-/// Events that wait. The writer of more is made to wait, and the kernel then reports a loss, which is an event too.
+/// Capacity of the event queue. When it is full the reader blocks, and the kernel reports lost events, which is an event too.
 const EVENTS: usize = 64;
 
 impl Host {
@@ -30,7 +30,7 @@ impl Host {
             match events.recv_timeout(ANSWER) {
                 Ok(()) => break,
                 Err(RecvTimeoutError::Timeout) => {}
-                // It says why on its standard error.
+                // nft has printed the reason to standard error.
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
         }
@@ -51,7 +51,7 @@ impl Host {
         }
     }
 
-    /// A message for each table that is made or deleted.
+    /// Returns a channel with one message for each table that is created or deleted.
     fn removals(&self) -> Result<Receiver<()>, Error> {
         let mut monitor = Command::new(&self.tools.nft)
             // Not `monitor destroy tables`: nft 1.1 takes `destroy` for a command there, and refuses it.

@@ -1,11 +1,11 @@
 //! Redirects a machine's traffic to its sidecar, with one nftables table and routes for virtual IPs.
 //!
-//! [`ruleset::ruleset`] builds the table from settings and changes nothing; [`Host`] puts it in force on this machine, and ends it;
+//! [`ruleset::ruleset`] builds the table from settings and changes nothing; [`Host`] installs and uninstalls it on this machine;
 //! [`Command`] is `dataplane transparent-proxy`.
 //!
-//! What must always hold, each with a test in `tests/it`:
-//! - A change is made whole or not at all, and may be made again.
-//! - Connections that are open survive it, and the end of the redirection.
+//! Invariants, each with a test in `tests/it`:
+//! - A change is applied completely or not at all, and can be repeated.
+//! - Open connections survive a change, and an uninstall.
 //! - The ports of the SSH server are never captured.
 //! - DNS is only redirected while a resolver runs.
 

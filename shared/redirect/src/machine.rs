@@ -1,6 +1,6 @@
-//! What this machine has: users, nameservers, addresses, routes, open ports, the right to change its network. Only reads.
+//! Reads this machine's state: users, nameservers, addresses, routes, open ports and the permission to change its network.
 //!
-//! Everything is below one folder, `/` but for tests.
+//! All paths are below one root folder, which is `/` except in tests.
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -13,18 +13,18 @@ mod ssh;
 
 pub use sockets::Protocol;
 
-/// Larger files are not read: none of these is.
+/// Maximum size of a file that is read.
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// The bit of CAP_NET_ADMIN in a set of capabilities (`linux/capability.h`).
 const NET_ADMIN: u32 = 12;
 /// Kuma's inbound passthrough comes from this address over IPv6, as from 127.0.0.6 over IPv4.
 pub const PASSTHROUGH6: &str = "::6";
 
-/// A machine, by its files.
+/// Read access to a machine's state, through its files.
 #[derive(Clone, Debug)]
 pub struct Machine {
     root: PathBuf,
-    /// Used instead of those of resolv.conf, unless it is empty.
+    /// If not empty, overrides the nameservers of resolv.conf.
     nameservers: Vec<IpAddr>,
 }
 
@@ -43,7 +43,7 @@ impl Machine {
         }
     }
 
-    /// The machine with other nameservers than its resolv.conf names: the agent of the CNI plugin works in a Pod's network, but with its own files.
+    /// Overrides the nameservers of resolv.conf. The agent of the CNI plugin needs this: it works in a Pod's network, but sees its own files.
     #[must_use]
     pub fn with_nameservers(self, nameservers: Vec<IpAddr>) -> Self {
         Self { nameservers, ..self }
@@ -79,7 +79,7 @@ impl Machine {
         passwd.lines().any(|line| line.split(':').nth(2) == Some(&id.to_string()))
     }
 
-    /// The id of a user whom a directory service knows, by the program `id`.
+    /// Looks up a user of a directory service, with the program `id`.
     pub fn remote_user(&self, name: &str) -> Option<u32> {
         let found = Call::new("id", &["-u", "--", name]).run().ok()?;
         found.trim().parse().ok()
@@ -155,7 +155,7 @@ impl Machine {
             text.lines().any(|line| {
                 let words: Vec<_> = line.split_whitespace().collect();
                 let number = |at: usize| words.get(at).and_then(|word| u32::from_str_radix(word, 16).ok());
-                // In the order of the network, as this machine reads it.
+                // The kernel prints the network-order bytes as a native-endian number.
                 let of_network = |number: u32| u32::from_be_bytes(number.to_ne_bytes());
                 words.first() == Some(&"lo")
                     && number(1).map(of_network) == first.map(|first| first << 24)
@@ -177,7 +177,7 @@ impl Machine {
         ssh::ports(self)
     }
 
-    /// Whether somebody receives at this port.
+    /// Whether a socket listens on this port.
     pub fn listens(&self, protocol: Protocol, port: u16) -> bool {
         let sockets = sockets::all(self, protocol);
         sockets.iter().any(|socket| socket.port == port && socket.is_listening(protocol))

@@ -1,5 +1,4 @@
-//! Finds what else decides about captured connections on this machine: the rules of another mesh, or a DNAT for the same port. What a firewall closes is found
-//! in [`crate::firewall`].
+//! Finds rules that conflict with the redirection: those of another mesh, or a DNAT for the same port. [`crate::firewall`] finds blocked ports.
 use std::collections::BTreeSet;
 
 use serde_json::Value;
@@ -10,7 +9,7 @@ use crate::ruleset::TABLE;
 use crate::tools::{Call, Tools};
 use crate::values::Ports;
 
-/// How the chains of other meshes begin, in iptables' rules as in nftables'.
+/// Prefixes of other meshes' chain names, in iptables and nftables.
 const MESHES: [(&str, &str); 4] = [
     ("KUMA_MESH_", "Kuma (remove them with `kumactl uninstall transparent-proxy`)"),
     ("ISTIO_", "Istio"),
@@ -22,7 +21,7 @@ const OURS: i64 = -110;
 /// The priority of chains of the older iptables.
 const IPTABLES: i64 = -100;
 
-/// What others have.
+/// The NAT rules of other programs.
 #[derive(Debug, Default)]
 struct Others {
     /// Names of chains.
@@ -31,11 +30,11 @@ struct Others {
     redirected: Vec<(String, i64, Vec<Ports>)>,
 }
 
-/// What is in the way, each as a sentence. `captured` are the inbound ports that we capture. What cannot be read is left out.
+/// Returns one message for each conflict. `captured` are the inbound ports that we redirect. Unreadable rules are skipped.
 pub(crate) fn find(tools: &Tools, machine: &Machine, captured: &[Ports]) -> Vec<String> {
     let mut others = Others::default();
     others.read_nftables(&tools.list(&["ruleset"]).ok().flatten().unwrap_or_default());
-    // Only where such a table exists: asking for one makes it.
+    // Only if the table exists, because listing it would create it.
     for (family, program) in [("ip", "iptables-legacy-save"), ("ip6", "ip6tables-legacy-save")] {
         if machine.has_legacy("nat", family) {
             others.read_iptables(&Call::new(program, &["-t", "nat"]).run().unwrap_or_default());

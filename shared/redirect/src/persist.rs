@@ -1,6 +1,6 @@
-//! Keeps the redirection, also over a reboot: a unit of systemd that runs `install` with a settings file, and again when somebody removes the rules.
+//! Makes the redirection persistent: a systemd unit runs `install` with a settings file at boot, and again when the rules are removed.
 //!
-//! It starts before there is a network, so that nobody reaches the application past its sidecar.
+//! The unit starts before the network, so that no connection bypasses the sidecar.
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -15,7 +15,7 @@ const UNITS: &str = "etc/systemd/system";
 const WANTS: &str = "sysinit.target.wants";
 const SETTINGS: &str = "etc/ursa/redirect.yaml";
 
-/// Where the files are: below `/`, or below another folder, as for the image of a machine.
+/// The unit and settings files, below `/` or below another root such as a machine image.
 #[derive(Clone, Debug)]
 pub struct Files {
     root: PathBuf,
@@ -27,12 +27,12 @@ impl Files {
         Self { root: root.into() }
     }
 
-    /// The unit.
+    /// Path of the unit.
     pub fn unit(&self) -> PathBuf {
         self.root.join(UNITS).join(UNIT)
     }
 
-    /// The settings.
+    /// Path of the settings file.
     pub fn settings(&self) -> PathBuf {
         self.root.join(SETTINGS)
     }
@@ -46,7 +46,7 @@ impl Files {
         self.unit().exists() && self.wanted().symlink_metadata().is_ok()
     }
 
-    /// Writes both. `program` is this program, as the unit starts it.
+    /// Returns the steps that write the settings and the unit, and enable it. `program` is the binary that the unit starts.
     pub fn write(&self, program: &Path, config: &Config) -> Vec<Step> {
         vec![
             Step::Write {
@@ -64,17 +64,17 @@ impl Files {
         ]
     }
 
-    /// Removes both.
+    /// Returns the steps that remove the unit and the settings.
     pub fn remove(&self) -> Vec<Step> {
         [self.wanted(), self.unit(), self.settings()].map(Step::Remove).into()
     }
 
-    /// Has a running systemd start the unit, anew if an older one runs.
+    /// Returns the steps that start or restart the unit, if systemd runs.
     pub fn start(&self, has_systemd: bool) -> Vec<Step> {
         self.tell(has_systemd, &[&["daemon-reload"], &["restart", UNIT]])
     }
 
-    /// Has a running systemd end the unit, which would install the rules again.
+    /// Returns the steps that stop the unit, which would otherwise reinstall the rules.
     pub fn stop(&self, has_systemd: bool) -> Vec<Step> {
         match self.unit().exists() {
             true => self.tell(has_systemd, &[&["stop", UNIT]]),
@@ -82,7 +82,7 @@ impl Files {
         }
     }
 
-    /// Has a running systemd read its units again.
+    /// Returns the steps that make systemd reload its units.
     pub fn reload(&self, has_systemd: bool) -> Vec<Step> {
         self.tell(has_systemd, &[&["daemon-reload"]])
     }
@@ -94,7 +94,7 @@ impl Files {
     }
 }
 
-/// What differs from the defaults, as YAML: a value of JSON is one of YAML too.
+/// Returns the non-default settings as YAML. Values are written as JSON, which is valid YAML.
 fn settings(config: &Config) -> String {
     let values = |config: &Config| match serde_json::to_value(config) {
         Ok(Value::Object(values)) => values,
@@ -110,7 +110,7 @@ fn settings(config: &Config) -> String {
     text
 }
 
-/// `After=nftables.service`, since that one begins with removing all rules on Debian. What is removed later comes back by `keep`.
+/// Returns the unit's text. It runs after `nftables.service`, which flushes all rules on Debian. `keep` restores rules that are removed later.
 fn unit(program: &Path) -> String {
     // A percent sign begins a specifier.
     let program = program.display().to_string().replace('%', "%%");

@@ -8,10 +8,10 @@ use ursa_runtime::fs::{PUBLIC, create_dir, write_atomic};
 
 use crate::tools::{self, Call};
 
-/// Ends the input of a program in a script. No line of ours is the same.
+/// Delimiter of here-documents in a script. No input has this line.
 const END: &str = "END_OF_INPUT";
 
-/// A step failed, and those before it were taken back.
+/// A step failed, and the earlier ones were rolled back.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -23,9 +23,9 @@ pub enum Error {
 /// One step.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Run a program; `undo` takes its effect back.
+    /// Run a program. `undo` rolls its effect back.
     Run { call: Call, undo: Option<Call> },
-    /// Run a program that may fail: what it does is needed by nobody later.
+    /// Run a program, and only warn if it fails: no later step depends on it.
     Try(Call),
     /// Write a file.
     Write { path: PathBuf, text: String },
@@ -35,7 +35,7 @@ pub enum Step {
     Remove(PathBuf),
 }
 
-/// How to take a step back.
+/// How to roll a step back.
 enum Undo {
     Run(Call),
     Restore(PathBuf, Vec<u8>),
@@ -43,7 +43,7 @@ enum Undo {
 }
 
 impl Undo {
-    /// A failure is not reported: that of the step itself is.
+    /// Ignores failures: the caller reports the error of the failed step.
     fn run(self) {
         match self {
             Self::Run(call) => drop(call.run()),
@@ -53,10 +53,10 @@ impl Undo {
     }
 }
 
-/// Does all steps.
+/// Runs the steps in order.
 ///
 /// # Errors
-/// One failed. The ones before it were taken back.
+/// A step failed. The earlier ones were rolled back.
 pub fn run(steps: &[Step]) -> Result<(), Error> {
     let mut done = Vec::new();
     for step in steps {
@@ -112,7 +112,7 @@ impl Step {
     }
 }
 
-/// A script for `sh` that does the same.
+/// Renders the steps as a script for `sh`.
 pub fn script(steps: &[Step]) -> String {
     let mut text = "set -e\n".to_owned();
     for step in steps {
@@ -146,7 +146,7 @@ fn typed(call: &Call) -> String {
     }
 }
 
-/// A word of a shell's command.
+/// Quotes a word for the shell, if necessary.
 fn quoted(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:=@%+,".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {

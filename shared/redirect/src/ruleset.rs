@@ -19,13 +19,13 @@ const REFUSE: &str = include_str!("refuse.nft");
 
 /// Notes in the table, for this program alone.
 pub(crate) mod note {
-    /// DNS is wanted once a resolver runs.
+    /// DNS is to be redirected once a resolver runs.
     pub(crate) const DNS: &str = "dns";
     /// DNS to every address, not only to the nameservers.
     pub(crate) const ALL_DNS: &str = "dns-all";
     /// Redirection has ended; the table only serves connections that are still open.
     pub(crate) const OFF: &str = "off";
-    /// The table as it was written: a sum over its listing, and the version of the nft that listed it.
+    /// Prefixes of two notes: the checksum of the table as installed, and the version of nft that listed it.
     pub(crate) const SUM: &str = "sum-";
     pub(crate) const VERSION: &str = "nft-";
 }
@@ -37,7 +37,7 @@ pub struct Settings {
     pub proxies: BTreeSet<u32>,
     /// The sidecar's port for outbound connections.
     pub outbound_port: u16,
-    /// The same for some applications' users, where several sidecars share the machine.
+    /// Outbound ports of further sidecars on this machine, by the user id of their application.
     pub outbound_ports_of_users: BTreeMap<u32, u16>,
     /// Captured inbound ports, without overlaps, and the port of the sidecar that gets them.
     pub inbound: Vec<(Ports, u16)>,
@@ -45,13 +45,13 @@ pub struct Settings {
     pub capture_all: bool,
     /// Capture IPv6?
     pub ipv6: bool,
-    /// DNS.
+    /// The redirection of DNS queries.
     pub dns: Dns,
     /// Ports of the SSH server, besides 22.
     pub ssh_ports: BTreeSet<u16>,
     /// Users whose connections and queries are left alone.
     pub free_users: BTreeSet<u32>,
-    /// Ports that are free for some users.
+    /// Outbound ports that are not redirected for some users.
     pub free_user_ports: Vec<Exclusion>,
     /// Interfaces whose traffic is left alone.
     pub free_interfaces: Vec<Interface>,
@@ -68,18 +68,18 @@ pub struct Settings {
 pub struct Dns {
     /// The port of the resolver.
     pub port: u16,
-    /// Whose queries it gets once it runs.
+    /// The queries that the resolver receives once it runs. `None` if DNS is not redirected.
     pub capture: Option<Queries>,
-    /// Is it redirected from the start? Otherwise once somebody says that the resolver runs ([`dns_on`]).
+    /// Whether DNS is redirected from the start. Otherwise [`dns_on`] turns it on when the resolver runs.
     pub at_once: bool,
 }
 
-/// Which DNS queries.
+/// Selects DNS queries by their destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Queries {
-    /// Those to these nameservers.
+    /// Queries to these nameservers.
     To(Vec<IpAddr>),
-    /// All but those to these addresses.
+    /// All queries except to these addresses.
     AllBut(Vec<Addresses>),
 }
 
@@ -102,7 +102,7 @@ impl Queries {
     }
 }
 
-/// The whole table.
+/// Returns the nft script that installs the whole table.
 pub fn ruleset(settings: &Settings) -> String {
     let mut text = RULES.to_owned();
     text.push('\n');
@@ -152,10 +152,10 @@ pub fn ruleset(settings: &Settings) -> String {
     text
 }
 
-/// The exclusions as elements that do not overlap, which the kernel would refuse.
+/// Converts the exclusions to set elements without overlaps. The kernel rejects overlapping ones.
 fn concatenations(exclusions: &[Exclusion]) -> Vec<String> {
     let users = exclusions.iter().map(|rule| rule.users);
-    // Between two of these numbers the same exclusions hold for every user.
+    // Between two neighbouring bounds, the same exclusions apply to every user.
     let bounds: BTreeSet<u64> = users
         .flat_map(|users| [u64::from(users.first), u64::from(users.last) + 1])
         .collect();
@@ -194,8 +194,8 @@ fn fill_dns(text: &mut String, queries: &Queries) {
     fill(text, "dns6", queries.destinations(false));
 }
 
-/// Ends the redirection of new connections. Those to `sidecars`, ports of this machine, go on. If `refuse`, connections to virtual IPs are refused at
-/// once, for which the kernel needs one module more.
+/// Returns the nft script that stops redirecting new connections. Open connections to the ports in `sidecars` continue. With `refuse`, connections to
+/// virtual IPs are rejected at once, which needs one more kernel module.
 pub fn off(sidecars: &BTreeSet<u16>, refuse: bool) -> String {
     let mut text = OFF.to_owned();
     fill(&mut text, "sidecars", texts(sidecars));

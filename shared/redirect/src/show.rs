@@ -1,4 +1,4 @@
-//! Says what is in force, in words or as JSON.
+//! Reports the installed redirection, as text or JSON.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -19,24 +19,24 @@ pub enum State {
     Absent,
     /// No new connection is redirected; the sidecar still has old ones.
     Draining,
-    /// As it was installed.
+    /// The table is installed and unchanged.
     Installed,
     /// Somebody changed the table.
     Altered,
 }
 
-/// What is in force.
+/// The state of the redirection on this machine.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
-    /// Whether anything is.
+    /// Whether the redirection is installed.
     pub state: State,
     /// Captured inbound ports, and the sidecar's port.
     pub inbound: BTreeMap<String, u16>,
     /// Captured destinations of outbound connections.
     pub outbound: Vec<String>,
-    /// The sidecar's port for them.
+    /// The sidecar's port for outbound connections.
     pub outbound_port: Option<u16>,
-    /// The same for some users' connections.
+    /// Outbound ports of further sidecars, by the user id of their application.
     pub outbound_port_of_users: BTreeMap<String, u16>,
     /// Nameservers whose queries the resolver gets.
     pub dns: Vec<String>,
@@ -46,7 +46,7 @@ pub struct Report {
     pub dns_wanted: bool,
     /// What is left alone, by the names of the settings.
     pub left_alone: BTreeMap<&'static str, Vec<String>>,
-    /// Will it be there after a reboot?
+    /// Whether the redirection survives a reboot.
     pub persistent: bool,
     /// What is wrong, and what to do.
     pub problems: Vec<String>,
@@ -71,10 +71,10 @@ const LEFT_ALONE: [(&str, &str, &str); 10] = [
 ];
 
 impl Report {
-    /// Looks at this machine.
+    /// Inspects this machine.
     ///
     /// # Errors
-    /// It cannot be looked at, for which root is needed.
+    /// The table cannot be read. Reading it requires root.
     pub fn of(host: &Host) -> Result<Self, Error> {
         let table = host.table()?;
         let persistent = host.files.exist();

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::ruleset::{Queries, note};
 
-/// Sets that `dns on` and `dns off` change, and the notes themselves: whatever is in them, the table is as it was written.
+/// Sets that the checksum ignores: those that `dns on` and `dns off` change, and the notes.
 const CHANGING: [&str; 3] = ["dns4", "dns6", "notes"];
 
 /// A table that was read.
@@ -13,9 +13,9 @@ const CHANGING: [&str; 3] = ["dns4", "dns6", "notes"];
 pub(crate) struct Table {
     /// Elements of sets, and of maps as `key : value`, in order.
     sets: BTreeMap<String, Vec<String>>,
-    /// A sum over everything that does not change by itself.
+    /// Checksum of the chains, the rules and the sets that are not in `CHANGING`.
     sum: u32,
-    /// The nft that listed it; another one may list the same table in other words.
+    /// Version of the nft that listed the table. Another version may format it differently.
     version: String,
 }
 
@@ -68,7 +68,7 @@ impl Table {
         self.set("notes").iter().any(|there| there == note)
     }
 
-    /// Notes that say how the table is now.
+    /// Returns the notes with the current checksum and nft version.
     pub(crate) fn notes(&self) -> Vec<String> {
         vec![
             format!("{}{:08x}", note::SUM, self.sum),
@@ -76,7 +76,7 @@ impl Table {
         ]
     }
 
-    /// Whether somebody changed it since it was written. Unknown if that was noted by another nft.
+    /// Whether the table changed since it was installed. Returns `false` if another nft version wrote the checksum.
     pub(crate) fn is_altered(&self) -> bool {
         let [sum, version] = &self.notes()[..] else { return false };
         let is_noted = self.set("notes").iter().any(|note| note.starts_with(note::SUM));
@@ -106,7 +106,7 @@ impl Table {
     }
 }
 
-/// An element as one writes it.
+/// Formats an element in nft's syntax.
 fn text(value: &Value) -> String {
     let within = |key: &str| value.get(key);
     let joined = |items: &[Value], separator: &str| items.iter().map(text).collect::<Vec<_>>().join(separator);
@@ -153,7 +153,7 @@ impl Sum {
             .filter(|(key, _)| *key != "handle")
             .map(|(key, value)| format!("{key}={value}"))
             .collect();
-        // serde_json keeps or sorts keys, as other crates of the build want it.
+        // serde_json's key order depends on the features that other crates enable.
         entries.sort_unstable();
         entries.iter().for_each(|entry| self.add(entry));
     }

@@ -7,12 +7,12 @@ use serde_json::Value;
 
 use crate::ruleset::TABLE;
 
-/// Where administrators' programs are when PATH, as that of an ordinary user or of a bare `env`, leaves them out.
+/// Folders to search if a program is not on PATH. The PATH of an ordinary user or of a bare `env` lacks them.
 const SYSTEM_FOLDERS: [&str; 2] = ["/usr/sbin", "/sbin"];
 /// What the rules need of the kernel, beyond nf_tables itself.
 const MODULES: &str = "nft_chain_nat nft_redir nft_fib_inet nft_ct";
 
-/// Why a program did not do what it should.
+/// Why an external program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{program} was not found: install it (Debian, Ubuntu: apt-get install {package}; Fedora, RHEL: dnf install {fedora})")]
@@ -65,7 +65,7 @@ pub struct Call {
     pub program: PathBuf,
     /// Its arguments.
     pub arguments: Vec<String>,
-    /// What it reads.
+    /// Text for its standard input.
     pub input: String,
 }
 
@@ -79,15 +79,15 @@ impl Call {
         }
     }
 
-    /// As one types it.
+    /// Returns the command line, for messages.
     pub fn shown(&self) -> String {
         format!("{} {}", self.program.display(), self.arguments.join(" "))
     }
 
-    /// Does it. What the program printed.
+    /// Runs the program and returns its standard output.
     ///
     /// # Errors
-    /// It is not there, or failed.
+    /// The program is missing, or failed.
     pub fn run(&self) -> Result<String, Error> {
         let output = self.output()?;
         if output.status.success() {
@@ -137,7 +137,7 @@ impl Call {
     fn spawn(&self, program: &Path) -> std::io::Result<Output> {
         let mut child = Command::new(program)
             .args(&self.arguments)
-            // Their messages are compared with English ones.
+            // Error messages are matched against English text.
             .env("LC_ALL", "C")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -166,12 +166,12 @@ impl Tools {
     /// Loads this text in one transaction.
     ///
     /// # Errors
-    /// Nothing was changed. Why: nft is missing or too old, the kernel lacks a module, this process may not.
+    /// nft is missing or too old, the kernel lacks a module, or this process lacks permission. Nothing was changed.
     pub fn apply(&self, ruleset: &str) -> Result<(), Error> {
         self.load(ruleset).run().map(drop).map_err(|error| self.explain(error))
     }
 
-    /// Says what a failure of nft means.
+    /// Converts a failure of nft to a more specific error.
     pub(crate) fn explain(&self, error: Error) -> Error {
         let Error::Failed { command, said } = error else { return error };
         // One line of many is enough: they repeat for each rule.

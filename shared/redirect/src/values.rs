@@ -8,7 +8,7 @@ use std::str::FromStr;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Why a text is none of them. Each message goes on after the text.
+/// Why a value is invalid. Each message is written to follow the value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     #[error("is no port or range of ports, such as 8080 or 3000-3010")]
@@ -25,7 +25,7 @@ pub enum Invalid {
     Interface,
 }
 
-/// Numbers from the first to the last, both included.
+/// An inclusive range of numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span<T> {
     /// The lowest.
@@ -40,7 +40,7 @@ pub type Ports = Span<u16>;
 pub type Users = Span<u32>;
 
 impl<T: Copy + PartialOrd> Span<T> {
-    /// Only this one.
+    /// Returns the range that has only `number`.
     pub fn of(number: T) -> Self {
         Self {
             first: number,
@@ -55,7 +55,7 @@ impl<T: Copy + PartialOrd> Span<T> {
 }
 
 impl<T: Copy + Into<u128>> Span<T> {
-    /// The same numbers in the type that [`subtract`] and [`union`] take.
+    /// Converts the range to the type that [`subtract`] and [`union`] take.
     pub fn widened(&self) -> Span<u128> {
         Span {
             first: self.first.into(),
@@ -126,7 +126,7 @@ pub fn subtract(whole: Span<u128>, without: impl IntoIterator<Item = Span<u128>>
     left
 }
 
-/// The same numbers without overlaps, neighbours joined, in order.
+/// Merges overlapping and adjacent ranges, and sorts them.
 pub fn union(spans: impl IntoIterator<Item = Span<u128>>) -> Vec<Span<u128>> {
     let everything = Span { first: 0, last: u128::MAX };
     subtract(everything, subtract(everything, spans))
@@ -151,7 +151,7 @@ impl Network {
         prefix: 0,
     };
 
-    /// Is it one of IPv4?
+    /// Whether it is an IPv4 network.
     pub fn is_ipv4(&self) -> bool {
         self.first.is_ipv4()
     }
@@ -214,10 +214,10 @@ impl fmt::Display for Network {
     }
 }
 
-/// Neighbouring addresses, as nft lists them.
+/// A range of addresses, as nft lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// Are they of IPv4?
+    /// Whether the addresses are IPv4.
     pub is_ipv4: bool,
     /// The addresses as numbers.
     pub span: Span<u128>,
@@ -293,7 +293,7 @@ impl User {
         self.0.parse().ok()
     }
 
-    /// As it was written.
+    /// The name or id as it was written.
     pub fn name(&self) -> &str {
         &self.0
     }
@@ -374,7 +374,7 @@ impl fmt::Display for Exclusion {
     }
 }
 
-/// In a settings file they are texts; a single number needs no quotes.
+/// Reads a value in a settings file: a string, or a number without quotes.
 struct TextOrNumber;
 
 impl Visitor<'_> for TextOrNumber {
@@ -412,7 +412,7 @@ macro_rules! as_text {
 
 as_text!(Ports, Network, Interface, User, Exclusion);
 
-/// Reads a list of exclusions, or one: it may have commas in it, which separate the items of other lists.
+/// Reads a list of exclusions, or a single one. A single one is not split at commas, unlike other lists, because it may contain them.
 pub(crate) fn exclusions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Exclusion>, D::Error> {
     struct OneOrMore;
 

@@ -29,7 +29,7 @@ pub struct TokenAuth {
 }
 
 impl TokenAuth {
-    /// Every zone must show a token.
+    /// Creates an authenticator that requires a token from every zone.
     pub fn required(views: watch::Receiver<View>) -> Self {
         Self {
             views,
@@ -38,8 +38,8 @@ impl TokenAuth {
         }
     }
 
-    /// A zone without a token is let in, for stock Kuma zones that cannot send one: the network must protect the port then. A
-    /// token that is sent is checked all the same.
+    /// Creates an authenticator that also accepts zones without a token, for stock Kuma zones that cannot send one. The network must then protect the
+    /// port. A token that is sent is still checked.
     pub fn optional(views: watch::Receiver<View>) -> Self {
         Self {
             views,

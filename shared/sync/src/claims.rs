@@ -1,4 +1,4 @@
-//! Decides which stream speaks for a zone, over all nodes of a global. The newest connection wins, unless two processes fight over one zone name.
+//! Decides which stream represents a zone, across all nodes of a global. The newest connection wins, unless two processes compete for one zone name.
 //!
 //! Input: the claims of this node's streams and those of the other nodes. Output: a stream learns that it lost its claim, and can wait until its
 //! predecessors have ended; other nodes are told this node's claims.
@@ -71,7 +71,7 @@ impl Claim {
     }
 }
 
-/// A stream may not be opened.
+/// Why a stream may not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// Two processes claim to be one zone.
@@ -79,7 +79,7 @@ pub enum Refused {
         "another control plane of zone {zone} (instance {incumbent:?}) is connected and stays: this zone changed hands {MAX_SWAPS} times within a minute"
     )]
     Contested { zone: ZoneName, incumbent: Arc<str> },
-    /// The same process has a newer session.
+    /// The zone's process already has a newer session.
     #[error("zone {zone} has a newer session than {session}")]
     Late { zone: ZoneName, session: u64 },
 }
@@ -114,7 +114,7 @@ struct Remote {
     gone: CancellationToken,
 }
 
-/// The right to speak for a zone. It ends when it is dropped, or when a newer stream takes over.
+/// A stream's right to represent a zone. It ends when it is dropped, or when a newer stream takes over.
 pub struct ClaimGuard {
     claims: Claims,
     claim: Claim,
@@ -123,7 +123,7 @@ pub struct ClaimGuard {
     gone: CancellationToken,
     /// Earlier streams of this node. Each is cancelled when that stream has finished storing and has ended.
     pub predecessors: Vec<CancellationToken>,
-    /// The same for other nodes. One of these may never be cancelled: its node can be dead without this node knowing it yet.
+    /// Earlier streams at other nodes. Such a token may never be cancelled, because its node can be dead without this node knowing it yet.
     pub remote_predecessors: Vec<CancellationToken>,
 }
 

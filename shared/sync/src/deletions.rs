@@ -190,7 +190,7 @@ impl PeerState {
         self.kinds.values().flat_map(|of| of.keys.values()).filter_map(|h| h.ends).min()
     }
 
-    /// Resources whose grace period is over. Those that stay anyway get a new period.
+    /// Returns the resources whose grace period is over, and starts a new period for them in case they are kept.
     fn due(&mut self, grace: Duration) -> BTreeSet<ResourceKey> {
         let mut due = BTreeSet::new();
         for (key, deletion) in self.kinds.values_mut().flat_map(|of| &mut of.keys) {

@@ -146,13 +146,13 @@ impl Sum {
 /// What a receiver does with a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stored {
-    /// It stores this.
+    /// The receiver stores the resource, with this hash.
     Taken(Hash),
-    /// It refuses it. This is the hash of the resource as it stands here.
+    /// The receiver refuses the resource. The hash is that of the sender's copy.
     Refused(Hash),
 }
 
-/// As 32 hexadecimal digits.
+/// Formats a hash as 32 hexadecimal digits.
 pub(crate) fn format(hash: Hash) -> String {
     // Most kinds are empty, and padding is written one character at a time.
     if hash == 0 { "0".repeat(32) } else { format!("{hash:032x}") }

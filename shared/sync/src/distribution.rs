@@ -43,7 +43,7 @@ struct OfKind {
     /// Sequence number of their last change.
     changed: u64,
     all: Sums,
-    /// The part that each zone made, and does not get back.
+    /// Digests of each zone's own entries, which are not sent back to it.
     by_zone: RedBlackTreeMapSync<Arc<str>, Sums>,
 }
 
@@ -57,7 +57,7 @@ impl OfKind {
         }
     }
 
-    /// Of what [`Recipient::sees`].
+    /// Returns the digest of the entries that pass [`Recipient::sees`].
     fn sum(&self, recipient: &Recipient) -> Sum {
         let seen = |sums: &Sums| {
             let seen = sums.iter().filter(|(needs, _)| recipient.features.contains(**needs));
@@ -68,7 +68,7 @@ impl OfKind {
     }
 }
 
-/// The snapshot. Cheap to clone.
+/// An immutable snapshot of what one class of peers may see. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Distribution {
     /// Identifies the distributor: sequence numbers of different distributors cannot be compared.
@@ -145,8 +145,8 @@ impl Distribution {
         self.kinds.get(&kind).map(|of_kind| of_kind.sum(recipient)).unwrap_or_default()
     }
 
-    /// What a peer has that reports the digest `sum` for these kinds, if it equals what it was shown here: everything except what it refuses, which
-    /// has to be sent to it again. `None`: it has something else.
+    /// Returns the content that a peer has, if its digest `sum` for these kinds matches this snapshot. Resources that the peer refuses are left out,
+    /// so that they are sent again. `None` if the digest does not match.
     pub fn held_by(&self, kinds: &[Kind], recipient: &Recipient, sum: digest::Hash) -> Option<Self> {
         let whole = kinds.iter().map(|kind| self.whole_sum(*kind, recipient));
         let whole = whole.fold(Sum::default(), Sum::plus);
@@ -356,7 +356,7 @@ impl Distributor {
         self.current.clone()
     }
 
-    /// Makes the overlays anew. The names of an overlay that came, went or reaches other zones count as changed.
+    /// Rebuilds the overlays. The names of an overlay that was added, removed or extended to other zones count as changed.
     fn follow_rollouts(&mut self, catalog: &Catalog, touched: &mut BTreeSet<WireKey>) {
         let trust = &self.trust;
         let new: Arc<[Overlay]> = Overlay::all(&Context { catalog, trust }, &self.class).into();

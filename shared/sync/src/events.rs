@@ -1,6 +1,6 @@
-//! What a zone tells the global about: events that need somebody's attention and that the global cannot notice itself.
+//! The events that zones report to the global: problems that need attention and that the global cannot detect itself.
 //!
-//! In: events of a zone. Out: the same events at the global. Invariant: a zone speaks for itself alone, and of nothing but [`TOLD`].
+//! Invariant: a zone can report only its own events, and only with the reasons in [`TOLD`].
 
 use futures::future::BoxFuture;
 use ursa_model::{Kind, Timestamp};
@@ -10,7 +10,7 @@ use ursa_state::events::{Event, Reason, Report, Subject};
 /// Most reports in a request.
 pub const MAX_REPORTS: usize = 100;
 
-/// The reasons of which zones tell, if the event is a warning. The global notices itself when a proxy connects or refuses its configuration.
+/// The reasons whose warnings zones report. The global detects by itself when a proxy connects or rejects its configuration.
 pub const TOLD: [Reason; 14] = [
     Reason::CaAging,
     Reason::ProxyDisconnected,
@@ -28,13 +28,13 @@ pub const TOLD: [Reason; 14] = [
     Reason::WebhooksMissing,
 ];
 
-/// Who keeps what zones tell.
+/// Receives the events that zones report.
 pub trait Listener: Send + Sync + 'static {
-    /// Ends once the events are kept. Those that cannot be kept are lost.
+    /// Stores the events. Events that cannot be stored are dropped.
     fn told(&self, reports: EventReports) -> BoxFuture<'static, ()>;
 }
 
-/// An event for the global, where its subject is called `name`. `None` if zones do not tell of such events.
+/// Converts an event to a report for the global, where its subject is called `name`. `None` if zones do not report its reason.
 pub fn to_global(event: &Event, name: String) -> Option<EventReport> {
     let reason = TOLD.iter().find(|reason| reason.name() == event.reason)?;
     Some(EventReport {
@@ -47,13 +47,13 @@ pub fn to_global(event: &Event, name: String) -> Option<EventReport> {
     })
 }
 
-/// What a zone told, as it is kept at the global.
+/// Converts a zone's reports to the form in which the global stores them.
 pub fn of_zone(told: &EventReports) -> impl Iterator<Item = Report> {
     told.reports.iter().take(MAX_REPORTS).filter_map(|report| {
         let reason = TOLD.into_iter().find(|reason| reason.name() == report.reason)?;
         let subject = Subject::named(report.kind.parse::<Kind>().ok()?, &report.mesh, &report.name);
         let kept = Report::new(reason, subject, &report.message).warning().in_zone(&told.zone);
-        // A zone whose clock is ahead does not write into the future.
+        // Clamp the time, because the zone's clock may be ahead.
         let at = Timestamp(report.at).min(kept.at);
         Some(Report { at, ..kept })
     })

@@ -9,10 +9,10 @@
 //! - [`sender`], [`receiver`]: the two ends of a stream, `handle(event) -> actions`. Pure.
 //! - [`scope`]: which resources belong to a peer. Pure.
 //! - [`server`]: the global's gRPC services. [`client`]: a zone's connection to the global.
-//! - [`claims`]: which of several connections speaks for a zone, over all nodes of a global.
+//! - [`claims`]: which of several connections represents a zone, across all nodes of a global.
 //! - [`digest`]: whether both ends have the same content. [`deletions`]: deletions that wait for a grace period or for the operator.
-//! - [`events`]: what zones tell the global of their problems.
-//! - [`quotas`]: requests that all zones together may let through in a time.
+//! - [`events`]: the problems that zones report to the global.
+//! - [`quotas`]: rate limits that all zones share.
 //! - [`peer`]: features and classes of peers. [`ports`]: what the host provides: content, storage, authentication.
 //!
 //! Invariants:

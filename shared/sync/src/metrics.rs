@@ -32,7 +32,7 @@ pub struct Metrics {
     pub resources_received: Family<KindLabel, Counter>,
     /// Removals that a peer's first response implied and that wait for an operator.
     pub deletions: Family<KindLabel, Gauge>,
-    /// Kinds of which an end had other content than it should, found by comparing digests.
+    /// Kinds whose digests differed between the two ends.
     pub differences: Family<KindLabel, Counter>,
     /// Streams that resumed instead of sending complete sets.
     pub resumed: Counter,

@@ -78,7 +78,8 @@ impl Overlay {
     }
 }
 
-/// The stored form goes, then the new one comes. For a share of the proxies, the stored form stays under another name for the other proxies.
+/// Returns the entries that replace the stored resource with the new one. In a wave for a share of the proxies, the stored one stays under another
+/// name, for the other proxies.
 fn replace(context: &Context<'_>, class: &Class, mesh: &str, change: &Change, percent: u8) -> Replacements {
     let entry = |resource: &Resource, share: Option<Share>| {
         let mut resource = resource.clone();

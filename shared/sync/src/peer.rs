@@ -23,16 +23,17 @@ pub const INSTANCE_HEADER: &str = "ursa-instance-id";
 /// gRPC request metadata of GlobalToZoneSync: `<history>:<revision>/<digest>`, what the zone has stored of the global. A global resumes only if it
 /// can prove that it showed exactly this content at that revision; other globals ignore the header.
 pub const RESUME_HEADER: &str = "ursa-resume";
-/// In the answer to a health check: the seconds until the next one. A global with many zones wants them less often.
+/// gRPC response metadata of HealthCheck: seconds until the next check. A global with many zones asks for a longer interval.
 pub const HEARTBEAT_HEADER: &str = "ursa-heartbeat";
 /// gRPC request metadata (zone to global): decimal number of the process's session. It grows with each session and is the same on all its calls.
 pub const SESSION_HEADER: &str = "ursa-session";
 /// gRPC request metadata of HealthCheck (zone to global): decimal number of milliseconds. The answer comes once the other zones have stored what the
 /// global has stored by then, or after that time, with [`BEHIND_HEADER`] and [`SILENT_HEADER`]. Other globals ignore it.
 pub const WAIT_HEADER: &str = "ursa-wait";
-/// gRPC response metadata: connected zones that have not stored it yet, comma separated, at most [`MAX_ZONES`]. Empty if there are none.
+/// gRPC response metadata: connected zones that have not stored the awaited revision yet, comma separated, at most [`MAX_ZONES`]. Empty if there are
+/// none.
 pub const BEHIND_HEADER: &str = "ursa-behind";
-/// The same for zones that are offline or do not report their progress.
+/// gRPC response metadata: zones that are offline or do not report their progress, in the format of [`BEHIND_HEADER`].
 pub const SILENT_HEADER: &str = "ursa-silent";
 /// Most zones named in a header, with up to 64 bytes each.
 const MAX_ZONES: usize = 32;

@@ -89,7 +89,7 @@ pub trait Sink: Send + Sync + 'static {
 pub enum Denied {
     /// No token, and one is required.
     Missing,
-    /// The token is not accepted; why.
+    /// The token is rejected, for this reason.
     Invalid(String),
     /// The token is valid, but for another zone.
     OtherZone { token_zone: String },
@@ -114,7 +114,7 @@ pub trait ZoneAuth: Send + Sync + 'static {
     fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), Denied>;
 }
 
-/// How this node stands in its group. A node without a quorum for a long time no longer knows the current state.
+/// Reports this node's contact with its group. A node that has had no quorum for a long time may have stale state.
 pub trait Quorum: Send + Sync + 'static {
     /// Time since this node last had contact with a quorum: for a leader, since a majority answered it; for a follower, since it last heard its
     /// leader. Zero for a node that is alone. After a start it counts from the start until there was contact. Measured with a monotonic clock. Must

@@ -1,13 +1,13 @@
-//! Quotas that zones share, such as those of MeshGlobalRateLimit: so many requests in a window of time, all zones together.
+//! Quotas that zones share, such as those of MeshGlobalRateLimit: a number of requests per time window, for all zones together.
 //!
-//! The leader of the global keeps a [`Ledger`]. A zone takes from it what it is about to need, in one question for all of its quotas, and gives
-//! it out by itself. Windows are those of the leader's clock.
+//! The leader of the global keeps a [`Ledger`]. A zone requests what it will soon need, in one call for all its quotas, and spends it locally.
+//! Windows follow the leader's clock.
 //!
-//! Invariant: in one window never more is granted than the quota holds, as long as the leader stays. A new leader starts from what zones tell it
-//! that they got before.
+//! Invariant: the grants in one window never exceed the quota, as long as the leader stays the same. A new leader starts from the grants that zones
+//! report.
 //!
-//! **Who gets how much.** First come, first served, but nobody takes what a busy zone is about to need of its equal part: with the rest of the window
-//! it keeps the lesser of its demand and its part. So a zone that floods a service leaves the others what they would have had.
+//! **Fairness.** First come, first served, except that each busy zone has a reserve: the lesser of its demand for the rest of the window and the
+//! remainder of its equal share. So a zone that floods a service cannot starve the others.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,19 +15,19 @@ use futures::future::BoxFuture;
 use tonic::Status;
 use ursa_proto::peer::{QuotaAnswer, QuotaAsk, QuotaGrant, QuotaRequest};
 
-/// Most questions in a request.
+/// Maximum number of quotas in one request.
 pub const MAX_ASKS: usize = 1024;
 /// Most quotas in use at once.
 const MAX_QUOTAS: usize = 100_000;
-/// A zone that has not asked for so long is about to need nothing: one whose requests come asks several times a second.
+/// A zone counts as idle after this long without a request. A busy one asks several times a second.
 const SILENT_MS: u64 = 1000;
-/// Bounds of the time after which it is worth to ask again, while others may leave something over.
+/// Bounds of the retry delay while other zones may still leave part of their reserve unused.
 const AGAIN_MS: (u64, u64) = (10, 1000);
 
-/// Where a zone, or a node of the global, takes from quotas.
+/// Grants quota to a zone, or to a node of the global.
 pub trait Quotas: Send + Sync + 'static {
     /// # Errors
-    /// Nobody who counts can be asked. The caller then keeps to its share of before.
+    /// The ledger is unreachable. The caller then keeps to its previous share.
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>>;
 }
 
@@ -35,7 +35,7 @@ pub trait Quotas: Send + Sync + 'static {
 #[derive(Debug, Default)]
 pub struct Ledger {
     quotas: HashMap<String, Quota>,
-    /// Quotas that are not used any more are forgotten when there are so many.
+    /// Number of quotas at which unused ones are removed.
     sweep_at: usize,
 }
 
@@ -45,11 +45,11 @@ struct Quota {
     zones: BTreeMap<String, Used>,
 }
 
-/// By one zone.
+/// One zone's use of a quota.
 #[derive(Debug, Default)]
 struct Used {
     window: u64,
-    /// In that window, the one before, and the next one.
+    /// Requests granted in `window`. The next two fields count the previous and the next window.
     taken: u32,
     before: u32,
     ahead: u32,
@@ -59,7 +59,7 @@ struct Used {
 }
 
 impl Used {
-    /// Turns to the present window.
+    /// Advances to the current window.
     fn turn(&mut self, window: u64) {
         match window.saturating_sub(self.window) {
             0 => return,
@@ -69,7 +69,8 @@ impl Used {
         (self.window, self.ahead) = (window, 0);
     }
 
-    /// What is kept for it of the rest of a window that it got `taken` of already. `part`: its equal part of the quota; `rest`: of the window.
+    /// Returns the zone's reserve for the rest of the window. `taken` is what it has been granted, `part` its equal share, and `rest` the fraction of
+    /// the window that remains.
     fn kept(&self, taken: u32, part: u32, rest: f64) -> u32 {
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a part of a u32")]
         let needed = (f64::from(self.demand) * rest) as u32;
@@ -78,10 +79,10 @@ impl Used {
 }
 
 impl Ledger {
-    /// Answers a zone's questions. `now`: milliseconds since 1970.
+    /// Grants what it can of a zone's request. `now` is in milliseconds since 1970.
     ///
     /// # Errors
-    /// There are too many, or one makes no sense.
+    /// The request has too many quotas or an invalid one, or the ledger is full.
     pub fn take(&mut self, now: u64, request: &QuotaRequest) -> Result<QuotaAnswer, Status> {
         if request.asks.len() > MAX_ASKS {
             return Err(Status::invalid_argument(format!(
@@ -112,7 +113,7 @@ impl Ledger {
         (used.asked, used.demand) = (now, ask.demand);
         used.turn(window);
         if ask.window == window {
-            // Another leader may have given it some of that.
+            // An earlier leader may have granted part of that.
             used.taken = used.taken.max(ask.taken);
         }
         quota.zones.values_mut().for_each(|used| used.turn(window));

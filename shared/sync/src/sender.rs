@@ -55,7 +55,7 @@ const MAX_TEXT: usize = 4096;
 /// Most names of unknown types that are remembered; each is reported once.
 const MAX_UNKNOWN: usize = 64;
 
-/// What happened.
+/// An input of [`Sender::handle`].
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The peer subscribes to a type, or accepts or refuses a response.
@@ -70,14 +70,14 @@ pub enum Event {
     Room,
 }
 
-/// What to do.
+/// An output of [`Sender::handle`], which the caller carries out.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     Send(DeltaDiscoveryResponse),
     Report(Report),
 }
 
-/// For logs and metrics.
+/// An occurrence that the caller logs or counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     /// A response is sent, with this many resources and removals.
@@ -111,11 +111,11 @@ pub struct Config {
     pub announce_idle: bool,
     /// Most bytes of resources in one response to a peer that accepts a set in several responses ([`CHUNK_BYTES`]). Zero: no limit.
     pub chunk_bytes: usize,
-    /// The same for a stock peer ([`STOCK_BYTES`]).
+    /// Maximum bytes of resources in one response to a stock peer ([`STOCK_BYTES`]). Zero: no limit.
     pub stock_bytes: usize,
 }
 
-/// The sender. See the module's documentation.
+/// State machine of a sync stream's sending end. Pass it events with [`Self::handle`] and carry out the actions that it returns.
 #[derive(Clone, Debug)]
 pub struct Sender {
     config: Config,
@@ -294,12 +294,12 @@ impl Sender {
             let answered = progress.in_flight.drain(..=position).next_back();
             if let (Some((_, revision)), None) = (answered, &request.error_detail) {
                 progress.stored = Some(revision);
-                // The answer to a heartbeat's marker is no news.
+                // The ACK of a heartbeat's marker repeats a known revision.
                 if self.stored_up_to.replace(revision) != Some(revision) {
                     out.push(Action::Report(Report::StoredUpTo(revision)));
                 }
             }
-            // The usual case, for each of a thousand zones: no type needs a look.
+            // Fast path, which matters with a thousand zones: no type needs to be checked.
             if let Some(content) = self.content.clone().filter(|_| self.flushed) {
                 return self.close_round(&content, out);
             }
@@ -530,7 +530,7 @@ impl Sender {
             self.sent_up_to = Some(at);
             out.push(Action::Report(Report::SentUpTo(at)));
         }
-        // Nothing after the last marker was for the peer, so what it has stored of that one is everything.
+        // Nothing after the last marker concerned the peer, so acknowledging that marker makes it up to date.
         let all = self
             .progress
             .as_ref()

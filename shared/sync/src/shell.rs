@@ -19,9 +19,10 @@ use crate::{
     sender::{self, Sender},
 };
 
-/// Messages that were handed to the transport and are not written yet.
+/// Capacity of the queue of messages that the transport has not written yet.
 pub(crate) const OUTBOUND_QUEUE: usize = 64;
-/// The same towards a zone: a round of two messages, and the status at the end. A message may have 64 KiB, and there may be 1,000 zones.
+/// Capacity of the outbound queue to a zone: a round of two messages, and the final status. It is small, because a message may have 64 KiB and there
+/// may be 1,000 zones.
 pub(crate) const QUEUE_TO_ZONE: usize = 3;
 /// First and longest wait before a refused resource is sent again.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));

@@ -1,5 +1,4 @@
-//! Stores what a peer sent: repeats a proposal until it is known to be stored, splits what is too large, and stops when the stream no longer speaks
-//! for the peer.
+//! Stores what a peer sent. Retries a proposal until it is known to be stored, splits what is too large, and stops when a newer stream takes over.
 //!
 //! Input: ops in parts, a place to store them. Output: what was refused, or why nothing more can be stored. A late changeset, from a stream that was
 //! taken over in the meantime, is rejected as a whole by the store itself ([`Guard`]). Tests: below, a store in which the condition changes while a
@@ -27,11 +26,11 @@ const PROPOSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 const PROPOSE_ONCE: Duration = Duration::from_secs(10);
 /// Longest time without a working store before the stream ends.
 const PROPOSE_ALL: Duration = Duration::from_secs(30);
-/// Longest wait for a read barrier: an election and some reserve. After that another node may be better.
+/// Timeout of a read barrier: an election plus a margin. After that, another node may serve better.
 const BARRIER: Duration = Duration::from_secs(5);
-/// Reason for a stream whose peer is connected elsewhere by now.
+/// Status message for a stream that a newer connection replaced.
 pub(crate) const TAKEN_OVER: &str = "a newer connection of this zone took over";
-/// How often a changeset is rebuilt because its condition no longer held.
+/// Maximum number of attempts for a changeset whose condition fails.
 pub(crate) const RACES: usize = 5;
 
 /// The condition under which changesets may be stored.

@@ -19,7 +19,7 @@ use super::{Error, Identity, MAX_RECIPIENTS, Recipient, derive, random};
 const VERSION: &str = "age-encryption.org/v1";
 const KIND: &str = "X25519";
 const WRAP: &[u8] = b"age-encryption.org/v1/X25519";
-/// Longest header: room for many recipients, also of kinds that are not known here.
+/// Maximum header size. It leaves room for many recipients, including those of unknown types.
 const MAX_HEADER: usize = 64 << 10;
 /// Characters of a full line of a wrapped key.
 const LINE: usize = 64;
@@ -39,7 +39,7 @@ pub(super) fn cipher(key: &[u8; 32]) -> Result<LessSafeKey, Error> {
     ))
 }
 
-/// Key by which a file key is wrapped: each is used once, so its nonce is zero.
+/// Derives the key that wraps a file key. Each is used once, so its nonce is zero.
 fn wrapping(shared: &[u8; 32], share: &[u8; 32], recipient: &Recipient) -> Result<LessSafeKey, Error> {
     cipher(&derive(shared, &[&share[..], &recipient.0[..]].concat(), WRAP)?)
 }
@@ -70,7 +70,7 @@ pub(super) fn write(recipients: &[Recipient]) -> Result<(FileKey, Vec<u8>), Erro
     Ok((key, text.into_bytes()))
 }
 
-/// One line, without its end; all of the header is kept in `whole`.
+/// Reads one line, without its newline. Appends the raw bytes to `whole`.
 fn line(input: &mut impl BufRead, whole: &mut Vec<u8>) -> Result<String, Error> {
     let before = whole.len();
     loop {
@@ -100,7 +100,7 @@ fn bytes(text: &str, what: &str) -> Result<Vec<u8>, Error> {
     BASE64.decode(text).map_err(|_| Error::Format(format!("{what} is not base64")))
 }
 
-/// The file key, from a header whose MAC fits.
+/// Reads the header, verifies its MAC and returns the file key.
 pub(super) fn read(input: &mut impl BufRead, identities: &[Identity]) -> Result<FileKey, Error> {
     let mut whole = Vec::new();
     let first = line(input, &mut whole)?;

@@ -10,7 +10,7 @@ use super::{Error, random};
 
 const PUBLIC: &str = "age";
 const SECRET: &str = "age-secret-key-";
-/// A text that is longer is not shown in an error.
+/// Maximum number of characters of the input that an error quotes.
 const SHOWN: usize = 80;
 
 /// Recipient of a file: the public key to which it is encrypted.
@@ -52,7 +52,7 @@ impl FromStr for Recipient {
         };
         let key = decode(text, PUBLIC).map_err(refused)?;
         let recipient = Self(key);
-        // A point with which no secret can be agreed on is refused now, and not in the middle of a backup.
+        // Reject a point that yields no shared secret here, not in the middle of a backup.
         Identity::generate()?
             .agree(&recipient.0)
             .map_err(|_| refused("no key can be agreed on with it".to_owned()))?;
@@ -75,10 +75,10 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// A new one.
+    /// Generates a random identity.
     ///
     /// # Errors
-    /// No random bytes.
+    /// The random number generator fails.
     pub fn generate() -> Result<Self, Error> {
         Self::of_seed(random()?)
     }
@@ -90,7 +90,7 @@ impl Identity {
         Ok(Self { seed, recipient })
     }
 
-    /// Every identity in the text of an identity file: one on each line, between comments.
+    /// Parses an identity file: one identity per line. Comments are skipped.
     ///
     /// # Errors
     /// [`Error::NoIdentity`].

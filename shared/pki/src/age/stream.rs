@@ -41,10 +41,10 @@ pub struct Writer<W: Write> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins a file.
+    /// Starts a file by writing its header to `out`.
     ///
     /// # Errors
-    /// Too few or too many recipients, no random bytes, or the writer's.
+    /// There are too few or too many recipients, the random number generator fails, or writing fails.
     pub fn new(recipients: &[Recipient], mut out: W) -> Result<Self, Error> {
         let (key, header) = header::write(recipients)?;
         let salt = random()?;
@@ -67,10 +67,10 @@ impl<W: Write> Writer<W> {
         Ok(())
     }
 
-    /// Ends the file. Does not flush the writer below.
+    /// Writes the last chunk. Does not flush the inner writer.
     ///
     /// # Errors
-    /// The writer's.
+    /// Writing fails.
     pub fn finish(mut self) -> io::Result<W> {
         self.seal(true)?;
         Ok(self.out)
@@ -79,7 +79,7 @@ impl<W: Write> Writer<W> {
 
 impl<W: Write> Write for Writer<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A full chunk waits until something follows: the last one may be full too.
+        // Seal a full chunk only when more data follows, because the last chunk may be full too.
         if self.chunk.len() == CHUNK && !bytes.is_empty() {
             self.seal(false)?;
         }
@@ -93,11 +93,11 @@ impl<W: Write> Write for Writer<W> {
     }
 }
 
-/// Decrypts a file. A chunk is given out only after it was authenticated, and the end of the file only after the last chunk.
+/// Decrypts a file. Returns a chunk only after it is authenticated, and reports the end of the file only after the last chunk.
 pub struct Reader<R: BufRead> {
     input: R,
     sealing: Sealing,
-    /// The current chunk, of which the first `given` bytes were given out.
+    /// The current chunk. Its first `given` bytes have been returned.
     chunk: Vec<u8>,
     given: usize,
     ended: bool,
@@ -107,7 +107,7 @@ impl<R: BufRead> Reader<R> {
     /// Opens a file.
     ///
     /// # Errors
-    /// It is not such a file, it is encrypted to other recipients, or its header was changed.
+    /// The input is not an age file, it is encrypted to other recipients, or its header was changed.
     pub fn new(identities: &[Identity], mut input: R) -> Result<Self, Error> {
         let key = header::read(&mut input, identities)?;
         let mut salt = [0; SALT];

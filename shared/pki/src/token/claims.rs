@@ -13,14 +13,14 @@ pub trait Claims: Serialize + Sized {
     /// The kind.
     const KIND: Kind;
 
-    /// Reads them from a token whose signature was checked.
+    /// Reads the claims of a token whose signature was checked.
     ///
     /// # Errors
     /// [`Error::WrongKind`], or [`Error::Malformed`].
     fn from_claims(claims: &Folded) -> Result<Self, Error>;
 }
 
-/// Which proxies may use it: an empty field is no restriction.
+/// Claims of a dataplane token. They restrict which proxies may use it; an empty field restricts nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct DataplaneClaims {
@@ -28,7 +28,7 @@ pub struct DataplaneClaims {
     pub name: String,
     /// Its mesh.
     pub mesh: String,
-    /// Labels it must have, with the values allowed for each.
+    /// Labels that the Dataplane must have, with the values allowed for each.
     pub tags: BTreeMap<String, Vec<String>>,
     /// Type of proxy: empty or `dataplane`; `ingress` and `egress` in Kuma 2.14.
     #[serde(rename = "Type")]
@@ -37,7 +37,7 @@ pub struct DataplaneClaims {
     pub workload: String,
 }
 
-/// Which zone it is.
+/// Claims of a zone token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ZoneClaims {
@@ -47,7 +47,7 @@ pub struct ZoneClaims {
     pub scope: Vec<String>,
 }
 
-/// Which user it is.
+/// Claims of a user token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct UserClaims {

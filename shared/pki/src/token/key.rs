@@ -19,12 +19,12 @@ const PRIVATE_PKCS1: &str = "RSA PRIVATE KEY";
 const PRIVATE_PKCS8: &str = "PRIVATE KEY";
 const PUBLIC_PKCS1: &str = "RSA PUBLIC KEY";
 const PUBLIC_SPKI: &str = "PUBLIC KEY";
-/// Below, keys can be factored; above, a single check takes too long.
+/// Accepted key sizes. Shorter keys can be factored; longer ones take too long to verify with.
 const KEY_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
-/// An RSA-8192 private key takes 5 KB.
+/// Maximum size of a stored key. An RSA-8192 private key takes 5 KB.
 const MAX_KEY_BYTES: usize = 64 * 1024;
 
-/// Why something is no key for tokens.
+/// Why a key cannot be used for tokens.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// Neither PEM nor DER, or of another label than expected.
@@ -52,7 +52,7 @@ impl fmt::Debug for SigningKey {
 }
 
 impl SigningKey {
-    /// A new RSA-2048 key. Takes 0.1 to 0.3 s: not on an async thread.
+    /// Generates an RSA-2048 key. Takes 0.1 to 0.3 s, so do not call it on an async thread.
     ///
     /// # Errors
     /// The crypto library fails.
@@ -65,7 +65,7 @@ impl SigningKey {
     /// Reads what a signing-key secret holds: PEM (PKCS#1 or PKCS#8), or raw PKCS#1.
     ///
     /// # Errors
-    /// It is something else, or of an unsuitable size.
+    /// The input is not an RSA private key, or its size is not accepted.
     pub fn parse(bytes: &[u8]) -> Result<Self, KeyError> {
         match one_section(bytes, "private")? {
             None => Self::from_pkcs1(bytes),
@@ -128,7 +128,7 @@ impl VerifyingKey {
     /// Reads a public key (PEM: PKCS#1 or SPKI), or the public half of anything [`SigningKey::parse`] reads.
     ///
     /// # Errors
-    /// It is something else, or of an unsuitable size.
+    /// The input is not an RSA key, or its size is not accepted.
     pub fn parse(bytes: &[u8]) -> Result<Self, KeyError> {
         match one_section(bytes, "public")? {
             Some((label, der)) if label == PUBLIC_PKCS1 => Self::from_pkcs1(&der),
@@ -136,8 +136,8 @@ impl VerifyingKey {
                 let (_, info) = SubjectPublicKeyInfo::from_der(&der).map_err(|error| form("public", error.to_string()))?;
                 Self::from_pkcs1(&info.subject_public_key.data)
             }
-            // Of a private key the public half is read alone: to check that both belong together takes a hundred times as long, and every proxy
-            // that connects has its token checked.
+            // Read only the public half of a private key. Checking that both halves match takes a hundred times as long, and this runs for every
+            // proxy that connects.
             None => Self::of_private(bytes),
             Some((label, der)) if label == PRIVATE_PKCS1 => Self::of_private(&der),
             _ => SigningKey::parse(bytes).map(|key| key.public),

@@ -1,4 +1,4 @@
-//! ID tokens of an identity provider: who somebody is, signed with one of the provider's keys.
+//! Verifies the ID tokens of an OIDC identity provider against the provider's keys.
 //!
 //! Source: OpenID Connect Core 1.0, section 3.1.3.7 (what to check of a token); RFC 7517 (sets of keys).
 use base64::Engine;
@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 
 use super::{Error, Folded, MAX_TOKEN_BYTES, expiry};
 
-/// Algorithms with a public key. The others sign with what a reader must know too, so that every reader could sign.
+/// Accepted algorithms, all asymmetric. With a symmetric one, every verifier could also sign.
 const ALGORITHMS: [Algorithm; 9] = [
     Algorithm::RS256,
     Algorithm::RS384,
@@ -32,7 +32,7 @@ impl Keys {
     /// Reads a JSON Web Key Set. Keys of other kinds, and those for encryption, are left out.
     ///
     /// # Errors
-    /// It is no such set.
+    /// The document is not a JSON Web Key Set.
     pub fn read(document: &[u8]) -> Result<Self, serde_json::Error> {
         #[derive(Deserialize)]
         struct Set {
@@ -44,25 +44,25 @@ impl Keys {
         Ok(Self(keys.filter(signs).collect()))
     }
 
-    /// Whether one of them may have signed the token.
+    /// Whether the set has a key that matches the token's key id.
     pub fn know(&self, token: &str) -> bool {
         jsonwebtoken::decode_header(token).is_ok_and(|header| self.of(header.kid.as_deref()).next().is_some())
     }
 
-    /// Those with this id; all if a token names none.
+    /// Returns the keys with this id, or all keys if `id` is `None`.
     fn of(&self, id: Option<&str>) -> impl Iterator<Item = &Jwk> {
         self.0.iter().filter(move |key| id.is_none() || key.common.key_id.as_deref() == id)
     }
 }
 
-/// Whom a token says that it comes from. Nothing of it is checked yet.
+/// Returns the token's `iss` claim, without verifying anything.
 pub fn issuer(token: &str) -> Option<String> {
     let payload = token.split('.').nth(1).filter(|part| part.len() <= MAX_TOKEN_BYTES)?;
     let payload: Map<String, Value> = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?;
     payload.get("iss")?.as_str().map(str::to_owned)
 }
 
-/// The claims of a token that `issuer` made for `audience`, and its end.
+/// Verifies that `issuer` made the token for `audience`. Returns its claims and its expiry.
 ///
 /// # Errors
 /// The first thing that is wrong with it.

@@ -114,7 +114,7 @@ impl Family {
         family.purpose(name).is_some().then_some(family)
     }
 
-    /// Tokens of this kind.
+    /// The kind of token that this family is for.
     pub fn kind(&self) -> Kind {
         self.kind
     }
@@ -195,7 +195,7 @@ impl Family {
             .map(|(_, id, content)| (id, content))
     }
 
-    /// The key that signs, with its id. Parsing checks the key, which takes a millisecond: not on an async thread.
+    /// Returns the signing key and its id. Checking the key takes a millisecond, so do not call this on an async thread.
     ///
     /// # Errors
     /// There is none, or the newest is broken.

@@ -1,6 +1,7 @@
-//! Checks tokens that are shown again and again: proxies and zones call every few seconds, and a check of an RSA signature costs more than most calls.
+//! Caches the verification of tokens. Proxies and zones call every few seconds, and an RSA signature check costs more than most calls.
 //!
-//! Invariant: the answer is that of [`validate`]. Keys and revocations of one verifier never change, so only the time can end an accepted token.
+//! Invariant: the result equals that of [`validate`]. A verifier's keys and revocations never change, so an accepted token stays valid until it
+//! expires.
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use time::OffsetDateTime;
 
 use super::{Claims, Error, Known, Validated, validate};
 
-/// Most accepted tokens that one verifier remembers: twice those of 10,000 proxies. Then it forgets all of them.
+/// Maximum number of cached tokens per verifier: two each for 10,000 proxies. A full cache is cleared.
 const REMEMBERED: usize = 20_000;
 
 /// Keys and revocations, and the tokens that were accepted with them.
@@ -57,8 +58,8 @@ pub struct Version {
 pub struct Verifiers<C>(Mutex<HashMap<String, Arc<Verifier<C>>>>);
 
 impl<C> Verifiers<C> {
-    /// The verifier of the group `name`. Calls `read` unless it is kept for this version. A group without secrets takes no memory, so `name` may come
-    /// from anybody.
+    /// Returns the verifier of the group `name`. Calls `read` unless this version is cached. A group without secrets is not cached, so `name` may be
+    /// untrusted input.
     pub fn of(&self, name: &str, version: Version, read: impl FnOnce() -> Known) -> Arc<Verifier<C>> {
         let mut all = self.0.lock();
         if let Some(verifier) = all.get(name).filter(|kept| kept.version == version) {

@@ -1,5 +1,5 @@
-//! In a Kubernetes cluster a proxy has the token of its Pod's ServiceAccount, which ends after an hour. The zone control plane asks the cluster whose it is,
-//! and gives a dataplane token for it, which lives as long as the proxy.
+//! Exchanges a Pod's ServiceAccount token, which expires after an hour, for a dataplane token that lives as long as the proxy. The zone control plane
+//! verifies the ServiceAccount token with the cluster.
 use std::path::Path;
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use ursa_runtime::{CancellationToken, fs};
 
 use super::client::{Client, ControlPlane, Error, Failure, Outcome, Question, reason};
 
-/// A token is some KiB.
+/// Maximum token size. A typical one has a few KiB.
 const MAX_TOKEN: u64 = 64 * 1024;
 
 #[derive(Serialize)]
@@ -27,7 +27,7 @@ struct Answer {
 }
 
 impl Client {
-    /// Changes the token in a file for a dataplane token. Tries as long as for the bootstrap: the cluster may not know the Pod yet.
+    /// Exchanges the token in `file` for a dataplane token. Retries as long as for the bootstrap, because the cluster may not know the Pod yet.
     ///
     /// # Errors
     /// The control plane refuses it, or nobody answers in time.

@@ -26,7 +26,7 @@ pub struct Bootstrap {
     pub warnings: Vec<String>,
 }
 
-/// The control plane answered 200 with something else than a bootstrap.
+/// Why a 200 response of the control plane is not a valid bootstrap.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidAnswer {
     /// No JSON of the expected shape.
@@ -35,7 +35,7 @@ pub enum InvalidAnswer {
     /// `bootstrap` is not base64, or not UTF-8.
     #[error("its Envoy configuration is not base64 of text")]
     Encoding,
-    /// The Envoy configuration is no YAML.
+    /// The Envoy configuration is not valid YAML.
     #[error("its Envoy configuration is not valid YAML")]
     Yaml,
     /// Without the admin interface we can neither ask for readiness nor drain.
@@ -77,7 +77,7 @@ struct EnvoyBootstrap {
 }
 
 impl EnvoyBootstrap {
-    /// As Ursa's control planes spell it. A stock one names itself alone.
+    /// Reads the control planes from the cluster that Ursa's bootstrap defines. A stock control plane lists only itself.
     fn control_planes(&self) -> Vec<(String, u16)> {
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let clusters = list(&self.static_resources["clusters"]).into_iter();
@@ -121,10 +121,10 @@ struct EnvoySocketAddress {
 }
 
 impl Bootstrap {
-    /// Reads the body of a 200.
+    /// Parses the body of a 200 response.
     ///
     /// # Errors
-    /// It is not what a control plane answers.
+    /// The body is not a valid bootstrap response.
     pub fn from_answer(body: &[u8]) -> Result<Self, InvalidAnswer> {
         let answer: Answer = serde_json::from_slice(body).map_err(|_| InvalidAnswer::Json)?;
         let yaml = STANDARD.decode(answer.bootstrap.trim()).map_err(|_| InvalidAnswer::Encoding)?;
@@ -137,10 +137,10 @@ impl Bootstrap {
         })
     }
 
-    /// From an Envoy configuration.
+    /// Parses an Envoy configuration.
     ///
     /// # Errors
-    /// It is no YAML or has no admin interface.
+    /// It is not valid YAML, or has no admin interface.
     pub fn from_yaml(yaml: String, address: Option<String>) -> Result<Self, InvalidAnswer> {
         // Without a snippet: the text around an error could be the token.
         let options = serde_saphyr::options! { with_snippet: false };

@@ -32,15 +32,15 @@ use crate::http1;
 
 /// Port of a control plane's proxy server, when the address names none. Source: Kuma.
 const DEFAULT_PORT: u16 = 5678;
-/// From connecting to the last byte of the answer. Source: kuma-dp.
+/// Timeout of one attempt, from connecting to the last byte of the response. Source: kuma-dp.
 pub(super) const TRY_DEADLINE: Duration = Duration::from_secs(10);
-/// A control plane that starts together with us is there within a second: ask again soon at first.
+/// Initial backoff. It is short, because a control plane that starts together with the proxy is up within a second.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
-/// A bootstrap is some ten KiB, plus the CA; far beyond that it is not one.
+/// Maximum response size. A bootstrap has a few tens of KiB, plus the CA.
 const MAX_ANSWER: usize = 4 * 1024 * 1024;
 /// Longest part of a refusal's text that is logged.
 const MAX_REASON: usize = 2000;
-/// A repeated failure is logged once in so many tries.
+/// A repeated failure is logged once in this many attempts.
 const REPEAT_EVERY: u32 = 10;
 
 /// Address of a zone control plane's proxy server. Cheap to clone.
@@ -55,7 +55,7 @@ struct Address {
     server_name: ServerName<'static>,
 }
 
-/// Why a text is no such address.
+/// Why a text is not a valid control plane address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAddress {
     /// Not a URL.
@@ -89,7 +89,7 @@ impl FromStr for ControlPlane {
         let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
         let port = match authority.port_u16() {
             Some(port) => port,
-            // A port out of range reads like none.
+            // The parser reports a port that is out of range as missing.
             None if authority.as_str().ends_with(authority.host()) => DEFAULT_PORT,
             None => return Err(InvalidAddress::Url),
         };
@@ -130,10 +130,10 @@ pub struct Retry {
     pub max_duration: Duration,
 }
 
-/// Why there is no bootstrap.
+/// Why the bootstrap could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The CA to trust is no CA.
+    /// The configured CA is invalid.
     #[error("the CA certificate for the control plane cannot be used")]
     Ca(#[source] tls::Error),
     /// The request is wrong and asking again will not help. The text is the control plane's.
@@ -143,13 +143,13 @@ pub enum Error {
         status: StatusCode,
         reason: String,
     },
-    /// It wants a token, and we have none.
+    /// The control plane requires a token, and the proxy has none.
     #[error("{control_plane} wants a token of this proxy: `{command} > FILE` makes one, and --dataplane-token-file=FILE takes it")]
     NoToken { control_plane: ControlPlane, command: String },
     /// Something else listens at this address.
     #[error("{}", Server::Proxies.is_not_at(control_plane))]
     OtherServer { control_plane: ControlPlane },
-    /// What came is no bootstrap.
+    /// The response is not a bootstrap.
     #[error("{control_plane} answered, but not with a bootstrap")]
     Answer {
         control_plane: ControlPlane,
@@ -180,7 +180,7 @@ fn plural(addresses: usize) -> String {
     }
 }
 
-/// A failed try that may go better the next time.
+/// A failed attempt that may succeed when retried.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// Nothing listens there, or the network path is broken.
@@ -189,16 +189,16 @@ pub enum Failure {
     /// The server's certificate is not accepted as that of the control plane.
     #[error("{0} (--ca-cert-file names the CA, --cp-address the name or address)")]
     Certificate(String),
-    /// A server of another protocol: it cannot become the right one, but another address may be.
+    /// The server speaks another protocol. Retrying it will not help, but another address may work.
     #[error("{}", Server::Proxies.is_not_at(.0))]
     OtherServer(ControlPlane),
-    /// No TLS.
+    /// The TLS handshake failed.
     #[error("{0}")]
     Handshake(String),
-    /// No HTTP, or broken off.
+    /// The response is not HTTP, or the connection broke.
     #[error("the exchange failed")]
     Exchange(#[source] http1::Error),
-    /// Too slow.
+    /// The attempt timed out.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
     /// 404 with an empty body.
@@ -216,27 +216,27 @@ pub(super) enum Outcome<T> {
     Again(Failure),
 }
 
-/// What control planes are asked for.
+/// A type of request to the control plane.
 pub(super) struct Question<T> {
-    /// For the log.
+    /// Name of the request in the log.
     pub(super) what: &'static str,
     pub(super) path: &'static str,
-    /// What an answer means.
+    /// Interprets a response.
     pub(super) judge: fn(&ControlPlane, StatusCode, &[u8]) -> Outcome<T>,
 }
 
-/// Asks control planes: for the bootstrap, and for what a proxy needs later. Clones are cheap.
+/// Client of the control planes, for the bootstrap and for later requests. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     ca_pem: Arc<[u8]>,
     configured: Servers,
-    /// Those that Envoy connects to, as soon as there is a bootstrap.
+    /// The control planes that Envoy connects to. Set when the bootstrap arrives.
     of_envoy: Arc<OnceLock<Servers>>,
     retry: Retry,
     retries: Counter,
 }
 
-/// Control planes, and whom to trust as one of them.
+/// A list of control planes, with the TLS configuration that verifies them.
 #[derive(Clone)]
 struct Servers {
     control_planes: Vec<ControlPlane>,
@@ -244,7 +244,8 @@ struct Servers {
 }
 
 impl Servers {
-    /// A control plane that stands by passes connections on, and the client sees the certificate of the active one: it may have the name of any.
+    /// Accepts a certificate with the name of any of the control planes. A standby forwards connections, so the client sees the active one's
+    /// certificate.
     fn new(control_planes: Vec<ControlPlane>, ca_pem: &[u8]) -> Result<Self, tls::Error> {
         let names = control_planes.iter().map(|control_plane| control_plane.0.server_name.clone());
         let verifier = tls::server_verifier_of(ca_pem, names.collect())?;
@@ -309,7 +310,7 @@ impl Client {
         }
     }
 
-    /// Asks each control plane in turn until one gives what is wanted, and says which. `body` is made anew for each try.
+    /// Tries each control plane in turn until one succeeds. Returns that control plane and its result. Calls `body` for each attempt.
     pub(super) async fn ask<T>(
         &self,
         question: Question<T>,
@@ -376,7 +377,7 @@ impl Client {
         &self.configured.control_planes
     }
 
-    /// Those that can know of this proxy's Envoy: the ones that it connects to.
+    /// Returns the control planes that Envoy connects to. Only they can know this proxy.
     pub(super) fn control_planes_of_envoy(&self) -> &[ControlPlane] {
         &self.of_envoy.get().unwrap_or(&self.configured).control_planes
     }
@@ -414,8 +415,8 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Sends JSON, and reads an answer of at most `limit` bytes. Has no deadline of its own. After a failure the session is of no use any more.
-    /// `path` is valid in a URI.
+    /// Posts JSON and reads a response of at most `limit` bytes. Has no timeout. The session is unusable after a failure. `path` must be valid in a
+    /// URI.
     pub(super) async fn post(&mut self, path: &str, body: Bytes, limit: usize) -> Result<(StatusCode, Bytes), Failure> {
         let request = Request::post(path)
             .header(header::HOST, self.control_plane.authority())
@@ -428,7 +429,7 @@ impl Session {
     }
 }
 
-/// A server that wants a certificate says so only after the handshake.
+/// A server that requires a client certificate reports that only after the handshake.
 fn exchange_failure(control_plane: &ControlPlane, error: http1::Error) -> Failure {
     match tls::cause(&error) {
         Cause::Protocol => Failure::OtherServer(control_plane.clone()),
@@ -456,7 +457,7 @@ fn judge(control_plane: &ControlPlane, status: StatusCode, body: &[u8]) -> Outco
             }),
         },
         StatusCode::NOT_FOUND if body.is_empty() => Outcome::Again(Failure::UnknownDataplane),
-        // Any other 404 is of a server without this route, such as the REST API.
+        // Any other 404 comes from a server without this route, such as the REST API.
         StatusCode::NOT_FOUND => Outcome::Final(Error::OtherServer {
             control_plane: control_plane(),
         }),

@@ -1,5 +1,5 @@
-//! Keeps an exchange with a control plane going while Envoy runs: [`super::questions`] and [`super::traffic`]. When it ends, the next control plane is
-//! called; after all of them, there is a pause.
+//! The reconnect loop of [`super::questions`] and [`super::traffic`]. When a connection fails, it tries the next control plane. After the last one it
+//! backs off.
 use std::error::Error;
 use std::time::Duration;
 
@@ -13,28 +13,28 @@ use super::client::{Client, Failure, Session};
 use crate::admin::Admin;
 use crate::readiness::Phase;
 
-/// TCP and TLS.
+/// Timeout for the TCP and TLS handshakes.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
-/// Pauses after all control planes refused, as a stock one does, which has no such route.
+/// Minimum and maximum backoff after all control planes refused. A stock one always does, because it lacks these routes.
 const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
-/// What a proxy and a control plane tell each other over one connection.
+/// A protocol that a proxy and a control plane speak over one connection.
 pub(super) trait Exchange: Send {
-    /// Why a connection is given up.
+    /// Why the connection ended.
     type Interruption: Error + From<Failure> + Send + 'static;
-    /// For the log.
+    /// Name of the exchange in the log.
     const NAME: &'static str;
     /// Shortest and longest pause after a failure.
     const PAUSE: (Duration, Duration);
 
-    /// Goes on until the connection does not work any more. Resets `pause` after each success.
+    /// Runs the protocol until the connection fails. Resets `pause` after each success.
     fn talk(&mut self, session: Session, admin: &Admin, pause: &mut Backoff) -> impl Future<Output = Self::Interruption> + Send;
 
-    /// Whether the control plane has said no, so that it is no use to ask again soon.
+    /// Whether the control plane refused the request, so that an early retry is pointless.
     fn is_refusal(interruption: &Self::Interruption) -> bool;
 }
 
-/// Runs the exchange from the moment that Envoy runs until `cancel`. No loss of the control plane ends it.
+/// Runs the exchange from Envoy's start until `cancel`. Reconnects whenever the control plane is lost.
 pub(super) async fn run<E: Exchange>(mut exchange: E, client: Client, mut phases: watch::Receiver<Phase>, cancel: CancellationToken) {
     let rounds = async {
         let running = phases
@@ -52,7 +52,7 @@ pub(super) async fn run<E: Exchange>(mut exchange: E, client: Client, mut phases
                     Err(failure) => failure.into(),
                 };
                 refused &= E::is_refusal(&interruption);
-                // Nobody waits for this, and other ways tell what is wrong with the control plane.
+                // Debug level only: nothing waits for this exchange, and problems of the control plane are reported elsewhere.
                 debug!(%control_plane, exchange = E::NAME, error = %Chain(&interruption), "the connection is given up");
             }
             let pause = if refused { &mut late } else { &mut soon };

@@ -1,5 +1,7 @@
-//! What the zone control plane answers to a proxy's program: Envoy's bootstrap configuration, by Kuma's `POST /bootstrap`, as kuma-dp asks for it; and
-//! by routes of Ursa a token for a Pod, the names of the mesh, questions about Envoy, reports of its calls and the withdrawal of a proxy that ends.
+//! The proxy's client of the zone control plane.
+//!
+//! It fetches Envoy's bootstrap with Kuma's `POST /bootstrap`, as kuma-dp does. It uses Ursa's own routes to get a Pod's token, watch the names of
+//! the mesh, answer admin queries, report traffic and withdraw a proxy that shuts down.
 mod account;
 mod answer;
 mod client;

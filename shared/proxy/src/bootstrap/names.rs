@@ -1,8 +1,7 @@
-//! Follows the names that a proxy's applications can call: `POST /names`, an extension of Ursa. In the same way it follows what a MeshMetric says of the
-//! proxy: `POST /meshmetric`.
+//! Watches the names that a proxy's applications can call (`POST /names`, an extension of Ursa) and its MeshMetric settings (`POST /meshmetric`).
 //!
-//! The control plane holds a request until the names differ from the version that the request names, so a change arrives at once. No loss ends the
-//! following: the last table counts until there is another one.
+//! Both use long polling: the control plane holds a request until its version differs from the one in the request, so a change arrives at once. The
+//! watch retries after every failure, and the last table stays in use.
 //!
 //! ```text
 //! {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "version": "9f.."}    the version of the last answer, none at first
@@ -26,11 +25,11 @@ use ursa_runtime::{Backoff, CancellationToken};
 use super::client::{Client, ControlPlane, Failure, reason};
 use crate::token::Token;
 
-/// What a control plane tells whenever it changes.
+/// A long-polling route of the control plane.
 pub(crate) struct Topic {
     /// Route of the request.
     path: &'static str,
-    /// In words, for the log.
+    /// Name of the topic in the log.
     what: &'static str,
 }
 
@@ -38,46 +37,46 @@ const NAMES: Topic = Topic {
     path: "/names",
     what: "names of the mesh",
 };
-/// What a MeshMetric says of the proxy, as Kuma tells it to its `kuma-dp`.
+/// The proxy's MeshMetric settings, in the format that Kuma sends to `kuma-dp`.
 pub(crate) const METRICS: Topic = Topic {
     path: "/meshmetric",
     what: "settings for metrics",
 };
-/// TCP and TLS.
+/// Timeout for the TCP and TLS handshakes.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
-/// A control plane holds a request for at most 55 s. One that stays silent for longer is gone.
+/// Timeout of a long poll. A control plane holds a request for at most 55 s.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(65);
-/// An answer without news that comes sooner was not held: the control plane is about to end, for instance.
+/// A response without changes that arrives sooner than this was not held, for example because the control plane is shutting down.
 const SHORTEST_HOLD: Duration = Duration::from_millis(200);
-/// Pauses after a failure. A proxy that has just started is known within a second.
+/// Minimum and maximum backoff after a failure. The control plane knows a new proxy within a second.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// Pauses after a refusal, which seldom goes away by itself.
+/// Minimum and maximum backoff after a refusal, which is seldom temporary.
 const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
-/// So long nobody is told of failures: the start of a proxy, the restart of a control plane and the change to another one take less.
+/// Failures cause a warning only after this long. A proxy's start, a control plane's restart and a failover all take less.
 const SILENCE: Duration = Duration::from_secs(10);
-/// A name takes less than 100 bytes.
+/// Maximum response size. A name takes less than 100 bytes.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
 
 /// Names that applications can call, and their addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Names {
-    /// How long an answer may be remembered, in seconds.
+    /// TTL of DNS answers, in seconds.
     #[serde(default = "default_ttl")]
     pub ttl: u32,
-    /// Each name once.
+    /// One record for each name.
     pub records: Vec<NameRecord>,
 }
 
-/// One name.
+/// A name and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameRecord {
-    /// Without a dot at the end.
+    /// The name, without a trailing dot.
     pub name: String,
     /// Its addresses, of both families.
     pub ips: Vec<IpAddr>,
 }
 
-/// Kuma's.
+/// Kuma's default TTL.
 fn default_ttl() -> u32 {
     30
 }
@@ -100,7 +99,7 @@ struct Answer<T> {
     content: T,
 }
 
-/// Why the following was interrupted.
+/// Why the watch was interrupted.
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
     #[error(transparent)]
@@ -115,7 +114,7 @@ enum Interruption {
     NotHeld,
 }
 
-/// Follows the names for one proxy.
+/// Watches the names for one proxy.
 #[derive(Clone)]
 pub struct NamesFeed {
     client: Client,
@@ -125,7 +124,7 @@ pub struct NamesFeed {
 }
 
 impl NamesFeed {
-    /// For the proxy `name`.
+    /// Creates the feed of the proxy `name`.
     pub fn new(client: Client, mesh: impl Into<String>, name: impl Into<String>, token: Token) -> Self {
         Self {
             client,
@@ -140,13 +139,13 @@ impl NamesFeed {
         (&self.mesh, &self.name)
     }
 
-    /// Hands each new table to `changed`, until `cancel`. Asks the control planes that Envoy connects to, and stays with
-    /// one for as long as that answers.
+    /// Calls `changed` with each new table, until `cancel`. Polls the control planes that Envoy connects to, and stays with one as long as it
+    /// responds.
     pub fn follow<'a>(&'a self, changed: impl FnMut(Names) + Send + 'a, cancel: &'a CancellationToken) -> BoxFuture<'a, ()> {
         self.follow_topic(&NAMES, changed, cancel)
     }
 
-    /// The same for anything that a control plane tells.
+    /// Watches any topic, as [`Self::follow`] watches the names.
     pub(crate) fn follow_topic<'a, T: DeserializeOwned + Send + 'a>(
         &'a self,
         topic: &'static Topic,
@@ -166,7 +165,7 @@ impl NamesFeed {
                     };
                     refused &= match interruption {
                         Interruption::Refused(..) => true,
-                        // A version without this route does not get it by itself.
+                        // A lasting 404 means a version without this route, so retry slowly.
                         Interruption::Unknown => pauses.lasts(),
                         _ => false,
                     };
@@ -179,7 +178,7 @@ impl NamesFeed {
         })
     }
 
-    /// Asks one control plane again and again, over one connection, until that does not work any more.
+    /// Long-polls one control plane over one connection, until that fails.
     async fn listen<T: DeserializeOwned + Send>(
         &self,
         control_plane: &ControlPlane,
@@ -202,7 +201,7 @@ impl NamesFeed {
             let (status, body) = match asked.unwrap_or(Err(Failure::Timeout(ANSWER_DEADLINE))) {
                 Ok(answer) => answer,
                 Err(failure) => {
-                    // It held the request until now: nothing has failed before.
+                    // The control plane held the request until now, so this is the first failure.
                     if hold.has_passed() && matches!(failure, Failure::Exchange(_)) {
                         pauses.silence = None;
                     }
@@ -246,14 +245,14 @@ fn judge<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<Option<
     }
 }
 
-/// When to ask again, and what to tell of it.
+/// Backoff and logging state of one watch.
 struct Pauses {
     topic: &'static Topic,
     soon: Backoff,
     late: Backoff,
-    /// Begins with the first failure after all was well.
+    /// When to start warning. Set at the first failure after a success.
     silence: Option<Deadline>,
-    /// The last reason of each control plane.
+    /// The last logged error of each control plane.
     told: BTreeMap<String, String>,
 }
 
@@ -268,7 +267,7 @@ impl Pauses {
         }
     }
 
-    /// A control plane answers.
+    /// Resets the state after a successful response.
     fn reset(&mut self, control_plane: &ControlPlane) {
         self.soon.reset();
         self.late.reset();
@@ -278,7 +277,7 @@ impl Pauses {
         }
     }
 
-    /// Tells each reason once, and none that is over soon.
+    /// Warns once of each error. Failures that end quickly cause no warning.
     fn tell(&mut self, control_plane: &ControlPlane, interruption: &Interruption) {
         let error = Chain(interruption).to_string();
         debug!(%control_plane, error, "no {}", self.topic.what);
@@ -291,12 +290,12 @@ impl Pauses {
         }
     }
 
-    /// Failures last for longer than a change takes.
+    /// Whether the failures have lasted longer than a failover takes.
     fn lasts(&self) -> bool {
         self.silence.as_ref().is_some_and(Deadline::has_passed)
     }
 
-    /// `false`: cancelled.
+    /// Waits for the backoff. Returns `false` if cancelled.
     async fn wait(&mut self, refused: bool, cancel: &CancellationToken) -> bool {
         let backoff = if refused { &mut self.late } else { &mut self.soon };
         backoff.wait(cancel).await

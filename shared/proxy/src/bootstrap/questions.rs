@@ -1,7 +1,7 @@
-//! Answers what the control plane asks of this proxy's Envoy, whose admin interface nobody else can reach: `POST /questions`, an extension of Ursa.
+//! Relays the control plane's queries to Envoy's admin interface, which only this program can reach: `POST /questions`, an extension of Ursa.
 //!
-//! The program calls the control plane, which holds the request until there is a question. So it works from behind a firewall or NAT, and no port is
-//! opened for it. Only what [`ALLOWED`] lists is passed on to Envoy, whoever asks.
+//! The program long-polls the control plane for queries. This works behind a firewall or NAT, and needs no open port. Only the requests in
+//! [`ALLOWED`] are relayed to Envoy.
 //!
 //! ```text
 //! POST /questions {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "instance": "5d.."}
@@ -28,9 +28,9 @@ use crate::token::Token;
 
 /// Route of the request for a question.
 const QUESTIONS: &str = "/questions";
-/// Below it stands the answer's id.
+/// Route for answers. The question's id follows as a path segment.
 const ANSWERS: &str = "/answers";
-/// What may be asked of Envoy: nothing that ends it, cuts connections or changes traffic.
+/// The admin requests that are relayed. None of them stops Envoy, closes connections or changes traffic.
 const ALLOWED: [(&str, &str); 5] = [
     ("GET", "/config_dump"),
     ("GET", "/stats"),
@@ -38,13 +38,13 @@ const ALLOWED: [(&str, &str); 5] = [
     ("GET", "/certs"),
     ("POST", "/logging"),
 ];
-/// A control plane holds a request for at most 55 s. One that stays silent for longer is gone.
+/// Timeout of a long poll. A control plane holds a request for at most 55 s.
 const QUESTION_DEADLINE: Duration = Duration::from_secs(65);
-/// The control plane waits for 5 s.
+/// Timeout for sending an answer. The control plane waits only 5 s for it.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
-/// An answer without a question that comes sooner was not held: the control plane is about to end, for instance.
+/// An empty response that arrives sooner than this was not held, for example because the control plane is shutting down.
 const SHORTEST_HOLD: Duration = Duration::from_millis(200);
-/// A question has less than a hundred bytes.
+/// Maximum size of a question. A typical one has less than 100 bytes.
 const MAX_QUESTION: usize = 64 * 1024;
 
 #[derive(Serialize)]
@@ -66,7 +66,7 @@ struct Question {
     limit: usize,
 }
 
-/// Why the control plane has to be called anew.
+/// Why the connection to the control plane ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Interruption {
     #[error(transparent)]
@@ -90,7 +90,7 @@ pub struct Questions {
 }
 
 impl Questions {
-    /// For the proxy `name`; `instance` names this run.
+    /// Creates the relay of the proxy `name`. `instance` is the id of this run.
     pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str) -> Self {
         Self {
             client,
@@ -101,7 +101,7 @@ impl Questions {
         }
     }
 
-    /// Answers from the moment that Envoy runs until `cancel`. No loss of the control plane ends it.
+    /// Answers from Envoy's start until `cancel`. Reconnects whenever the control plane is lost.
     pub fn answer(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         let client = self.client.clone();
         Box::pin(exchange::run(self, client, phases, cancel))
@@ -121,7 +121,7 @@ impl Questions {
 impl Exchange for Questions {
     type Interruption = Interruption;
     const NAME: &'static str = "questions";
-    /// A proxy that has just started is known within a second.
+    /// The control plane knows a new proxy within a second.
     const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
     fn is_refusal(interruption: &Interruption) -> bool {
@@ -162,7 +162,7 @@ async fn reply(session: &mut Session, admin: &Admin, question: &Question) -> Res
     let id: String = question.id.chars().filter(char::is_ascii_alphanumeric).collect();
     let path = format!("{ANSWERS}/{id}?status={}", status.as_u16());
     let sent = within(ANSWER_DEADLINE, session.post(&path, body, MAX_QUESTION)).await;
-    // Whoever asked may have given up: that is the answer's fate, not the connection's.
+    // Ignore the status: the asker may have given up, but the connection still works.
     sent.unwrap_or(Err(Failure::Timeout(ANSWER_DEADLINE))).map(drop)
 }
 

@@ -10,8 +10,8 @@ use super::transparent::TransparentProxy;
 
 /// Label that a workload's identity is made from, and its token is bound to.
 const WORKLOAD: &str = "kuma.io/workload";
-/// Listeners of a zone proxy, and the tag with which a token lets its proxy be one: publish an address of the zone, or pass on what other
-/// proxies send outside.
+/// The listener types of a zone proxy, each with the tag that its token needs. An ingress publishes an address of the zone; an egress forwards
+/// traffic out of the mesh.
 const ZONE_LISTENERS: [(&str, &str); 2] = [
     ("ZoneIngress", "kuma.io/listener-zoneingress=enabled"),
     ("ZoneEgress", "kuma.io/listener-zoneegress=enabled"),
@@ -36,7 +36,7 @@ pub struct BootstrapRequest {
     /// The Dataplane as JSON text, when the proxy brings its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_resource: Option<String>,
-    /// What runs here.
+    /// Versions of this program and of Envoy.
     pub version: Version,
     /// PEM of the CA that Envoy should check the control plane with; empty: the control plane's own choice.
     pub ca_cert: String,
@@ -53,9 +53,9 @@ pub struct BootstrapRequest {
     pub app_probe_proxy_enabled: bool,
     /// `linux`.
     pub operating_system: String,
-    /// What this program can do, as Kuma names it.
+    /// The features that this program supports, by Kuma's names.
     pub features: Vec<String>,
-    /// What the proxy may use.
+    /// Resource limits of the proxy.
     pub resources: ProxyResources,
     /// Folder of all unix sockets.
     pub workdir: String,
@@ -73,7 +73,7 @@ pub struct BootstrapRequest {
     pub spire_resources: SpireResources,
 }
 
-/// What runs here.
+/// Versions of this program and of Envoy.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Version {
@@ -93,7 +93,7 @@ pub struct KumaDpVersion {
     pub git_tag: String,
     /// Commit it was built from.
     pub git_commit: String,
-    /// When.
+    /// Date of the build.
     pub build_date: String,
 }
 
@@ -105,11 +105,11 @@ pub struct EnvoyVersion {
     pub version: String,
     /// `revision/version/status/type/ssl`: five parts.
     pub build: String,
-    /// Is it of the line that our configuration is made for?
+    /// Whether Envoy is of the release line that our configuration targets.
     pub kuma_dp_compatible: bool,
 }
 
-/// What the proxy may use.
+/// Resource limits of the proxy.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyResources {

@@ -1,6 +1,6 @@
-//! Tells the control plane of this zone which calls Envoy has counted: `POST /traffic`, an extension of Ursa. The form is in [`ursa_traffic::report`].
+//! Reports Envoy's call counters to the zone control plane: `POST /traffic`, an extension of Ursa. The format is in [`ursa_traffic::report`].
 //!
-//! Only what changed is sent. While no control plane answers, nothing is lost and no memory is used: the next report covers the longer time.
+//! Only changes are sent. While the control plane is unreachable, nothing is lost or queued: the next report covers the longer period.
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,18 +21,18 @@ use crate::readiness::Phase;
 use crate::token::Token;
 
 const PATH: &str = "/traffic";
-/// Between two reports, unless the control plane wants another pause.
+/// Interval between reports, unless the control plane asks for a longer one.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Seconds after which a proxy that only holds connections says so again.
+/// Seconds after which a proxy reports its open connections again, even if nothing changed.
 const REMIND: u64 = 10;
-/// What a control plane may ask for.
+/// Maximum interval between reports.
 const LONGEST: Duration = Duration::from_secs(30);
-/// The pause is this many times as long as reading took, nearly all of which is work of Envoy's main thread: 0.08 ms for each cluster. A larger
-/// factor saves processor time and delays reports: see "Counting calls" in `docs/reference/benchmarks.md`.
+/// The interval is at least this multiple of the time that reading the counters took. Nearly all of that time is work of Envoy's main thread: 0.08 ms
+/// for each cluster. A larger factor saves CPU time and delays reports: see "Counting calls" in `docs/reference/benchmarks.md`.
 const SHARE: u32 = 180;
-/// For the answer to a report.
+/// Timeout of a report request.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// An answer has some bytes.
+/// Maximum response size.
 const MAX_ANSWER: usize = 64 * 1024;
 
 /// Why a report did not arrive.
@@ -52,17 +52,17 @@ pub struct Traffic {
     report: Report,
     token: Token,
     state: State,
-    /// The log says already that Envoy's statistics cannot be read.
+    /// Whether the warning about unreadable statistics has been logged.
     has_warned: bool,
 }
 
-/// What was reported, and what is on its way.
+/// The totals that were reported, and the report in flight.
 #[derive(Default)]
 struct State {
     /// What the reports so far add up to.
     known: Totals,
     since: Option<Instant>,
-    /// A report that may have arrived: it is sent again as it is, so that nothing counts twice.
+    /// A report that may or may not have arrived. It is resent unchanged, so that nothing is counted twice.
     unconfirmed: Option<Report>,
     number: u64,
 }
@@ -71,7 +71,7 @@ impl State {
     /// Makes the next report, if there is something new. The one before must be confirmed.
     fn next(&mut self, now: Totals, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
-        // Connections count as open only while somebody says so.
+        // The control plane counts connections as open only while reports confirm them.
         let mut is_due = seconds >= REMIND;
         let clusters = now.iter().filter_map(|(name, total)| {
             let before = self.known.get(name);
@@ -99,7 +99,7 @@ impl State {
 }
 
 impl Traffic {
-    /// For the proxy `name`; `instance` names this run.
+    /// Creates the reporter of the proxy `name`. `instance` is the id of this run.
     pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str) -> Self {
         let report = Report {
             mesh: mesh.to_owned(),
@@ -116,7 +116,7 @@ impl Traffic {
         }
     }
 
-    /// Reports from the moment that Envoy runs until `cancel`. No loss of the control plane ends it.
+    /// Reports from Envoy's start until `cancel`. Reconnects whenever the control plane is lost.
     pub fn run(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         let client = self.client.clone();
         Box::pin(exchange::run(self, client, phases, cancel))
@@ -169,7 +169,7 @@ impl Exchange for Traffic {
                     }
                 }
             }
-            // The shorter one of two: a reading may have waited for other work of Envoy.
+            // Use the shorter of the last two readings, because one may have waited for other work in Envoy.
             let took = begun.elapsed();
             let read = took.min(std::mem::replace(&mut read_before, took));
             let next = match self.body() {
@@ -184,7 +184,7 @@ impl Exchange for Traffic {
                 },
             };
             let next = next.clamp(INTERVAL, LONGEST).max(read.saturating_mul(SHARE).min(LONGEST));
-            // The time is over when the wait does not end by itself.
+            // Sleeps for `next`: the future never completes, so the timeout always fires.
             let _time_is_over = within(next, std::future::pending::<()>()).await.is_err();
         }
     }

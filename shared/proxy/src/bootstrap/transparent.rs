@@ -11,13 +11,13 @@ pub const DNS_PORT: u16 = 15053;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TransparentProxy {
-    /// Whose traffic is redirected.
+    /// The IP families that are redirected.
     pub ip_family_mode: IpFamilyMode,
     /// The ports.
     pub redirect: Redirect,
 }
 
-/// Whose traffic is redirected.
+/// The IP families that are redirected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IpFamilyMode {
@@ -35,18 +35,18 @@ pub struct Redirect {
     pub inbound: Flow,
     /// Connections of this machine's applications.
     pub outbound: Flow,
-    /// Their DNS queries.
+    /// DNS queries of this machine's applications.
     pub dns: Flow,
     /// Networks of virtual machines or containers behind this machine.
     pub vnet: VirtualNetworks,
 }
 
-/// One direction.
+/// The redirection of one type of traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Flow {
-    /// Is it redirected?
+    /// Whether this traffic is redirected.
     pub enabled: bool,
-    /// To this port.
+    /// The port that it is redirected to.
     pub port: u16,
 }
 

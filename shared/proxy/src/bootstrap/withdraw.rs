@@ -1,4 +1,4 @@
-//! Tells the zone control plane that this proxy is about to end: `POST /drain`, an extension of Ursa.
+//! Tells the zone control plane that this proxy is shutting down: `POST /drain`, an extension of Ursa.
 //!
 //! The answer says whether other proxies have stopped sending new requests here. Repeating the request is harmless, so it is sent until it succeeds
 //! or the time is over. A stock control plane answers 404 and is not asked again. The other side is `dp/drain.rs` in the zone control plane.
@@ -17,7 +17,7 @@ use super::client::{Client, reason};
 
 /// Route of the request. The query says that the answer may have `last`; control planes that do not know it ignore it.
 const PATH: &str = "/drain?keep_last=true";
-/// Pauses between rounds over all control planes: one that restarts is back soon.
+/// Minimum and maximum backoff between rounds. It is short, because a control plane restarts quickly.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 /// Body of the request. It carries the token, so it has no Debug.
@@ -38,9 +38,9 @@ pub struct DrainRequest {
 /// Result of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Withdrawn {
-    /// So many proxies of the zone have a configuration without this one. For an ingress, the other zones know it as well.
+    /// This number of proxies in the zone have applied a configuration without this proxy. For an ingress, the other zones have it too.
     Applied { proxies: u64 },
-    /// Nobody else can take its calls, so it still gets them.
+    /// The proxy is not withdrawn, because no other proxy can take its calls.
     Last,
     /// It is withdrawn, but these proxies refused the new configuration or did not acknowledge it in time.
     Behind { proxies: Vec<String> },

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use ursa_traffic::{Counts, counts::Tries};
 
-/// What the clusters of MeshMultiZoneServices begin with.
+/// Name prefix of the clusters of MeshMultiZoneServices.
 const PREFIX: &str = "kri_mzsvc_";
-/// Most clusters that are asked for by name. With more, all that have the prefix are asked for.
+/// Maximum number of clusters that are requested by name. Above it, the request filters by prefix.
 const MAX_NAMED: usize = 100;
 
-/// What Envoy has counted at one endpoint, since the endpoint is there.
+/// Counters of one endpoint, since it was added.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Host {
     zone: String,
@@ -21,7 +21,7 @@ pub struct Host {
 /// The endpoints of one cluster, by address.
 pub type Hosts = BTreeMap<String, Host>;
 
-/// The question for the endpoints of those of these clusters that span zones; `None` if there is no such cluster.
+/// Returns the admin path that lists the endpoints of the multi-zone clusters among `clusters`. `None` if there are none.
 pub(super) fn path<'a>(clusters: impl Iterator<Item = &'a String>) -> Option<String> {
     let is_plain = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     let names: Vec<&str> = clusters.map(String::as_str).filter(|name| name.starts_with(PREFIX)).collect();
@@ -57,7 +57,8 @@ pub(super) fn parse(text: &str) -> BTreeMap<&str, Hosts> {
     clusters
 }
 
-/// Adds to `counts` the tries since `before`, by zone: requests, or without HTTP, connections. An endpoint with fewer than before is a new one.
+/// Adds the attempts since `before` to `counts`, by zone: requests for HTTP, otherwise connections. An endpoint whose counters fell is treated as
+/// new.
 pub(super) fn add_since(counts: &mut Counts, now: &Hosts, before: &Hosts, is_http: bool) {
     let tries = |host: &Host| if is_http { host.requests } else { host.connections };
     for (address, host) in now.iter().filter(|(_, host)| !host.zone.is_empty()) {

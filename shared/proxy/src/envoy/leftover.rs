@@ -28,15 +28,15 @@ pub const BOOTSTRAP: &str = "bootstrap.yaml";
 const PERIOD: Duration = Duration::from_millis(50);
 /// Where Linux keeps the capabilities of a file (man 7 capabilities).
 const CAPABILITIES: &str = "security.capability";
-/// Bits of a file's mode.
+/// File mode bits.
 const WRITABLE_BY_OTHERS: u32 = 0o022;
 const SET_USER_ID: u32 = 0o4000;
 const SET_GROUP_ID: u32 = 0o2000;
-/// A bootstrap is some ten KiB, plus the CA.
+/// Maximum size of a bootstrap. A typical one has a few tens of KiB, plus the CA.
 const MAX_BOOTSTRAP: u64 = 4 * 1024 * 1024;
 
-/// Ends the Envoys that an earlier run left behind. `node`: id of this proxy's node in Envoy's configuration. `grace`: time to end when
-/// asked, before it is done by force.
+/// Stops the Envoys that an earlier run left behind. `node` is this proxy's node id in Envoy's configuration. `grace` is the time between SIGTERM and
+/// SIGKILL.
 pub async fn end(work_dir: &Path, node: &str, grace: Duration) {
     let found: Vec<Pid> = running()
         .filter(|(_, folder)| is_left_behind(folder, work_dir, node))
@@ -69,7 +69,7 @@ async fn gone(pid: Pid) {
     }
 }
 
-/// Whether nothing is left of a process but, perhaps, its exit status. One that is ending has no arguments any more, and still its ports.
+/// Whether the process is gone or a zombie. The arguments cannot tell: an exiting process loses them before it releases its ports.
 fn has_ended(pid: Pid) -> bool {
     let state = |stat: String| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['Z', 'X']));
     std::fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, state)

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use ursa_runtime::fs::PRIVATE;
 
-/// Enough for the last lines; a single line can be a whole configuration.
+/// Bytes to read from the end of the log. A single line can hold a whole configuration.
 const TAIL_BYTES: u64 = 64 * 1024;
-/// The reason is among the last lines.
+/// Number of final lines to quote. They usually show why Envoy exited.
 const TAIL_LINES: usize = 8;
 /// Longest quoted part of a line.
 const LINE_CHARS: usize = 400;

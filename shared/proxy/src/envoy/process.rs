@@ -41,7 +41,7 @@ pub struct Launch {
     pub log_level: String,
     /// `--component-log-level`.
     pub component_log_level: Option<String>,
-    /// Worker threads; `None`: as many as it may use CPUs.
+    /// Number of worker threads. `None`: one for each CPU that Envoy may use.
     pub concurrency: Option<NonZeroU32>,
     /// Pass the flag that makes Envoy count the CPUs that it may use, for versions that do not do so by default: see
     /// [`super::counts_its_cpus`].
@@ -58,7 +58,7 @@ impl Launch {
             self.bootstrap.clone().into(),
             // Hot restart needs a base id of its own per Envoy of the machine; we replace processes, not binaries in place.
             "--disable-hot-restart".into(),
-            // Gradual closes connections spread over the whole drain time: a second and more under the old rules after each change.
+            // The strategy `gradual` closes connections over the whole drain time, so old rules would apply for a second or more after each change.
             "--drain-strategy".into(),
             "immediate".into(),
             "--drain-time-s".into(),
@@ -184,7 +184,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it. `tasks` owns the thread that forks and waits; `switch` is armed with it.
+    /// Starts Envoy. `tasks` owns the thread that forks and waits. `switch` receives the process id.
     ///
     /// # Errors
     /// It cannot be started. An Envoy that starts and then refuses its configuration ends instead: see [`Process::ended`].
@@ -221,17 +221,17 @@ impl Process {
         self.pid.as_raw()
     }
 
-    /// Asks it to end at once (SIGTERM; it cuts its connections).
+    /// Sends SIGTERM. Envoy exits at once and closes its connections.
     pub fn terminate(&self) {
         self.switch.signal(Signal::SIGTERM);
     }
 
-    /// Ends it (SIGKILL).
+    /// Sends SIGKILL.
     pub fn kill(&self) {
         self.switch.kill();
     }
 
-    /// Waits for its end. `None` if it is unknown how it ended. Cancel-safe, and can be called again.
+    /// Waits for Envoy to exit. Returns `None` if the exit status is unknown. Cancel-safe, and can be called again.
     pub async fn ended(&mut self) -> Option<Exit> {
         self.ended.wait_for(Option::is_some).await.ok().and_then(|exit| *exit)
     }

@@ -6,13 +6,12 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-/// Stands in every line about the end of a stream that brings configuration.
+/// Text in every log line about a closed configuration stream.
 const STREAM: &str = " gRPC config stream to ";
-/// Invalid argument, not found, already exists, permission denied, failed precondition, unimplemented, unauthenticated. Every other status is
-/// of a connection that broke, or of a control plane that is busy or ending: Envoy tries again, and it passes.
+/// gRPC codes that mean a refusal: invalid argument, not found, already exists, permission denied, failed precondition, unimplemented,
+/// unauthenticated. Other codes mean a broken connection, or a control plane that is busy or shutting down. These are temporary, and Envoy retries.
 const REFUSALS: [u32; 7] = [3, 5, 6, 7, 9, 12, 16];
-/// Most bytes read per call. Only a log at level trace grows faster; its end is enough then, since Envoy repeats its request every other
-/// second.
+/// Maximum bytes read per call. Only a log at level trace grows faster. Its end is enough then, because Envoy retries every two seconds.
 const MAX_READ: u64 = 256 * 1024;
 /// Longest part of a reason that is logged, in characters.
 const MAX_REASON: usize = 600;
@@ -26,7 +25,7 @@ pub struct Refusals {
 }
 
 impl Refusals {
-    /// From the beginning of the log at this path, which need not exist yet.
+    /// Follows the log at this path from its start. The file need not exist yet.
     pub fn new(log: &Path) -> Self {
         Self {
             log: log.to_owned(),

@@ -10,7 +10,7 @@ use ursa_runtime::lease::within;
 use crate::ENVOY_LINE;
 use crate::bootstrap::EnvoyVersion;
 
-/// `--version` takes milliseconds; a cold disk has to read 100 MB.
+/// Timeout of `--version`. It takes milliseconds, unless 100 MB must first be read from a cold disk.
 const DEADLINE: Duration = Duration::from_secs(30);
 /// The binary's name.
 const NAME: &str = "envoy";
@@ -58,7 +58,7 @@ pub async fn version(path: &Path) -> Result<EnvoyVersion, VersionError> {
     })
 }
 
-/// Does it start as many workers as it may use CPUs without `--cpuset-threads`? From 1.40 on, which warns of that flag.
+/// Whether Envoy starts one worker per usable CPU without `--cpuset-threads`. It does from 1.40 on, and warns of that flag.
 pub fn counts_its_cpus(version: &EnvoyVersion) -> bool {
     let mut numbers = version.version.split('.').map(|number| number.parse::<u32>().unwrap_or(0));
     (numbers.next(), numbers.next()) >= (Some(1), Some(40))

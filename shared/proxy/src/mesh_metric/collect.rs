@@ -1,7 +1,7 @@
-//! Asks Envoy and the applications for their metrics, and puts them together.
+//! Scrapes Envoy and the applications, and merges their metrics.
 //!
-//! Invariant: nobody's answer harms the others'. One that comes late, is too long or is no list of metrics is left out, which the log says, and the series
-//! [`UP`] of what is told.
+//! Invariant: one source's failure does not affect the others. A response that is late, too large or invalid is left out. The log and the series
+//! [`UP`] report that.
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,34 +27,34 @@ use crate::admin::{Admin, AdminAddress};
 use crate::readiness::Phase;
 use crate::{app_probes, http1};
 
-/// Longest answer of an Envoy: that of one with some ten thousand clusters.
+/// Maximum response size of Envoy. It is enough for a few tens of thousands of clusters.
 const MAX_ENVOY: usize = 64 * 1024 * 1024;
-/// Longest answer of an application.
+/// Maximum response size of one application.
 const MAX_APPLICATION: usize = 10 * 1024 * 1024;
-/// Of all applications together, in equal shares.
+/// Maximum total response size of all applications, divided equally among them.
 const MAX_APPLICATIONS: usize = 64 * 1024 * 1024;
-/// Whether an answer is among what is told.
+/// Gauge that shows whether a source's metrics are included.
 const UP: &str = "proxy_metrics_source_up";
-/// Since when a process runs, in seconds since 1970, as client libraries of Prometheus tell it.
+/// The Prometheus client libraries' metric for a process's start time, in seconds since 1970.
 const STARTED: &str = "process_start_time_seconds";
-/// For how long Envoy runs, in whole seconds.
+/// Envoy's uptime, in whole seconds.
 const UPTIME: &str = "envoy_server_uptime";
-/// Times of a start that differ by less are of the same one: Envoy renews [`UPTIME`] every 5 seconds (`stats_flush_interval`). A collector would take
-/// another time for a new start.
+/// Start times that differ by less than this count as the same start, because Envoy updates [`UPTIME`] only every 5 seconds (`stats_flush_interval`).
+/// A collector would read a changed start time as a restart.
 const SAME_START_NANOS: u64 = 10_000_000_000;
 
-/// Asks for metrics, for one after the other: answers may be long.
+/// Scrapes the sources. Runs one scrape at a time, because responses may be large.
 pub struct Collector {
     pub settings: watch::Receiver<Arc<Metrics>>,
     pub phases: watch::Receiver<Phase>,
     /// This program's own metrics.
     pub registry: SharedRegistry,
-    /// Connections to the application are redirected to Envoy, unless they come from where it calls the application itself.
+    /// Whether connections to the application are redirected to Envoy, unless they come from Envoy's own source address.
     pub redirected: bool,
     turn: tokio::sync::Mutex<()>,
-    /// The last Envoy that was there: one that drains still answers.
+    /// The admin client of the last running Envoy. A draining Envoy still responds.
     admin: Mutex<Option<Admin>>,
-    /// When this program began, and the last Envoy that answered, in nanoseconds since 1970.
+    /// Start times of this program and of the last Envoy that responded, in nanoseconds since 1970.
     began: u64,
     envoy_began: Mutex<u64>,
     told: Throttle,
@@ -88,7 +88,7 @@ impl Collector {
         }
     }
 
-    /// Collects all metrics and hands them to `make`, on a thread that may be busy for a while. No source gets more time than `patience`.
+    /// Scrapes all sources and passes the metrics to `make`, on a blocking thread. `patience` is the timeout for each source.
     pub async fn collect<R: Send + 'static>(&self, patience: Duration, make: impl FnOnce(&[Part<'_>]) -> R + Send + 'static) -> Option<R> {
         let _turn = self.turn.lock().await;
         let settings = self.settings.borrow().clone();
@@ -119,7 +119,7 @@ impl Collector {
         made.await.ok()
     }
 
-    /// When Envoy began: the same time as long as it runs.
+    /// Returns Envoy's start time. The value stays the same as long as that Envoy runs.
     fn envoy_began(&self, envoy: &Answer) -> u64 {
         let Ok(text) = &envoy.text else { return 0 };
         let uptime = text
@@ -194,13 +194,13 @@ fn now() -> u64 {
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// 0 for what is no time.
+/// Converts seconds to nanoseconds. Returns 0 for negative, non-finite or too large input.
 fn nanos(seconds: f64) -> u64 {
     let time = Duration::try_from_secs_f64(seconds).unwrap_or_default();
     u64::try_from(time.as_nanos()).unwrap_or_default()
 }
 
-/// When the process that told this began; 0 if it does not say, or not credibly.
+/// Returns the start time that a source reports, or 0 if it is missing or in the future.
 fn began(families: &[Family<'_>]) -> u64 {
     let started = families.iter().find(|family| family.name == STARTED);
     let started = started
@@ -234,7 +234,7 @@ where
     }
 }
 
-/// Labels of what a source tells.
+/// Returns the labels that are added to a source's metrics.
 fn labels(settings: &Metrics, application: Option<&str>) -> Vec<(String, String)> {
     let all = settings
         .extra_labels
@@ -245,7 +245,7 @@ fn labels(settings: &Metrics, application: Option<&str>) -> Vec<(String, String)
     all.chain(of_application).collect()
 }
 
-/// What can be told of the answers, and which of them it is.
+/// Parses the responses. Returns the valid ones, and the text of the [`UP`] series.
 fn parts<'a>(answers: &'a [Answer], settings: &Metrics, told: &Throttle, envoy_began: u64) -> (Vec<Part<'a>>, String) {
     let profile = Profile::new(settings.sidecar.as_ref());
     let (mut parts, mut up) = (

@@ -1,13 +1,13 @@
-//! Prometheus' text format: reads it without copying, and writes several texts as one.
+//! Prometheus' text format: parses it without copying, and merges several texts into one.
 //!
-//! Invariant: what is written can be read by Prometheus, whatever an application said: a text with anything wrong in it is refused as a whole.
+//! Invariant: Prometheus can parse the output, whatever an application sent. An input with any error is rejected as a whole.
 //! Sources: <https://prometheus.io/docs/instrumenting/exposition_formats/>, <https://prometheus.io/docs/specs/om/open_metrics_spec/>.
-//! No crate: `prometheus-parse` compiles an expression for each text and skips what it does not understand, `openmetrics-parser` has a licence that ours
-//! does not go with.
+//! No crate fits: `prometheus-parse` compiles a regular expression for each text and skips invalid lines, and the licence of `openmetrics-parser` is
+//! incompatible with ours.
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
 
-/// What a metric is.
+/// The type of a metric.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
     Counter,
@@ -18,7 +18,7 @@ pub enum Kind {
     Untyped,
 }
 
-/// When a series began, in OpenMetrics. The older format does not say that.
+/// Suffix of the OpenMetrics sample with a series' creation time. The older format has none.
 const CREATED: &str = "_created";
 
 impl Kind {
@@ -43,7 +43,7 @@ impl Kind {
         }
     }
 
-    /// What the names of its samples may have at the end.
+    /// The suffixes that sample names of this type may have.
     fn suffixes(self) -> &'static [&'static str] {
         match self {
             Self::Counter => &["_total", CREATED],
@@ -58,7 +58,7 @@ impl Kind {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Family<'a> {
     pub name: &'a str,
-    /// As it was written, escaped.
+    /// The help text, still escaped.
     pub help: &'a str,
     pub kind: Kind,
     pub samples: Vec<Sample<'a>>,
@@ -70,12 +70,12 @@ pub struct Sample<'a> {
     /// What is between the braces; [`labels`] reads it.
     labels: &'a str,
     pub value: f64,
-    /// Milliseconds since 1970, if it says.
+    /// Milliseconds since 1970, if the sample has a timestamp.
     pub timestamp: Option<i64>,
 }
 
 impl<'a> Sample<'a> {
-    /// Names and values; these as they were written, escaped.
+    /// Returns the label names and values. Values are still escaped.
     pub fn labels(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
         let mut rest = self.labels;
         std::iter::from_fn(move || {
@@ -91,16 +91,16 @@ impl<'a> Sample<'a> {
 #[error("line {line} is not in Prometheus' text format: {text:?}")]
 pub struct Invalid {
     line: usize,
-    /// Its beginning.
+    /// The start of the line.
     text: String,
 }
 
-/// Most labels of a series.
+/// Maximum number of labels of a series.
 const MAX_LABELS: usize = 128;
-/// Longest beginning of a line that is told.
+/// Maximum number of characters of an invalid line that an error quotes.
 const TOLD: usize = 80;
 
-/// Reads a text.
+/// Parses a text into metric families.
 ///
 /// # Errors
 /// The first line that is not understood.
@@ -137,14 +137,14 @@ struct Reader<'a> {
     by_name: HashMap<&'a str, usize>,
     /// The metric that the last lines were about.
     current: Option<usize>,
-    /// Timestamps of OpenMetrics, whose texts have an end.
+    /// Whether timestamps are in seconds, as in OpenMetrics, whose texts end with `# EOF`.
     in_seconds: bool,
 }
 
 impl<'a> Reader<'a> {
     /// `None`: the line is not understood.
     fn read(&mut self, line: &'a str) -> Option<()> {
-        // For Prometheus that is the end of the text.
+        // Prometheus treats a NUL byte as the end of the text.
         if line.contains('\0') {
             return None;
         }
@@ -225,12 +225,12 @@ fn is_name(text: &str) -> bool {
     text.starts_with(|c: char| !c.is_ascii_digit()) && text.chars().all(|c| is_of_name(c, true))
 }
 
-/// What is between braces, and what follows them. `None`: it is no list of labels.
+/// Splits off the labels up to the closing brace, and returns them with the rest. `None` if they are invalid.
 fn braces(text: &str) -> Option<(&str, &str)> {
     let (mut rest, mut names) = (text, Vec::new());
     while !rest.trim_start().starts_with('}') {
         let (name, _, after) = label(rest)?;
-        // Prometheus refuses everything that it is told for one series with a label twice; the metric's own name is one.
+        // Prometheus rejects the whole scrape if one series has a duplicate label. The metric's name counts as the label `__name__`.
         if name == "__name__" || names.contains(&name) || names.len() == MAX_LABELS {
             return None;
         }
@@ -264,7 +264,7 @@ fn label(text: &str) -> Option<(&str, &str, &str)> {
     Some((name, value.get(..end)?, after))
 }
 
-/// The text that a value stands for.
+/// Decodes an escaped label value or help text.
 pub fn unescape(value: &str) -> String {
     let mut out = String::with_capacity(value.len());
     let mut chars = value.chars();
@@ -288,17 +288,17 @@ pub fn escape(value: &str) -> String {
 /// The metrics of one source, and the labels that all of them get.
 #[derive(Clone, Debug, Default)]
 pub struct Part<'a> {
-    /// Since when the source counts, in nanoseconds since 1970. 0: it does not say.
+    /// Start time of the source's counters, in nanoseconds since 1970. 0 if unknown.
     pub began: u64,
     pub families: Vec<Family<'a>>,
-    /// They stand in place of labels of the same names. Names may have dots, as OpenTelemetry has them; here these become underscores.
+    /// Labels that override those of the same name. Dots in names, which OpenTelemetry allows, become underscores in the text format.
     pub labels: Vec<(String, String)>,
 }
 
 /// Labels that all samples of a part get.
 struct Own {
     names: Vec<String>,
-    /// As they are written.
+    /// The labels in text format.
     text: String,
 }
 
@@ -319,7 +319,7 @@ impl Own {
     }
 }
 
-/// Writes all parts as one text, where each metric stands once.
+/// Merges all parts into one text, in which each metric appears once.
 pub fn write(parts: &[Part<'_>]) -> String {
     let own: Vec<Own> = parts.iter().map(Own::of).collect();
     let mut metrics: BTreeMap<&str, Vec<(&Family<'_>, &Own)>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What a MeshMetric asks of the program beside an Envoy, as kuma-dp does it.
+//! Implements the proxy's side of MeshMetric, as kuma-dp does.
 //!
 //! ```text
 //! control plane ── POST /meshmetric ──▶ settings
@@ -6,7 +6,7 @@
 //! Prometheus ──▶ Envoy ──▶ unix socket ──▶ collector ───┼── applications
 //! collector of OpenTelemetry ◀── Envoy ◀── push ◀───┘   └── this program
 //! ```
-//! It is there in every proxy; without a policy nobody asks. Source: Kuma, `app/kuma-dp/pkg/dataplane/{meshmetrics,metrics}`.
+//! It runs in every proxy, and is idle without a policy. Source: Kuma, `app/kuma-dp/pkg/dataplane/{meshmetrics,metrics}`.
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -29,14 +29,14 @@ use collect::Collector;
 use push::Pushes;
 use settings::{Metrics, Settings};
 
-/// What it needs of the process.
+/// The parts of the process that [`start`] needs.
 pub struct Site {
-    /// For its tasks; they end after Envoy.
+    /// Owns the metrics tasks, which end after Envoy.
     pub tasks: Tasks,
     pub registry: SharedRegistry,
-    /// From the control planes that give the bootstrap.
+    /// Source of the MeshMetric settings.
     pub feed: NamesFeed,
-    /// What Envoy does.
+    /// The supervisor's current phase.
     pub phases: watch::Receiver<Phase>,
     /// The working folder.
     pub folder: PathBuf,
@@ -73,7 +73,7 @@ pub fn start(site: Site) {
             let (collector, owner) = (collector.clone(), tasks.clone());
             tasks.spawn("metrics", OnExit::Shutdown, |cancel| serve::run(listener, collector, owner, cancel));
         }
-        // A proxy without metrics is better than none.
+        // The proxy keeps running without metrics.
         Err(error) => warn!(socket = %socket.display(), %error, "metrics for Prometheus cannot be served"),
     }
     tasks.spawn("metrics-push", OnExit::Ignore, |cancel| {
@@ -82,7 +82,7 @@ pub fn start(site: Site) {
     tasks.spawn("metrics-settings", OnExit::Ignore, |cancel| follow(feed, phases, newest, cancel));
 }
 
-/// Follows the settings from Envoy's start on: the control plane knows the proxy by its Envoy.
+/// Watches the settings once Envoy has started. The control plane knows a proxy only after its Envoy connects.
 async fn follow(feed: NamesFeed, mut phases: watch::Receiver<Phase>, newest: watch::Sender<Arc<Metrics>>, cancel: CancellationToken) {
     let started = tokio::select! {
         biased;

@@ -1,4 +1,4 @@
-//! Metrics in OpenTelemetry's form. Pure.
+//! Converts metrics to OTLP, the format of OpenTelemetry. Pure.
 //! Source: Kuma, `app/kuma-dp/pkg/dataplane/metrics/metrics_format_mapper.go`; OpenTelemetry, `opentelemetry/proto/metrics/v1/metrics.proto`, and
 //! "Prometheus and OpenMetrics Compatibility".
 use std::collections::BTreeMap;
@@ -14,14 +14,14 @@ use prost::Message;
 
 use super::exposition::{Family, Kind, Part, Sample, unescape};
 
-/// Kuma's name for what its proxies tell.
+/// The instrumentation scope that Kuma's proxies use.
 const SCOPE: &str = "kuma";
-/// Most series of a metric in one piece.
+/// Maximum number of data points in one OTLP metric. Larger metrics are split.
 const MAX_POINTS: usize = 1000;
-/// Largest request, in bytes, but for one piece more: collectors take 4 MiB.
+/// Size in bytes at which a request is closed. Its last metric may exceed it; collectors accept 4 MiB.
 const MAX_REQUEST: usize = 1024 * 1024;
 
-/// Requests that tell all of it. `now`: nanoseconds since 1970. `service`: whose metrics they are.
+/// Builds the export requests for all of `parts`. `now` is in nanoseconds since 1970. `service` becomes `service.name`.
 pub fn requests(parts: &[Part<'_>], now: u64, service: &str) -> Vec<ExportMetricsServiceRequest> {
     let mut requests = Vec::new();
     let (mut metrics, mut size) = (Vec::new(), 0);
@@ -96,7 +96,7 @@ struct Buckets<'a> {
 }
 
 impl Context<'_> {
-    /// A metric in pieces; one with buckets is one piece.
+    /// Splits a metric's samples into chunks. A histogram stays in one chunk.
     fn pieces<'b>(&self, family: &'b Family<'b>) -> Vec<Vec<&'b Sample<'b>>> {
         let all = || family.samples.iter();
         match family.kind {
@@ -196,7 +196,7 @@ impl Context<'_> {
             buckets.counts.push((f64::INFINITY, buckets.count));
         }
         let bounds = buckets.counts.iter().map(|(bound, _)| *bound).filter(|bound| bound.is_finite());
-        // Each counts those below it too.
+        // Prometheus buckets are cumulative; OTLP buckets are not.
         let mut below = 0;
         let counts = buckets.counts.iter().map(|(_, count)| {
             let up_to = (*count as u64).max(below);

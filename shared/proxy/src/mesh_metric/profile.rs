@@ -5,7 +5,7 @@ use tracing::warn;
 use super::exposition::Family;
 use super::settings::{Selector, Sidecar};
 
-/// What dashboards and alerts need: metrics whose names have one of these in them.
+/// The basic profile, for dashboards and alerts, has the metrics whose names contain one of these.
 const BASIC: [&str; 32] = [
     "rq_time",
     "cx_length_ms",
@@ -40,14 +40,14 @@ const BASIC: [&str; 32] = [
     "envoy_cluster_membership_healthy",
     "envoy_cluster_membership_total",
 ];
-/// Or begin with one of these.
+/// The basic profile also has the metrics whose names begin with one of these.
 const BASIC_PREFIXES: [&str; 4] = ["envoy_server", "envoy_control_plane", "envoy_dns_filter", "envoy_dns_cares"];
 /// Labels that say what a series is about.
 const ENTITIES: [&str; 3] = ["envoy_cluster_name", "envoy_http_conn_manager_prefix", "envoy_listener_address"];
-/// What the control plane adds for itself begins so.
+/// Name prefix of the Envoy resources that the control plane adds for its own use.
 const SYSTEM: &str = "system_";
 
-/// Which metrics count.
+/// Filter that selects the Envoy metrics to export.
 #[derive(Debug)]
 pub struct Profile {
     base: Base,
@@ -105,7 +105,7 @@ impl Test {
 }
 
 impl Profile {
-    /// As a policy says it; the widest of several profiles counts.
+    /// Builds the filter from a policy. Of several profiles, the widest applies.
     pub fn new(sidecar: Option<&Sidecar>) -> Self {
         let profiles = sidecar.and_then(|sidecar| sidecar.profiles.clone()).unwrap_or_default();
         let names = profiles.append_profiles.unwrap_or_default();
@@ -134,7 +134,7 @@ impl Profile {
         (of_base && !any(&self.exclude)) || any(&self.include)
     }
 
-    /// Leaves out what does not count. The basic profile has no series about what the control plane added for itself.
+    /// Removes the metrics that are not selected. The basic profile also drops the series of system resources.
     pub fn apply(&self, families: &mut Vec<Family<'_>>) {
         families.retain(|family| self.takes(family.name));
         if self.base == Base::Basic {

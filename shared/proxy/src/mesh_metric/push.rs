@@ -1,6 +1,6 @@
-//! Sends the metrics to collectors of OpenTelemetry, through unix sockets of Envoy, which knows where the collectors are.
+//! Pushes metrics to OpenTelemetry collectors through unix sockets of Envoy, which forwards them.
 //!
-//! A report that does not arrive is not sent again: the next one says the same and more. Envoy's last metrics are sent when it begins to drain.
+//! A failed push is not retried, because the next one has the cumulative values. The last push happens when Envoy begins to drain.
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -29,11 +29,11 @@ use super::settings::Metrics;
 use crate::http1;
 use crate::readiness::Phase;
 
-/// For the sources, and for each request to a collector.
+/// Timeout for scraping a source, and for each request to a collector.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two reports, if nothing is said. Source: Kuma.
+/// Default interval between pushes. Source: Kuma.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// A policy may ask for less, and for as good as never.
+/// Bounds of the interval. A policy may ask for a shorter or a much longer one.
 const SHORTEST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 /// Longest answer of a collector.
@@ -46,7 +46,7 @@ pub struct Pushes {
     pub failed: Counter,
 }
 
-/// A collector, as Envoy leads to it.
+/// A collector, reached through a socket of Envoy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Target {
     name: String,
@@ -93,14 +93,14 @@ pub async fn run(collector: Arc<Collector>, service: String, pushes: Pushes, can
             next = others(&mut settings, &targets) => next,
             _ = all, if !targets.is_empty() => None,
         };
-        // Without settings to follow, or with Envoy about to end, there is nothing more to send.
+        // Stop when the settings channel is closed or Envoy is shutting down.
         let Some(next) = next else { return };
         info!(collectors = ?next.iter().map(|target| &target.name).collect::<Vec<_>>(), "metrics are sent to other collectors now");
         targets = next;
     }
 }
 
-/// The collectors, once they are others. `None`: nobody tells any more.
+/// Waits until the list of collectors changes, and returns it. `None` if the channel is closed.
 async fn others(settings: &mut watch::Receiver<Arc<Metrics>>, now: &[Target]) -> Option<Vec<Target>> {
     loop {
         settings.changed().await.ok()?;

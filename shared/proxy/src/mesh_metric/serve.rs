@@ -20,20 +20,20 @@ use ursa_runtime::{Backoff, CancellationToken, OnExit, Tasks};
 use super::collect::Collector;
 use super::exposition;
 
-/// The headers of a request in which Prometheus says how many seconds it waits.
+/// Request header with Prometheus' scrape timeout, in seconds.
 const TIMEOUT: &str = "x-prometheus-scrape-timeout-seconds";
-/// What Prometheus waits unless somebody wants something else.
+/// Prometheus' default scrape timeout, in seconds.
 const USUAL_TIMEOUT: f64 = 10.0;
-/// So much of that time the sources get: the rest is for putting their answers together.
+/// Fraction of the scrape timeout that the sources get. The rest is for merging their responses.
 const SHARE: f64 = 0.7;
-/// Longest and shortest time for the sources, in seconds.
+/// Minimum and maximum timeout for the sources, in seconds.
 const PATIENCE: (f64, f64) = (0.1, 60.0);
-/// Envoy has one for each request at a time.
+/// Maximum number of connections. Envoy uses one for each concurrent request.
 const MAX_CONNECTIONS: usize = 64;
-/// Longest path without its ending. Source: Kuma, `pkg/core/xds/sockets.go`.
+/// Maximum length of the socket path without `.sock`. Source: Kuma, `pkg/core/xds/sockets.go`.
 const MAX_PATH: usize = 98;
 
-/// Where Envoy looks for this proxy's metrics.
+/// Returns the path of the socket at which Envoy requests this proxy's metrics.
 pub fn socket(folder: &Path, mesh: &str, name: &str) -> PathBuf {
     let mut path = folder.join(format!("kuma-mh-{name}-{mesh}")).to_string_lossy().into_owned();
     let end = (0..=MAX_PATH.min(path.len())).rev().find(|end| path.is_char_boundary(*end));
@@ -41,7 +41,7 @@ pub fn socket(folder: &Path, mesh: &str, name: &str) -> PathBuf {
     (path + ".sock").into()
 }
 
-/// Listens there, in place of a program that has ended.
+/// Binds the socket at `path`, after removing a stale one.
 pub fn listen(path: &Path) -> std::io::Result<UnixListener> {
     if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
         std::fs::remove_file(path)?;

@@ -1,10 +1,9 @@
-//! What a MeshMetric says of a proxy, as the control plane tells it. Source: Kuma, `pkg/plugins/policies/meshmetric/dpapi/api.go`, whose lists may be
-//! null.
+//! A proxy's MeshMetric settings, as the control plane sends them. Lists may be null. Source: Kuma, `pkg/plugins/policies/meshmetric/dpapi/api.go`.
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-/// See the module's text.
+/// The control plane's response to `POST /meshmetric`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Settings {
@@ -23,7 +22,7 @@ pub struct Metrics {
     pub applications: Option<Vec<Application>>,
     pub backends: Option<Vec<Backend>>,
     pub sidecar: Option<Sidecar>,
-    /// Of everything that is told.
+    /// Labels that are added to every exported series.
     pub extra_labels: Option<BTreeMap<String, String>>,
 }
 
@@ -37,7 +36,7 @@ pub struct Application {
 }
 
 impl Application {
-    /// As people know it.
+    /// The display name: the configured name, or `address:port`.
     pub fn title(&self) -> String {
         match &self.name {
             Some(name) if !name.is_empty() => name.clone(),
@@ -50,16 +49,16 @@ impl Application {
     }
 }
 
-/// An application as its metrics are told.
+/// An application to scrape.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     pub application: &'a Application,
-    /// Others of the same name, or without one, are asked as well.
+    /// Whether another source has the same name, or is unnamed like this one.
     pub has_namesakes: bool,
 }
 
 impl Metrics {
-    /// The applications to ask, each place once.
+    /// Returns the applications to scrape, without duplicate URLs.
     pub fn sources(&self) -> Vec<Source<'_>> {
         let all = self.applications.as_deref().unwrap_or_default();
         let first = |place: &str| all.iter().position(|other| other.place() == place);
@@ -78,7 +77,7 @@ impl Metrics {
 }
 
 impl Source<'_> {
-    /// As the log and [`super::collect`] name it; no two are called the same.
+    /// A unique name for the log and for [`super::collect`].
     pub fn title(&self) -> String {
         match (&self.application.name, self.has_namesakes) {
             (_, false) => self.application.title(),
@@ -87,7 +86,7 @@ impl Source<'_> {
         }
     }
 
-    /// The label `application` of its series, without which those of two would be the same.
+    /// The value of the label `application`, which tells the series of different sources apart.
     pub fn label(&self) -> Option<String> {
         let is_named = self.application.name.as_deref().is_some_and(|name| !name.is_empty());
         (is_named || self.has_namesakes).then(|| self.title())
@@ -98,7 +97,7 @@ impl Source<'_> {
 #[serde(default, rename_all = "camelCase")]
 pub struct Backend {
     pub name: Option<String>,
-    /// `None`: Prometheus, which asks.
+    /// `None` for a Prometheus backend, which scrapes.
     pub open_telemetry: Option<OpenTelemetry>,
 }
 
@@ -109,7 +108,7 @@ pub struct OpenTelemetry {
     pub endpoint: String,
     /// Time between two reports.
     pub refresh_interval: String,
-    /// Where the collector takes reports over HTTP. Empty: it speaks gRPC. Told by Ursa's control plane.
+    /// The collector's HTTP path, or empty for gRPC. Set by Ursa's control plane.
     pub http_path: String,
 }
 

@@ -8,7 +8,7 @@ use crate::{host, token};
 
 /// Inbounds refuse ports that the Dataplane does not name. Nothing but Envoy's configuration is needed for it.
 const STRICT_INBOUND_PORTS: &str = "feature-strict-inbound-ports";
-/// Each worker of Envoy has a listening socket of its own. As above.
+/// Each worker of Envoy has its own listening socket. Only Envoy's configuration is needed for it.
 const REUSE_PORT: &str = "feature-reuse-port";
 /// An extension of Ursa: the program logs why the control plane refuses the proxy.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
@@ -30,7 +30,7 @@ pub struct ProxySpec {
     pub proxy_type: String,
     /// The Dataplane as JSON text; `None`: it exists at the control plane.
     pub dataplane: Option<String>,
-    /// Names this run; random.
+    /// Random id of this run.
     pub instance: String,
     /// Put into the node's metadata under `dynamicMetadata`.
     pub dynamic_metadata: BTreeMap<String, String>,
@@ -38,7 +38,7 @@ pub struct ProxySpec {
     pub bind_outbounds: bool,
     /// Strict inbound ports, see Kuma's feature of that name.
     pub strict_inbound_ports: bool,
-    /// Reuse of ports, likewise.
+    /// Give each worker of Envoy its own listening socket.
     pub reuse_port: bool,
     /// Certificate and key of the metrics listener.
     pub metrics_certificate: Option<(PathBuf, PathBuf)>,

@@ -30,7 +30,7 @@ pub use app::{App, BODY};
 pub use program::{Program, get};
 pub use script::script;
 
-/// A whole token, as far as can be told without the key that signed it: `{"alg":"HS256"}`, `{"Name":"web-1"}`, `signature`.
+/// A token with a valid format and a fake signature: `{"alg":"HS256"}`, `{"Name":"web-1"}`, `signature`.
 pub const TOKEN: &str = "eyJhbGciOiJIUzI1NiJ9.eyJOYW1lIjoid2ViLTEifQ.c2lnbmF0dXJl";
 
 /// One answer of the fake control plane.
@@ -79,7 +79,7 @@ pub struct FakeControlPlane {
     pub url: String,
     /// PEM of its CA.
     pub ca_pem: String,
-    /// File with it.
+    /// File with the CA's PEM.
     pub ca_file: PathBuf,
     script: Arc<Mutex<Script>>,
     names: Arc<NamesRoute>,
@@ -108,7 +108,7 @@ impl FakeControlPlane {
             requests: Mutex::default(),
         });
         let app = app.merge(Router::new().route("/names", post(answer_names)).with_state(names.clone()));
-        // Whoever is connected at its end is cut off, as by a crash.
+        // At shutdown, open connections are closed as in a crash.
         let limits = serve::Limits {
             drain_timeout: Duration::from_millis(50),
             ..serve::Limits::default()
@@ -139,7 +139,7 @@ impl FakeControlPlane {
         self.answer_names_with(Reply::new(200, body.to_string()));
     }
 
-    /// From now on `POST /names` gives this answer; a 200 is held from whoever has its version.
+    /// Sets the response to `POST /names`. A 200 is held back from a client that has its version.
     pub fn answer_names_with(&self, reply: Reply) {
         self.names.reply.send_replace(reply);
     }

@@ -1,7 +1,7 @@
 //! The sockets of this network namespace, from `/proc/net`. Source: Linux, `Documentation/networking/proc_net_tcp.rst`.
 use super::Machine;
 
-/// Which sockets.
+/// The transport protocol of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// TCP.
@@ -19,7 +19,7 @@ pub(super) struct Socket {
     pub(super) is_local: bool,
     /// As in `include/net/tcp_states.h`.
     state: u8,
-    /// Which processes have it open is found by this.
+    /// The inode, which links the socket to the processes that have it open.
     pub(super) inode: u64,
 }
 
@@ -32,7 +32,7 @@ impl Socket {
         self.state
             == match protocol {
                 Protocol::Tcp => LISTEN,
-                // One that is connected to nobody.
+                // An unconnected UDP socket.
                 Protocol::Udp => CLOSE,
             }
     }

@@ -67,7 +67,7 @@ fn port_of(address: &str) -> Option<u16> {
     port.parse().ok().filter(|_| !is_whole)
 }
 
-/// What running servers listen on, seen from other machines. Ports that they forward on the loopback interface are not theirs.
+/// Returns the ports on which running SSH servers listen. Skips loopback ports, which are port forwardings.
 fn listening(machine: &Machine) -> BTreeSet<u16> {
     let sockets = sockets::all(machine, Protocol::Tcp);
     let open = sockets

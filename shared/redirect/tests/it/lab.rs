@@ -44,7 +44,7 @@ pub struct Lab {
 }
 
 /// A connection that is kept open.
-pub struct Held {
+pub struct OpenConnection {
     child: Child,
     input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
@@ -214,18 +214,18 @@ impl Lab {
     }
 
     /// Keeps a connection open.
-    pub fn hold(&self, machine: &str, user: u32, to: &str) -> Held {
+    pub fn hold(&self, machine: &str, user: u32, to: &str) -> OpenConnection {
         self.keep(machine, user, &["hold", to])
     }
 
     /// Keeps a socket for queries over UDP.
-    pub fn ask(&self, machine: &str, user: u32, to: &str) -> Held {
+    pub fn ask(&self, machine: &str, user: u32, to: &str) -> OpenConnection {
         self.keep(machine, user, &["ask", to])
     }
 
-    fn keep(&self, machine: &str, user: u32, task: &[&str]) -> Held {
+    fn keep(&self, machine: &str, user: u32, task: &[&str]) -> OpenConnection {
         let mut child = self.agent(machine, user, task).spawn().unwrap();
-        let mut held = Held {
+        let mut held = OpenConnection {
             input: child.stdin.take(),
             output: BufReader::new(child.stdout.take().unwrap()),
             child,
@@ -289,7 +289,7 @@ impl Drop for Lab {
     }
 }
 
-impl Held {
+impl OpenConnection {
     fn line(&mut self) -> String {
         let mut line = String::new();
         assert_ne!(self.output.read_line(&mut line).unwrap(), 0, "the caller ended");
@@ -308,7 +308,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for OpenConnection {
     fn drop(&mut self) {
         drop(self.input.take());
         let _ = self.child.wait();

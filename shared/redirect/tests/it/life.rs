@@ -1,5 +1,5 @@
 //! Begin, change, end: what happens to open connections, and what is left.
-use crate::lab::{APP, Held, Lab};
+use crate::lab::{APP, OpenConnection, Lab};
 
 const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";
 
@@ -10,7 +10,7 @@ fn open_connections_survive_every_change() {
     };
     let mut before = [lab.hold("peer", 0, "198.18.0.10:8080"), lab.hold("vm", APP, "198.18.0.20:80")];
     assert_eq!([&*before[0].at, &*before[1].at], ["app:8080", "peer:80"]);
-    let check = |held: &mut [Held], after: &str| {
+    let check = |held: &mut [OpenConnection], after: &str| {
         for held in held {
             assert!(held.lives(), "the connection to {} ended after {after}", held.at);
         }
@@ -125,10 +125,10 @@ fn dns_is_redirected_while_the_resolver_runs() {
     let mut before = [lab.ask("vm", APP, "198.18.0.20:53"), lab.ask("vm", APP, "[fd18::20]:53")];
     lab.redirect("dns off");
     assert_eq!(ask(&lab), "peer:53");
-    assert_eq!(before.each_mut().map(Held::again), ["peer:53", "peer:53"]);
+    assert_eq!(before.each_mut().map(OpenConnection::again), ["peer:53", "peer:53"]);
     lab.redirect("dns on");
     assert_eq!(ask(&lab), "sidecar:15053");
-    assert_eq!(before.each_mut().map(Held::again), ["sidecar:15053", "sidecar:15053"]);
+    assert_eq!(before.each_mut().map(OpenConnection::again), ["sidecar:15053", "sidecar:15053"]);
     let text = lab.redirect("show");
     assert!(text.contains("DNS        to 127.0.0.53, 198.18.0.20, fd18::20 -> 15053"), "{text}");
 

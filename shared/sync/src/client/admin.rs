@@ -20,20 +20,20 @@ use ursa_traffic::Window;
 use super::session::{Session, failure};
 use crate::MAX_MESSAGE_BYTES;
 
-/// Answers that the connection has not taken yet.
+/// Capacity of the queue of outgoing answers.
 const ANSWERS: usize = 4;
-/// Bytes of a message besides the answer in it.
+/// Bytes reserved for the fields of a message other than the answer.
 const REST: usize = 1024;
 
 type Outcome = Result<Bytes, String>;
 
-/// A question as it came.
+/// A question from the global.
 struct Asked {
     id: String,
     kind: String,
     mesh: String,
     name: String,
-    /// `Err`: it is none of those that are known here.
+    /// An error if this version does not know the question.
     question: Result<Question, String>,
 }
 
@@ -123,7 +123,7 @@ pub(super) async fn run(session: &Session<'_>) -> String {
         .0
 }
 
-/// Answers several questions at once: a proxy that does not answer holds up no other.
+/// Answers questions concurrently, so that an unresponsive proxy delays no other.
 async fn serve<A>(
     session: &Session<'_>,
     mut questions: impl Stream<Item = Result<Asked, Status>> + Unpin,

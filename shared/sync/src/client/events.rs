@@ -1,4 +1,4 @@
-//! A zone tells the global what happened in it, over the running session.
+//! Sends a zone's events to the global, over the running session.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use ursa_runtime::lease::within;
 /// Pause after a refusal. A node without a quorum refuses calls long before it ends its sessions.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// See the module's text.
+/// Sends this zone's events to the global.
 #[derive(Clone)]
 pub struct EventsToGlobal(pub(super) watch::Receiver<Option<Live>>);
 
 impl EventsToGlobal {
-    /// Waits for a session, and tells the global over it; again after a pause, or over the next one, if that fails. Nothing is told to a global that keeps no events
-    /// of zones, such as Kuma's. `false`: there will be no further session.
+    /// Waits for a session and sends `reports`. After a failure it retries, after a pause or on the next session. Drops the reports if the global
+    /// does not store zone events, as Kuma's does not. Returns `false` if there will be no further session.
     pub async fn tell(&mut self, reports: Vec<EventReport>) -> bool {
         loop {
             let Ok(live) = self.0.wait_for(Option::is_some).await.map(|live| live.clone()) else {
@@ -33,7 +33,7 @@ impl EventsToGlobal {
             match EventsClient::new(live.channel).tell(request).await {
                 Err(status) if status.code() != Code::Unimplemented => {
                     tracing::debug!(error = status.message(), "the global was not told of events");
-                    // A session that goes on may take them later.
+                    // The current session may accept them later.
                     if let Ok(Err(_)) = within(RETRY, self.0.changed()).await {
                         return false;
                     }

@@ -136,7 +136,7 @@ pub struct ClientStatus {
     pub progress: bool,
 }
 
-/// The client. See the module's documentation.
+/// A zone's KDS client. [`Self::run`] keeps it connected to the global and syncs in both directions.
 pub struct KdsClient {
     config: ClientConfig,
     parts: ClientParts,
@@ -201,7 +201,7 @@ impl KdsClient {
         ))
     }
 
-    /// Has the global's questions about proxies answered by this. Only the first call counts.
+    /// Sets the handler for the global's questions about proxies. Later calls are ignored.
     pub fn answer_questions(&self, respondent: Arc<dyn Respondent>) {
         let _is_first = self.respondent.set(respondent).is_ok();
     }
@@ -212,17 +212,17 @@ impl KdsClient {
         self.deletions.clone()
     }
 
-    /// Tells whether the other zones have stored what this one changed. Works as long as this client runs.
+    /// Returns a handle that checks whether other zones have stored this zone's changes. Valid while this client runs.
     pub fn zone_acks(&self) -> ZoneAcks {
         self.live.zone_acks()
     }
 
-    /// To take from quotas that zones share. Works as long as this client runs.
+    /// Returns a handle that takes from the quotas that zones share. Valid while this client runs.
     pub fn quotas(&self) -> SharedQuotas {
         SharedQuotas(self.live.subscribe())
     }
 
-    /// To tell the global what happened in this zone. Works as long as this client runs.
+    /// Returns a handle that sends this zone's events to the global. Valid while this client runs.
     pub fn events(&self) -> EventsToGlobal {
         EventsToGlobal(self.live.subscribe())
     }
@@ -304,7 +304,7 @@ impl KdsClient {
         }
     }
 
-    /// Content flows: the session works.
+    /// Marks the session as connected when content first arrives.
     fn flows(&self, address: &str, progress: bool) {
         let mut flowing = self.flowing.lock();
         if flowing.is_none() {

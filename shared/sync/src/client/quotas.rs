@@ -1,4 +1,4 @@
-//! A zone takes from quotas that it shares with others, over the running session.
+//! A zone's client for the quotas that zones share, over the running session.
 
 use futures::future::BoxFuture;
 use tokio::sync::watch;
@@ -8,7 +8,7 @@ use ursa_proto::peer::{QuotaAnswer, QuotaRequest, quotas_client::QuotasClient};
 use super::zone_acks::Live;
 use crate::quotas::Quotas;
 
-/// Asks the global that the zone is connected to. Answers at once that nobody can be asked while it is not.
+/// Requests quota from the connected global. Fails at once while the zone is disconnected.
 #[derive(Clone)]
 pub struct SharedQuotas(pub(super) watch::Receiver<Option<Live>>);
 

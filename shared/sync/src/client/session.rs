@@ -44,7 +44,7 @@ use crate::{
     storing,
 };
 
-/// What tonic says of an answer that is not gRPC, such as the JSON of the REST API: it takes the first byte for a flag.
+/// tonic's error for a response that is not gRPC, such as JSON of the REST API. It reads the first byte as a flag.
 const NO_GRPC: &str = "invalid compression flag";
 /// Room for all initial requests, so that they can be sent before the first answer comes.
 const REQUEST_QUEUE: usize = 128;
@@ -139,12 +139,12 @@ pub(super) async fn run(client: &KdsClient, address: &str, channel: Channel, tok
     }
 }
 
-/// Why a call or a stream failed. Another server than that of zone sync knows none of the calls, or does not answer in gRPC.
+/// Describes why a call or stream failed. Recognises a wrong server by unimplemented calls, or by a response that is not gRPC.
 pub(super) fn failure(address: &str, status: &Status) -> String {
     if status.message().contains(NO_GRPC) || status.code() == Code::Unimplemented {
         return Server::ZoneSync.is_not_at(address);
     }
-    // The global says how to make a token; only this side knows where it belongs.
+    // The global's message explains how to create a token. Only the zone knows where to put it.
     let hint = match status.code() {
         Code::Unauthenticated | Code::PermissionDenied => "; `global.token_file` names the file with the token",
         _ => "",

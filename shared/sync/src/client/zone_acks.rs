@@ -45,12 +45,12 @@ pub(super) struct Live {
 pub(super) struct Sessions(watch::Sender<Option<Live>>);
 
 /// Keeps a session published until it is dropped.
-pub(super) struct Shown<'a>(&'a Sessions);
+pub(super) struct SessionGuard<'a>(&'a Sessions);
 
 impl Sessions {
-    pub(super) fn show(&self, live: Live) -> Shown<'_> {
+    pub(super) fn show(&self, live: Live) -> SessionGuard<'_> {
         self.0.send_replace(Some(live));
-        Shown(self)
+        SessionGuard(self)
     }
 
     pub(super) fn zone_acks(&self) -> ZoneAcks {
@@ -62,13 +62,13 @@ impl Sessions {
     }
 }
 
-impl Drop for Shown<'_> {
+impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
         self.0.0.send_replace(None);
     }
 }
 
-/// Asks for the acknowledgements. See the module's documentation.
+/// Asks the global whether the other zones have stored this zone's changes.
 #[derive(Clone)]
 pub struct ZoneAcks(watch::Receiver<Option<Live>>);
 

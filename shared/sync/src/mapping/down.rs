@@ -17,7 +17,7 @@ use ursa_pki::token::VerifyingKey;
 use ursa_proto::kds::KumaResource;
 use ursa_state::Catalog;
 
-use super::{Context, Draft, Entry, Made, Problem, hashed_name, made_at_global, trust::Verdict};
+use super::{Context, Draft, Entry, Provenance, Problem, hashed_name, provenance_of, trust::Verdict};
 use crate::{
     auth::SIGNING_KEY_PREFIX,
     peer::{Features, ReleaseLine},
@@ -32,8 +32,8 @@ const PRIVATE_SECRET_PREFIX: &str = "user-token-signing-key";
 const MESH_SERVICES_EXCLUSIVE: [u8; 4] = [9 << 3 | 2, 2, 1 << 3, 3];
 
 pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool, line: ReleaseLine) -> Result<Option<Entry>, Problem> {
-    let made = made_at_global(resource);
-    let Some(needs) = shown(context, resource, made)? else {
+    let provenance = provenance_of(resource);
+    let Some(needs) = required_features(context, resource, provenance)? else {
         return Ok(None);
     };
     let kind = resource.kind();
@@ -54,7 +54,7 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     if matches!(Share::of(resource), Some(Share::Out(_))) {
         name = hash::hashed(resource.mesh(), resource.display_name(), &[share::LABEL, &name]);
     }
-    let from: Option<Arc<str>> = if made == Made::InZone {
+    let from: Option<Arc<str>> = if provenance == Provenance::Zone {
         source_zone(resource).map(Into::into)
     } else {
         None
@@ -79,7 +79,7 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
 }
 
 /// `None`: no zone gets the resource. Otherwise the features that a zone needs to get it.
-fn shown(context: &Context<'_>, resource: &Resource, made: Made) -> Result<Option<Features>, Problem> {
+fn required_features(context: &Context<'_>, resource: &Resource, provenance: Provenance) -> Result<Option<Features>, Problem> {
     let flags = resource.kind().descriptor().flags;
     let name = resource.name();
     match resource.kind() {
@@ -87,11 +87,11 @@ fn shown(context: &Context<'_>, resource: &Resource, made: Made) -> Result<Optio
         Kind::GlobalSecret if PRIVATE_SECRETS.contains(&name) || name.starts_with(PRIVATE_SECRET_PREFIX) => return Ok(None),
         _ => {}
     }
-    match made {
-        Made::Elsewhere => Ok(None),
-        Made::Here => Ok(flags.global_to_zones().then(Features::default)),
+    match provenance {
+        Provenance::Unknown => Ok(None),
+        Provenance::Global => Ok(flags.global_to_zones().then(Features::default)),
         // A MeshTrust is still sent when its zone is disabled: connections that are verified with it continue.
-        Made::InZone if resource.kind() == Kind::MeshTrust => match context.trust.verdict(resource) {
+        Provenance::Zone if resource.kind() == Kind::MeshTrust => match context.trust.verdict(resource) {
             Verdict::Passes => Ok(Some(Features::default())),
             Verdict::Belongs { trust_domain, owner } => Err(Problem::Quarantined {
                 key: resource.key.clone(),
@@ -99,13 +99,13 @@ fn shown(context: &Context<'_>, resource: &Resource, made: Made) -> Result<Optio
                 owner,
             }),
         },
-        Made::InZone if !flags.across_zones() => Ok(None),
-        Made::InZone if !source_zone(resource).is_some_and(|zone| is_enabled(context.catalog, zone)) => Ok(None),
-        Made::InZone if resource.kind().descriptor().policy.is_some() => {
+        Provenance::Zone if !flags.across_zones() => Ok(None),
+        Provenance::Zone if !source_zone(resource).is_some_and(|zone| is_enabled(context.catalog, zone)) => Ok(None),
+        Provenance::Zone if resource.kind().descriptor().policy.is_some() => {
             let producer = resource.label(POLICY_ROLE) == Some(role::PRODUCER) && role::is_producer(resource);
             Ok(producer.then_some(Features::PRODUCER_POLICY_FLOW))
         }
-        Made::InZone => Ok(Some(Features::default())),
+        Provenance::Zone => Ok(Some(Features::default())),
     }
 }
 

@@ -165,19 +165,19 @@ fn sync_enabled(resource: &Resource) -> bool {
     }
 }
 
-/// Where a resource was made, by its origin label. Without the label it was made here.
+/// Where a resource was created, according to its origin label. Without the label it was created at the global.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Made {
-    Here,
-    InZone,
-    Elsewhere,
+enum Provenance {
+    Global,
+    Zone,
+    Unknown,
 }
 
-fn made_at_global(resource: &Resource) -> Made {
+fn provenance_of(resource: &Resource) -> Provenance {
     match resource.label(ORIGIN) {
-        None | Some("global") => Made::Here,
-        Some("zone") => Made::InZone,
-        Some(_) => Made::Elsewhere,
+        None | Some("global") => Provenance::Global,
+        Some("zone") => Provenance::Zone,
+        Some(_) => Provenance::Unknown,
     }
 }
 
@@ -209,10 +209,10 @@ struct Draft<'a> {
 }
 
 impl Draft<'_> {
-    /// What a receiver makes of the encoded resource.
+    /// Computes the hash of the resource as a receiver would store it.
     fn as_stored(&self, bytes: &[u8]) -> digest::Stored {
         let key = &self.source.key;
-        // Nobody compares these. They change most often, and decoding costs as much as encoding.
+        // Kinds without a digest are never compared. They change most often, and decoding costs as much as encoding.
         if !digest::is_covered(key.kind()) {
             return digest::Stored::Taken(0);
         }

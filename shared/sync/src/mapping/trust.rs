@@ -14,7 +14,7 @@ use ursa_model::{Kind, Resource, kind::mesh_trust::MeshTrust};
 use ursa_pki::trust::Bundle;
 use ursa_state::Catalog;
 
-use super::{Made, made_at_global};
+use super::{Provenance, provenance_of};
 
 /// Mesh and lower-case trust domain.
 type Domain = (String, String);
@@ -48,11 +48,11 @@ impl Bindings {
         let mut out = Self::default();
         for resource in trusts {
             let Some((domain, spec)) = read(&resource) else { continue };
-            match (made_at_global(&resource), resource.zone()) {
-                (Made::Here, _) => {
+            match (provenance_of(&resource), resource.zone()) {
+                (Provenance::Global, _) => {
                     out.open.insert(domain);
                 }
-                (Made::InZone, Some(zone)) => {
+                (Provenance::Zone, Some(zone)) => {
                     let owner = out.owners.entry(domain).or_insert_with(|| Owner {
                         zone: zone.to_owned(),
                         authorities: BTreeSet::new(),

@@ -10,7 +10,7 @@
 //! in a zone everything that a global with another history lacks.
 //!
 //! While anything is pending the peer does not count as proven: a zone's global revision stands still, no stream resumes, and no later stream is
-//! believed either. Kinds of the observed tier have no pending deletions: there, the zone's word always counts. Property test:
+//! trusted either. Kinds of the observed tier have no pending deletions: the zone's set always applies. Property test:
 //! `nothing_goes_early_and_nothing_that_returned_goes`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +38,8 @@ pub enum Wait {
     Grace,
     /// The operator; or the peer, if it proves that its store is the one we know.
     Operator,
-    /// Only the operator: the peer's store says itself that it has another history. A global restored from a backup even has the cluster id that it
-    /// had.
+    /// Only the operator, because the peer's store reports another history. The cluster id proves nothing here: a global that is restored from a
+    /// backup keeps it.
     OtherHistory,
 }
 
@@ -50,7 +50,7 @@ pub struct PendingDeletions {
     pub wait: Wait,
 }
 
-/// What is to be stored. See the module's documentation.
+/// The changes to store for one or more responses of the peer.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
     /// Ops of the durable tier: upserts, then deletions.
@@ -85,7 +85,7 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
         (Some(known), Some(at)) => known.history == at.history && at.revision >= known.revision,
         _ => false,
     };
-    // A global that was restored or recovered does not know what was made since. Time must not delete that.
+    // A global that was restored or recovered lacks what was created since. A grace period must not delete that.
     let other = match (site, known, pending.global) {
         (Site::Zone, Some(known), Some(at)) => known.history != at.history && known.history != HistoryId::default(),
         _ => false,
@@ -138,7 +138,7 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
             }
         }
     }
-    // What lives in a mesh goes before the mesh.
+    // Delete a mesh's resources before the mesh.
     for key in removals.into_iter().rev() {
         match catalog.role.tier(key.kind()) {
             Tier::Durable => batch.ops.push(Op::delete(key)),
@@ -171,13 +171,13 @@ fn implied(
     (Vec::new(), PendingDeletions { keys: missing, wait })
 }
 
-/// What happens to a resource of this control plane whose name the peer uses too. `None`: it stays, and the peer's is refused.
+/// Resolves a name conflict between a local resource and one from the peer. `None` keeps the local one and refuses the peer's.
 ///
-/// At the global it gives way if it names the zone: it came with what another global exported, before the zone was connected here.
+/// At the global, the local one is replaced if it names the zone: it was imported from another global before the zone connected here.
 ///
-/// A zone that ran alone has made signing keys and the id of its deployment at its first start, and so has every global. These kinds have the same
-/// name at both ends, so one of the two has to give way. It is the zone's, since no token of the global would work in the zone otherwise. A Secret is
-/// kept under another name, [`KEPT_PREFIX`]. Kuma refuses the global's resource (`pkg/kds/store/sync.go`).
+/// A standalone zone creates signing keys and a deployment id at its first start, and so does every global, under the same names. The zone's are
+/// replaced, because otherwise no token of the global would work in the zone. A Secret is kept under a name with [`KEPT_PREFIX`]. Kuma refuses the
+/// global's resource instead (`pkg/kds/store/sync.go`).
 fn give_way(site: &Site, catalog: &Catalog, stored: &Resource, incoming: &Incoming) -> Option<Vec<Op>> {
     if let Site::Global { zone, .. } = site {
         return (stored.zone() == Some(zone.as_str())).then(Vec::new);

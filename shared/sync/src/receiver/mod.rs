@@ -42,7 +42,7 @@ use pending::{COST, Pending, Upsert, nack_text};
 
 /// Bytes that may wait for a marker or for the store before the stream is no longer read. A first set of every kind fits.
 const MAX_WAITING: usize = 64 * 1024 * 1024;
-/// After this many bytes without a marker the peer counts as one that never sends any.
+/// Maximum bytes without a progress marker. More is a protocol error.
 const MAX_UNMARKED: usize = 4 * MAX_WAITING;
 /// Stored in place of the history of a peer whose revision went back while deletions are pending: no peer can prove to have this history.
 const UNPROVEN: HistoryId = HistoryId(0);
@@ -51,7 +51,7 @@ const MAX_TAINTED: usize = 4096;
 /// Largest total size of one resource's labels.
 const MAX_LABEL_BYTES: usize = 64 * 1024;
 
-/// What happened.
+/// An input of [`Receiver::handle`].
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The stream is open.
@@ -69,7 +69,7 @@ pub enum Event {
     Confirmed(Option<Kind>),
 }
 
-/// What to do.
+/// An output of [`Receiver::handle`], which the caller carries out.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
     Send(DeltaDiscoveryRequest),
@@ -91,7 +91,7 @@ pub enum Close {
     Store(String),
 }
 
-/// For logs and metrics.
+/// An occurrence that the caller logs or counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     Received {
@@ -137,7 +137,7 @@ pub struct Config {
     pub known: Option<GlobalRevision>,
 }
 
-/// The receiver. See the module's documentation.
+/// State machine of a sync stream's receiving end. Pass it events with [`Self::handle`] and carry out the actions that it returns.
 #[derive(Clone, Debug)]
 pub struct Receiver {
     config: Config,
@@ -159,7 +159,7 @@ pub struct Receiver {
     tainted: BTreeMap<Kind, BTreeSet<String>>,
     /// Kinds that were requested again and have differed ever since. A second repair would not help where the first did not.
     repaired: BTreeSet<Kind>,
-    /// Those of them whose complete set has not begun yet.
+    /// The kinds in `repaired` whose complete set has not begun yet.
     asked: BTreeSet<Kind>,
     closed: bool,
 }

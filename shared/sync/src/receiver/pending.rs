@@ -8,10 +8,10 @@ use ursa_state::GlobalRevision;
 
 use crate::{PROGRESS_TYPE_URL, digest::Hash};
 
-/// Bytes that each response, resource or removal counts at least.
+/// Minimum size in bytes that is counted for each response, resource or removal.
 pub(super) const COST: usize = 256;
 
-/// Resources named in one NACK.
+/// Maximum number of resources that one NACK names.
 const MAX_NAMED: usize = 256;
 /// Longest reason per resource in a NACK.
 const MAX_REASON: usize = 512;

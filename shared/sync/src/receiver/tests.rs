@@ -1,7 +1,7 @@
 use super::*;
 use crate::testing::{Memory, each, key, labels_of};
 use serde_json::{Value, json};
-use ursa_model::labels::{DISPLAY_NAME, ORIGIN, Site as Made, ZONE};
+use ursa_model::labels::{DISPLAY_NAME, ORIGIN, Site as WriteSite, ZONE};
 use ursa_proto::discovery::Resource;
 use ursa_state::{GlobalRevision, HistoryId, Op, Role};
 
@@ -287,9 +287,9 @@ fn what_the_store_refuses_becomes_a_nack() {
 #[test]
 fn a_zone_touches_nothing_but_its_own_at_the_global() {
     let memory = Memory::new(Role::Global, 1);
-    memory.put(Made::Global, Kind::Zone, "", "east", json!({}));
+    memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
     memory.put(
-        Made::Global,
+        WriteSite::Global,
         Kind::MeshZoneAddress,
         "default",
         "global-policy",
@@ -340,7 +340,7 @@ fn a_zone_touches_nothing_but_its_own_at_the_global() {
 #[test]
 fn a_zone_takes_over_what_was_imported_of_it() {
     let memory = Memory::new(Role::Global, 1);
-    memory.put(Made::Global, Kind::Zone, "", "east", json!({}));
+    memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
     let imported = key(Kind::MeshZoneAddress, "default", "imported");
     let marked = labels_of(&[(ORIGIN, "global"), (ZONE, "east")]);
     memory.put_with(imported.clone(), marked, json!({"address": "127.0.0.9", "port": 9}));
@@ -370,7 +370,7 @@ fn a_zone_without_hash_suffix_gets_a_prefix() {
     let first = batch(&receiver.handle(response("MeshZoneAddress", "1", vec![address("a", "zone")], &[]), &memory.catalog())).unwrap();
     assert_eq!(put_keys(&first), ["east.a"]);
     store(&memory, &first);
-    memory.put(Made::Global, Kind::Zone, "", "east", json!({}));
+    memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
     store(&memory, &first);
     receiver.handle(stored(), &memory.catalog());
     let second = batch(&receiver.handle(response("MeshZoneAddress", "2", vec![], &["a.default"]), &memory.catalog())).unwrap();
@@ -407,7 +407,7 @@ fn observed_kinds_are_observed_and_their_first_set_is_believed() {
 #[test]
 fn a_mesh_trust_for_another_trust_domain_is_another_mesh_trust() {
     let memory = Memory::new(Role::Global, 1);
-    memory.put(Made::Global, Kind::Zone, "", "east", json!({}));
+    memory.put(WriteSite::Global, Kind::Zone, "", "east", json!({}));
     let trust = |domain: &str, ca: &str| {
         let pem = format!("-----BEGIN CERTIFICATE-----\n{ca}\n-----END CERTIFICATE-----");
         resource(

@@ -40,7 +40,7 @@ pub(super) async fn run(
 ) {
     let span = info_span!("kds-global-to-zone", zone = %caller.zone);
     async {
-        // Keeps room for the status.
+        // Reserves a slot in the queue for the final status.
         let room = tx.try_reserve();
         let status = tokio::select! {
             biased;

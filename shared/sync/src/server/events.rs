@@ -1,4 +1,4 @@
-//! Zones that tell what happened in them. In: their reports. Out: the reports for the host, with the name of the zone that the token says.
+//! Receives the events of zones and passes them to the host, with the authenticated zone's name.
 
 use tonic::{Request, Response, Status};
 use ursa_proto::peer::{EventReports, EventsTold, events_server::Events as Service};

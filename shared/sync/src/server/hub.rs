@@ -22,7 +22,7 @@ use crate::{
 /// A zone that missed more changed resources than this gets complete sets, which are encoded already.
 const MAX_RESUMED: usize = 2000;
 
-/// The distributors. See the module's documentation.
+/// Keeps one distributor for each class of connected zones, and publishes its snapshots to their streams.
 pub(super) struct Hub {
     source: Source,
     metrics: Metrics,

@@ -23,9 +23,9 @@ use crate::peer::{Features, Peer, ReleaseLine};
 const MAX_SUBSCRIPTIONS: usize = 10;
 /// Counters are written at most this often. No change waits for it.
 const COALESCE: Duration = Duration::from_millis(250);
-/// With many zones the pause is this long for each: to write an insight takes less than a tenth of it.
+/// Write interval per zone, if that exceeds `COALESCE`. Writing one insight takes less than a tenth of it.
 const COALESCE_EACH: Duration = Duration::from_millis(1);
-/// Insights that are written at a time. Streams that begin or end wait for that.
+/// Maximum number of insights in one write. Streams that begin or end wait for the write.
 const TOGETHER: usize = 32;
 /// How often the time of the last health check is updated: as often as Kuma's zones call.
 const HEALTH: Duration = Duration::from_secs(300);

@@ -1,7 +1,7 @@
 //! The global's side of zone sync: the gRPC services `KDSSyncService` and `GlobalKDSService`, on a store that the host provides.
 //!
-//! Input: calls of zones. Output: content for them, changesets and observations of what they send, ZoneInsights. A zone is who its token says; no
-//! stream ends with status OK, which Kuma's zones take for a final end; a zone can only change its own resources.
+//! Input: calls of zones. Output: content for them, changesets and observations of what they send, ZoneInsights. A zone is identified by its token,
+//! and can change only its own resources. No stream ends with status OK, because Kuma's zones would not reconnect.
 //!
 //! Every call gets its response headers at once, because on ZoneToGlobalSync the zone waits for the server to speak first. What may take time (the
 //! read barrier, creating the Zone, a predecessor that is still storing) happens in the stream's task.
@@ -74,9 +74,9 @@ pub use questions::{NameInZone, ZoneLines};
 /// How often the lag of zones is measured. No change waits for it.
 const LAG_PERIOD: Duration = Duration::from_secs(1);
 
-/// A node with more zones than this has them check their connections and digests less often: each check takes it 0.25 ms.
+/// With more zones than this, a node asks for less frequent health checks and digests. Each check costs it 0.25 ms.
 const ZONES_AT_FULL_RATE: usize = 200;
-/// At most so many times less often.
+/// Maximum factor by which those intervals grow.
 const MAX_SLOWDOWN: usize = 5;
 
 /// Configuration of the server.
@@ -222,7 +222,7 @@ impl KdsServer {
         let other = GlobalKdsServiceServer::new(self.clone())
             .accept_compressed(CompressionEncoding::Gzip)
             .send_compressed(CompressionEncoding::Gzip)
-            // An Envoy's configuration, and the message around it.
+            // Room for an Envoy's configuration and the message around it.
             .max_decoding_message_size(MAX_ANSWER + MAX_MESSAGE_BYTES);
         Routes::new(sync)
             .add_service(other)
@@ -241,17 +241,17 @@ impl KdsServer {
         self.inner.deletions.clone()
     }
 
-    /// Lets zones take from quotas that they share. Only the first call counts.
+    /// Sets the handler for zones' quota requests. Later calls are ignored.
     pub fn share_quotas(&self, quotas: Arc<dyn Quotas>) {
         let _is_first = self.inner.quotas.set(quotas).is_ok();
     }
 
-    /// Keeps what zones tell of their problems. Only the first call counts.
+    /// Sets the handler for zones' events. Later calls are ignored.
     pub fn keep_events(&self, listener: Arc<dyn Listener>) {
         let _is_first = self.inner.listener.set(listener).is_ok();
     }
 
-    /// To ask the zones whose streams end at this node about their proxies.
+    /// Returns a handle that asks the zones connected to this node about their proxies.
     pub fn zone_lines(&self) -> ZoneLines {
         self.inner.lines.clone()
     }
@@ -277,7 +277,7 @@ impl Inner {
         })
     }
 
-    /// By how much the pauses between the checks of an idle zone are longer than usual.
+    /// Factor by which the intervals between an idle zone's checks are lengthened.
     fn slowdown(&self) -> u32 {
         slowdown(self.progress.lock().len())
     }

@@ -1,8 +1,8 @@
 //! Questions of this global to zones about their proxies, on the three streams that a zone opens for them: for the configuration, the statistics and
 //! the clusters of an Envoy. Source: Kuma, `pkg/kds/service/server.go` and `pkg/util/grpc/reverse_unary_rpcs.go`.
 //!
-//! What Kuma has no message for goes as an extension of the question for the configuration. A zone that does not know it answers as if it was not
-//! there, and without the mark that ours set.
+//! Questions that Kuma has no message for are sent as an extension of the configuration request. A zone that does not know the extension ignores it,
+//! and its answer lacks the flag `ursa_answer`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +21,7 @@ use ursa_state::question::{MAX_QUESTIONS, NoAnswer, Question, ZONE_PATIENCE};
 
 use super::gate::{Admission, Closing};
 
-/// A Dataplane as its zone calls it.
+/// The mesh and name of a Dataplane in its own zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameInZone {
     pub mesh: String,
@@ -111,7 +111,7 @@ pub(super) trait Exchange: Send + 'static {
 
     fn question(id: String, proxy: NameInZone, question: &Question) -> Self::Question;
 
-    /// The question's id, and what became of it. `extended`: it was one that only ours know.
+    /// Returns the question's id, its outcome, and whether the zone understands Ursa's extension.
     fn read(answer: Self::Answer) -> (String, Outcome, bool);
 }
 
@@ -242,7 +242,7 @@ pub(super) async fn run<E: Exchange>(
                     // Whoever asked may have given up.
                     if let Some((asker, is_extension)) = open.remove(&id) {
                         let outcome = match outcome {
-                            // Also an error is then about another question.
+                            // The zone answered another question, so its error does not apply either.
                             _ if is_extension && !extended => {
                                 Err("the control plane of the zone does not know this question: it is Kuma's, or of an earlier version".to_owned())
                             }

@@ -1,4 +1,4 @@
-//! Zones that take from quotas which they share. In: their questions. Out: the answers of the host, which finds the leader.
+//! Passes the quota requests of zones to the host, which forwards them to the leader.
 
 use tonic::{Request, Response, Status};
 use ursa_proto::peer::{QuotaAnswer, QuotaRequest, quotas_server::Quotas as Service};

@@ -40,8 +40,8 @@ const PREDECESSOR: Duration = Duration::from_secs(40);
 const REMOTE_PREDECESSOR: Duration = Duration::from_secs(1);
 /// Label of a Zone: the history id of its store, by which the store is recognised. A zone that lost its disk has another one.
 const HISTORY_LABEL: &str = "ursa.io/history-id";
-/// Label of a Zone: the process that serves the stream on which the zone sends. Every changeset begins with the Zone as the stream knows it, so a
-/// stream that was taken over by another node, without knowing it yet, can no longer store anything.
+/// Label of a Zone: the process that serves the zone's sending stream. Every changeset begins with a check of the Zone, so a stream cannot store
+/// anything after another node took over, even before it learns of that.
 const STREAM_LABEL: &str = "ursa.io/stream";
 
 pub(super) async fn run(
@@ -191,8 +191,8 @@ fn observe(inner: &Inner, zone: &ZoneName, report: Report) {
     }
 }
 
-/// Records in the store that this process now speaks for the zone. From then on nothing is stored that an earlier stream still had on its way; what
-/// it stored before is in this node's view.
+/// Records in the store that this process represents the zone. After that, the store rejects an earlier stream's changesets that were in flight. What
+/// that stream stored before is in this node's view.
 async fn take_over(inner: &Inner, zone: &ZoneName) -> Result<(), Status> {
     let cancel = inner.parts.tasks.cancel_token();
     for _ in 0..storing::RACES {
@@ -226,7 +226,7 @@ fn labelled(zone: &Resource, with: impl IntoIterator<Item = (&'static str, Strin
     })
 }
 
-/// The condition of every changeset of a stream: the Zone exists, and no other process speaks for it.
+/// The condition of every changeset of a stream: the Zone exists, and no other process represents it.
 struct Fence<'a> {
     inner: &'a Inner,
     zone: &'a ZoneName,
@@ -256,7 +256,7 @@ impl storing::Guard for Fence<'_> {
 struct ToStore {
     inner: Arc<Inner>,
     zone: ZoneName,
-    /// Cancelled when a newer stream speaks for the zone: what this one has not proposed yet would overwrite newer content.
+    /// Cancelled when a newer stream takes over. Further changesets of this one would overwrite newer content.
     lost: CancellationToken,
 }
 

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_first_set_of_an_unknown_peer_removes_nothing_by_itself() {
     let memory = Memory::new(Role::Zone, 1);
-    memory.put(Made::Global, Kind::Mesh, "", "default", json!({}));
+    memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
     for i in 0..10 {
         memory.put_with(
             key(Kind::MeshZoneAddress, "default", &format!("a{i}")),
@@ -94,7 +94,7 @@ fn grace_over(receiver: &mut Receiver, memory: &Memory) -> Vec<Action> {
 fn only_what_was_held_for_its_grace_goes_and_only_the_kind_that_was_confirmed() {
     let memory = Memory::new(Role::Zone, 1);
     stored_addresses(&memory, 0..10);
-    memory.put(Made::Global, Kind::Mesh, "", "default", json!({}));
+    memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10)), ("Mesh", vec![])]);
     let one = key(Kind::MeshZoneAddress, "default", "a1");
     let removed = batch(&receiver.handle(Event::GraceOver([one].into()), &memory.catalog())).unwrap();
@@ -162,7 +162,7 @@ fn a_few_missing_ones_are_removed_after_the_grace_unless_they_return() {
 fn roots_and_many_wait_for_the_operator() {
     let memory = Memory::new(Role::Zone, 1);
     stored_addresses(&memory, 0..10);
-    memory.put(Made::Global, Kind::Mesh, "", "default", json!({}));
+    memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(3..10)), ("Mesh", vec![])]);
     assert!(
         receiver
@@ -183,7 +183,7 @@ fn roots_and_many_wait_for_the_operator() {
 fn a_stock_global_with_the_cluster_id_we_know_needs_no_operator() {
     for (before, now, removes) in [(Some("one"), "one", true), (Some("one"), "two", false), (None, "one", false)] {
         let memory = Memory::new(Role::Zone, 1);
-        memory.put(Made::Global, Kind::Mesh, "", "default", json!({}));
+        memory.put(WriteSite::Global, Kind::Mesh, "", "default", json!({}));
         if let Some(id) = before {
             let key = key(Kind::Config, "", "kuma-cluster-id");
             memory.put_with(key, labels_of(&[(ORIGIN, "global")]), json!({ "config": id }));

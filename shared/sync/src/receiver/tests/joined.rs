@@ -16,7 +16,7 @@ fn data(memory: &Memory, name: &str) -> Option<String> {
 /// The resources that every control plane creates at its first start, and a Secret of a user.
 fn alone() -> Memory {
     let memory = Memory::new(Role::Zone, 1);
-    let site = Made::Zone("east");
+    let site = WriteSite::Zone("east");
     memory.put(site, Kind::Mesh, "", "default", json!({}));
     memory.put(site, Kind::Config, "", CLUSTER_ID, json!({"config": "of-east"}));
     memory.put(site, Kind::Secret, "default", KEY, json!({"data": "b3du"}));
@@ -64,7 +64,7 @@ fn what_the_global_has_counts_and_the_secrets_of_the_zone_are_kept() {
 fn names_that_tell_the_zone_are_not_given_up() {
     let memory = alone();
     let own = json!({"address": "127.0.0.1", "port": 1});
-    memory.put(Made::Zone("east"), Kind::MeshZoneAddress, "default", "a", own.clone());
+    memory.put(WriteSite::Zone("east"), Kind::MeshZoneAddress, "default", "a", own.clone());
     let mut receiver = receiver(Site::Zone, false, None);
     let actions = receiver.handle(
         response("MeshZoneAddress", "1", vec![address("a", "global")], &[]),

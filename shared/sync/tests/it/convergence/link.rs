@@ -103,7 +103,7 @@ impl Link {
         let target = Memory::new(target_role, 0xb);
         for zone in ["east", "west", "north"] {
             for memory in [&source, &target] {
-                memory.put(Made::Global, Kind::Zone, "", zone, json!({"enabled": true}));
+                memory.put(WriteSite::Global, Kind::Zone, "", zone, json!({"enabled": true}));
             }
         }
         let (sender, receiver) = machines(way, progress, None);
@@ -159,7 +159,7 @@ impl Link {
             Step::Advance | Step::Abort if self.way == Way::Up => {}
             Step::Advance => self.rollouts.advance(&self.source),
             Step::Abort => self.rollouts.abort(&self.source),
-            Step::Switch(on) => self.source.put(Made::Global, Kind::Zone, "", "west", json!({"enabled": on})),
+            Step::Switch(on) => self.source.put(WriteSite::Global, Kind::Zone, "", "west", json!({"enabled": on})),
             Step::Local(n) => {
                 let origin = if self.way == Way::Down { "zone" } else { "global" };
                 let labels = labels_of(&[(ORIGIN, origin)]);

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, ResourceKey, Timestamp,
     kind::ALL,
-    labels::{DISPLAY_NAME, ORIGIN, Site as Made, ZONE},
+    labels::{DISPLAY_NAME, ORIGIN, Site as WriteSite, ZONE},
     wire,
 };
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};

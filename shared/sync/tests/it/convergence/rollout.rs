@@ -55,7 +55,7 @@ impl Rollouts {
     }
 
     fn labels(&self, kind: Kind) -> Labels {
-        let mut labels = made_at(Made::Global, &key(kind, "default", NAME));
+        let mut labels = made_at(WriteSite::Global, &key(kind, "default", NAME));
         labels.insert(NUMBER.into(), self.number.to_string());
         labels
     }

@@ -32,7 +32,7 @@ async fn ask(global: &Global, zone: &str, name: &str, question: Question) -> Opt
     )
 }
 
-/// The same, once the zone has opened the stream for it.
+/// Asks the zone, and retries until it has opened the stream for the question.
 async fn answered(global: &Global, zone: &str, name: &str, question: Question) -> Result<String, String> {
     wait::until(&format!("a stream for {question:?}"), async || {
         ask(global, zone, name, question.clone()).await
