@@ -1,5 +1,5 @@
-//! How messages are put on the wire: as tonic does it, but with buffers that begin small. A proxy or a zone has its stream open for months, and most of the
-//! time nothing is on it; with tonic's sizes each would hold 16 KiB for that.
+//! Encodes and decodes gRPC messages as tonic does, but with smaller initial buffers. A proxy or a zone keeps its stream open for months, and the
+//! stream is mostly idle. With tonic's default sizes, each stream would hold 16 KiB.
 
 use std::marker::PhantomData;
 
@@ -7,12 +7,12 @@ use prost::Message;
 use tonic::codec::{BufferSettings, Codec as TonicCodec};
 use tonic_prost::ProstCodec;
 
-/// What a buffer begins with, and grows by at least.
+/// Initial size of a buffer, and the minimum by which it grows, in bytes.
 const BUFFER: usize = 1024;
-/// Messages are sent together up to this size, as by default.
-const TOGETHER: usize = 32 * 1024;
+/// Messages are batched up to this many bytes. This is tonic's default.
+const YIELD_THRESHOLD: usize = 32 * 1024;
 
-/// See the module's text.
+/// A protobuf codec for tonic whose buffers start at 1 KiB, so that idle streams use little memory.
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Codec<T, U> {
@@ -32,10 +32,10 @@ where
     type Decoder = <ProstCodec<T, U> as TonicCodec>::Decoder;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER, TOGETHER))
+        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER, YIELD_THRESHOLD))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER, TOGETHER))
+        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER, YIELD_THRESHOLD))
     }
 }

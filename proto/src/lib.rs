@@ -1,6 +1,7 @@
-//! Protobuf messages and gRPC services of the wire: the delta protocol that KDS and ADS share, and KDS itself.
-//! Field numbers are Kuma's and Envoy's; the messages are our own, so nothing outside `zone-cp` compiles envoy-types.
-//! No logic here but how they are put on the wire ([`codec`]).
+//! Protobuf messages and gRPC services: the delta protocol that KDS and ADS share, and KDS itself.
+//!
+//! The field numbers match those of Kuma and Envoy. The messages are defined here, so that nothing outside `zone-cp` compiles envoy-types. The only
+//! logic in this crate is the [`codec`].
 #![allow(clippy::all, missing_docs, rustdoc::all)]
 
 mod codec;
@@ -46,7 +47,7 @@ pub use pkg::kuma::system::v1alpha1 as system;
 /// Traffic between the nodes of one replicated store.
 pub use pkg::ursa::peer::v1 as peer;
 
-/// `google.protobuf.Any`. Its value is shared: a resource that goes to many peers is encoded once and never copied for one of them.
+/// `google.protobuf.Any`. Clones share the value, so a resource that goes to many peers is encoded once and never copied.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct Any {
     #[prost(string, tag = "1")]
@@ -55,8 +56,8 @@ pub struct Any {
     pub value: bytes::Bytes,
 }
 
-/// The compiled descriptors of every file, for JSON <-> protobuf by reflection.
+/// The compiled descriptors of all `.proto` files, for converting between JSON and protobuf by reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// The same of what Envoy is configured with, extensions included. `proto/envoy.py` says where it comes from.
+/// The compiled descriptors of Envoy's configuration messages, including extensions. `proto/envoy.py` names their source.
 pub const ENVOY_DESCRIPTOR_SET: &[u8] = include_bytes!("../envoy.bin");

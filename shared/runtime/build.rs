@@ -1,6 +1,6 @@
-//! Which commit a release is built from: `URSA_COMMIT`, which `make` sets for packages and images, or the name of the folder into which
-//! `cargo install --git` has put the sources (`…/checkouts/NAME/COMMIT/…`). A build from a working tree names none: nothing would build it again when the
-//! commit changes.
+//! Finds the commit that a release is built from. It comes from `URSA_COMMIT`, which `make` sets for packages and images, or from the name of the
+//! folder that `cargo install --git` uses (`…/checkouts/NAME/COMMIT/…`). A build from a working tree names no commit, because nothing would trigger a
+//! rebuild when the commit changes.
 use std::env;
 
 #[allow(clippy::disallowed_methods, reason = "cargo tells a build script its folder by the environment")]
@@ -11,7 +11,7 @@ fn main() {
     let of_checkout = folder.split("/checkouts/").nth(1).and_then(|rest| rest.split('/').nth(1));
     let given = env::var("URSA_COMMIT").ok().or_else(|| of_checkout.map(str::to_owned));
     let commit = given.filter(|commit| !commit.is_empty() && commit.bytes().all(|digit| digit.is_ascii_hexdigit()));
-    // Cargo takes spaces away at the end of a value.
+    // Cargo trims trailing spaces from a value, so the separator goes in front.
     let from = commit.map_or_else(String::new, |commit| format!(", commit {commit}"));
     println!("cargo:rustc-env=URSA_BUILT_FROM={from}");
 }

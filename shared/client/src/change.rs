@@ -1,27 +1,29 @@
-//! What administrators change at a running control plane with any of its command lines: its nodes, and pending deletions. Pure.
+//! Administrative requests that several command-line programs send to a running control plane: changes of its nodes, and decisions on pending
+//! deletions. This module does no I/O.
 
 use hyper::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-/// What stays as it is in a part of a path.
+/// The characters that are percent-encoded in a path segment: all except letters, digits and `-._~`.
 const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// A change. It may be asked for again; the control plane refuses, with the reason, what would lose its quorum.
+/// An administrative change. The request may be repeated. The control plane refuses a change that would lose its quorum, and gives the reason.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Let a node join: its id, unless the control plane chooses one, its address, and how long the `token` in the answer is valid.
+    /// Let a node join. The fields are its id (`None`: the control plane chooses one), its address, and how long the `token` in the response is
+    /// valid.
     AddNode(Option<u64>, String, String),
-    /// Give a node that has joined a vote. The other one leaves in the same step.
+    /// Make a node that has joined a voter. If a second node is given, it leaves in the same step.
     PromoteNode(u64, Option<u64>),
     RemoveNode(u64),
-    /// A node is reached at this address from now on.
+    /// Change the address of a node.
     MoveNode(u64, String),
-    /// Give the lead to this node, or to the one whose log is furthest.
+    /// Transfer leadership to this node. `None`: to the node with the most recent log.
     TransferLead(Option<u64>),
-    /// Delete what a zone no longer had when it came back, or of that only this kind.
+    /// Delete the resources that a zone lacked when it reconnected: all of them, or only those of the given kind.
     ConfirmDeletions(String, Option<String>),
-    /// Keep what a zone lacks, now and later.
+    /// Keep the resources that a zone lacks, instead of deleting them later.
     CancelDeletions(String),
 }
 
@@ -47,7 +49,7 @@ impl Change {
         }
     }
 
-    /// Tells the operator what has happened, by what the control plane answered.
+    /// Returns the message for the operator, given the control plane's response.
     pub fn told(&self, answer: &Value) -> String {
         match self {
             Self::AddNode(..) => {
@@ -64,8 +66,8 @@ impl Change {
     }
 }
 
-/// The role of a member in the answer of `GET /cluster`; empty if it is not known. What a member reports may be a second old, but the leader is known
-/// exactly.
+/// The role of a member in the response of `GET /cluster`, or an empty string if it is unknown. The role that a member reports may be a second old,
+/// so the response's exact leader takes precedence.
 pub fn role<'a>(cluster: &Value, member: &'a Value) -> &'a str {
     match member["role"].as_str().unwrap_or_default() {
         _ if member["leader"] == true => "leader",
@@ -74,7 +76,7 @@ pub fn role<'a>(cluster: &Value, member: &'a Value) -> &'a str {
     }
 }
 
-/// A text as one part of a path or query.
+/// Percent-encodes `text` for use as one path segment or query value.
 pub fn part(text: &str) -> String {
     utf8_percent_encode(text, PLAIN).to_string()
 }

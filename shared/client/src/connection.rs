@@ -1,6 +1,7 @@
-//! One connection to a REST API: HTTP/1.1 over TLS, one request after the other.
+//! One connection to a REST API: HTTP/1.1 over TLS, one request at a time.
 //!
-//! Every wait has a limit, and so has the size of an answer. A connection only moves while something is awaited from it, so it needs no task.
+//! Every wait has a timeout, and responses have a maximum size. The connection makes progress only while a caller awaits one of its methods, so it
+//! needs no task.
 use std::error::Error as StdError;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -22,35 +23,35 @@ use ursa_runtime::error::Chain;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::tls::{self, Cause};
 
-/// Longest time to connect to one node.
+/// Timeout for connecting to one node.
 pub const CONNECT: Duration = Duration::from_secs(10);
-/// A control plane answers within a minute, also if it waits for zones or for a new leader.
+/// Timeout for a response. A control plane responds within a minute, even if it waits for zones or for a new leader.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Largest answer that is read whole. A page of 1,000 resources is some MiB.
+/// Maximum size of a response that is read into memory. A page of 1,000 resources takes a few MiB.
 const MAX_ANSWER: usize = 256 * 1024 * 1024;
 
 /// A request with its whole body.
 pub type Request = hyper::Request<Full<Bytes>>;
 type Driver = Pin<Box<http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Bytes>>>>;
 
-/// Why there is no answer: a variant for each thing that the caller can do about it.
+/// Why a request got no response. Each variant stands for one remedy that the caller has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Ask again, or another node: this one is away, or has ended the connection.
+    /// The node is unreachable or has closed the connection. Retry, or try another node.
     #[error("{0}")]
     Away(String),
-    /// Ask at another port: no REST API is at this address.
+    /// No REST API listens at this address. Use another port.
     #[error("{}", Server::Api.is_not_at(.0))]
     Port(String),
-    /// Trust another CA, or call the server by a name that its certificate has.
+    /// The server's certificate was rejected. Trust another CA, or use a server name that is in the certificate.
     #[error("{0}; --ca-file names the CA of its certificate")]
     Certificate(String),
-    /// Correct the address or the request: no server would take it.
+    /// The address or the request is invalid for any server. Correct it.
     #[error("{0}")]
     Malformed(String),
 }
 
-/// A connection to one server. Every call may fail with any [`Error`]; after one, the connection is of no more use.
+/// A connection to one server. Every call may fail with any [`Error`]. Do not use the connection after an error.
 pub struct Connection {
     address: String,
     sender: http1::SendRequest<Full<Bytes>>,
@@ -87,24 +88,24 @@ impl Connection {
         })
     }
 
-    /// Whether the server is known to have closed it.
+    /// Whether the server is known to have closed the connection.
     pub fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }
 
-    /// Sends a request and reads the whole answer, which may be a refusal. Both together take at most `limit`.
+    /// Sends a request and reads the whole response, whatever its status. Both steps together take at most `limit`.
     pub async fn exchange(&mut self, request: Request, limit: Duration) -> Result<(Parts, Bytes), Error> {
         let end = Deadline::after(limit);
         let answer = self.send(request, limit).await?;
         self.whole(answer, end.remaining()).await
     }
 
-    /// Sends a request and waits until the answer begins. Then [`Self::piece`] or [`Self::whole`] reads its body.
+    /// Sends a request and waits for the response headers. Read the body with [`Self::piece`] or [`Self::whole`].
     pub async fn send(&mut self, request: Request, limit: Duration) -> Result<Response<Incoming>, Error> {
         let is_used = std::mem::replace(&mut self.is_used, true);
         let (address, sender) = (&self.address, &mut self.sender);
         let sent = async {
-            // A new connection takes a request at once. If the server refuses the connection, the request learns why; `ready` would not.
+            // Skip `ready` on a new connection: if the server refuses the connection, only the request's error gives the reason.
             if is_used {
                 sender.ready().await?;
             }
@@ -112,7 +113,7 @@ impl Connection {
         };
         let answer = drive(address, &mut self.driver, limit, sent).await?;
         let answer = answer.map_err(|error| broken(address, &error))?;
-        // The port for proxies answers everything in gRPC, with 200.
+        // The port for proxies responds to every request in gRPC, with status 200.
         let content = answer.headers().get(header::CONTENT_TYPE);
         match content.is_some_and(|content| content.as_bytes().starts_with(b"application/grpc")) {
             true => Err(Error::Port(address.clone())),
@@ -120,7 +121,7 @@ impl Connection {
         }
     }
 
-    /// The next piece of an answer, within `limit`; `None` after the last one.
+    /// Reads the next chunk of a response body within `limit`. Returns `None` after the last chunk.
     pub async fn piece(&mut self, answer: &mut Response<Incoming>, limit: Duration) -> Result<Option<Bytes>, Error> {
         let frame = drive(&self.address, &mut self.driver, limit, answer.body_mut().frame()).await?;
         let frame = frame.transpose().map_err(|error| broken(&self.address, &error))?;
@@ -128,7 +129,7 @@ impl Connection {
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
-    /// The head of an answer, and what is left of its body, within `limit`.
+    /// Reads the rest of the response body within `limit`, and returns it with the status and headers.
     pub async fn whole(&mut self, answer: Response<Incoming>, limit: Duration) -> Result<(Parts, Bytes), Error> {
         let (head, body) = answer.into_parts();
         let body = Limited::new(body, MAX_ANSWER).collect();
@@ -138,7 +139,7 @@ impl Connection {
     }
 }
 
-/// Awaits something from a connection, which moves only while it is polled.
+/// Awaits `work` and polls the connection meanwhile, because the connection makes progress only while it is polled.
 async fn drive<T>(address: &str, driver: &mut Option<Driver>, limit: Duration, work: impl Future<Output = T>) -> Result<T, Error> {
     let mut work = pin!(work);
     let done = poll_fn(|cx| {
@@ -160,14 +161,16 @@ fn broken(address: &str, error: &(dyn StdError + 'static)) -> Error {
     }
 }
 
-/// The name or IP address that the certificate of the server at `host:port` must hold for. [`Error::Malformed`]: there is neither.
+/// The DNS name or IP address for which the certificate of the server at `host:port` must be valid. Fails with [`Error::Malformed`] if the host is
+/// neither.
 pub fn server_name(address: &str) -> Result<ServerName<'static>, Error> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).map_err(|_| Error::Malformed(format!("{host:?} is neither a name nor an IP address")))
 }
 
-/// A request to the server at `address`, anonymous without a token. [`Error::Malformed`]: HTTP has no such path or token.
+/// Builds a request to the server at `address`. It is anonymous if `token` is empty. Fails with [`Error::Malformed`] if the path or the token is not
+/// valid in HTTP.
 pub fn request(address: &str, token: &str, method: &Method, path: &str, body: Option<&Value>) -> Result<Request, Error> {
     let body = body.map_or_else(Bytes::new, |body| body.to_string().into());
     let mut request = hyper::Request::builder()

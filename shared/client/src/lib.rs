@@ -1,6 +1,6 @@
-//! The client of a control plane's REST API: the [`Connection`], and every [`Change`] that more than one program asks for.
+//! The client of a control plane's REST API: the [`Connection`], and every [`Change`] that more than one program requests.
 //!
-//! A program decides by itself whom it asks, as whom, and how often; and what it says when the control plane refuses.
+//! Each program chooses its own server, credentials and retries, and words its own message when the control plane refuses a request.
 
 mod change;
 mod connection;

@@ -1,11 +1,11 @@
-//! Reads addresses in the forms in which users write them, and names the server that was meant when another one answers.
+//! Parses server addresses as users write them, and explains the mistake when an address leads to the wrong port.
 use std::fmt::Display;
 use std::net::Ipv6Addr;
 
-/// Schemes of servers that speak TLS, which is what `host:port` means in every setting and flag.
+/// URL schemes that imply TLS. A plain `host:port` implies TLS too, in every setting and flag.
 const SCHEMES: [&str; 2] = ["https://", "grpcs://"];
 
-/// Why a text is no address. Each message goes on after the text: `"a" is not host:port`.
+/// Why a text is not an address. Print the message after the text: `"a" is not host:port`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAddress {
     #[error("is not host:port, such as cp.example.com:5682")]
@@ -18,10 +18,10 @@ pub enum NotAddress {
     Port,
 }
 
-/// `host:port` of a server that speaks TLS, also from a URL of it, with slashes at the end.
+/// Parses the address of a TLS server into `host:port`. Also accepts an `https://` or `grpcs://` URL, and trailing slashes.
 ///
 /// # Errors
-/// It is neither.
+/// The text is neither `host:port` nor such a URL.
 pub fn parse(text: &str) -> Result<String, NotAddress> {
     let text = text.trim();
     let scheme = SCHEMES
@@ -43,12 +43,12 @@ pub fn parse(text: &str) -> Result<String, NotAddress> {
     if is_port { Ok(bare.to_owned()) } else { Err(NotAddress::Port) }
 }
 
-/// As [`parse`], where the reason does not matter.
+/// Like [`parse`], but returns `None` instead of the error.
 pub fn host_port(text: &str) -> Option<String> {
     parse(text).ok()
 }
 
-/// A name, an IPv4 address, or an IPv6 address with or without its brackets.
+/// Whether `host` is a DNS name, an IPv4 address, or an IPv6 address with or without brackets.
 fn is_host(host: &str) -> bool {
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_name = |host: &str| {
@@ -59,7 +59,7 @@ fn is_host(host: &str) -> bool {
     bracketed.unwrap_or(host).parse::<Ipv6Addr>().is_ok() || is_name(host)
 }
 
-/// A server of a control plane. Their ports are easily mixed up, and what answers then is a server of another protocol.
+/// One of the servers of a control plane. Users easily mix up their ports, and then reach a server that speaks another protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
     /// The REST API of any control plane.
@@ -71,7 +71,7 @@ pub enum Server {
 }
 
 impl Server {
-    /// Says that this server is not at `address`, and where it is by default.
+    /// Returns a message that says that this server is not at `address`, and names its default port.
     pub fn is_not_at(self, address: impl Display) -> String {
         let (port, default) = match self {
             Self::Api => ("REST API port of a control plane", 5682),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-/// Shortest base; zero would make a busy loop of a failing peer.
+/// Minimum base delay. With zero, a failing peer would cause a busy loop.
 const MIN_BASE: Duration = Duration::from_millis(1);
 
 /// Jittered exponential back-off with a cap: the n-th delay is `min(base * 2^n, cap)`, of which the last half is random.
@@ -18,7 +18,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// `base` is the first step, at least 1 ms; `cap` the longest.
+    /// Creates a back-off. `base` is the first step and is raised to at least 1 ms. `cap` is the longest step.
     pub fn new(base: Duration, cap: Duration) -> Self {
         let base = base.max(MIN_BASE);
         Self {
@@ -28,14 +28,15 @@ impl Backoff {
         }
     }
 
-    /// The next delay; the one after it is longer.
+    /// Returns the next delay and advances to the next step.
     pub fn next_delay(&mut self) -> Duration {
         let delay = delay(self.base, self.cap, self.attempt, rand::random::<f64>());
         self.attempt = self.attempt.saturating_add(1);
         delay
     }
 
-    /// Waits for the next delay. `false` as soon as the token is cancelled: give up. Cancel-safe, but a cancelled wait counts.
+    /// Waits for the next delay. Returns `false` as soon as the token is cancelled, and the caller should then give up. Cancel-safe, but a cancelled
+    /// wait still counts as an attempt.
     pub async fn wait(&mut self, cancel: &CancellationToken) -> bool {
         let delay = self.next_delay();
         #[allow(clippy::disallowed_methods, reason = "the module that holds retries")]
@@ -47,7 +48,7 @@ impl Backoff {
         }
     }
 
-    /// Back to the first step: the last attempt succeeded.
+    /// Returns to the first step. Call it after a successful attempt.
     pub fn reset(&mut self) {
         self.attempt = 0;
     }

@@ -19,31 +19,31 @@ use source::{Layer, Source};
 
 /// Variables with this prefix are configuration; `__` goes one level down: `URSA_RAFT__HEARTBEAT_INTERVAL=150ms`.
 pub const ENV_PREFIX: &str = "URSA_";
-/// A configuration has some kilobytes; a larger file is a mistake.
+/// Maximum size of a configuration file. A real one has a few kilobytes.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
-/// Most problems that are reported at once.
+/// Maximum number of problems that are reported at once.
 const MAX_PROBLEMS: usize = 32;
 
-/// Why there is no configuration.
+/// Why the configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file was named but cannot be read.
     #[error("cannot read config file {}", path.display())]
     Read { path: PathBuf, source: std::io::Error },
-    /// The file is no config.
+    /// The file is too large to be a configuration.
     #[error("config file {} is larger than {MAX_FILE_BYTES} bytes", path.display())]
     TooLarge { path: PathBuf },
-    /// What was read does not fit. One text per problem, each naming key and source.
+    /// Keys or values are invalid. There is one text per problem, which names the key and its source.
     #[error("invalid configuration: {}", problems.join("; "))]
     Invalid { problems: Vec<String> },
 }
 
 /// Builds `C` from its defaults, `file`, the environment and `overrides` (flags; `None` fields do not override).
-/// `C` and its nested structs should be `#[serde(default, deny_unknown_fields)]`. A [`Secret`] may come from file and environment, not from
-/// flags (everyone can list those).
+/// `C` and its nested structs should be `#[serde(default, deny_unknown_fields)]`. A [`Secret`] may come from the file or the environment. It may not
+/// come from flags, because every user of the machine can list those.
 ///
 /// # Errors
-/// The file is missing or unreadable; keys are unknown; values do not fit.
+/// The file is missing or unreadable, a key is unknown, or a value is invalid.
 pub fn load<C>(file: Option<&Path>, overrides: impl Serialize) -> Result<C, Error>
 where
     C: Serialize + DeserializeOwned + Default,
@@ -112,10 +112,10 @@ fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>
     None
 }
 
-/// Reads the JSON body of a request with the same rules and error messages.
+/// Parses the JSON body of a request, with the same rules and error messages as a configuration.
 ///
 /// # Errors
-/// What is wrong with it.
+/// A message that says what is wrong with the body.
 pub fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = crate::text::decode(bytes).map_err(|error| error.to_string())?;
     value::read(crate::document::from_json(&text)?).map_err(|problem| problem.to_string())
@@ -136,7 +136,7 @@ fn read(path: &Path) -> Result<String, Error> {
 pub struct Problems(Vec<String>);
 
 impl Problems {
-    /// Nothing wrong so far.
+    /// Creates an empty list.
     pub fn new() -> Self {
         Self::default()
     }
@@ -167,11 +167,11 @@ pub fn log_effective(config: &impl Serialize) {
     }
 }
 
-/// Stands where a secret would be printed.
+/// Printed in place of a secret.
 const REDACTED: &str = "***";
 
 /// A value that is never printed: Debug, Display and Serialize give `***`.
-/// As the field of a config it should be `Option<Secret<…>>`: a default is serialized too, and the redacted form is refused when read.
+/// In a config struct, use `Option<Secret<…>>`: the defaults are serialized too, and deserialization refuses the redacted form.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Secret<T>(T);
 
@@ -181,7 +181,7 @@ impl<T> Secret<T> {
         Self(value)
     }
 
-    /// The value itself: for use, never for printing.
+    /// Returns the secret value. Never print it.
     pub fn expose(&self) -> &T {
         &self.0
     }
@@ -217,7 +217,7 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Secret<T> {
         if value.as_str() == Some(REDACTED) {
             return Err(serde::de::Error::custom("the secret itself is needed here, not its redacted form"));
         }
-        // The problem would quote the value.
+        // Replace the error, because it would quote the value.
         value::read(value)
             .map(Self)
             .map_err(|_| serde::de::Error::custom("a secret must be text: put it in quotes"))

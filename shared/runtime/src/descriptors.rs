@@ -1,9 +1,9 @@
-//! How many files and connections this process may have open. systemd and shells begin with 1,024, which is made for programs that use select(2), and let
-//! a program ask for more. Source: <https://0pointer.net/blog/file-descriptor-limits.html>.
+//! Raises the limit on open files and connections. systemd and shells set a soft limit of 1,024 for the sake of programs that use select(2), and let
+//! a program raise it. Source: <https://0pointer.net/blog/file-descriptor-limits.html>.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Takes as many as the system lets this process have. For control planes, each of whose proxies has several connections.
+/// Raises the soft limit on open files to the hard limit. Control planes need this, because each proxy has several connections.
 pub fn take_all() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {

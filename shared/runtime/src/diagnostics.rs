@@ -1,6 +1,6 @@
 //! The diagnostics port of every program: `/ready`, `/healthy`, `/metrics` and `/stages?since=`. Kuma's diagnostics port has the first three as well.
 //!
-//! A program is ready when every guard is gone and it is not shutting down; otherwise the answer lists what is missing.
+//! A program is ready when all its readiness guards are dropped and it is not shutting down. Otherwise `/ready` lists what is missing.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,18 +19,19 @@ use crate::stages::{StageEntry, Stages};
 /// The process's metrics; components register at start, `/metrics` reads.
 pub type SharedRegistry = Arc<Mutex<Registry>>;
 
-/// A registry without a prefix: names that Kuma has stay as its dashboards know them.
+/// Creates a registry without a prefix, so that metrics that Kuma also has keep the names that its dashboards use.
 pub fn new_registry() -> SharedRegistry {
     Arc::new(Mutex::new(Registry::default()))
 }
 
-/// The same for a control plane, each of whose series names its zone, as Kuma's dashboards ask for it; `None` is the global one.
+/// Creates the registry of a control plane. Every series gets the label `zone`, which Kuma's dashboards need. Pass `None` for the global control
+/// plane.
 pub fn new_registry_of(zone: Option<&str>) -> SharedRegistry {
     let zone = zone.unwrap_or("Global").to_owned();
     Arc::new(Mutex::new(Registry::with_labels([("zone".into(), zone.into())].into_iter())))
 }
 
-/// Most entries that one `/stages` answer holds; the reader asks again from the last one.
+/// Maximum number of entries in one `/stages` response. The reader continues from the last one.
 const MAX_STAGES: usize = 10_000;
 /// Content type of the text that prometheus-client writes.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -40,18 +41,18 @@ struct Waiting {
     /// Parts that are not ready: name to number of guards.
     parts: BTreeMap<String, usize>,
     stopping: bool,
-    /// systemd knows that the process was ready once.
-    told: bool,
+    /// systemd has been notified that the process is ready.
+    notified: bool,
 }
 
-/// Is this process ready for work? Clones share one answer.
+/// Tracks whether this process is ready for work. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Readiness {
     waiting: Arc<Mutex<Waiting>>,
     cancel: Option<CancellationToken>,
 }
 
-/// While it lives, the part it is named for is not ready.
+/// Marks the named part of the process as not ready until it is dropped.
 #[derive(Debug)]
 #[must_use = "dropping the guard says that the part is ready"]
 pub struct ReadinessGuard {
@@ -60,12 +61,12 @@ pub struct ReadinessGuard {
 }
 
 impl Readiness {
-    /// Ready, until the first guard.
+    /// Creates a tracker that is ready as long as no guard exists.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// As [`Readiness::new`], and not ready any more once `cancel` is cancelled: the first step of a shutdown.
+    /// Like [`Readiness::new`], but the process also stops being ready when `cancel` is cancelled. This is the first step of a shutdown.
     pub fn until(cancel: CancellationToken) -> Self {
         Self {
             cancel: Some(cancel),
@@ -73,7 +74,7 @@ impl Readiness {
         }
     }
 
-    /// Not ready until the guard is dropped or [`ReadinessGuard::ready`] is called.
+    /// Marks the part `name` as not ready until the guard is dropped or [`ReadinessGuard::ready`] is called.
     pub fn guard(&self, name: impl Into<String>) -> ReadinessGuard {
         let name = name.into();
         *self.waiting.lock().parts.entry(name.clone()).or_default() += 1;
@@ -83,12 +84,12 @@ impl Readiness {
         }
     }
 
-    /// Permanently not ready: the process is shutting down.
+    /// Marks the process as permanently not ready, because it is shutting down.
     pub fn not_ready(&self) {
         self.waiting.lock().stopping = true;
     }
 
-    /// Names of the parts that are missing, sorted; `stopping` during a shutdown. Empty: ready.
+    /// The sorted names of the parts that are not ready, plus `stopping` during a shutdown. An empty list means ready.
     pub fn unready(&self) -> Vec<String> {
         let waiting = self.waiting.lock();
         let stopping = waiting.stopping || self.cancel.as_ref().is_some_and(CancellationToken::is_cancelled);
@@ -96,14 +97,14 @@ impl Readiness {
         waiting.parts.keys().cloned().chain(stopping).collect()
     }
 
-    /// Nothing is missing.
+    /// Whether all parts are ready and no shutdown has begun.
     pub fn is_ready(&self) -> bool {
         self.unready().is_empty()
     }
 }
 
 impl ReadinessGuard {
-    /// The part is ready.
+    /// Marks the part as ready.
     pub fn ready(self) {}
 }
 
@@ -117,11 +118,11 @@ impl Drop for ReadinessGuard {
                     waiting.parts.remove(&self.name);
                 }
             }
-            waiting.parts.is_empty() && !waiting.stopping && !std::mem::replace(&mut waiting.told, true)
+            waiting.parts.is_empty() && !waiting.stopping && !std::mem::replace(&mut waiting.notified, true)
         };
-        // A unit of `Type=notify` has started now. Elsewhere this does nothing.
+        // Tell a systemd unit of `Type=notify` that it has started. Without systemd this does nothing.
         if is_first && let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-            tracing::warn!(%error, "systemd cannot be told that this process is ready");
+            tracing::warn!(%error, "systemd cannot be notified that this process is ready");
         }
     }
 }
@@ -133,7 +134,7 @@ struct Parts {
     stages: Stages,
 }
 
-/// Routes of the diagnostics port. Served in plaintext: it shows no secrets, but should not face the world.
+/// Routes of the diagnostics port. They are served in plaintext. They show no secrets, but should not be publicly reachable.
 pub fn router(readiness: Readiness, registry: SharedRegistry, stages: Stages) -> Router {
     Router::new()
         .route("/ready", get(ready))

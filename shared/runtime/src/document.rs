@@ -1,7 +1,7 @@
 //! Reads a document that a user wrote, in JSON or YAML: the body of a request, a configuration file, a Dataplane.
 //!
-//! An error says what is wrong and where, in terms of what was written; phrases of a parser never reach the user. A key that is there twice is an
-//! error in both formats, since the value of the first one would be lost.
+//! An error says what is wrong and where, in terms of the user's text. The parser's own messages never reach the user. A duplicate key is an error in
+//! both formats, because its first value would be lost.
 mod json;
 #[cfg(test)]
 mod tests;
@@ -10,16 +10,16 @@ mod yaml;
 pub use json::from_json;
 pub use yaml::{all_from_yaml, from_yaml, looks_like_yaml};
 
-/// Deepest nesting of a document. Kuma's deepest resource has about a dozen levels.
+/// Maximum nesting depth of a document. Kuma's deepest resource has about a dozen levels.
 pub const MAX_DEPTH: usize = 64;
-/// Longest part of a document that is quoted.
+/// Maximum number of characters that a message quotes from a document.
 const MAX_QUOTED: usize = 60;
 
 const EMPTY: &str = "it is empty";
 const CUT: &str = "it ends before it is complete";
 const SEVERAL: &str = "there is more than one document in it";
 
-/// What is said of a document that is nested deeper than `levels`.
+/// The error message for a document that is nested deeper than `levels`.
 pub fn too_deep(levels: usize) -> String {
     format!("nested deeper than {levels} levels")
 }
@@ -42,13 +42,14 @@ fn is_deeper(value: &serde_json::Value, levels: usize) -> bool {
     }
 }
 
-/// Explains how to write an object for Kubernetes in Kuma's universal format. `identity` lists the keys in place of its metadata, `spec` says what
-/// becomes of its spec.
+/// Explains how to rewrite a Kubernetes object in Kuma's universal format. `identity` lists the keys that replace its metadata, and `spec` says where
+/// its spec goes.
 pub fn for_kubernetes(identity: &str, spec: &str) -> String {
     format!("this is an object for Kubernetes; here, {identity} and `labels` stand in place of apiVersion, kind and metadata, and {spec}")
 }
 
-/// Says that a template was not filled in, if that explains an error in this line, counted from 1. A parser may notice it one line later.
+/// Returns a message if a template placeholder explains an error in `line` (counted from 1). Also checks the line before, because a parser may fail
+/// one line late.
 fn unfilled(text: &str, line: usize) -> Option<String> {
     [line, line.saturating_sub(1)].into_iter().find_map(|number| {
         let placeholder = placeholder(text.lines().nth(number.checked_sub(1)?)?)?;
@@ -58,7 +59,7 @@ fn unfilled(text: &str, line: usize) -> Option<String> {
     })
 }
 
-/// The first placeholder of a line that is not in quotes, where it would be a text like any other: those of Helm and Jinja, of shells, of ERB.
+/// Finds the first unquoted placeholder of Helm, Jinja, a shell or ERB in a line. In quotes, a placeholder is ordinary text.
 fn placeholder(line: &str) -> Option<String> {
     [("{{", "}}"), ("${", "}"), ("<%", "%>")].into_iter().find_map(|(begin, end)| {
         let (before, rest) = line.split_once(begin)?;

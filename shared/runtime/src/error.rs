@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
-/// No honest chain is longer; a cyclic `source()` would otherwise never end.
+/// Maximum number of causes that are printed. Without a limit, a cyclic `source()` would never end.
 const MAX_DEPTH: usize = 32;
 
 /// Displays `self.0` followed by its sources, separated by `": "`.

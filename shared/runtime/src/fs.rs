@@ -10,7 +10,7 @@ pub const PRIVATE: u32 = 0o600;
 /// Mode of files that anyone on the machine may read.
 pub const PUBLIC: u32 = 0o644;
 
-/// Replaces `path` with `bytes`, durably. `mode` holds from the first byte on. Blocks on the disk.
+/// Replaces the content of `path` with `bytes`, atomically and durably. The file has `mode` before the first byte is written. Blocks on the disk.
 ///
 /// # Errors
 /// Any of the steps failed; `path` then still is what it was.
@@ -25,10 +25,10 @@ pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Makes `dir` and its parents; those that are made get `mode`.
+/// Creates `dir` and its parents. New folders get `mode`.
 ///
 /// # Errors
-/// It cannot be made, or is something else.
+/// A folder cannot be created, or the path exists and is not a folder.
 pub fn create_dir(dir: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(dir)?;
     if dir.is_dir() {
@@ -52,8 +52,8 @@ pub fn read_bounded(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// If the folder exists and belongs to another user: the ids of that user and of the user of this process. The owner could not read files
-/// that this process wrote there.
+/// If `dir` exists and belongs to another user, returns the user ids of its owner and of this process. The owner could not read the files that this
+/// process would write there.
 ///
 /// # Errors
 /// The folder's owner cannot be read.

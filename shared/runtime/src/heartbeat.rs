@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-/// A period of zero would spin.
+/// Minimum period. Zero would cause a busy loop.
 const MIN_PERIOD: Duration = Duration::from_millis(1);
 
-/// Ticks once per period. A missed tick is not made up for: the next comes one period after the late one.
+/// Ticks once per period. It does not catch up on missed ticks: the next tick comes one period after a late one.
 #[derive(Debug)]
 pub struct Ticker {
     interval: Interval,

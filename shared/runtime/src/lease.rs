@@ -9,27 +9,27 @@ use tokio::time::Instant;
 /// Far enough to mean never, near enough that adding it to an instant cannot overflow.
 const NEVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
-/// The time was over before the work was done.
+/// The error of [`within`]: the timeout expired before the work was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not done within {0:?}")]
 pub struct Expired(pub Duration);
 
-/// A moment after which something no longer holds. It can be renewed.
+/// The time at which something expires. It can be renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline(Instant);
 
 impl Deadline {
-    /// `duration` from now.
+    /// Creates a deadline `duration` from now.
     pub fn after(duration: Duration) -> Self {
         Self(Instant::now() + duration.min(NEVER))
     }
 
-    /// At `instant`.
+    /// Creates a deadline at `instant`.
     pub fn at(instant: Instant) -> Self {
         Self(instant)
     }
 
-    /// Has it passed?
+    /// Whether the deadline has passed.
     pub fn has_passed(&self) -> bool {
         Instant::now() >= self.0
     }
@@ -39,24 +39,24 @@ impl Deadline {
         self.0.saturating_duration_since(Instant::now())
     }
 
-    /// Moves it to `duration` from now. It never moves towards the past.
+    /// Extends the deadline to `duration` from now. It never moves the deadline earlier.
     pub fn renew(&mut self, duration: Duration) {
         self.0 = self.0.max(Instant::now() + duration.min(NEVER));
     }
 
-    /// Waits until it has passed, as seen when called: a later renewal does not prolong a running wait. Cancel-safe.
+    /// Waits until the deadline has passed. A later renewal does not extend a running wait. Cancel-safe.
     pub async fn passed(&self) {
         #[allow(clippy::disallowed_methods, reason = "the module that holds deadlines")]
         tokio::time::sleep_until(self.0).await;
     }
 
-    /// The instant itself.
+    /// The time of the deadline.
     pub fn instant(&self) -> Instant {
         self.0
     }
 }
 
-/// Waits until the deadline has passed; without one it never ends. Cancel-safe.
+/// Waits until the deadline has passed. With `None`, it waits forever. Cancel-safe.
 pub async fn passed(deadline: Option<&Deadline>) {
     match deadline {
         Some(deadline) => deadline.passed().await,
@@ -67,7 +67,7 @@ pub async fn passed(deadline: Option<&Deadline>) {
 /// Runs `future` for at most `limit`. Every wait for a peer goes through this.
 ///
 /// # Errors
-/// [`Expired`] when the time was over; `future` is then dropped.
+/// [`Expired`] if `limit` passes first. `future` is then dropped.
 pub async fn within<F: Future>(limit: Duration, future: F) -> Result<F::Output, Expired> {
     tokio::time::timeout(limit.min(NEVER), future).await.map_err(|_| Expired(limit))
 }

@@ -1,5 +1,5 @@
-//! Ensures that only one process uses a data folder. The lock is held by the kernel, so it ends with the process in any case. The file contains the
-//! pid, for people only.
+//! Ensures that only one process uses a data folder. The kernel holds the lock, so it is released however the process ends. The lock file contains
+//! the pid, only as a hint for operators.
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,7 +11,7 @@ const FILE: &str = "lock";
 /// Why the folder cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another process works in it.
+    /// Another process holds the lock.
     #[error("{} is in use by process {}", dir.display(), holder.as_deref().unwrap_or("(unknown)"))]
     Held { dir: PathBuf, holder: Option<String> },
     /// The lock file cannot be made, read or locked.
@@ -26,10 +26,10 @@ pub struct DataLock {
 }
 
 impl DataLock {
-    /// Takes the folder, making it (mode 0700) if it is missing.
+    /// Locks the folder. Creates it with mode 0700 if it is missing.
     ///
     /// # Errors
-    /// [`Error::Held`] at once if another process has it; nothing is waited for.
+    /// [`Error::Held`] if another process holds the lock. The call does not wait for it.
     pub fn acquire(dir: &Path) -> Result<Self, Error> {
         let error = |source| Error::Io {
             dir: dir.to_owned(),
@@ -56,7 +56,7 @@ impl DataLock {
     }
 }
 
-/// The pid that the holder wrote, if it is one.
+/// The pid in the lock file, if the file contains a valid one.
 fn holder(file: &mut File) -> Option<String> {
     let mut text = String::new();
     file.take(32).read_to_string(&mut text).ok()?;

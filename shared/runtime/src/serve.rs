@@ -1,4 +1,4 @@
-//! The accept loop of every server: HTTP/1.1 and HTTP/2, and so gRPC, over TLS; in plaintext for diagnostics.
+//! The accept loop of every server. It serves HTTP/1.1 and HTTP/2 (including gRPC) over TLS, and in plaintext for diagnostics.
 //!
 //! Each connection has a task and limits of its own, so that a slow or hostile peer never delays `accept`. A panic in a handler fails only its
 //! request. When the server is cancelled, nothing new is accepted, HTTP/2 peers get GOAWAY, and running requests may finish within the drain limit.
@@ -36,33 +36,33 @@ mod tests;
 
 use connection::{Connection, Server};
 
-/// TLS handshakes that are worked on at once. When thousands of peers come back together and all are served at once, all of them are finished at
-/// the same time, which for most is too late: they give up and begin again. So they take turns, in the order in which they came.
+/// Maximum number of concurrent TLS handshakes. If thousands of peers reconnect together and are all served at once, all handshakes finish at the
+/// same late time, and most peers time out and start again. So handshakes take turns, in order of arrival.
 const HANDSHAKES_AT_ONCE: usize = 128;
-/// A peer that takes longer goes on without a turn, so that nobody waits for it.
+/// Maximum time for which a handshake keeps its turn. A slower one continues without a turn, so that it delays no other peer.
 const TURN: Duration = Duration::from_millis(250);
 
-/// Bounds of one listener. The defaults suit a control plane's public ports.
+/// Limits of one listener. The defaults suit a control plane's public ports.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// From accept to the end of the TLS handshake. Default 10 s.
+    /// Timeout from accept to the end of the TLS handshake. Default 10 s.
     #[serde(with = "humantime_serde")]
     pub handshake_timeout: Duration,
-    /// HTTP/1: to read the head of a request, and how long a kept-alive connection may idle. Also how long a connection without ALPN
-    /// may take to its first request. Default 30 s.
+    /// HTTP/1: timeout for reading the request headers, and idle timeout of a keep-alive connection. Also the timeout for the first request on a
+    /// connection without ALPN. Default 30 s.
     #[serde(with = "humantime_serde")]
     pub header_read_timeout: Duration,
-    /// HTTP/2 streams at once per connection. Default 256.
+    /// Maximum number of concurrent HTTP/2 streams per connection. Default 256.
     pub max_concurrent_streams: u32,
-    /// Connections at once; more are closed at accept. Default 131,072: 20,000 sidecars. Each has up to six: configuration, names, settings of
-    /// metrics, questions, reports of calls and rate limits.
+    /// Maximum number of open connections. Further ones are closed at accept. Default 131,072, which is enough for 20,000 sidecars. Each has up to
+    /// six: for configuration, names, metrics settings, questions, traffic reports and rate limits.
     pub max_connections: usize,
-    /// Bytes of the header list of a request. Default 64 KiB.
+    /// Maximum size of the request headers. Default 64 KiB.
     pub max_header_bytes: u32,
-    /// Bytes of a request's body that are read and thrown away when it is answered without being read. Default 16 MiB.
+    /// Maximum number of bytes that are read and discarded when a handler responds without reading the request body. Default 16 MiB.
     pub max_discarded_body: usize,
-    /// HTTP/2: a ping after this long without a frame. Default 15 s.
+    /// HTTP/2: send a ping after this long without a frame. Default 15 s.
     #[serde(with = "humantime_serde")]
     pub keepalive_interval: Duration,
     /// HTTP/2: an unanswered ping ends the connection after this long. Default 15 s.
@@ -71,7 +71,7 @@ pub struct Limits {
     /// After cancellation: how long running requests may take to end. Default 5 s.
     #[serde(with = "humantime_serde")]
     pub drain_timeout: Duration,
-    /// Counters of this listener: [`Listeners::metrics`] gives some that are shown.
+    /// Metrics of this listener. Get registered ones from [`Listeners::metrics`].
     #[serde(skip)]
     pub metrics: Metrics,
 }
@@ -155,8 +155,8 @@ pub struct ConnectionInfo {
     pub tls: Option<Arc<PeerTls>>,
 }
 
-/// A request extension that is cancelled when the server begins to end. Running requests have [`Limits::drain_timeout`] left then, so a
-/// handler that may wait longer should answer with what it has.
+/// A request extension that is cancelled when the server begins to shut down. Running requests then have [`Limits::drain_timeout`] left, so a handler
+/// that may wait longer should respond with what it has.
 #[derive(Clone, Debug, Default)]
 pub struct Ending(pub CancellationToken);
 
@@ -171,8 +171,8 @@ pub struct PeerTls {
     pub certificates: Vec<CertificateDer<'static>>,
 }
 
-/// Listens on `address`. `0.0.0.0` and `[::]` are both every address of the machine, of IPv4 and IPv6, for `localhost` may stand for either;
-/// where the kernel has no IPv6, they are those of IPv4.
+/// Listens on `address`. Both `0.0.0.0` and `[::]` mean all IPv4 and IPv6 addresses of the machine, because `localhost` may resolve to either family.
+/// If the kernel has no IPv6, both mean all IPv4 addresses.
 ///
 /// # Errors
 /// The port is taken, or this machine does not have the address.
@@ -193,7 +193,7 @@ pub fn bind(address: SocketAddr) -> BoxFuture<'static, io::Result<TcpListener>> 
     })
 }
 
-/// Explains why nobody can listen on an address, for the person who chose it.
+/// Replaces a common bind error with an explanation for the user who chose the address.
 pub fn unavailable(error: io::Error) -> io::Error {
     let why = match error.kind() {
         io::ErrorKind::AddrInUse => "another process listens there already",
@@ -204,14 +204,14 @@ pub fn unavailable(error: io::Error) -> io::Error {
     io::Error::new(error.kind(), why)
 }
 
-/// Describes the error for an IPv6 address on a machine without IPv6.
+/// The IPv4 address to fall back to, if binding `[::]` failed because the machine has no IPv6.
 fn without_ipv6(address: SocketAddr, error: &io::Error) -> Option<SocketAddr> {
     let missing = [Errno::AFNOSUPPORT, Errno::ADDRNOTAVAIL].map(|errno| Some(errno.raw_os_error()));
     let everywhere = address.is_ipv6() && address.ip().is_unspecified();
     (everywhere && missing.contains(&error.raw_os_error())).then(|| (Ipv4Addr::UNSPECIFIED, address.port()).into())
 }
 
-/// An IPv4 client of a socket for both families has an address such as `::ffff:10.0.0.1`: this gives the usual form.
+/// Converts an IPv4-mapped address such as `::ffff:10.0.0.1`, which a dual-stack socket reports, to plain IPv4.
 fn canonical(address: SocketAddr) -> SocketAddr {
     match address.ip().to_canonical() {
         ip @ IpAddr::V4(_) => (ip, address.port()).into(),
@@ -219,8 +219,8 @@ fn canonical(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Serves `app` over TLS until `cancel`; returns when all connections have ended, at the latest after the drain limit.
-/// HTTP/2 or HTTP/1.1 as negotiated by ALPN, without ALPN as the first bytes tell. Bodies are neither buffered nor timed.
+/// Serves `app` over TLS until `cancel` is cancelled. Returns when all connections have ended, at the latest after the drain timeout. ALPN chooses
+/// between HTTP/2 and HTTP/1.1; without ALPN, the first bytes do. Bodies are not buffered and have no timeout.
 pub fn https(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
@@ -234,7 +234,7 @@ pub fn https(
     })
 }
 
-/// As [`https`], in plaintext: for the diagnostics port, on addresses that the operator chose for it.
+/// Like [`https`], but in plaintext. Meant for the diagnostics port, on addresses that the operator chose for it.
 pub fn http(listener: TcpListener, app: Router, limits: Limits, tasks: Tasks, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         serve(listener, None, app, limits, tasks, cancel).await;
@@ -242,8 +242,7 @@ pub fn http(listener: TcpListener, app: Router, limits: Limits, tasks: Tasks, ca
 }
 
 async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, app: Router, limits: Limits, tasks: Tasks, cancel: CancellationToken) {
-    // A group of its own, so that its end can be awaited. It does not end with its token: the cancellation of the process only begins the
-    // drain.
+    // Use a child group, so that its tasks can be awaited. They ignore its token, because cancelling the process only begins the drain.
     let tasks = tasks.child();
     let slots = Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS)));
     let (draining, kill) = (CancellationToken::new(), CancellationToken::new());

@@ -9,19 +9,19 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// A write arrived at the global.
+/// A write arrived at the global control plane.
 pub const RECEIVED: &str = "received";
-/// The global committed it.
+/// The global control plane committed the revision.
 pub const COMMITTED: &str = "committed";
-/// The global sent it to the zone named by the subject.
+/// The global control plane sent the revision to the zone that the subject names.
 pub const SENT: &str = "sent";
-/// A zone has it on disk.
+/// A zone has stored the revision on disk.
 pub const STORED: &str = "stored";
 /// A zone built the config of the proxy named by the subject.
 pub const BUILT: &str = "built";
-/// A zone pushed it to that proxy.
+/// A zone pushed the config to the proxy that the subject names.
 pub const PUSHED: &str = "pushed";
-/// That proxy's Envoy acknowledged it.
+/// The proxy's Envoy acknowledged the config.
 pub const ACKED: &str = "acked";
 
 /// One stage of one revision.
@@ -35,7 +35,7 @@ pub struct StageEntry {
     pub revision: u64,
     /// One of the constants of this module.
     pub stage: &'static str,
-    /// What it happened to: a zone or a proxy id; empty if the stage has no subject.
+    /// The zone or the proxy id that the stage concerns. Empty if the stage has no subject.
     pub subject: Arc<str>,
     /// Wall clock, nanoseconds since 1970: comparable between processes of one machine.
     pub at_unix_ns: u64,
@@ -99,7 +99,7 @@ impl Stages {
         self.since_at_most(seq, usize::MAX)
     }
 
-    /// As [`Stages::since`], the first `limit` of them.
+    /// Like [`Stages::since`], but returns at most `limit` entries.
     pub fn since_at_most(&self, seq: u64, limit: usize) -> (u64, Vec<StageEntry>) {
         let ring = self.0.lock();
         let oldest = ring.entries.front().map_or(ring.next_seq, |entry| entry.seq);

@@ -30,17 +30,17 @@ use crate::lease::within;
 const EXIT_OK: i32 = 0;
 /// Exit code when a task ended, failed or panicked on its own.
 const EXIT_FAILED: i32 = 1;
-/// Exit code when tasks were still running after the grace, or a second signal cut it short.
+/// Exit code when tasks were still running after the grace period, or a second signal cut that period short.
 const EXIT_UNCLEAN: i32 = 2;
 /// A shutdown that takes longer than this logs which tasks it waits for.
-const SILENT_END: Duration = Duration::from_secs(1);
+const LOG_WAIT_AFTER: Duration = Duration::from_secs(1);
 
 /// What happens to the process when a task ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnExit {
     /// The process cannot do its work without this task: its end, error or panic stops the process.
     Shutdown,
-    /// It may end whenever it likes. A panic still stops the process: the state that it shares may be half changed.
+    /// The task may end at any time. A panic still stops the process, because shared state may be half changed.
     Ignore,
     /// It serves one peer (a connection, a stream). Its end, error or panic concerns that peer alone; the panic is logged and counted.
     Contain,
@@ -78,9 +78,9 @@ impl fmt::Display for StopReason {
 pub struct ExitStatus {
     /// Why it stopped.
     pub reason: StopReason,
-    /// Names of the tasks that were still running when the grace was over; sorted.
+    /// Sorted names of the tasks that were still running at the end of the grace period.
     pub still_running: Vec<String>,
-    /// A second signal cut the grace short.
+    /// A second signal cut the grace period short.
     pub forced: bool,
 }
 
@@ -250,7 +250,7 @@ impl Tasks {
         error!(task = name, panic = message, "panicked");
     }
 
-    /// Runs until SIGTERM, SIGINT, or a task that may not end ended; then cancels all tasks and waits at most `grace` for them.
+    /// Runs until SIGTERM, SIGINT, or the end of a task with [`OnExit::Shutdown`]. Then cancels all tasks and waits at most `grace` for them.
     /// A second signal ends the wait at once. The caller then closes what must be closed last and calls [`ExitStatus::exit`].
     pub fn run(self, grace: Duration) -> BoxFuture<'static, ExitStatus> {
         Box::pin(async move { self.run_with(grace, Signals::new()).await })
@@ -284,7 +284,7 @@ impl Tasks {
             self.scope.cancel.cancel();
             self.scope.tracker.close();
             let mut ended = std::pin::pin!(self.scope.tracker.wait());
-            let silent = SILENT_END.min(grace);
+            let silent = LOG_WAIT_AFTER.min(grace);
             if within(silent, ended.as_mut()).await.is_ok() {
                 return;
             }
@@ -295,7 +295,7 @@ impl Tasks {
         })
     }
 
-    /// The running tasks of this group: names, each with its number.
+    /// Counts the running tasks of this group by name.
     fn counted(&self) -> BTreeMap<String, usize> {
         let mut counted = BTreeMap::new();
         for name in self.running() {
@@ -352,7 +352,7 @@ impl Tasks {
         }
     }
 
-    /// Enters the task in this group and in all groups above it, until the registration is dropped.
+    /// Registers the task in this group and in all groups above it, until the registration is dropped.
     fn register_task(&self, name: Cow<'static, str>) -> Registration {
         let id = self.root.next_id.fetch_add(1, Ordering::Relaxed);
         let mut tokens = Vec::with_capacity(2);
@@ -388,7 +388,7 @@ enum Ended {
     Panicked(String),
 }
 
-/// Presence of a task in the lists of its groups.
+/// Keeps a task in the lists of its groups until it is dropped.
 struct Registration {
     id: u64,
     name: Cow<'static, str>,
@@ -407,7 +407,7 @@ impl Drop for Registration {
     }
 }
 
-/// Text of a panic, as far as it has one.
+/// The message of a panic, or `no message`.
 pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     payload
         .downcast_ref::<&'static str>()
@@ -451,7 +451,7 @@ impl SignalSource for Signals {
     }
 }
 
-/// One signal; never, if its handler could not be installed.
+/// Waits for one signal. Waits forever if its handler could not be installed.
 async fn received(signal: &mut Option<Signal>) {
     let received = match signal {
         Some(signal) => signal.recv().await,

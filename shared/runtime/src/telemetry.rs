@@ -14,9 +14,9 @@ const DEFAULT_LEVEL: &str = "info,openraft=warn,openraft::core::heartbeat=error,
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// A level, or directives such as `info,ursa_sync=debug`. `RUST_LOG` wins over it. Default `info`, without two kinds of openraft's
-    /// messages: for every message or election that a missing node does not answer (hundreds a second; the store logs once that a member is
-    /// gone), and for a hand-over that comes too late (the caller gets the error).
+    /// A level, or directives such as `info,ursa_sync=debug`. `RUST_LOG` overrides it. The default is `info`, without two kinds of openraft messages.
+    /// One is logged for every message or election that an unreachable node does not answer (hundreds a second; the store logs the outage once). The
+    /// other is about a late leadership transfer (the caller gets that error).
     pub level: String,
     /// Default `text`.
     pub format: Format,
@@ -26,7 +26,7 @@ pub struct Config {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
@@ -76,7 +76,7 @@ pub fn init(config: &Config) {
 fn filter(config: &Config) -> (EnvFilter, Option<String>) {
     let chosen = match EnvFilter::try_from_default_env() {
         Ok(filter) => return (filter, None),
-        // RUST_LOG is set but wrong, or simply not set: the config decides, the first case is reported.
+        // `RUST_LOG` is invalid or unset, so the config decides. An invalid value is reported.
         Err(error) if std::env::var_os(EnvFilter::DEFAULT_ENV).is_some_and(|value| !value.is_empty()) => {
             Some(format!("{}: {error}", EnvFilter::DEFAULT_ENV))
         }

@@ -8,23 +8,23 @@ mod tokens;
 
 pub use tokens::{NotToken, jwt, token};
 
-/// The bytes are no text.
+/// The bytes are not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is no text: neither UTF-8, nor UTF-16 with a byte-order mark")]
 pub struct NotText;
 
-/// Reads UTF-8, or UTF-16 if it says so by its byte-order mark, as Notepad and PowerShell write it. Marks are left out wherever they are,
-/// for files are also put together; lines end with a line feed alone.
+/// Decodes UTF-8, or UTF-16 with a byte-order mark as Notepad and PowerShell write it. Removes byte-order marks anywhere in the text, because files
+/// may have been concatenated. Converts CRLF to LF.
 ///
 /// # Errors
-/// It is something else.
+/// The bytes are in neither encoding, or the text contains NUL.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         _ => std::str::from_utf8(bytes).ok().map(str::to_owned),
     };
-    // UTF-16 without a mark passes for UTF-8 that is full of zeros.
+    // UTF-16 without a byte-order mark is often valid UTF-8 that is full of NULs.
     let text = text.filter(|text| !text.contains('\0')).ok_or(NotText)?;
     Ok(text.replace('\u{feff}', "").replace("\r\n", "\n"))
 }
@@ -38,7 +38,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
 /// Reads a small text file whole. Blocks on the disk.
 ///
 /// # Errors
-/// It cannot be read, is longer than `limit` bytes, or is no text.
+/// The file cannot be read, is longer than `limit` bytes, or is not text.
 pub fn read(path: &Path, limit: u64) -> io::Result<String> {
     let bytes = crate::fs::read_bounded(path, limit)?;
     decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))

@@ -17,13 +17,13 @@ pub struct Throttle(Arc<Inner>);
 struct Inner {
     period: Duration,
     capacity: usize,
-    said: Mutex<HashMap<String, Said>>,
+    logged: Mutex<HashMap<String, LastLogged>>,
 }
 
 #[derive(Debug)]
-struct Said {
+struct LastLogged {
     at: Instant,
-    swallowed: u64,
+    suppressed: u64,
 }
 
 /// Lets each text pass once a minute, for up to a thousand texts.
@@ -39,30 +39,30 @@ impl Throttle {
         Self(Arc::new(Inner {
             period,
             capacity: capacity.max(1),
-            said: Mutex::default(),
+            logged: Mutex::default(),
         }))
     }
 
     /// `Some(n)`: log it; it was suppressed `n` times since the last time. `None`: suppress it.
     pub fn pass(&self, text: &str) -> Option<u64> {
-        let Inner { period, capacity, said } = &*self.0;
+        let Inner { period, capacity, logged } = &*self.0;
         let now = Instant::now();
-        let mut said = said.lock();
-        if let Some(known) = said.get_mut(text) {
+        let mut logged = logged.lock();
+        if let Some(known) = logged.get_mut(text) {
             if now.duration_since(known.at) < *period {
-                known.swallowed = known.swallowed.saturating_add(1);
+                known.suppressed = known.suppressed.saturating_add(1);
                 return None;
             }
             known.at = now;
-            return Some(std::mem::take(&mut known.swallowed));
+            return Some(std::mem::take(&mut known.suppressed));
         }
-        if said.len() >= *capacity {
-            said.retain(|_, known| now.duration_since(known.at) < *period);
+        if logged.len() >= *capacity {
+            logged.retain(|_, known| now.duration_since(known.at) < *period);
         }
-        if said.len() >= *capacity {
+        if logged.len() >= *capacity {
             return None;
         }
-        said.insert(text.to_owned(), Said { at: now, swallowed: 0 });
+        logged.insert(text.to_owned(), LastLogged { at: now, suppressed: 0 });
         Some(0)
     }
 }

@@ -1,5 +1,5 @@
-//! TLS of a program's own servers, with a private CA and certificate made at the first start or with the operator's files, and the client's trust in
-//! them.
+//! TLS for a program's own servers and for their clients. A server uses either a private CA and a certificate that it creates at its first start, or
+//! the operator's files.
 //!
 //! TLS 1.3, unless a stock peer needs 1.2. The only crypto provider is aws-lc-rs. Keys have mode 0600 and are never logged. A running server uses a
 //! renewed certificate without a restart. The identities of workloads are in ursa-pki.
@@ -32,17 +32,17 @@ pub use files::read_pem;
 pub use reason::{Cause, cause, reason};
 pub use verify::{server_verifier, server_verifier_of};
 
-/// How often a running program checks whether its certificate must be renewed or was replaced on disk. Whoever replaces it may be waiting, such
-/// as for the address of a load balancer.
+/// Interval between checks whether the certificate must be renewed or was replaced on disk. It is short, because the operator may be waiting for a
+/// new certificate, such as one with the address of a load balancer.
 const CHECK_PERIOD: Duration = Duration::from_secs(60);
 
-/// Why there is no TLS.
+/// Why TLS could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file cannot be read or written.
     #[error("TLS file {}", path.display())]
     File { path: PathBuf, source: std::io::Error },
-    /// A file is no certificate or key, or they do not belong together.
+    /// A file is not a valid certificate or key, or the key does not match the certificate.
     #[error("{what}: {reason}")]
     Invalid { what: String, reason: String },
     /// The certificate must be renewed but the CA's key is not in the folder.
@@ -80,7 +80,8 @@ impl Versions {
     }
 }
 
-/// Makes aws-lc-rs the provider of the process, for libraries that use the default. First thing in `main`; again is harmless.
+/// Installs aws-lc-rs as the default crypto provider of the process, for libraries that use the default. Call it first in `main`. Further calls do
+/// nothing.
 pub fn install_provider() {
     if aws_lc_rs::default_provider().install_default().is_err() {
         tracing::trace!("a crypto provider is already installed");
@@ -138,8 +139,8 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// Loads `ca.crt ca.key server.crt server.key` from `dir`; makes what is missing. The server certificate is renewed from the
-    /// CA if it lacks one of `sans` (DNS names or IP addresses), is not the CA's, or ends within 30 days. Blocks on the disk.
+    /// Loads `ca.crt ca.key server.crt server.key` from `dir`, and creates missing files. Renews the server certificate if it lacks one of `sans`
+    /// (DNS names or IP addresses), is not signed by the CA, or expires within 30 days. Blocks on the disk.
     ///
     /// # Errors
     /// Files cannot be read or written, are damaged, or renewal needs a CA key that is not there.
@@ -231,13 +232,13 @@ impl ServerTls {
         &self.chain_pem
     }
 
-    /// Names and addresses that the certificate holds for.
+    /// The DNS names and IP addresses for which the certificate is valid.
     pub fn dns_and_ip_sans(&self) -> (Vec<String>, Vec<IpAddr>) {
         let current = self.current.0.read();
         (current.dns.clone(), current.ips.clone())
     }
 
-    /// End of the certificate's validity.
+    /// When the certificate expires.
     pub fn not_after(&self) -> OffsetDateTime {
         self.current.0.read().not_after
     }
@@ -251,7 +252,7 @@ pub fn client_config(ca_pem: &[u8], alpn: &[&str]) -> Result<Arc<ClientConfig>, 
     client_config_by(server_verifier(ca_pem)?, alpn)
 }
 
-/// The same, and `verifier` decides which servers are accepted.
+/// A client config for TLS 1.3 that offers `alpn` and accepts the servers that `verifier` accepts.
 ///
 /// # Errors
 /// The crypto library has no TLS 1.3.
@@ -265,8 +266,8 @@ pub fn client_config_by(verifier: Arc<dyn ServerCertVerifier>, alpn: &[&str]) ->
     Ok(Arc::new(config))
 }
 
-/// A client config for servers of others, which may speak TLS 1.2. It accepts the servers that [`server_verifier`] accepts, or without a CA those with a
-/// certificate of the authorities that this machine trusts.
+/// A client config for third-party servers, which also allows TLS 1.2. With `ca_pem`, it accepts the servers that [`server_verifier`] accepts.
+/// Without it, it trusts the system's root certificates.
 ///
 /// # Errors
 /// `ca_pem` holds no certificate, or one that cannot be a root.

@@ -1,4 +1,4 @@
-//! What each program says of itself.
+//! The version text of every program.
 
 /// For `--version`: the version, the commit of a release, and the newest feature level that it knows (docs/operate/operations.md, "Upgrades").
 pub const TEXT: &str = concat!(env!("CARGO_PKG_VERSION"), " (feature level 1", env!("URSA_BUILT_FROM"), ")");

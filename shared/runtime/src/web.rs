@@ -1,7 +1,7 @@
-//! Exchanges small documents with other servers by HTTPS, such as the keys of an identity provider.
+//! An HTTPS client for small documents on other servers, such as the keys of an OIDC provider.
 //!
-//! No redirect is followed, and an answer has a largest size and a longest time. What the server answers goes into no message: whoever chose the address
-//! may not be allowed to read it.
+//! It follows no redirects, and limits the size and the time of a response. Error messages never quote a response, because the user who chose the
+//! address may not be allowed to read it.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ use rustls::ClientConfig;
 
 use crate::{error::Chain, lease::within};
 
-/// For the whole exchange.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Largest document. Key sets have some KiB.
+/// Timeout for the whole request and response.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum response size. Key sets take a few KiB.
 const MAX_BYTES: usize = 1024 * 1024;
 const JSON: header::HeaderValue = header::HeaderValue::from_static("application/json");
 const FORM: header::HeaderValue = header::HeaderValue::from_static("application/x-www-form-urlencoded");
 
-/// Why there is no document.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("{0:?} is no address that begins with https://")]
@@ -38,12 +38,12 @@ pub enum Error {
     Body(String),
 }
 
-/// Clones share their connections.
+/// An HTTPS client for small documents. Clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Web(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
 
 impl Web {
-    /// `trust`: who may have signed the servers' certificates ([`crate::tls::client_config`], [`crate::tls::public_client_config`]).
+    /// Creates a client. `trust` decides which server certificates it accepts ([`crate::tls::client_config`], [`crate::tls::public_client_config`]).
     pub fn new(mut trust: ClientConfig) -> Self {
         trust.alpn_protocols.clear();
         let connector = HttpsConnectorBuilder::new()
@@ -54,8 +54,10 @@ impl Web {
         Self(Client::builder(TokioExecutor::new()).build(connector))
     }
 
+    /// Fetches the document at `address`.
+    ///
     /// # Errors
-    /// Nothing came, or no document.
+    /// No complete response arrived, or its status is not 200.
     pub async fn get(&self, address: &str) -> Result<Bytes, Error> {
         match self.exchange(Method::GET, address, HeaderMap::new(), Bytes::new()).await? {
             (StatusCode::OK, document) => Ok(document),
@@ -97,6 +99,6 @@ impl Web {
             let body = Limited::new(answer.into_body(), MAX_BYTES).collect().await;
             body.map(|body| (status, body.to_bytes())).map_err(|_| Error::Body(of()))
         };
-        within(PATIENCE, exchange).await.unwrap_or_else(|_| Err(Error::Late(of())))
+        within(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(Error::Late(of())))
     }
 }

@@ -1,4 +1,5 @@
-//! Both tiers behind one set of reads. A kind's descriptor says which tier has it, depending on the role of the control plane.
+//! Reads resources from the durable and the observed tier through one interface. A kind's descriptor says which tier holds it, depending on the role
+//! of the control plane.
 
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ impl Catalog {
         }
     }
 
-    /// All of a kind, ordered by mesh and name.
+    /// Lists all resources of a kind, ordered by mesh and name.
     pub fn list(&self, kind: Kind) -> Vec<Arc<Resource>> {
         match self.role.tier(kind) {
             Tier::Durable => self.durable.list(kind).cloned().collect(),
@@ -49,7 +50,7 @@ impl Catalog {
         }
     }
 
-    /// All of a kind in one mesh, ordered by name.
+    /// Lists all resources of a kind in one mesh, ordered by name.
     pub fn list_in(&self, kind: Kind, mesh: &str) -> Vec<Arc<Resource>> {
         match self.role.tier(kind) {
             Tier::Durable => self.durable.list_in(kind, mesh).cloned().collect(),
@@ -57,7 +58,7 @@ impl Catalog {
         }
     }
 
-    /// Those of the key's kind that come after the key, which need not exist, ordered by mesh and name.
+    /// Lists the resources of the key's kind that sort after `key`, ordered by mesh and name. The key need not exist.
     pub fn after(&self, key: ResourceKey) -> Box<dyn Iterator<Item = &Arc<Resource>> + '_> {
         match self.role.tier(key.kind()) {
             Tier::Durable => Box::new(self.durable.after(key)),

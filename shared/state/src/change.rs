@@ -54,21 +54,22 @@ macro_rules! id128 {
     };
 }
 
-/// A text that is no 32-digit hexadecimal id.
+/// The error for a text that is not an id of 32 hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a {0} id (32 hexadecimal digits)")]
 pub struct InvalidId(&'static str);
 
 id128! {
-    /// Which history a revision belongs to; changes when a store is restored or recovered.
+    /// Identifies the history that a revision belongs to. It changes when a store is restored or recovered.
     HistoryId, "history"
 }
 id128! {
-    /// Chosen by the proposer. A retry with the same id gets the first result.
+    /// Identifies a request. The proposer chooses it, and a retry with the same id gets the first result.
     RequestId, "request"
 }
 
-/// A revision of the global's store, as a zone keeps it. A type of its own, so that it is never confused with the zone's own [`Revision`].
+/// A revision of the global control plane's store, as a zone records it. It is a separate type, so that it cannot be confused with the zone's own
+/// [`Revision`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GlobalRevision {
     pub history: HistoryId,
@@ -79,7 +80,7 @@ pub struct GlobalRevision {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "snake_case", remote = "Self")]
 pub enum Command {
-    /// First entry of a store: names its history. Later ones change nothing.
+    /// The first entry of a store, which sets its history id. Later `Init` entries change nothing.
     Init {
         history: HistoryId,
     },
@@ -88,7 +89,7 @@ pub enum Command {
     Compact {
         floor: Revision,
     },
-    /// Raise the feature level; lower ones change nothing.
+    /// Raise the feature level. A level below the current one changes nothing.
     RaiseFeatureLevel {
         level: u32,
     },
@@ -96,16 +97,16 @@ pub enum Command {
 
 tag_first!(Command, "command", Change(Changeset) = "change");
 
-/// How a changeset meets a bad op.
+/// What happens to a changeset when one of its ops is refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// A bad op rejects the whole set (API writes).
+    /// A refused op rejects the whole changeset. API writes use this.
     #[default]
     Atomic,
-    /// A bad op is skipped and reported, the others are applied (zone sync).
+    /// A refused op is skipped and reported, and the others are applied. Zone sync uses this.
     Each,
-    /// As [`Mode::Each`], but a bad first op rejects the whole set: it says under which condition the others mean anything.
+    /// Like [`Mode::Each`], but the first op is a precondition: if it is refused, the whole changeset is rejected.
     Guarded,
 }
 
@@ -120,7 +121,7 @@ pub struct Changeset {
     /// In a zone: the global revision this changeset completes. Moves [`crate::View::global`] even when `ops` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub global: Option<GlobalRevision>,
-    /// Who asked, for the audit trail; empty for the control plane itself.
+    /// The user who requested the change, for the audit trail. Empty for the control plane itself.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub actor: String,
 }
@@ -138,7 +139,8 @@ pub enum Op {
 
 tag_first!(Op, "op", Put(Put) = "put");
 
-/// Ops in parts of about `max_bytes` each, in order, so that what grows with a zone fits into log entries. A single op may be larger.
+/// Splits ops into batches of about `max_bytes` each, in order, so that the changes of a large zone fit into log entries. A single op may exceed
+/// `max_bytes`.
 pub fn pieces(ops: impl IntoIterator<Item = Op>, max_bytes: usize) -> Vec<Vec<Op>> {
     let mut out: Vec<Vec<Op>> = Vec::new();
     let mut size = usize::MAX;
@@ -156,7 +158,7 @@ pub fn pieces(ops: impl IntoIterator<Item = Op>, max_bytes: usize) -> Vec<Vec<Op
     out
 }
 
-/// Create or replace. The spec is canonical already; `apply` looks at its identity only.
+/// Creates or replaces a resource. The spec must be canonical already, because `apply` only compares it for equality.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Put {
     pub key: ResourceKey,
@@ -166,7 +168,7 @@ pub struct Put {
     /// `None` keeps the stored status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<Value>,
-    /// Deleted with this resource, which must exist (before the changeset or earlier within it).
+    /// The resource is deleted when this owner is deleted. The owner must exist before the changeset, or be created earlier in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<ResourceKey>,
     #[serde(default)]
@@ -203,7 +205,7 @@ pub enum OpError {
     OwnerCycle(ResourceKey),
 }
 
-/// What became of one op.
+/// The result of one op.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OpResult {
@@ -211,7 +213,7 @@ pub enum OpResult {
     Updated,
     /// The content was the same, or the resource to delete did not exist; nothing was recorded.
     Unchanged,
-    /// The number tells how many resources went with it, itself included.
+    /// The number of deleted resources, including the one that the op names.
     Deleted(usize),
     Refused(OpError),
 }
@@ -219,11 +221,11 @@ pub enum OpResult {
 /// Outcome of a command, equal on all replicas and for every retry of the same request id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// Revision of the store after the changeset: its own if it changed something, the one before otherwise.
+    /// The store's revision after the changeset: a new one if it changed something, otherwise the previous one.
     pub revision: Revision,
     /// One per op, in order.
     pub results: Vec<OpResult>,
-    /// Set when the whole set was rejected: index of the bad op and why. Nothing was changed then.
+    /// Set if the whole changeset was rejected and nothing changed: the index of the refused op, and the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<(usize, OpError)>,
 }
@@ -251,7 +253,7 @@ pub struct RevisionChanges {
 }
 
 impl Changeset {
-    /// An atomic set.
+    /// Creates a changeset whose ops are applied all or not at all.
     pub fn atomic(id: RequestId, at: Timestamp, ops: Vec<Op>) -> Self {
         Self {
             id,
@@ -262,7 +264,7 @@ impl Changeset {
         }
     }
 
-    /// A set of independent ops.
+    /// Creates a changeset whose ops succeed or fail independently.
     pub fn each(id: RequestId, at: Timestamp, ops: Vec<Op>) -> Self {
         Self {
             id,
@@ -275,7 +277,7 @@ impl Changeset {
 }
 
 impl Op {
-    /// Roughly its bytes in the log.
+    /// Estimates the op's size in the log, in bytes.
     fn cost(&self) -> usize {
         const FRAME: usize = 128;
         let key = self.key();

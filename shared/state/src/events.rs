@@ -1,7 +1,8 @@
-//! Events: what happened to a proxy, a zone, a node, a certificate or a resource, in words for people.
-//! In: reports from all parts of a control plane. Out: a bounded queue for whoever keeps them.
-//! Invariants: whoever reports never waits; what does not fit into the queue is counted; an event names resources and has nothing of
-//! their content.
+//! Events: human-readable records of what happened to a proxy, a zone, a node, a certificate or a resource. All parts of a control plane report them
+//! into a bounded queue, from which they are stored.
+//!
+//! Invariants: reporting never blocks. Reports that do not fit into the queue are counted. An event names resources but contains none of their
+//! content.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -15,18 +16,18 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use ursa_model::{Kind, ResourceKey, Timestamp, hash::is_hashed_from};
 
-/// Reports that wait to be stored. The disk is not on the way of what is reported; a burst of more than this loses its end.
+/// Capacity of the queue of reports that wait to be stored. Reporters never wait for the disk, so a larger burst loses its last reports.
 const QUEUE: usize = 4_096;
-/// Longest message, in characters. Envoy's words for a refusal may name hundreds of resources.
+/// Maximum message length, in characters. Envoy's reason for rejecting a configuration may name hundreds of resources.
 const MAX_MESSAGE: usize = 2_048;
-/// Longest name of a subject, in characters: a peer that is refused may call itself anything.
+/// Maximum length of a subject's name, in characters. A refused peer can claim any name.
 const MAX_NAME: usize = 253;
-/// Kind of a subject that is no resource: a node of the control plane, by its id.
+/// The subject kind for a node of the control plane. The subject's name is the node's id.
 pub const NODE: &str = "Node";
-/// Kind of a subject that is somebody who uses the API. Only administrators are told of these.
+/// The subject kind for a user of the API. Only administrators see these events.
 pub const USER: &str = "User";
 
-/// Whether somebody should look at it. The words are those of events in Kubernetes.
+/// Whether an event needs attention. The values are those of Kubernetes events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Severity {
     Normal,
@@ -35,7 +36,7 @@ pub enum Severity {
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident: $severity:ident,)*) => {
-        /// What happened, as a short word that stays the same from version to version.
+        /// What happened, as a short name that is stable across versions.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Reason { $($(#[$doc])* $name,)* }
 
@@ -54,13 +55,13 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// A proxy has its configuration stream.
+    /// A proxy opened its configuration stream.
     ProxyConnected: Normal,
     /// The stream of a proxy ended. A warning if the proxy did not drain before.
     ProxyDisconnected: Normal,
     /// A proxy ended without a drain and did not come back, so its Dataplane was removed.
     ProxyLost: Warning,
-    /// A proxy got no bootstrap or no stream.
+    /// A proxy's request for a bootstrap or a stream was refused.
     ProxyRefused: Warning,
     /// An Envoy refused part of its configuration.
     ConfigRefused: Warning,
@@ -70,7 +71,7 @@ reasons! {
     CertificateIssued: Normal,
     /// A MeshIdentity cannot issue certificates.
     CertificateNotIssued: Warning,
-    /// A proxy that is connected has a certificate that ended.
+    /// The certificate of a connected proxy has expired.
     CertificateExpired: Warning,
     /// A CA has passed half of its life.
     CaAging: Warning,
@@ -78,41 +79,41 @@ reasons! {
     CaRotationProgressed: Normal,
     ZoneOnline: Normal,
     ZoneOffline: Warning,
-    /// In a zone: an ingress of another zone does not answer.
+    /// In a zone: an ingress of another zone does not respond.
     IngressSilent: Warning,
-    /// In a zone: it answers again.
+    /// In a zone: an ingress of another zone responds again.
     IngressAnswers: Normal,
-    /// Somebody who calls itself a zone was not let in.
+    /// A client that claims to be a zone was refused.
     ZoneRefused: Warning,
-    /// In a zone: the stream from the global control plane flows.
+    /// In a zone: the stream from the global control plane is established.
     GlobalConnected: Normal,
-    /// In a zone: it ended, or cannot be had.
+    /// In a zone: the stream from the global control plane ended, or cannot be established.
     GlobalDisconnected: Warning,
     ResourceCreated: Normal,
     ResourceChanged: Normal,
     ResourceRemoved: Normal,
-    /// The other end of zone sync did not take resources.
+    /// The other end of zone sync rejected resources.
     ResourceRefused: Warning,
-    /// In a zone: its own store did not take what the zone works out by itself.
+    /// In a zone: the zone's store rejected resources that the zone generates itself.
     ResourceNotStored: Warning,
-    /// What a peer lacks is kept until time or somebody decides.
+    /// Resources that a peer lacks are kept until a timeout passes or an operator decides.
     RemovalsHeld: Warning,
     NodeStarted: Normal,
     LeaderElected: Normal,
     LeaderLost: Warning,
     MemberAdded: Normal,
     MemberRemoved: Normal,
-    /// Somebody asked for what they may not have or do.
+    /// A user was denied access.
     AccessDenied: Warning,
-    /// Somebody got a token made.
+    /// A token was issued.
     TokenIssued: Normal,
-    /// More calls to a service fail than usual, and for some time.
+    /// More calls to a service than usual have been failing for some time.
     CallsFail: Warning,
-    /// More are refused, with a status from 400 to 499.
+    /// More calls to a service than usual get a status from 400 to 499.
     CallsRefused: Warning,
-    /// They take longer.
+    /// Calls to a service take longer than usual.
     CallsSlow: Warning,
-    /// Calls are as usual again.
+    /// Calls to a service are back to normal.
     CallsWell: Normal,
     /// A wave of a rollout has begun, or is watched again.
     RolloutProgressed: Normal,
@@ -120,9 +121,9 @@ reasons! {
     RolloutPaused: Warning,
     /// The changes of a rollout are stored for all zones.
     RolloutSucceeded: Normal,
-    /// A gate has ended a rollout.
+    /// A gate has rolled back a rollout.
     RolloutTakenBack: Warning,
-    /// A person has ended a rollout.
+    /// A user has aborted a rollout.
     RolloutAborted: Normal,
     /// A request has started a Deployment that had no replicas.
     ScaledFromZero: Normal,
@@ -132,7 +133,7 @@ reasons! {
     WebhooksRestored: Warning,
     /// A zone cannot register its Kubernetes admission webhooks, so new Pods may get no sidecar.
     WebhooksMissing: Warning,
-    /// Events were not kept.
+    /// Some events could not be stored.
     EventsLost: Warning,
 }
 
@@ -143,7 +144,7 @@ pub struct Subject {
     pub kind: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub mesh: String,
-    /// Empty where an event is about many of the kind.
+    /// Empty if the event is about many resources of the kind.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
 }
@@ -166,12 +167,12 @@ impl Subject {
         }
     }
 
-    /// A zone, also one that does not exist.
+    /// The subject for a zone. The zone need not exist.
     pub fn zone(name: &str) -> Self {
         Self::named(Kind::Zone, "", name)
     }
 
-    /// Something that may not exist, by the name that somebody gave it.
+    /// The subject for a resource that need not exist. Truncates `mesh` and `name`, because they may come from a client.
     pub fn named(kind: Kind, mesh: &str, name: &str) -> Self {
         let short = |text: &str| text.chars().take(MAX_NAME).collect();
         Self {
@@ -181,7 +182,7 @@ impl Subject {
         }
     }
 
-    /// Whether it came from another control plane, where it has this name: here a hash is added to it.
+    /// Whether the subject was synced from another control plane, where it is called `name`. Zone sync appends a hash to the name.
     fn was_made_as(&self, name: &str) -> bool {
         is_hashed_from(&self.name, name) && self.kind.parse::<Kind>().is_ok_and(|kind| kind.descriptor().hashed)
     }
@@ -193,14 +194,14 @@ impl From<&ResourceKey> for Subject {
     }
 }
 
-/// Something that happened, as it is reported.
+/// An event as its source reports it, before it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub at: Timestamp,
     pub reason: Reason,
     pub severity: Severity,
     pub subject: Subject,
-    /// The zone that it belongs to; empty for what belongs to none.
+    /// The zone that the event belongs to. Empty if it belongs to none.
     pub zone: String,
     pub revision: Option<u64>,
     pub message: String,
@@ -209,7 +210,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// It happened now, once.
+    /// Creates a report of something that happened once, at the current time.
     pub fn new(reason: Reason, subject: Subject, message: impl AsRef<str>) -> Self {
         Self {
             at: Timestamp::now(),
@@ -223,7 +224,7 @@ impl Report {
         }
     }
 
-    /// Somebody should look at it, although that is not so for every event of its reason.
+    /// Raises the severity to `Warning`, whatever the default of the reason is.
     #[must_use]
     pub fn warning(mut self) -> Self {
         self.severity = Severity::Warning;
@@ -248,7 +249,7 @@ impl Report {
         self
     }
 
-    /// The same for two reports of the same thing.
+    /// A hash of reason, subject, zone and message. Repeated reports of the same thing have the same hash.
     pub fn likeness(&self) -> u64 {
         likeness(self.reason.name(), &self.subject, &self.zone, &self.message)
     }
@@ -260,10 +261,10 @@ fn likeness(reason: &str, subject: &Subject, zone: &str, message: &str) -> u64 {
     hasher.finish()
 }
 
-/// An event as it is kept. What happens again and again is one event with a count.
+/// A stored event. Repeated reports are merged into one event with a count.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Grows from event to event, and an event that happens again gets a new one. Microseconds since 1970, as far as the clock allows.
+    /// Increases with every event. An event that happens again gets a new id. It is the time in microseconds since 1970, as far as the clock allows.
     pub id: u64,
     /// When it happened last.
     pub time: Timestamp,
@@ -271,7 +272,7 @@ pub struct Event {
     pub first: Timestamp,
     pub count: u64,
     pub severity: Severity,
-    /// The name of a [`Reason`], maybe of another version.
+    /// The name of a [`Reason`]. It is a string, because another version of the program may have written it.
     pub reason: String,
     pub subject: Subject,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -284,22 +285,22 @@ pub struct Event {
 }
 
 impl Event {
-    /// As [`Report::likeness`].
+    /// The hash that [`Report::likeness`] gives for the reports of this event.
     pub fn likeness(&self) -> u64 {
         likeness(&self.reason, &self.subject, &self.zone, &self.message)
     }
 }
 
-/// Which events are wanted. What is empty allows everything.
+/// Selects events. An empty field matches every event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Of the subject.
+    /// The kind of the event's subject.
     pub kind: String,
-    /// The name under which the subject is stored here, or the one that it has where it was made.
+    /// The subject's name, either as stored here or as on the control plane that created it.
     pub name: String,
-    /// Means what is in the mesh, and the mesh itself.
+    /// Matches subjects in this mesh, and the Mesh itself.
     pub mesh: String,
-    /// Means what belongs to the zone, and the zone itself.
+    /// Matches events that belong to this zone, and the Zone itself.
     pub zone: String,
     pub severity: Option<Severity>,
     pub reason: String,
@@ -325,13 +326,13 @@ impl Filter {
     }
 }
 
-/// Where events are reported. Clones report to the same place; the default one to nobody.
+/// A handle for reporting events. Clones share one queue. The default recorder discards all reports.
 #[derive(Clone, Debug)]
 pub struct Recorder(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// Of reports that name none.
+    /// The zone for reports that do not name one.
     zone: String,
     queue: mpsc::Sender<Report>,
     recorded: AtomicU64,
@@ -345,12 +346,12 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// With the queue for whoever keeps the events.
+    /// Creates a recorder, and the receiver for the task that stores the events.
     pub fn new() -> (Self, mpsc::Receiver<Report>) {
         Self::in_zone("")
     }
 
-    /// The same in a zone, to which everything belongs that says nothing else.
+    /// Like [`Recorder::new`], for a zone control plane. Reports that name no zone are assigned to `zone`.
     pub fn in_zone(zone: &str) -> (Self, mpsc::Receiver<Report>) {
         let (queue, reports) = mpsc::channel(QUEUE);
         let inner = Inner {
@@ -362,7 +363,7 @@ impl Recorder {
         (Self(Arc::new(inner)), reports)
     }
 
-    /// Never waits: a report that finds no place is lost, and counted.
+    /// Queues a report without blocking. If the queue is full, the report is dropped and counted.
     pub fn record(&self, mut report: Report) {
         let Inner { zone, queue, recorded, .. } = &*self.0;
         if report.zone.is_empty() {
@@ -373,17 +374,17 @@ impl Recorder {
                 recorded.fetch_add(1, Ordering::Relaxed);
             }
             Err(mpsc::error::TrySendError::Full(_)) => self.lose(1),
-            // Nobody keeps events here.
+            // The receiver is gone, so events are not stored.
             Err(mpsc::error::TrySendError::Closed(_)) => {}
         }
     }
 
-    /// Counts reports that were not kept.
+    /// Adds `reports` to the count of lost reports.
     pub fn lose(&self, reports: u64) {
         self.0.lost.fetch_add(reports, Ordering::Relaxed);
     }
 
-    /// Reports that found a place in the queue, and those that were lost, since the start.
+    /// The numbers of queued and of lost reports since the start.
     pub fn counts(&self) -> (u64, u64) {
         (self.0.recorded.load(Ordering::Relaxed), self.0.lost.load(Ordering::Relaxed))
     }

@@ -1,16 +1,20 @@
-//! What a committed changeset does: revisions, preconditions, ownership, history, request ids. Pure and deterministic: no
-//! Raft, no disk, no clock, no randomness, no floats, no hash-map order, because every replica runs it and runs it again at replay.
+//! The replicated state machine: revisions, preconditions, ownership, history and request ids. Every replica runs it, and runs it again at replay, so
+//! it is pure and deterministic: no Raft, disk, clock, randomness, floats or hash-map order.
 //!
-//! - [`change`]: the vocabulary: [`Command`], [`Changeset`], [`Op`] and what comes of them.
-//! - [`state`]: [`State::apply`], the one function that changes anything; [`snapshot`]: all of it as bytes.
-//! - [`view`]: [`View`], an immutable view at one revision; all consumers work on views.
-//! - [`history`]: what earlier revisions changed; [`past`]: reading it.
-//! - [`recovery`]: a history that goes on from another one, after a restore or the loss of a majority; [`origin`]: where it comes from.
-//! - [`weight`]: how much a resource counts. - `preview`: what a changeset would do.
-//! - `requests`: which requests were answered already. - `tagged`: reading commands without a detour.
-//! - [`observed`]: the observed tier, kept in memory and never a Raft entry.
-//! - [`catalog`]: both tiers behind one set of reads. - [`events`]: what happened, in words for people.
-//! - [`question`]: what a running proxy is asked, and who answers.
+//! - [`change`]: [`Command`], [`Changeset`], [`Op`] and their results.
+//! - [`state`]: [`State::apply`], which applies a log entry.
+//! - [`snapshot`]: the whole state as bytes.
+//! - [`view`]: [`View`], an immutable view at one revision. All consumers read from views.
+//! - [`history`]: stores what earlier revisions changed. [`past`] reads it.
+//! - [`recovery`]: starts a new history after a restore or the loss of a majority. [`origin`] records where it came from.
+//! - [`weight`]: the size of a resource, for limits.
+//! - `preview`: dry runs of a changeset.
+//! - `requests`: the results of recent requests, for retries.
+//! - `tagged`: fast deserialization of commands.
+//! - [`observed`]: the observed tier, which is kept in memory and never written to the Raft log.
+//! - [`catalog`]: one interface for reading both tiers.
+//! - [`events`]: human-readable records of what happened.
+//! - [`question`]: queries about a running proxy, and the trait that answers them.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
@@ -42,7 +46,7 @@ pub use change::{
 pub use history::{Kept, MAX_BYTES, MAX_REVISIONS, RECENT};
 pub use observed::{Authority, Observed, ObservedView};
 pub use origin::{By, HistoryOrigin};
-pub use past::{LogEntry, Operation, Past, PastError, Retention, Wanted};
+pub use past::{LogEntry, Operation, Past, PastError, Retention, KeyFilter};
 pub use recovery::{GAP, RecoveryOrigin};
 pub use requests::{MAX_REQUESTS, MIN_REQUESTS, REQUEST_MILLIS};
 pub use snapshot::SnapshotError;

@@ -3,11 +3,11 @@
 //! It is kept in memory and never written to the Raft log. Writers change it in batches; readers get immutable views and are woken by a watch. A
 //! reader never sees half of a batch.
 //!
-//! **Several nodes.** What is observed of one zone is one *copy*: held by the node that serves the zone, and sent by it to all others ([`copy`]). A
-//! copy is held under a fence (epoch, node), which grows whenever another node takes over; within a fence, the version counts batches. The copy with
-//! the larger (fence, version) is the newer one on every node, so all nodes end up with the same copy, in whatever order they hear of each other. A
-//! node that is not the holder writes nothing, so late messages of a stream that was taken over are dropped. If the holder dies, its copies stay,
-//! marked with the time when it was last heard. Property test: `observed/tests.rs`.
+//! **Several nodes.** The observed resources of one zone form a *copy*. The node that serves the zone holds the copy and sends it to all other nodes
+//! ([`copy`]). A copy has a fence (epoch, node), which grows whenever another node takes over, and a version, which counts batches. Every node
+//! prefers the copy with the larger (fence, version), so all nodes converge, in whatever order their messages arrive. Only the holder writes, so late
+//! messages from a stream that was taken over are dropped. If the holder dies, its copies stay, marked with the time of its last contact. Property
+//! test: `observed/tests.rs`.
 
 use std::{cmp::Ordering, fmt, ops::Bound, sync::Arc};
 
@@ -25,15 +25,15 @@ mod subscriptions;
 
 pub use copy::{Copy, CopyAt, Fence, Holder, Merged, Update};
 pub use follower::Follower;
-pub use offline::{OBSERVED_AS_OF, Shown};
+pub use offline::{OBSERVED_AS_OF, ReaderViews};
 pub use subscriptions::{Subscription, subscriptions};
 
-/// Batches whose keys are remembered for the nodes that follow. One that is further behind gets full copies.
+/// Maximum number of batches in the journal of changed keys. A node that is further behind gets full copies.
 const MAX_JOURNAL: usize = 1_024;
-/// Keys remembered with them.
+/// Maximum number of keys in the journal.
 const MAX_JOURNAL_KEYS: usize = 65_536;
 
-/// Name of a zone, as the owner of a resource says it.
+/// The name of a zone, as it appears in the owner of a resource.
 pub(crate) type Zone = Arc<str>;
 
 /// An immutable view of the observed tier.
@@ -43,7 +43,7 @@ pub struct ObservedView {
     /// Counts the batches; a resource's `mod_revision` is the batch that changed it.
     sequence: u64,
     copies: RedBlackTreeMapSync<Zone, Copy>,
-    /// What belongs to which copy.
+    /// The keys in each zone's copy.
     members: RedBlackTreeMapSync<(Zone, ResourceKey), ()>,
     /// Keys of copies that are held here, by the batch that changed them.
     journal: RedBlackTreeMapSync<u64, Arc<Vec<(Zone, ResourceKey)>>>,
@@ -61,12 +61,12 @@ impl ObservedView {
         self.objects.get(key)
     }
 
-    /// All of a kind, ordered by mesh and name.
+    /// Lists all resources of a kind, ordered by mesh and name.
     pub fn list(&self, kind: Kind) -> impl Iterator<Item = &Arc<Resource>> {
         self.from(ResourceKey::first(kind, "")).take_while(move |r| r.kind() == kind)
     }
 
-    /// All of a kind in one mesh, ordered by name.
+    /// Lists all resources of a kind in one mesh, ordered by name.
     pub fn list_in<'a>(&'a self, kind: Kind, mesh: &'a str) -> impl Iterator<Item = &'a Arc<Resource>> {
         self.from(ResourceKey::first(kind, mesh))
             .take_while(move |r| r.kind() == kind && r.mesh() == mesh)
@@ -76,15 +76,15 @@ impl ObservedView {
         self.objects.range((Bound::Included(key), Bound::Unbounded)).map(|(_, r)| r)
     }
 
-    /// As [`crate::View::after`].
+    /// Lists the resources of the key's kind that sort after `key`, like [`crate::View::after`].
     pub fn after(&self, key: ResourceKey) -> impl Iterator<Item = &Arc<Resource>> {
         let kind = key.kind();
         let later = self.objects.range((Bound::Excluded(key), Bound::Unbounded));
         later.map(|(_, r)| r).take_while(move |r| r.kind() == kind)
     }
 
-    /// What is different in a kind from an older view, by key. There is no history of this tier, so all of the kind is compared; what is shared by both
-    /// views only by its address.
+    /// Returns the changes of one kind since an older view, ordered by key. This tier has no history, so all resources of the kind are compared.
+    /// Comparing pointers is enough for those that both views share.
     pub fn changes(&self, older: &Self, kind: Kind) -> Vec<Change> {
         let (mut before, mut after) = (older.list(kind).peekable(), self.list(kind).peekable());
         let mut found = Vec::new();
@@ -111,7 +111,7 @@ impl ObservedView {
         }
     }
 
-    /// Takes in what was seen. Returns whether that is something new.
+    /// Applies one observation. Returns whether it changed anything.
     fn take(&mut self, at: Timestamp, observation: Observation) -> bool {
         match observation {
             Observation::Delete(key) => self.objects.remove_mut(&key),
@@ -125,7 +125,7 @@ impl ObservedView {
         }
     }
 
-    /// Puts as of `at`; `true` if that changed anything.
+    /// Creates or replaces a resource at time `at`. Returns whether that changed anything.
     fn put(
         &mut self,
         at: Timestamp,
@@ -169,23 +169,24 @@ pub enum Observation {
     Delete(ResourceKey),
 }
 
-/// Says whether this node speaks for a zone. Asked while the tier is locked: quick, no I/O, and it must not call back.
+/// Decides whether this node may write a zone's observations. It is called while the tier is locked, so it must be quick, do no I/O, and not call
+/// back into the tier.
 pub trait Authority: Send + Sync + 'static {
     /// The epoch of this node's newest claim for the zone, if no other node is known to have a newer one.
     fn claimed(&self, zone: &str) -> Option<u64>;
 }
 
-/// This node among those that share the tier.
+/// The identity of this node among the nodes that share the tier.
 struct Node {
     id: u64,
     authority: Arc<dyn Authority>,
 }
 
-/// Shared handle; clones see and change the same tier.
+/// A handle to the observed tier. Clones read and change the same data.
 #[derive(Clone)]
 pub struct Observed {
     newest: Arc<watch::Sender<ObservedView>>,
-    /// `None`: a single node, where every write counts.
+    /// `None` for a single node, which accepts every write.
     node: Option<Arc<Node>>,
 }
 
@@ -223,8 +224,8 @@ impl Observed {
         self.newest.subscribe()
     }
 
-    /// Applies a batch at once. Observations that change nothing wake nobody. At a node of several, observations of a zone that
-    /// another node speaks for are dropped.
+    /// Applies a batch atomically. Observations that change nothing wake no subscriber. With several nodes, observations of a zone that another node
+    /// serves are dropped.
     pub fn apply(&self, at: Timestamp, batch: impl IntoIterator<Item = Observation>) {
         self.update(at, |_| batch);
     }
@@ -241,7 +242,7 @@ impl Observed {
         });
     }
 
-    /// Takes what another node says. See [`Merged`].
+    /// Merges an update from node `from`. See [`Merged`].
     pub fn merge(&self, from: u64, update: Update) -> Merged {
         let mut merged = Merged::Known;
         if let Some(node) = &self.node {
@@ -258,13 +259,13 @@ impl Observed {
         self.newest.send_if_modified(|view| copy::lost(view, from, as_of));
     }
 
-    /// Forgets the copies of zones that `gone` names: their Zones were deleted.
+    /// Removes the copies of the zones for which `gone` returns true, because their Zones were deleted.
     pub fn forget(&self, gone: impl Fn(&str) -> bool) {
         self.newest.send_if_modified(|view| copy::forget(view, gone));
     }
 }
 
-/// Without other nodes: every observation counts.
+/// Applies a batch on a single node, which accepts every observation.
 fn write(view: &mut ObservedView, at: Timestamp, batch: impl IntoIterator<Item = Observation>) -> bool {
     let mut changed = false;
     for observation in batch {

@@ -1,17 +1,17 @@
-//! Where a history comes from, if it goes on from another one ([`crate::recovery`]).
+//! Records the origin of a history that continues another one ([`crate::recovery`]).
 
 use serde::{Deserialize, Serialize};
 use ursa_model::Timestamp;
 
 use crate::change::{HistoryId, Revision};
 
-/// What made the new history.
+/// The operation that started a new history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum By {
-    /// From a backup.
+    /// A restore from a backup.
     Restore,
-    /// From what one node had, when the majority was lost.
+    /// A recovery from the data of one node, after the majority was lost.
     Recover,
 }
 
@@ -29,10 +29,10 @@ impl By {
 #[serde(rename_all = "camelCase")]
 pub struct HistoryOrigin {
     pub by: By,
-    /// The old one, and how far it was taken over.
+    /// The id of the old history. `revision` is its last revision that the new history contains.
     pub history: HistoryId,
     pub revision: Revision,
-    /// The first of the new one.
+    /// The first revision of the new history.
     pub begins: Revision,
     pub at: Timestamp,
 }

@@ -1,4 +1,4 @@
-//! What a changeset would do, without doing it: for dry runs, and for writes whose parts depend on each other.
+//! Computes the effect of a changeset without committing it, for dry runs and for writes whose parts depend on each other.
 
 use ursa_model::Timestamp;
 
@@ -9,17 +9,17 @@ use crate::{
 };
 
 impl View {
-    /// The view as these ops would leave it, and what they would change, with what is deleted along with its owner.
+    /// Returns the view that these ops would produce, and their changes. The changes include resources that are deleted with their owner.
     ///
     /// # Errors
-    /// The place of an op that would be refused, and why.
+    /// The index of an op that would be refused, and the reason.
     pub fn preview(&self, ops: Vec<Op>) -> Result<(View, Vec<Change>), (usize, OpError)> {
         let mut state = State {
             view: self.clone(),
             revision_base: self.revision,
             ..State::default()
         };
-        // Only a delete asks who owns what.
+        // Only deletes need the index of owners.
         if ops.iter().any(|op| matches!(op, Op::Delete { .. })) {
             for owned in self.iter() {
                 if let Some(owner) = &owned.owner {

@@ -1,4 +1,4 @@
-//! Questions about one running proxy: what only its Envoy knows, or the control plane of its zone. Values, and the interface of whoever answers them.
+//! Questions about a running proxy that only its Envoy or its zone control plane can answer, and the trait that answers them.
 //!
 //! A zone control plane asks the proxy or works the answer out; a global control plane passes the question on to the zone. No question changes traffic.
 //! Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
@@ -11,37 +11,37 @@ use serde_json::Value;
 use ursa_model::{Labels, Resource, ResourceKey};
 use ursa_traffic::{Query, Window, picture::Missing};
 
-/// Largest answer, in bytes. The configuration of an Envoy with a thousand clusters and their endpoints is about a third of it.
+/// Maximum size of an answer, in bytes. The configuration of an Envoy with 1,000 clusters and their endpoints takes about a third of this.
 pub const MAX_ANSWER: usize = 32 * 1024 * 1024;
 /// How long a zone's control plane waits for a proxy. An Envoy answers in milliseconds, for a large configuration in a second.
 pub const PROXY_PATIENCE: Duration = Duration::from_secs(5);
 /// How long a global control plane waits for a zone: longer than the zone waits, so that the reason arrives. Kuma's zones need 10 s at most.
 pub const ZONE_PATIENCE: Duration = Duration::from_secs(11);
-/// Questions that a control plane has open at once. The next one is refused: an answer may be [`MAX_ANSWER`] large.
+/// Maximum number of concurrent questions at a control plane. Further ones are refused, because each answer may take [`MAX_ANSWER`] bytes.
 pub const MAX_QUESTIONS: usize = 8;
-/// Envoy's longest name of a logger has half of it.
+/// Maximum length of a logger name. Envoy's longest name is half as long.
 const MAX_LOGGER: usize = 64;
 
-/// See the module's text. The serialized form is what control planes tell each other.
+/// A query about a running proxy, or about all proxies of a zone. Control planes send each other its serialized form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "about", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Question {
     /// All of the configuration that Envoy has, as JSON, without secrets.
     ConfigDump { include_endpoints: bool },
-    /// Counters, gauges and histograms. `used_only`: those that were ever changed.
+    /// Counters, gauges and histograms. `used_only` leaves out those that were never updated.
     Stats { json: bool, used_only: bool },
-    /// Upstream clusters, their endpoints and how these are.
+    /// Upstream clusters, their endpoints, and the state of each endpoint.
     Clusters { json: bool },
     /// The certificates that Envoy has loaded, as JSON, without their keys.
     Certificates,
     /// All loggers and their levels.
     LogLevels,
-    /// Changes the level of one logger, or of all, until Envoy starts anew. Answered as [`Question::LogLevels`].
+    /// Changes the level of one logger, or of all, until Envoy restarts. The answer is that of [`Question::LogLevels`].
     SetLogLevel { logger: Option<Logger>, level: LogLevel },
-    /// What the control plane configures, as JSON. `shadow`: as if policies with the label `kuma.io/effect: shadow` were in force; `diff`: with the
-    /// difference to what is.
+    /// The configuration that the control plane generates, as JSON. `shadow` also applies policies with the label `kuma.io/effect: shadow`. `diff`
+    /// adds the difference from the current configuration.
     Config { shadow: bool, diff: bool },
-    /// The traffic of the zone that is asked, as JSON: a [`Window`]. It and the next ones are about no single proxy.
+    /// The zone's traffic, as JSON: a [`Window`]. This question and the following ones are about the zone, not about one proxy.
     Traffic(Query),
     /// What changes of resources would do to the zone's proxies, as JSON: a `ZonePlan` of the module `survey`.
     Plan { changes: Vec<Planned> },
@@ -55,7 +55,7 @@ pub struct Planned {
     pub key: ResourceKey,
     #[serde(default)]
     pub labels: Labels,
-    /// `None`: it is deleted.
+    /// `None` if the change deletes the resource.
     pub spec: Option<Value>,
 }
 
@@ -63,12 +63,12 @@ pub struct Planned {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnvoyRequest {
     pub method: String,
-    /// With its query.
+    /// The path, including the query string.
     pub path: String,
 }
 
 impl Question {
-    /// What Envoy is asked; `None` if the control plane itself has the answer.
+    /// The request that asks Envoy this question. `None` if the control plane answers it itself.
     pub fn to_envoy(&self) -> Option<EnvoyRequest> {
         let (method, path) = match self {
             Self::ConfigDump { include_endpoints: true } => ("GET", "/config_dump?include_eds".to_owned()),
@@ -147,7 +147,7 @@ impl fmt::Display for LogLevel {
     }
 }
 
-/// A text that means no level, or no logger.
+/// The error for an invalid log level or logger name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotLogging {
     #[error("must be trace, debug, info, warning, error, critical or off")]
@@ -165,7 +165,7 @@ impl FromStr for LogLevel {
     }
 }
 
-/// The name of one of Envoy's loggers. It goes into a path.
+/// The name of one of Envoy's loggers. It is validated, because it becomes part of a URL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Logger(String);
@@ -175,7 +175,7 @@ impl TryFrom<String> for Logger {
 
     fn try_from(name: String) -> Result<Self, NotLogging> {
         let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-        // Parameters of the path that are no loggers.
+        // These are other query parameters of `/logging`, not loggers.
         let is_parameter = matches!(name.as_str(), "level" | "paths" | "group");
         match (1..=MAX_LOGGER).contains(&name.len()) && name.bytes().all(is_word) && !is_parameter {
             true => Ok(Self(name)),
@@ -196,7 +196,7 @@ impl fmt::Display for Logger {
     }
 }
 
-/// Why there is no answer. The texts are shown to whoever asked.
+/// Why a question got no answer. Users see these messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
     /// The proxy or its zone is not connected, does not answer, or refuses.
@@ -212,7 +212,7 @@ impl NoAnswer {
     }
 }
 
-/// An answer on its way. It ends within a time limit of its own; dropping it gives the question up.
+/// A pending answer. It has its own timeout. Dropping it cancels the question.
 pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, NoAnswer>> + Send>>;
 
 /// The traffic of each zone, or why it is missing.
@@ -223,15 +223,15 @@ pub type Answers = Pin<Box<dyn Future<Output = Vec<(String, Result<Bytes, NoAnsw
 
 /// Answers questions about proxies.
 pub trait Respondent: Send + Sync + 'static {
-    /// `dataplane`: as it is stored at this control plane.
+    /// Asks about one proxy. Pass `dataplane` as this control plane stores it.
     fn ask(&self, dataplane: &Resource, question: Question) -> Answer;
 
-    /// Of this zone; at a global control plane, of all zones.
+    /// Returns the traffic of this zone. A global control plane returns that of all zones.
     fn traffic(&self, _query: Query) -> Traffic {
         Box::pin(std::future::ready(Vec::new()))
     }
 
-    /// Asks this zone; at a global control plane, all zones.
+    /// Asks a question about all proxies of this zone. A global control plane asks all zones.
     fn survey(&self, _question: Question) -> Answers {
         Box::pin(std::future::ready(Vec::new()))
     }

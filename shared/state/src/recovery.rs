@@ -1,7 +1,8 @@
-//! A history that goes on from another one: after a backup was restored, or the majority of a group was given up for lost.
-//! In: a state of the old history. Out: the same resources under a new name, at a revision far above.
-//! Invariants: no pair of history and revision ever means two things, and no revision number of the new history was given out by the
-//! old one, unless that wrote [`GAP`] more; what was kept of the past is kept.
+//! Starts a new history after a backup was restored or the majority of a group was lost. The new state has the same resources, a new history id and a
+//! much higher revision.
+//!
+//! Invariants: a pair of history id and revision always identifies one state. The new history reuses no revision number of the old one, unless the
+//! old one advanced by another [`GAP`] revisions. Retained past revisions stay readable.
 
 use ursa_model::{ResourceKey, Timestamp};
 
@@ -11,28 +12,28 @@ use crate::{
     state::State,
 };
 
-/// How far the revisions of the new history begin above those that are known of the old one: more than anybody writes between a backup
-/// and a disaster, and easy to see in a number.
+/// Distance between the last known revision of the old history and the revisions of the new one. It exceeds the number of writes between any backup
+/// and a disaster, and is easy to recognize in a revision number.
 pub const GAP: u64 = 1_000_000_000;
 
-/// How to go on.
+/// Parameters of [`State::begin_anew`].
 #[derive(Clone, Debug)]
 pub struct RecoveryOrigin {
     pub by: By,
     /// The new history.
     pub history: HistoryId,
-    /// Index of the log that the new history goes on from; larger than any that the state has applied.
+    /// The log index at which the new history starts. It is larger than any index that the state has applied.
     pub index: u64,
     /// Added to every revision from now on.
     pub gap: u64,
     pub at: Timestamp,
-    /// What belongs to the old group alone.
+    /// Resources to delete, because they belong only to the old group.
     pub forget: Vec<ResourceKey>,
 }
 
 impl State {
-    /// The same resources in a new history, whose first revision tells so. Answers to requests are kept: who asked for something that is
-    /// in this state and asks again gets them, and what is not in it is done anew.
+    /// Returns a state with the same resources in a new history, whose first revision records the restore or recovery. Request results are kept: a
+    /// retry of a request that this state contains gets the first result, and any other request is applied.
     #[must_use]
     pub fn begin_anew(&self, anew: &RecoveryOrigin) -> Self {
         let mut next = self.clone();
@@ -40,7 +41,7 @@ impl State {
         next.applied_index = next.applied_index.max(anew.index);
         next.revision_base = next.revision_base.saturating_add(anew.gap);
         next.view.history_id = anew.history;
-        // Whatever else, it goes up: the base of a state that is not of our making might be anything.
+        // Make sure that the revision increases, because a state from a file may have any revision base.
         let revision = next
             .revision_base
             .saturating_add(next.applied_index)

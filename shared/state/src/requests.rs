@@ -10,20 +10,20 @@ use ursa_model::Timestamp;
 
 use crate::change::{Applied, RequestId};
 
-/// Kept for so long at least, in milliseconds of the entries' time: a proposal is sent again for up to 10 s, and its caller may have
-/// begun again with the same id by then.
+/// Minimum time for which a result is kept, in milliseconds of log time. A proposal is retried for up to 10 s, and its caller may then start again
+/// with the same id.
 pub const REQUEST_MILLIS: u64 = 60_000;
-/// Kept at least, however old: clocks of proposers differ, and one may be far ahead.
+/// Minimum number of results that are kept, regardless of age. A proposer's clock may be far ahead.
 pub const MIN_REQUESTS: usize = 8_192;
-/// Kept at most, some 300 bytes each: 10 s of 13,000 sets per second.
+/// Maximum number of results, at about 300 bytes each. This covers 10 s at 13,000 changesets per second.
 pub const MAX_REQUESTS: usize = 131_072;
 
-/// See the module's text. Cloning is cheap.
+/// The results of recent requests by id, so that a retry gets the first result. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
-    /// Never iterated: its order is that of this process alone.
+    /// Never iterate over this map: its order differs between processes.
     answers: HashTrieMapSync<RequestId, Arc<Applied>>,
-    /// By the log index that brought them, oldest first. Their times never fall.
+    /// The requests by log index, oldest first. Their times never decrease.
     order: RedBlackTreeMapSync<u64, Answered>,
     newest: Timestamp,
 }
@@ -33,7 +33,7 @@ pub(crate) struct Requests {
 struct Answered {
     id: RequestId,
     at: Timestamp,
-    /// Here too, so that a snapshot need not look a hundred thousand of them up.
+    /// Also stored here, so that writing a snapshot needs no lookup for each of 100,000 requests.
     answer: Arc<Applied>,
 }
 
@@ -62,7 +62,7 @@ impl Requests {
         }
     }
 
-    /// Oldest first.
+    /// Iterates over the requests, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, RequestId, Timestamp, &Applied)> {
         self.order
             .iter()

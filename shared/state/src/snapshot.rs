@@ -8,7 +8,7 @@
 //! number of blocks  8
 //! blocks                packed history, oldest first, see [`crate::history`]
 //! ```
-//! Format 1 was the JSON alone; it is read, never written. A newer format is refused by name.
+//! Format 1 was the JSON alone; it is read, never written. A newer format is refused with an error that names it.
 
 use std::{
     io::{Read, Write},
@@ -29,7 +29,7 @@ use crate::{
 const MAGIC: &[u8; 8] = b"URSASTAT";
 /// Version that is written.
 const FORMAT: u32 = 2;
-/// Version of a document that is JSON alone.
+/// Version of the format that consists of JSON only.
 const FORMAT_JSON: u32 = 1;
 /// Bytes of JSON that are written at a time.
 const PIECE: usize = 64 << 10;
@@ -37,10 +37,10 @@ const PIECE: usize = 64 << 10;
 /// Why a snapshot could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// It is no such document.
+    /// The JSON part is invalid.
     #[error("snapshot document: {0}")]
     Json(serde_json::Error),
-    /// Its packed history is invalid.
+    /// The packed history is invalid.
     #[error("snapshot history: {0}")]
     History(String),
     #[error("snapshot: {0}")]
@@ -77,7 +77,7 @@ impl State {
             request_times: self.requests.iter().map(|(.., at, _)| at).collect(),
             origin: self.view.origin.as_deref(),
         };
-        // Measured first and written then: in memory it would be as large again as the state.
+        // Serialize twice, first only to get the length. A buffer would be as large as the state itself.
         let mut length = Counter(0);
         serde_json::to_writer(&mut length, &document).map_err(SnapshotError::Json)?;
         out.write_all(MAGIC)?;
@@ -163,7 +163,7 @@ impl State {
         for changes in document.changes {
             state.view.history.restore(changes);
         }
-        // The first versions did not write the times: then they count from the newest.
+        // A snapshot may lack the times of requests. They then get the time of the newest changeset.
         let times = document.request_times.into_iter().chain(std::iter::repeat(document.time));
         for ((index, id, answer), at) in document.requests.into_iter().zip(times) {
             state.requests.remember(index, id, at, Arc::new(answer));
@@ -181,7 +181,7 @@ fn of_writer(error: serde_json::Error) -> SnapshotError {
     }
 }
 
-/// Takes bytes and only counts them.
+/// A writer that only counts bytes.
 struct Counter(u64);
 
 impl Write for Counter {
@@ -215,7 +215,7 @@ struct DocumentRef<'a> {
     objects: Vec<&'a Arc<Resource>>,
     changes: Vec<&'a Arc<RevisionChanges>>,
     requests: Vec<(u64, RequestId, &'a Applied)>,
-    /// Of the requests, in the same order.
+    /// The time of each entry of `requests`, in the same order.
     request_times: Vec<Timestamp>,
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<&'a HistoryOrigin>,

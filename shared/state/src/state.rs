@@ -15,10 +15,10 @@ use crate::{
     view::View,
 };
 
-/// Depth of ownership followed by a delete; Kuma's chains have three levels.
+/// Maximum depth of a cascading delete. Kuma's ownership chains have three levels.
 const MAX_CASCADE_DEPTH: usize = 16;
 
-/// See the module's text. Cloning is cheap.
+/// The replicated state of a store. [`State::apply`] advances it by one log entry. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct State {
     pub(crate) view: View,
@@ -27,7 +27,7 @@ pub struct State {
     /// Index of the newest entry applied.
     pub(crate) applied_index: u64,
     pub(crate) feature_level: u32,
-    /// (owner, owned).
+    /// Index of ownership, as (owner, owned) pairs.
     pub(crate) owned: RedBlackTreeMapSync<(ResourceKey, ResourceKey), ()>,
     pub(crate) requests: Requests,
 }
@@ -101,8 +101,8 @@ impl State {
         let revision = self.revision_base.saturating_add(index);
         // The clock never goes back, whatever a proposer's clock does.
         let at = set.at.max(self.view.time);
-        // An op checks before it changes anything, so that only an atomic set of several can be refused half done. A copy that is not
-        // there need not be kept apart: without one, the maps are changed in place.
+        // An op checks its preconditions before it changes anything, so only an atomic set of several ops may need a rollback. Clone only for that
+        // case: without a clone, the persistent maps are changed in place.
         let before = (set.mode == Mode::Atomic && set.ops.len() > 1).then(|| self.clone());
         let mut touched = Touched::new();
         let mut results = Vec::with_capacity(set.ops.len());

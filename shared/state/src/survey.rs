@@ -1,5 +1,5 @@
-//! What zones answer to questions about all their proxies: [`Question::Plan`] and [`Question::Authorities`]. The serialized forms are what control
-//! planes tell each other, and what the REST API shows.
+//! The answers of zones to questions about all their proxies: [`Question::Plan`] and [`Question::Authorities`]. Control planes send each other the
+//! serialized forms, and the REST API returns them.
 
 use std::collections::BTreeSet;
 
@@ -42,9 +42,9 @@ impl<T: DeserializeOwned> Survey<T> {
 pub struct ZonePlan {
     pub zone: String,
     pub proxies: usize,
-    /// Those whose configuration would differ.
+    /// Number of proxies whose configuration would change.
     pub changed: usize,
-    /// The largest groups. Lists are cut; the counts beside them are complete.
+    /// The largest groups. Here and in each group, lists are truncated, and the `_count` fields give the full numbers.
     pub groups: Vec<ProxyGroup>,
     pub group_count: usize,
     /// Hash of all differences and of the workloads that get them. It stays the same when a workload gets more or fewer proxies.
@@ -60,7 +60,7 @@ pub struct ProxyGroup {
     pub proxy_count: usize,
     pub resources: Vec<ResourceDifference>,
     pub resource_count: usize,
-    /// What would be left out of their configurations, and is not today.
+    /// Parts that the change would newly leave out of the configurations of these proxies.
     pub warnings: Vec<String>,
 }
 
@@ -73,12 +73,12 @@ pub struct ResourceDifference {
     #[serde(rename = "type")]
     pub kind: String,
     pub name: String,
-    /// Only of an update.
+    /// The changed fields. Only an `update` has them.
     pub fields: Vec<FieldDifference>,
     pub field_count: usize,
 }
 
-/// One field, with its values as JSON text. Long ones are cut.
+/// One changed field, with its values as JSON text. Long values are truncated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FieldDifference {
     /// A JSON pointer.
@@ -87,7 +87,7 @@ pub struct FieldDifference {
     pub after: Option<String>,
 }
 
-/// The certificate authorities of one mesh in one zone, and whether its proxies have what the zone has.
+/// The certificate authorities of one mesh in one zone, and whether the zone's proxies are up to date with them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ZoneAuthorities {
@@ -101,7 +101,7 @@ pub struct ZoneAuthorities {
     pub offline: Proxies,
 }
 
-/// How many proxies there are, and the first of their names.
+/// A number of proxies, with the names of the first few.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proxies {
     pub count: usize,
@@ -134,16 +134,16 @@ impl std::fmt::Display for Proxies {
 #[serde(default, rename_all = "camelCase")]
 pub struct IdentityAuthority {
     pub identity: String,
-    /// The zone has made the MeshIdentity.
+    /// The MeshIdentity was created in this zone.
     pub is_local: bool,
-    /// The CA that issues. `None`: there is none, and `problem` may say why.
+    /// The CA that issues certificates. If it is `None`, `problem` may give the reason.
     pub ca: Option<Authority>,
     pub problem: Option<String>,
     /// The CA that a rotation has made, and that does not issue yet.
     pub next: Option<Authority>,
     /// Roots that a rotation has replaced are still trusted.
     pub has_old_roots: bool,
-    /// Connected proxies with a certificate of `ca`, and with one of another CA.
+    /// Number of connected proxies with a certificate from `ca`. `old_certificates` counts those with a certificate from another CA.
     pub certificates: usize,
     pub old_certificates: usize,
 }
@@ -153,7 +153,7 @@ pub struct IdentityAuthority {
 pub struct Authority {
     /// SHA-256 of its certificate.
     pub fingerprint: String,
-    /// RFC 3339.
+    /// Start of the validity period, in RFC 3339.
     pub not_before: String,
     pub not_after: String,
     /// The id of the rotation that has made it.

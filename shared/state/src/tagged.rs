@@ -1,7 +1,7 @@
-//! Reads enums that are a map with a tag, such as `{"command":"change",...}`, without serde's detour.
+//! Fast deserialization of internally tagged enums, such as `{"command":"change",...}`.
 //!
-//! Every replica reads every log entry, and serde copies an entry into a tree before it looks for the tag, which takes a third of the time. What is
-//! written here begins with its tag; anything else is read by serde as usual.
+//! Every replica reads every log entry. serde buffers an entry in a tree before it looks for the tag, which takes a third of the time. This crate
+//! writes the tag first, so the content can be read directly. Any other input takes serde's usual path.
 use std::{fmt, marker::PhantomData};
 
 use serde::{
@@ -10,12 +10,12 @@ use serde::{
 };
 use serde_json::{Map, Value};
 
-/// An enum whose reading serde derived as `any`.
+/// An internally tagged enum with a fast path for its most common variant. `any` calls serde's derived code for the others.
 pub(crate) trait Tagged: Sized {
     const TAG: &'static str;
-    /// The value of the tag that is read directly.
+    /// The tag of the variant that takes the fast path.
     const USUAL: &'static str;
-    /// What follows it.
+    /// The content of the variant that takes the fast path.
     type Content: for<'de> Deserialize<'de>;
 
     fn usual(content: Self::Content) -> Self;
@@ -46,7 +46,7 @@ impl<'de, T: Tagged> Visitor<'de> for TagFirst<T> {
     }
 }
 
-/// Reads and writes `$enum`, whose serde traits are derived with `remote = "Self"`.
+/// Implements `Serialize` and `Deserialize` for `$enum`, whose serde traits must be derived with `remote = "Self"`.
 macro_rules! tag_first {
     ($enum:ident, $tag:literal, $variant:ident($content:ty) = $usual:literal) => {
         impl crate::tagged::Tagged for $enum {

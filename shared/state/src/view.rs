@@ -23,7 +23,7 @@ pub struct Compacted {
     pub oldest: Revision,
 }
 
-/// See the module's text.
+/// An immutable view of all durable resources at one revision. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub(crate) history_id: HistoryId,
@@ -40,17 +40,17 @@ impl View {
         self.history_id
     }
 
-    /// Where the history comes from; `None` for one that began with nothing.
+    /// Where the history comes from. `None` unless a restore or a recovery started it.
     pub fn origin(&self) -> Option<&HistoryOrigin> {
         self.origin.as_deref()
     }
 
-    /// The newest changeset in this view; 0 before the first.
+    /// The revision of the newest changeset in this view. 0 before the first one.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Revision and history as a peer must hear them.
+    /// The revision together with the history id, as a peer needs it.
     pub fn at_global(&self) -> GlobalRevision {
         GlobalRevision {
             history: self.history_id,
@@ -80,7 +80,7 @@ impl View {
         self.objects.get(key)
     }
 
-    /// Bytes of the old values that [`View::changes_since`] can tell, as [`crate::weight`] counts them.
+    /// Size of the old values that [`View::changes_since`] can return, as [`crate::weight`] counts it.
     pub fn recent_bytes(&self) -> u64 {
         self.history.recent_bytes()
     }
@@ -90,12 +90,12 @@ impl View {
         self.objects.values()
     }
 
-    /// All of a kind, ordered by mesh and name.
+    /// Lists all resources of a kind, ordered by mesh and name.
     pub fn list(&self, kind: Kind) -> impl Iterator<Item = &Arc<Resource>> {
         self.from(ResourceKey::first(kind, "")).take_while(move |r| r.kind() == kind)
     }
 
-    /// All of a kind in one mesh, ordered by name.
+    /// Lists all resources of a kind in one mesh, ordered by name.
     pub fn list_in<'a>(&'a self, kind: Kind, mesh: &'a str) -> impl Iterator<Item = &'a Arc<Resource>> {
         self.from(ResourceKey::first(kind, mesh))
             .take_while(move |r| r.kind() == kind && r.mesh() == mesh)
@@ -105,15 +105,15 @@ impl View {
         self.objects.range((Bound::Included(key), Bound::Unbounded)).map(|(_, r)| r)
     }
 
-    /// Those of the key's kind that come after the key, which need not exist, ordered by mesh and name. The first one is found without a look at those
-    /// before it.
+    /// Lists the resources of the key's kind that sort after `key`, ordered by mesh and name. The key need not exist. Earlier resources are not
+    /// scanned.
     pub fn after(&self, key: ResourceKey) -> impl Iterator<Item = &Arc<Resource>> {
         let kind = key.kind();
         let later = self.objects.range((Bound::Excluded(key), Bound::Unbounded));
         later.map(|(_, r)| r).take_while(move |r| r.kind() == kind)
     }
 
-    /// Oldest revision after which changes are at hand: the newest [`crate::RECENT`] revisions, unless they were compacted.
+    /// The oldest revision that [`View::changes_since`] accepts. The newest [`crate::RECENT`] revisions are available, unless they were compacted.
     pub fn floor(&self) -> Revision {
         self.history.recent_floor()
     }

@@ -4,7 +4,7 @@
 use serde_json::Value;
 use ursa_model::{Labels, Resource, ResourceKey, json::length};
 
-/// What a resource of these parts counts.
+/// The size of a resource with these parts, in bytes.
 pub fn parts(key: &ResourceKey, labels: &Labels, spec: &Value, status: Option<&Value>) -> u64 {
     without_spec(key, labels, status) + length(spec)
 }
@@ -14,7 +14,7 @@ fn without_spec(key: &ResourceKey, labels: &Labels, status: Option<&Value>) -> u
     (key.mesh().len() + key.name().len() + labels) as u64 + status.map_or(0, length)
 }
 
-/// What a resource counts.
+/// The size of a resource, in bytes.
 pub fn of(resource: &Resource) -> u64 {
     without_spec(&resource.key, &resource.labels, resource.status.as_ref()) + resource.spec.length()
 }

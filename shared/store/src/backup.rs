@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "URSABACK"       8
-//! format           4   a newer one is refused by name
+//! format           4   a newer one is refused with an error that names it
 //! length of head   4
 //! head             JSON, see [`Head`]
 //! content          the state's own document

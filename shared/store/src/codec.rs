@@ -13,7 +13,7 @@ use ursa_state::{Changeset, Command};
 
 use crate::entry::EntryId;
 
-/// Everything from before there were levels. A state that names no level has this one.
+/// The first feature level. A state that names no level is at this level.
 pub(crate) const FIRST: u32 = 1;
 /// An example for tests of upgrades. Commands start with another version at this level.
 #[cfg(any(test, feature = "testing"))]
@@ -48,7 +48,7 @@ impl Proposal {
     /// Like [`Proposal::new`], for a group at this feature level.
     ///
     /// # Errors
-    /// As there.
+    /// The errors of [`Proposal::new`].
     pub(crate) fn at(command: &Command, level: u32) -> Result<Self, serde_json::Error> {
         let mut encoded = vec![version_at(level), COMMAND];
         serde_json::to_writer(&mut encoded, command)?;
@@ -84,7 +84,7 @@ impl Proposal {
         self.encoded.len()
     }
 
-    /// The same proposal under another request id: a seeded defect.
+    /// Copies the proposal with a new request id. Only a seeded defect uses this.
     #[cfg(feature = "defects")]
     pub(crate) fn under_new_id(&self) -> Self {
         let Command::Change(set) = self.command() else {
@@ -212,7 +212,7 @@ impl Payload {
     /// Reverses [`Payload::encode`].
     ///
     /// # Errors
-    /// What is wrong with the bytes.
+    /// A message that says what is wrong with the bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes {
             [VERSION, BLANK] => Ok(Self::Blank),

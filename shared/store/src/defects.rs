@@ -194,7 +194,7 @@ mod chosen {
     }
 }
 
-/// The wrong results.
+/// Functions that produce the wrong results of seeded defects.
 #[cfg(feature = "defects")]
 mod wrong {
     use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Errors of the store, by what the caller can do about them.
+//! Errors of the store, grouped by what the caller can do about them.
 use std::path::PathBuf;
 
 use ursa_state::{OpError, Revision};
@@ -30,7 +30,7 @@ pub enum Error {
     /// The changeset is larger than an entry of the log may be. Split it.
     #[error("the changeset takes {bytes} bytes, at most {limit} are allowed")]
     TooLarge { bytes: usize, limit: usize },
-    /// The changeset has no form in which it could be stored and read again.
+    /// The changeset cannot be encoded so that it can be decoded again.
     #[error("the changeset cannot be stored: {0}")]
     Invalid(String),
     /// There is no quorum, or the deadline has passed. Nothing was changed. Reads may be repeated.
@@ -122,7 +122,7 @@ pub enum OpenError {
     /// This node's certificate cannot be used between nodes.
     #[error("the node certificate cannot be used: {reason}; `global-cp pki node` makes one from the cluster's CA")]
     Certificate { reason: String },
-    /// The list of members does not fit this node.
+    /// The list of members is not valid for this node.
     #[error("the list of members cannot be used: {reason}")]
     Members { reason: String },
     /// The data cannot be decrypted.

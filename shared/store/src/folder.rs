@@ -79,7 +79,7 @@ struct Node {
     /// Random ids of the processes that opened it, oldest first, including the current one.
     #[serde(default, rename = "boots")]
     instance_ids: Vec<Uuid>,
-    /// The node has taken its place in a group with other members.
+    /// The node has been admitted to a group with other members.
     #[serde(default)]
     formed: bool,
     /// The node founded that group. From then on the log must not be empty.
@@ -125,7 +125,8 @@ pub fn holds_node(dir: &Path) -> bool {
     dir.join("node.json").exists()
 }
 
-/// The node that `dir` belongs to: its id, and whether it has taken its place in a group. `None` if no node was started there. Blocks on the disk.
+/// Returns the id of the node that `dir` belongs to, and whether that node has been admitted to a group. `None` if no node was started there. Blocks
+/// on the disk.
 ///
 /// # Errors
 /// The folder cannot be read, or is damaged.
@@ -266,7 +267,7 @@ impl Folder {
         self.write_node()
     }
 
-    /// The node that it belongs to.
+    /// The id of the node that the folder belongs to.
     pub fn node_id(&self) -> u64 {
         self.node.node_id
     }
@@ -291,7 +292,7 @@ impl Folder {
         &self.node.instance_ids
     }
 
-    /// Whether the node has taken its place in a group with other members.
+    /// Whether the node has been admitted to a group with other members.
     pub fn is_formed(&self) -> bool {
         self.node.is_formed()
     }
@@ -306,7 +307,7 @@ impl Folder {
         self.node.founder
     }
 
-    /// Notes that the node has taken its place, and whether it founded the group. Blocks on the disk.
+    /// Records that the node has been admitted, and whether it founded the group. Blocks on the disk.
     ///
     /// # Errors
     /// It cannot be written.
@@ -316,7 +317,7 @@ impl Folder {
         self.write_node()
     }
 
-    /// Notes the history. From then on an empty log is refused. Blocks on the disk.
+    /// Records the history id. From then on an empty log is refused. Blocks on the disk.
     ///
     /// # Errors
     /// It cannot be written.

@@ -163,7 +163,7 @@ pub struct StoreStatus {
     pub levels: Levels,
     /// Everything that this node had stored before its start is applied.
     pub recovered: bool,
-    /// The node has taken its place in the group. Before that it neither votes nor counts.
+    /// The node has been admitted to the group. Before that it neither votes nor counts towards a majority.
     pub admitted: bool,
     /// This node was in contact with a majority within the last lease.
     pub quorum: bool,
@@ -378,7 +378,7 @@ impl Store {
         *self.inner.recovered.borrow() && self.inner.raft.is_leader()
     }
 
-    /// Names the history. Does nothing if it has a name by then.
+    /// Gives the history an id, unless it has one already.
     pub(crate) async fn begin_history(&self) -> Result<(), Error> {
         let history = HistoryId(uuid::Uuid::new_v4().as_u128());
         self.submit(&Command::Init { history }).await?;
@@ -494,7 +494,7 @@ impl Store {
             .collect()
     }
 
-    /// The node's own database; `None` where there are no files to keep it in.
+    /// The node's own database. `None` on a simulated disk.
     pub fn local(&self) -> Option<&Local> {
         self.inner.local.as_ref()
     }

@@ -13,7 +13,7 @@ const LEVEL: &str = "__";
 /// Deeper keys are not part of any configuration.
 const MAX_DEPTH: usize = 16;
 
-/// Where a layer is from.
+/// Where the values of a layer come from.
 #[derive(Clone, Debug)]
 pub(super) enum Source {
     Defaults,
@@ -46,13 +46,13 @@ impl Layer {
         }
     }
 
-    /// Puts the values of this layer over those of the ones below.
+    /// Merges this layer into `below`. The values of this layer win.
     pub(super) fn cover(&self, below: &mut Map<String, Value>) {
         cover(&self.values, below);
     }
 
-    /// Removes the value at `path`, or that of the closest key above it that is no group, and returns the group that contained it. `None`:
-    /// this layer does not have it.
+    /// Removes the value at `path`, or at the closest parent key that is not a group. Returns a description of the value's source, or `None` if this
+    /// layer does not have the value.
     pub(super) fn remove(&mut self, path: &[String]) -> Option<String> {
         let depth = remove(&mut self.values, path)?;
         Some(match &self.source {
@@ -107,7 +107,7 @@ pub(super) fn parse_yaml(text: &str) -> Result<Map<String, Value>, String> {
     }
 }
 
-/// The layer of the variables that are configuration.
+/// Builds a layer from the environment variables that are configuration.
 pub(super) fn environment(variables: impl IntoIterator<Item = (String, String)>, problems: &mut Vec<String>) -> Layer {
     let mut values = Map::new();
     for (name, value) in variables {
@@ -122,7 +122,7 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (String, String)>,
     Layer::new(Source::Environment, values)
 }
 
-/// The variables of this process.
+/// Returns the `URSA_` variables of this process, sorted.
 pub(super) fn of_process(problems: &mut Vec<String>) -> Vec<(String, String)> {
     let mut variables = Vec::new();
     for (name, value) in std::env::vars_os() {

@@ -11,10 +11,10 @@ use serde::de::value::StringDeserializer;
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Expected, IntoDeserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-/// What is wrong.
+/// An invalid key or value.
 #[derive(Debug)]
 pub(super) struct Problem {
-    /// Keys from the outermost on; an item of a list by its number.
+    /// The keys that lead to the value, outermost first. A list item is named by its index.
     pub(super) path: Vec<String>,
     pub(super) what: What,
 }
@@ -65,7 +65,7 @@ impl Problem {
     }
 }
 
-/// `cluster.members[0].address`.
+/// Formats a path like `cluster.members[0].address`.
 fn shown_path(path: &[String]) -> String {
     let mut shown = String::new();
     for key in path {
@@ -80,7 +80,7 @@ fn shown_path(path: &[String]) -> String {
 
 /// The known name that was probably meant, if one is similar enough. `dataDir` and `data-dir` are similar to `data_dir`.
 fn nearest(wrong: &str, known: &[&'static str]) -> Option<&'static str> {
-    /// With less similarity, names have little more in common than some letters.
+    /// Minimum similarity. Below it, two names share little more than a few letters.
     const NEAR: f64 = 0.8;
     let wrong = wrong.to_lowercase();
     let near = known.iter().map(|name| (strsim::jaro_winkler(&wrong, name), *name));
@@ -125,7 +125,7 @@ impl de::Error for Problem {
     }
 }
 
-/// What a type requires, in terms of the user, from the description that the type gives to serde.
+/// Translates a type's serde description (`expecting`) into words for the user.
 fn wanted(expected: &str) -> &'static str {
     match expected {
         "socket address" => "an IP address and a port, such as 127.0.0.1:5682 or \"[::]:5682\"",
@@ -135,7 +135,7 @@ fn wanted(expected: &str) -> &'static str {
     }
 }
 
-/// A value as it may be quoted.
+/// Describes a value for an error message.
 fn shown(value: &Value) -> String {
     match value {
         Value::Null => "nothing".to_owned(),
@@ -164,7 +164,7 @@ impl Reader {
         let items = match self.0 {
             Value::Array(items) => items,
             Value::Null => Vec::new(),
-            // One item needs no brackets, nor do several in a variable of the environment.
+            // A list needs no brackets: one item works alone, and an environment variable may separate several with commas.
             Value::String(text) => {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
                 items.map(Value::from).collect()
@@ -192,7 +192,7 @@ impl Reader {
     }
 }
 
-/// Whole numbers of every width.
+/// Implements the `deserialize_*` methods for integers of every width.
 macro_rules! whole {
     ($($method:ident $visit:ident $type:ty),* $(,)?) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Problem> {

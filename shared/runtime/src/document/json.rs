@@ -7,10 +7,10 @@ use serde_json::{Error, Map, Value, error::Category};
 
 use super::{CUT, EMPTY, MAX_DEPTH, SEVERAL, is_deeper, is_twice, looks_like_yaml, too_deep, unfilled};
 
-/// Parses a text of JSON.
+/// Parses a JSON document.
 ///
 /// # Errors
-/// What is wrong with it, and where.
+/// A message that says what is wrong, and where.
 pub fn from_json(text: &str) -> Result<Value, String> {
     let mut json = serde_json::Deserializer::from_str(text);
     let value = Unique.deserialize(&mut json).and_then(|value| json.end().map(|()| value));
@@ -33,14 +33,14 @@ fn reason(text: &str, error: &Error) -> String {
     }
     let (line, column) = (error.line(), error.column());
     let position = match column {
-        // The parser stopped behind the end of a line.
+        // The parser stopped after the end of a line.
         0 => format!(" at line {}", line.saturating_sub(1)),
         _ => format!(" at line {line} column {column}"),
     };
     let told = error.to_string();
     let what = match error.classify() {
         Category::Eof => CUT.to_owned(),
-        // These come from `Unique`, in our words, with the position behind them.
+        // `Unique` wrote these messages. serde_json has appended the position.
         Category::Data => told.strip_suffix(&position).unwrap_or(&told).to_owned(),
         Category::Syntax | Category::Io if told.starts_with("recursion limit") => return too_deep(MAX_DEPTH),
         Category::Syntax | Category::Io => syntax(&told, next(text, error)).to_owned(),

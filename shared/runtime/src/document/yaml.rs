@@ -6,7 +6,7 @@ use serde_saphyr::{Error, ExternalMessageSource};
 
 use super::{CUT, MAX_DEPTH, SEVERAL, is_deeper, is_twice, too_deep, unfilled};
 
-/// Most YAML nodes in a document; about as many as the largest JSON text has.
+/// Maximum number of YAML nodes in a document. The largest JSON document has about as many.
 const MAX_NODES: usize = 1_000_000;
 
 fn options() -> serde_saphyr::Options {
@@ -21,30 +21,30 @@ fn options() -> serde_saphyr::Options {
             max_recorded_anchor_events: 100_000,
         },
         alias_limits: serde_saphyr::alias_limits! { max_replay_stack_depth: 4 },
-        // Messages contain nothing of the text around an error: it could be a secret.
+        // Do not quote the text around an error, because it could contain a secret.
         with_snippet: false,
     }
 }
 
-/// Parses a text of YAML with a single document. An empty one is `null`.
+/// Parses a single YAML document. An empty text gives `null`.
 ///
 /// # Errors
-/// What is wrong with it, and where.
+/// A message that says what is wrong, and where.
 pub fn from_yaml(text: &str) -> Result<Value, String> {
     let value = serde_saphyr::from_str_with_options::<Option<Value>>(text, options()).map_err(|error| reason(text, &error))?;
     checked(value.unwrap_or_default())
 }
 
-/// Parses a text of YAML with any number of documents, between lines of `---`. Empty ones are left out.
+/// Parses any number of YAML documents, separated by `---` lines. Empty documents are left out.
 ///
 /// # Errors
-/// What is wrong with one of them, and where.
+/// A message that says what is wrong with one of the documents, and where.
 pub fn all_from_yaml(text: &str) -> Result<Vec<Value>, String> {
     let values = serde_saphyr::from_multiple_with_options::<Value>(text, options()).map_err(|error| reason(text, &error))?;
     values.into_iter().map(checked).collect()
 }
 
-/// Aliases can nest deeper than the text does.
+/// Checks the depth of the parsed value, because aliases can nest deeper than the text does.
 fn checked(value: Value) -> Result<Value, String> {
     match is_deeper(&value, MAX_DEPTH) {
         true => Err(too_deep(MAX_DEPTH)),
@@ -52,7 +52,7 @@ fn checked(value: Value) -> Result<Value, String> {
     }
 }
 
-/// Whether a text that is no JSON was probably written as YAML: it begins with `---`, a key without brackets, or an item of a list.
+/// Whether a text that is not JSON was probably meant as YAML: it begins with `---`, a key without braces, or a list item.
 pub fn looks_like_yaml(text: &str) -> bool {
     let is_key = |line: &str| {
         line.split_once(':').is_some_and(|(key, rest)| {
@@ -132,7 +132,7 @@ fn what(error: &Error) -> String {
 const UNKNOWN: &str = "it is no YAML from here on";
 const BRACKET: &str = "a bracket is closed that was not opened";
 
-/// What is wrong with the form of a text.
+/// The message for a syntax error.
 fn syntax(kind: &ErrorKind) -> &'static str {
     use ErrorKind as K;
     match kind {
@@ -160,7 +160,7 @@ fn syntax(kind: &ErrorKind) -> &'static str {
         | K::UnclosedFlowCollection { .. } => "a bracket is not closed, or a comma is missing in it",
         K::MisplacedFlowCollectionEnd | K::MismatchedFlowCollectionEnd { .. } => BRACKET,
         K::UnexpectedEof | K::UnexpectedEofBlockMapping | K::UnexpectedEofBlockSequence => CUT,
-        // A text in quotes may go on in the next line if that is indented; where it is not, the closing quote was forgotten.
+        // A quoted string may continue on the next line if that line is indented. If it is not, the closing quote is missing.
         K::UnclosedQuotedScalar | K::DocumentIndicatorInQuotedScalar | K::InvalidQuotedScalarIndent => {
             "a quote that was opened before this is not closed"
         }

@@ -35,15 +35,15 @@ use crate::error::Chain;
 use crate::lease::{Deadline, within};
 use crate::tasks::{OnExit, Tasks, panic_message};
 
-/// A client that sends HTTP/1 heads larger than hyper's minimum buffer needs at least this.
+/// The smallest HTTP/1 read buffer that hyper accepts.
 const MIN_BUFFER: usize = 8 * 1024;
 
-/// Most bytes of a response that wait for room in the socket. hyper's default is 400 KiB, which is much for thousands of slow clients.
+/// Maximum number of response bytes that wait for the socket. hyper's default of 400 KiB is too much for thousands of slow clients.
 const SEND_BUFFER: usize = 64 * 1024;
 
 /// State that all connections of a listener share.
 pub(super) struct Server {
-    /// For TLS handshakes.
+    /// Limits the number of concurrent TLS handshakes.
     pub(super) turns: Semaphore,
     pub(super) tls: Option<TlsAcceptor>,
     pub(super) app: Router,
@@ -72,9 +72,9 @@ impl Drop for Open {
 }
 
 impl Server {
-    /// The TLS handshake, in turn with those of other peers.
+    /// Waits for a turn, then performs the TLS handshake.
     async fn handshake(&self, acceptor: &TlsAcceptor, stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
-        // One that says nothing gets no turn.
+        // A peer gets a turn only after it has sent something.
         stream.readable().await?;
         let turn = self.turns.acquire().await;
         let mut accepting = std::pin::pin!(acceptor.accept(stream));
@@ -87,7 +87,7 @@ impl Server {
 }
 
 impl Connection {
-    /// Serves until the peer goes, the server drains, or `kill` ends it at once.
+    /// Serves until the peer disconnects, the server has drained, or `kill` is cancelled.
     pub(super) async fn run(self) {
         let server = self.server.clone();
         let metrics = &server.limits.metrics;
@@ -120,7 +120,7 @@ impl Connection {
         let stream = tokio::select! {
             biased;
             () = server.draining.cancelled() => return,
-            // In a box: otherwise its 3 KiB would be kept for as long as the connection lasts.
+            // Boxed, because otherwise this 3 KiB future would stay allocated for the life of the connection.
             stream = Box::pin(within(server.limits.handshake_timeout, server.handshake(acceptor, stream))) => stream,
         };
         let stream = match stream {
@@ -148,7 +148,7 @@ fn peer_facts(session: &ServerConnection) -> PeerTls {
     }
 }
 
-/// A connection whose bytes are HTTP now.
+/// Serves HTTP on a connection, after the TLS handshake if there is one.
 async fn serve_http<S>(server: &Server, stream: S, peer: ConnectionInfo)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -222,7 +222,7 @@ fn builder(alpn: Option<&str>, server: &Server) -> (auto::Builder<StreamTasks>, 
     (builder, negotiated)
 }
 
-/// hyper runs each HTTP/2 stream as a task; these are tasks like all others.
+/// Runs hyper's HTTP/2 streams as tasks of [`Tasks`].
 #[derive(Clone)]
 struct StreamTasks {
     tasks: Tasks,
@@ -246,7 +246,7 @@ where
     }
 }
 
-/// The app as hyper calls it. Adds the peer and the server's end to each request, and limits a panic to its request.
+/// The service that hyper calls. It adds [`ConnectionInfo`] and [`Ending`] to each request, and confines a panic to its request.
 #[derive(Clone)]
 struct App {
     app: Router,

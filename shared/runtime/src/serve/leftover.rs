@@ -18,11 +18,11 @@ use parking_lot::Mutex;
 use crate::lease::within;
 use crate::tasks::{OnExit, Tasks};
 
-/// Read before the answer goes out: all that a well-meaning client sends with a mistaken request.
+/// Maximum number of bytes that are discarded before the response is sent. This covers the mistaken request of an ordinary client.
 const BEFORE_ANSWER: usize = 1024 * 1024;
-/// How long the answer waits for that.
+/// Maximum time by which discarding delays the response.
 const BEFORE_ANSWER_TIME: Duration = Duration::from_secs(1);
-/// How long the rest may take.
+/// Timeout for discarding the rest of the body after the response.
 const AFTER_ANSWER_TIME: Duration = Duration::from_secs(10);
 
 /// Receives a body that the handler drops before its end.
@@ -35,7 +35,7 @@ struct Watched {
     left: Arc<Mutex<Option<Incoming>>>,
 }
 
-/// The body for the app, and a handle to what it leaves.
+/// Wraps `body` for the app. Also returns a handle to the part that the app leaves unread.
 pub(super) fn watch(body: Incoming) -> (Body, Leftover) {
     let left = Arc::default();
     let watched = Watched {
@@ -80,7 +80,7 @@ impl Drop for Watched {
 /// The properties of a request that decide whether the rest of its body may be discarded.
 pub(super) struct About {
     version: Version,
-    /// The client sent `Expect`, so it sends its body only when told to, and an answer tells it not to.
+    /// The client sent `Expect`. It sends its body only after `100 Continue`, and not after a final response.
     waits: bool,
     grpc: bool,
 }
@@ -96,7 +96,7 @@ impl About {
 }
 
 impl Leftover {
-    /// Called when the answer is ready.
+    /// Reads and discards up to `max` bytes of the unread body. Call it when the response is ready.
     pub(super) async fn discard(self, about: About, max: usize, tasks: &Tasks) {
         let left = self.0.lock().take();
         let Some(mut body) = left.filter(|_| !about.grpc && !about.waits) else {
@@ -104,7 +104,7 @@ impl Leftover {
         };
         let now = BEFORE_ANSWER.min(max);
         if matches!(within(BEFORE_ANSWER_TIME, drain(&mut body, now)).await, Ok(true)) || about.version != Version::HTTP_2 {
-            // HTTP/1.1 has one stream: hyper closes the connection, for nothing can follow a body that is still coming.
+            // On HTTP/1.1, hyper closes the connection, because no request can follow an unfinished body.
             return;
         }
         tasks.spawn("discard-body", OnExit::Contain, move |cancel| async move {

@@ -1,4 +1,4 @@
-//! A strict reader of what `/metrics` answers, for tests. Also compiled into those of the programs.
+//! A strict parser of `/metrics` responses, for tests. The tests of the programs include this file too.
 //! Source: the OpenMetrics specification 1.0, "Text format": families are not interleaved and are described once, samples have the suffixes
 //! of their type, the end is marked.
 

@@ -1,7 +1,7 @@
-//! Finds the token (or key) in a text as people hand it over: copied from a terminal, a mail, a header or a secret store.
+//! Extracts a token (or key) from text that a user copied from a terminal, a mail, a header or a secret store.
 //!
-//! What is only around a token does no harm. An error says how to correct the text, and never contains any part of the token. A damaged token is
-//! noticed here, because a server could only refuse it. Whether a whole one is valid is decided by the control plane.
+//! Quotes and white space around the token are ignored. An error says how to correct the text, and never contains any part of the token. A damaged
+//! token is detected here, because a server could only refuse it. The control plane decides whether a complete token is valid.
 //!
 //! Source: RFC 7515, 3.1 (three parts in base64url, joined by dots); Kuma signs tokens with RS256.
 use base64::Engine;
@@ -10,16 +10,16 @@ use serde_json::{Map, Value};
 
 /// Quotation marks, as shells, YAML, JSON and mail programs write them.
 const QUOTES: [char; 8] = ['"', '\'', '`', '“', '”', '„', '‘', '’'];
-/// In front of the token in an `Authorization` header. Source: RFC 6750, 2.1.
+/// Prefix of the token in an `Authorization` header. Source: RFC 6750, 2.1.
 const SCHEME: &str = "bearer ";
 /// Each JWT has two dots, between its three parts.
 const DOTS: usize = 2;
-/// Begin of every JWT: `{"` in base64url.
+/// Prefix of every JWT: `{"` in base64url.
 const JWT: &str = "eyJ";
 /// An RSA signature is as long as its key: 1024 bits at least, in steps of 256.
 const RSA_BYTES: (usize, usize) = (128, 32);
 
-/// Why a text is no token that can be used.
+/// Why a text is not a usable token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotToken {
     #[error("there is nothing in it")]
@@ -36,11 +36,11 @@ pub enum NotToken {
     NoJwt,
 }
 
-/// The token (or key) in a text that holds nothing else: without the white space and quotes around it, the line breaks that a terminal put
-/// into it, `Bearer` before it, and lines of comment, which begin with `#`.
+/// Extracts the token (or key) from a text that contains nothing else. Removes surrounding white space and quotes, line breaks that a terminal
+/// inserted, a `Bearer` prefix, and comment lines that begin with `#`.
 ///
 /// # Errors
-/// There is none, or more.
+/// The text contains no token, or more than one.
 pub fn token(text: &str) -> Result<String, NotToken> {
     let lines: Vec<&str> = text
         .lines()
@@ -48,7 +48,7 @@ pub fn token(text: &str) -> Result<String, NotToken> {
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .collect();
     let dots = |text: &str| text.matches('.').count();
-    // Each part of a JWT is in one of the lines that it was broken into; two dots in a line are a whole one.
+    // A line with two dots holds a whole JWT, so two such lines are two tokens.
     if lines.iter().filter(|line| dots(line) >= DOTS).count() > 1 {
         return Err(NotToken::Several);
     }
@@ -64,10 +64,10 @@ pub fn token(text: &str) -> Result<String, NotToken> {
     }
 }
 
-/// As [`token`], for the token of a user, a zone or a proxy: a JWT, which must be whole.
+/// Like [`token`], but also checks that the token is a complete JWT, as the tokens of users, zones and proxies are.
 ///
 /// # Errors
-/// The text is something else than one whole token.
+/// The text is not exactly one complete JWT.
 pub fn jwt(text: &str) -> Result<String, NotToken> {
     let token = token(text)?;
     if token

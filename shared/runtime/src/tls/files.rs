@@ -23,9 +23,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::{CertificateSource, Error, Loaded, pem, reason};
 use crate::fs::{PRIVATE, PUBLIC, write_atomic};
 
-/// Four times the CA bundle of an operating system; larger is something else.
+/// Maximum size of a PEM file: four times the CA bundle of an operating system.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
-/// Clocks differ: a certificate is valid from a little before it was made.
+/// A new certificate is backdated by this much, to allow for clock skew.
 const BACKDATE: Duration = Duration::minutes(5);
 const CA_LIFE: Duration = Duration::days(3650);
 const SERVER_LIFE: Duration = Duration::days(365);

@@ -1,16 +1,16 @@
 //! Reads certificates and private keys from PEM files, also from files that an editor or a copy has changed. Messages are for the person
-//! who made the file. Nothing is skipped silently: a section counts wherever it stands, and a damaged one is an error.
+//! who made the file. Nothing is skipped silently: a section is read wherever it is in the file, and a damaged one is an error.
 use rustls::pki_types::pem::{Error, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
-/// What is said of a file that is no text: DER, most likely.
+/// The error message for a binary file, which is most likely DER.
 pub(super) const BINARY: &str = "it is no PEM file; if it is in DER, `openssl x509 -inform der -in FILE` prints a certificate as PEM, and \
                                  `openssl pkey -inform der -in FILE` a key";
 
-/// The text in the form that every PEM parser accepts. Removes white space and quotes around lines, which they have in YAML or JSON, and
-/// puts each section on lines of its own, also where a file without a final line feed was joined with another.
+/// Normalizes a text to the form that every PEM parser accepts. Removes the white space and quotes that YAML or JSON put around lines. Starts each
+/// section on a new line, even if a file without a final line feed was concatenated with another.
 pub(super) fn tidy(text: &str) -> String {
     let text = text
         .replace("\\r", "")
@@ -36,7 +36,7 @@ pub(super) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, S
 
 /// The private key in a text that [`tidy`] returned.
 pub(super) fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, String> {
-    // PKCS#8 has this in the label, older forms in a header (RFC 1421).
+    // PKCS#8 marks encryption in the label, and older formats do so in a header (RFC 1421).
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(
             "the key is encrypted with a password, which nobody could enter here: `openssl pkey -in FILE` prints it without".to_owned(),

@@ -9,10 +9,10 @@ use crate::error::Chain;
 /// Limits the chain of causes: a cyclic `source()` would never end.
 const MAX_DEPTH: usize = 32;
 
-/// What somebody has to correct, so that a connection succeeds.
+/// What the user must correct so that a TLS connection succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The CA that is trusted here, or the name that was called.
+    /// The trusted CA, or the server name that the client used.
     Certificate,
     /// The port: the server there speaks another protocol than the client.
     Protocol,
@@ -27,11 +27,11 @@ pub fn reason(error: &(dyn StdError + 'static)) -> String {
         .map_or_else(|| Chain(error).to_string(), str::to_owned)
 }
 
-/// What has to be corrected after this error of a connection.
+/// Classifies a connection error by what the user must correct.
 pub fn cause(error: &(dyn StdError + 'static)) -> Cause {
     match handshake(error) {
         Some(Error::InvalidCertificate(_)) => Cause::Certificate,
-        // Only the port for the other nodes of a control plane wants a certificate of its clients.
+        // Only the peer port of a control plane requires a client certificate.
         Some(
             Error::InvalidMessage(_)
             | Error::NoApplicationProtocol

@@ -17,7 +17,7 @@ use super::{Error, given, provider, unusable_ca};
 struct Given {
     certificates: Vec<CertificateDer<'static>>,
     signed: Arc<WebPkiServerVerifier>,
-    /// Besides the one that was called.
+    /// Server names that are accepted in addition to the one that the client used.
     names: Vec<ServerName<'static>>,
 }
 
@@ -29,10 +29,11 @@ pub fn server_verifier(ca_pem: &[u8]) -> Result<Arc<dyn ServerCertVerifier>, Err
     server_verifier_of(ca_pem, Vec::new())
 }
 
-/// The same for servers that pass connections on to each other: the certificate may also hold for one of `names`, instead of the name that was called.
+/// Like [`server_verifier`], but also accepts a certificate that is valid for one of `names` instead of the name that the client used. Use it for
+/// servers that forward connections to each other.
 ///
 /// # Errors
-/// As there.
+/// `ca_pem` holds no certificate, or one that cannot be a root.
 pub fn server_verifier_of(ca_pem: &[u8], names: Vec<ServerName<'static>>) -> Result<Arc<dyn ServerCertVerifier>, Error> {
     let certificates = given(ca_pem)?;
     let mut roots = RootCertStore::empty();
@@ -86,7 +87,7 @@ impl ServerCertVerifier for Given {
         now: UnixTime,
     ) -> Result<ServerCertVerified, TlsError> {
         let verify = |name: &ServerName<'_>| self.verify(server, intermediates, name, ocsp, now);
-        // A refusal is explained by the name that was called.
+        // If no name matches, report the error for the name that the client used.
         verify(called).or_else(|refused| self.names.iter().find_map(|name| verify(name).ok()).ok_or(refused))
     }
 

@@ -14,11 +14,10 @@ use ursa_model::{Kind, Resource, ResourceKey};
 
 use crate::change::{GlobalRevision, HistoryId, Revision, RevisionChanges};
 
-/// Most bytes of a head or of data, which are read before anything about them is known. A block holds a few revisions; one of them may
-/// have removed everything there was.
+/// Maximum size of a block's head or data, checked before they are read. It is large, because one revision may have deleted all resources.
 const MAX_PART: u64 = 1 << 31;
 
-/// What is in a block cannot be read: a bug, or damaged memory, for files are checked by their sums.
+/// A block cannot be decoded. Files have checksums, so the cause is a bug or faulty memory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Damaged(pub(crate) String);
@@ -27,7 +26,7 @@ fn damaged(error: impl std::fmt::Display) -> Damaged {
     Damaged(error.to_string())
 }
 
-/// What is known of a block without unpacking it.
+/// The metadata of a block, which can be read without unpacking it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub(crate) first: Revision,
@@ -35,15 +34,15 @@ pub(crate) struct Head {
     pub(crate) first_at: u64,
     pub(crate) last_at: u64,
     pub(crate) revisions: u32,
-    /// Of the data before packing.
+    /// Size of the data before compression.
     pub(crate) bytes: u32,
-    /// The newest in it.
+    /// The newest global revision in the block.
     pub(crate) global: Option<GlobalRevision>,
-    /// Of the keys that changed: their [`hash`]es, sorted.
+    /// The sorted [`hash`]es of the keys that changed.
     keys: Box<[u32]>,
 }
 
-/// See the module's text.
+/// A run of old revisions, compressed, with an index of the keys that they changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Block {
     pub(crate) head: Head,
@@ -61,15 +60,16 @@ pub(crate) struct Packed<'a> {
     pub(crate) changes: Vec<PackedChange<'a>>,
 }
 
-/// One change in it.
+/// One change of a [`Packed`] revision.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PackedChange<'a> {
     kind: &'a str,
     mesh: &'a str,
     name: &'a str,
-    /// The revision removed it.
+    /// The revision deleted the resource.
     pub(crate) gone: bool,
-    /// JSON; `None` if the revision made it. Written at once: one by one, which gives the same bytes, took longer than all the rest.
+    /// The previous value as JSON. `None` if the revision created the resource. `serde_bytes` writes the same bytes as the default, whose
+    /// byte-by-byte loop would dominate the packing time.
     #[serde(borrow, with = "serde_bytes")]
     before: Option<&'a [u8]>,
 }
@@ -97,7 +97,7 @@ impl PackedChange<'_> {
     }
 }
 
-/// Of a key, for the index of a block; equal on every machine.
+/// Hashes a key for the index of a block. The result is the same on every machine.
 pub(crate) fn hash(key: &ResourceKey) -> u32 {
     const PRIME: u32 = 0x0100_0193;
     let parts = [key.kind().name(), "/", key.mesh(), "/", key.name()];
@@ -106,7 +106,7 @@ pub(crate) fn hash(key: &ResourceKey) -> u32 {
 }
 
 impl Block {
-    /// Packs revisions, oldest first. `None` if there are none, or if they have no encoding or one of more than 4 GiB.
+    /// Packs revisions, given oldest first. Returns `None` if there are none, if they cannot be encoded, or if they take more than 4 GiB.
     pub(crate) fn of(revisions: &[Arc<RevisionChanges>]) -> Option<Self> {
         let (first, last) = (revisions.first()?, revisions.last()?);
         let json = |before: &Option<Arc<Resource>>| before.as_deref().map(serde_json::to_vec).transpose().ok();
@@ -155,12 +155,12 @@ impl Block {
         })
     }
 
-    /// Whether a key with this hash may have changed in it.
+    /// Whether a key with this hash may have changed in this block.
     pub(crate) fn may_touch(&self, hash: u32) -> bool {
         self.head.keys.binary_search(&hash).is_ok()
     }
 
-    /// The unpacked data; [`Block::read`] makes sense of it.
+    /// Decompresses the data. Pass the result to [`Block::read`].
     pub(crate) fn unpack(&self) -> Result<Vec<u8>, Damaged> {
         let bytes = usize::try_from(self.head.bytes).map_err(damaged)?;
         lz4_flex::block::decompress(&self.data, bytes).map_err(damaged)
@@ -170,7 +170,7 @@ impl Block {
         postcard::from_bytes(unpacked).map_err(damaged)
     }
 
-    /// Bytes that it takes in memory, roughly, and in a snapshot.
+    /// Approximate size of the block in memory and in a snapshot, in bytes.
     pub(crate) fn packed_len(&self) -> u64 {
         (self.data.len() + self.head.keys.len() * size_of::<u32>() + size_of::<Self>()) as u64
     }

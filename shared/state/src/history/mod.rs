@@ -21,22 +21,23 @@ use crate::{
 
 pub(crate) use block::{Block, Damaged, Packed, PackedChange, hash};
 
-/// Revisions kept as they were applied: what watchers, resuming zones and the cache go back by.
+/// Number of recent revisions that stay unpacked. Watchers, resuming zones and the cache catch up from these.
 pub const RECENT: usize = 10_000;
-/// Changes in these at the most (beyond the newest revision), for one revision may change many resources.
+/// Maximum number of changes in the recent revisions, since one revision may change many resources. The newest revision stays unpacked in any case.
 const RECENT_CHANGES: usize = 50_000;
-/// Bytes of old values in these at the most (beyond the newest revision): ten thousand changes of a large resource would fill the memory.
+/// Maximum size of the old values in the recent revisions, since 10,000 changes of a large resource would fill the memory. The newest revision stays
+/// unpacked in any case.
 const RECENT_BYTES: u64 = 256 << 20;
 /// Revisions in a block: enough for neighbours to share most of their bytes, few enough to unpack in well under a millisecond.
 const BLOCK: usize = 64;
-/// Bytes of old values in a block, beyond its first revision: it is packed and unpacked as a whole.
+/// Maximum size of the old values in a block, which is packed and unpacked as a whole. A block with one revision may be larger.
 const BLOCK_BYTES: u64 = 4 << 20;
-/// Revisions kept at the most, whatever the retention says.
+/// Maximum number of revisions that are kept, regardless of the configured retention.
 pub const MAX_REVISIONS: u64 = 1_000_000;
-/// Bytes of old values in blocks at the most, before packing, whatever the retention says.
+/// Maximum uncompressed size of the old values in all blocks, regardless of the configured retention.
 pub const MAX_BYTES: u64 = 1 << 30;
 
-/// Sizes; other ones only in tests.
+/// The size limits of a [`History`]. Only tests use other values than the defaults.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     pub(crate) recent: usize,
@@ -66,27 +67,27 @@ impl Default for Window {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     pub revisions: u64,
-    /// In blocks: old values before packing, and what they take.
+    /// Size of the old values in blocks before compression. `packed_bytes` is the size of the blocks themselves.
     pub bytes: u64,
     pub packed_bytes: u64,
     pub blocks: u64,
 }
 
-/// See the module's text.
+/// The changes of each retained revision. Recent revisions are kept as they were applied, and older ones are packed into blocks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     pub(crate) window: Window,
     recent: RedBlackTreeMapSync<Revision, Arc<RevisionChanges>>,
     recent_changes: usize,
     recent_bytes: u64,
-    /// By their last revision.
+    /// The blocks, keyed by their last revision.
     blocks: RedBlackTreeMapSync<Revision, Arc<Block>>,
     packed: Kept,
     /// Changes up to and including this revision are forgotten.
     floor: Revision,
 }
 
-/// Bytes of the values that a revision replaced or removed. The new ones are there anyway, or are the next one's old ones.
+/// Size of the values that a revision replaced or deleted. New values do not count: they are either current, or the old values of a later revision.
 fn old_values(changes: &RevisionChanges) -> u64 {
     let before = changes.changes.iter().filter_map(|change| change.before.as_deref());
     before.map(weight::of).sum()
@@ -103,14 +104,14 @@ impl History {
         Self { floor, ..Self::default() }
     }
 
-    /// Takes in a recent revision as it was, without packing any.
+    /// Adds a recent revision from a snapshot, without packing.
     pub(crate) fn restore(&mut self, entry: Arc<RevisionChanges>) {
         self.recent_changes += entry.changes.len();
         self.recent_bytes += old_values(&entry);
         self.recent.insert_mut(entry.revision, entry);
     }
 
-    /// Takes in the newest revision.
+    /// Adds the newest revision. Packs and forgets old revisions as the limits require.
     pub(crate) fn push(&mut self, entry: Arc<RevisionChanges>) {
         self.restore(entry);
         while self.recent.size() >= self.window.recent + self.window.block
@@ -142,7 +143,7 @@ impl History {
         }
         match Block::of(&oldest) {
             Some(block) => self.insert_block(Arc::new(block)),
-            // What has no encoding cannot be kept. A resource always has one.
+            // Revisions that cannot be encoded are forgotten. A resource can always be encoded.
             None => self.forget(last),
         }
     }
@@ -178,12 +179,12 @@ impl History {
         }
     }
 
-    /// Removes the newest revision, for an earlier view.
+    /// Removes the newest revision, to build the view of an earlier one.
     pub(crate) fn take_back(&mut self, newest: Revision) {
         self.drop_recent(newest);
     }
 
-    /// The newest revision that is kept, and when it was.
+    /// The newest revision that is kept, and its time.
     pub(crate) fn newest(&self) -> Option<(Revision, Timestamp)> {
         let recent = self.recent.last().map(|(r, c)| (*r, c.at));
         recent.or_else(|| self.blocks.last().map(|(r, b)| (*r, Timestamp(b.head.last_at))))
@@ -203,7 +204,7 @@ impl History {
         self.recent_bytes
     }
 
-    /// Changes after this revision are here as they were applied.
+    /// The revision after which all changes are still unpacked.
     pub(crate) fn recent_floor(&self) -> Revision {
         self.floor.max(self.blocks.last().map_or(0, |(last, _)| *last))
     }
@@ -229,7 +230,7 @@ impl History {
             .chain(self.recent_after(after).map(|changes| Run::Recent(changes)))
     }
 
-    /// Revisions kept; up to a block of those at the floor counts although it cannot be read.
+    /// Number of revisions kept. It may include up to one block of revisions below the floor, which cannot be read.
     pub(crate) fn revisions(&self) -> u64 {
         self.packed.revisions + self.recent.size() as u64
     }

@@ -7,7 +7,7 @@ use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp};
 
 use super::*;
 use crate::{
-    Changeset, Command, Expect, HistoryId, Mode, Op, Operation, PastError, Put, RequestId, Retention, State, Wanted, change::GlobalRevision,
+    Changeset, Command, Expect, HistoryId, Mode, Op, Operation, PastError, Put, RequestId, Retention, State, KeyFilter, change::GlobalRevision,
 };
 
 /// Small enough for a script to run through all of it.
@@ -127,7 +127,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
     let view = state.view();
     let (past, newest) = (view.past(), view.revision());
     let anything = |_: &ResourceKey| true;
-    let all = Wanted::Those(&anything);
+    let all = KeyFilter::Matching(&anything);
     // Nothing is forgotten early.
     let kept = model.states.iter().filter(|(r, ..)| *r > past.oldest()).count() as u64;
     let asked = model.states.iter().filter(|(r, ..)| *r > model.compacted).count() as u64;
@@ -157,7 +157,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
         prop_assert_eq!(&got, &content, "at {}", at);
         let of_one_mesh = |key: &ResourceKey| key.mesh() == "m1";
         let some: Vec<Arc<Resource>> = content.values().filter(|r| of_one_mesh(&r.key)).cloned().collect();
-        prop_assert_eq!(past.those(Wanted::Those(&of_one_mesh), at).unwrap(), some);
+        prop_assert_eq!(past.those(KeyFilter::Matching(&of_one_mesh), at).unwrap(), some);
         if revision > past.oldest() {
             prop_assert_eq!((then.revision(), then.time()), (revision, time));
         }
@@ -186,7 +186,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
             for change in &found {
                 prop_assert_eq!(change.before.as_ref(), content.get(&change.key));
                 prop_assert_eq!(change.after.as_ref(), later.get(&change.key));
-                prop_assert_eq!(&past.diff(at, to, Wanted::Key(&change.key)).unwrap(), std::slice::from_ref(change));
+                prop_assert_eq!(&past.diff(at, to, KeyFilter::Key(&change.key)).unwrap(), std::slice::from_ref(change));
             }
         }
         compare_log(model, state, at)?;
@@ -198,7 +198,7 @@ fn compare_log(model: &Model, state: &State, from: Revision) -> Result<(), TestC
     let view = state.view();
     let (past, newest) = (view.past(), view.revision());
     let anything = |_: &ResourceKey| true;
-    let log = past.log(from, newest, Wanted::Those(&anything), false, usize::MAX).unwrap();
+    let log = past.log(from, newest, KeyFilter::Matching(&anything), false, usize::MAX).unwrap();
     let expected: Vec<Revision> = model.states.iter().rev().map(|(r, ..)| *r).filter(|r| *r > from).collect();
     prop_assert_eq!(log.iter().map(|e| e.revision).collect::<Vec<_>>(), expected);
     for entry in &log {
@@ -214,7 +214,7 @@ fn compare_log(model: &Model, state: &State, from: Revision) -> Result<(), TestC
         prop_assert!(entry.actor.starts_with("user-"));
     }
     let one = &all_keys()[3];
-    let of_one = past.log(from, newest, Wanted::Key(one), true, 2).unwrap();
+    let of_one = past.log(from, newest, KeyFilter::Key(one), true, 2).unwrap();
     let touching = log.iter().filter(|e| e.changes.iter().any(|(k, _)| k == one)).take(2);
     prop_assert_eq!(
         of_one.iter().map(|e| e.revision).collect::<Vec<_>>(),
@@ -261,7 +261,7 @@ proptest! {
             // The caller's checksum is what finds this; reading it must end in an answer all the same.
             let anything = |_: &ResourceKey| true;
             let past = state.view().past();
-            let _ = past.log(past.oldest(), state.view().revision(), Wanted::Those(&anything), false, 99);
+            let _ = past.log(past.oldest(), state.view().revision(), KeyFilter::Matching(&anything), false, 99);
         }
     }
 

@@ -10,7 +10,7 @@ use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 
 use super::{Authority, MAX_JOURNAL, MAX_JOURNAL_KEYS, Observation, ObservedView, Zone};
 
-/// Under which right a copy is held. Grows with every change of hands.
+/// The fencing token under which a node holds a copy. It grows whenever the holder changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Fence {
     pub epoch: u64,
@@ -18,7 +18,7 @@ pub struct Fence {
     pub node: u64,
 }
 
-/// How new a copy is.
+/// The position of a copy. The copy with the larger position is the newer one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CopyAt {
     pub fence: Fence,
@@ -26,36 +26,36 @@ pub struct CopyAt {
     pub version: u64,
 }
 
-/// The node that vouches for a copy.
+/// The node that keeps a copy up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
     /// This node serves the zone, or was the last to.
     Here,
     /// Another node, which can be reached.
     Node(u64),
-    /// Nobody since [`Copy::as_of`].
+    /// No reachable node has held the copy since [`Copy::as_of`].
     Nobody,
 }
 
-/// What is known about the copy of one zone.
+/// The metadata of one zone's copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Copy {
     pub at: CopyAt,
     pub holder: Holder,
-    /// When it was last confirmed. Means something only without a holder.
+    /// When the copy was last confirmed. Only meaningful with [`Holder::Nobody`].
     pub as_of: Timestamp,
-    /// The batch by which it came into this node's hands: who follows from before needs a full one.
+    /// The batch in which this node took the copy over. A follower that is at an earlier batch needs a full copy.
     pub(super) since: u64,
 }
 
-/// What one node tells another of a zone.
+/// A message from one node to another about a zone's copy.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Update {
-    /// All of it.
+    /// The whole copy.
     Full {
         zone: Zone,
         at: CopyAt,
-        /// The sender holds it; otherwise it only has it, as of `as_of`.
+        /// Whether the sender is the holder. If not, the copy was last confirmed at `as_of`.
         held: bool,
         as_of: Timestamp,
         resources: Vec<Arc<Resource>>,
@@ -68,18 +68,18 @@ pub enum Update {
         puts: Vec<Arc<Resource>>,
         deletes: Vec<ResourceKey>,
     },
-    /// The Zone was deleted: copies up to this fence go.
+    /// The Zone was deleted. Remove copies up to this fence.
     Drop { zone: Zone, up_to: Fence },
 }
 
-/// What became of an update.
+/// The result of merging an [`Update`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merged {
-    /// It changed something.
+    /// The update changed the local copy.
     Taken,
-    /// Nothing new in it.
+    /// The update contained nothing new.
     Known,
-    /// It does not follow on what is here: a full copy is needed.
+    /// The delta does not apply to the local copy, so a full copy is needed.
     Gap,
 }
 
@@ -103,7 +103,7 @@ impl ObservedView {
             .filter_map(|((_, key), ())| self.objects.get(key))
     }
 
-    /// The zone's complete copy, as an update of a node that has it. `now` is the time for copies of other holders that can be reached.
+    /// Builds an [`Update::Full`] of a zone's copy. Its `as_of` is `now` if the copy has a holder.
     pub fn full(&self, zone: &str, now: Timestamp) -> Option<Update> {
         let (zone, copy) = self.copies.get_key_value(zone)?;
         Some(Update::Full {
@@ -116,7 +116,7 @@ impl ObservedView {
     }
 
     fn insert_member(&mut self, zone: &Zone, resource: Arc<Resource>) {
-        // A key of another zone's stays that zone's.
+        // Do not overwrite a key that belongs to another zone.
         let other = self.objects.get(&resource.key).and_then(|old| zone_of(old.owner.as_ref()));
         if other.is_some_and(|other| other != zone.as_ref()) {
             return;
@@ -138,7 +138,7 @@ impl ObservedView {
         }
     }
 
-    /// With the sequence of this node: it counts what changed here.
+    /// Copies a received resource, and sets its revisions from this node's own sequence.
     fn received(&self, resource: &Resource) -> Arc<Resource> {
         let sequence = self.sequence + 1;
         let old = self.objects.get(&resource.key);
@@ -171,7 +171,7 @@ pub(super) fn zone_of(owner: Option<&ResourceKey>) -> Option<&str> {
     owner.filter(|owner| owner.kind() == Kind::Zone).map(ResourceKey::name)
 }
 
-/// A local batch at a node of several.
+/// Applies a local batch on a node that has peers.
 pub(super) fn write(
     view: &mut ObservedView,
     node: u64,
@@ -242,7 +242,7 @@ pub(super) fn write(
     changed
 }
 
-/// May this node write about the zone? Takes the copy over if it has the right and does not hold it yet.
+/// Returns whether this node may write the zone's observations. Takes the copy over if this node has claimed the zone and is not yet the holder.
 fn hold(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone) -> bool {
     let claimed = authority.claimed(zone);
     let (fence, since) = match (view.copies.get(zone).copied(), claimed) {
@@ -272,7 +272,7 @@ fn hold(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zo
     true
 }
 
-/// Another node's update.
+/// Merges an update from node `from`.
 pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authority, from: u64, update: Update) -> Merged {
     match update {
         Update::Drop { zone, up_to } => {
@@ -387,7 +387,7 @@ fn take(view: &mut ObservedView, zone: &Zone, resource: &Resource) {
     }
 }
 
-/// Nothing new, except that a node may vouch for the copy again.
+/// Handles an update that is not newer than the local copy. It can still confirm the copy's holder or time.
 fn confirm(view: &mut ObservedView, zone: Zone, current: Copy, at: CopyAt, by: Option<u64>, as_of: Timestamp) -> Merged {
     let mut copy = current;
     match by {
@@ -403,8 +403,8 @@ fn confirm(view: &mut ObservedView, zone: Zone, current: Copy, at: CopyAt, by: O
     Merged::Taken
 }
 
-/// A copy that looks newer than ours, of a zone that we speak for: the other node does not know yet, or its clock is ahead. Ours stays and
-/// goes above it.
+/// Keeps the local copy if this node serves the zone and another node's copy only looks newer: that node has not heard of the takeover yet, or its
+/// clock is ahead. Moves the local copy's position above `at`. Returns whether it did so.
 fn keep_mine(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone, current: Copy, at: CopyAt) -> bool {
     if current.holder != Holder::Here || at.fence == current.at.fence || authority.claimed(zone).is_none() {
         return false;

@@ -10,17 +10,17 @@ use ursa_model::{ResourceKey, Timestamp};
 
 use super::{CopyAt, Holder, ObservedView, Update, Zone};
 
-/// One stream to another node. A new stream has a new one.
+/// The sender's state of one stream to another node. Create a new `Follower` for each stream.
 #[derive(Debug)]
 pub struct Follower {
     node: u64,
     sent: BTreeMap<Zone, CopyAt>,
-    /// What the last view held.
+    /// The sequence of the last view that was sent.
     sequence: Option<u64>,
 }
 
 impl Follower {
-    /// Follows for `node`, from the beginning.
+    /// Creates the state for a new stream to `node`.
     pub fn new(node: u64) -> Self {
         Self {
             node,
@@ -29,8 +29,8 @@ impl Follower {
         }
     }
 
-    /// What is to be sent so that the node has what `view` holds. At first everything; later what is held here, and what nobody holds
-    /// any more: other holders send their own.
+    /// Returns the updates that bring the other node up to `view`. The first call sends all copies except those that the other node holds. Later
+    /// calls send only copies that this node or no node holds, because other holders send their own.
     pub fn updates(&mut self, view: &ObservedView, now: Timestamp) -> Vec<Update> {
         let mut updates = Vec::new();
         let last = self.sequence.replace(view.sequence);
@@ -65,7 +65,7 @@ impl Follower {
 }
 
 impl ObservedView {
-    /// Keys of copies held here that changed after batch `last`; `None` when that is forgotten.
+    /// The keys of locally held copies that changed after batch `last`. `None` if the journal does not reach back that far.
     fn changed_after(&self, last: u64) -> Option<BTreeMap<&Zone, BTreeSet<&ResourceKey>>> {
         if last < self.journal_floor {
             return None;

@@ -1,5 +1,5 @@
-//! How a zone is shown that no node serves at present: as offline, with what was last observed of it and the time of that. Only the view for readers
-//! is changed; stored content, streams and copies stay as they are.
+//! Shows a zone that no node serves as offline, with its last observed resources and the time of that observation. This changes only the view for
+//! readers. Stored content, streams and copies stay as they are.
 
 use std::{mem, sync::Arc};
 
@@ -8,14 +8,14 @@ use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 
 use super::{Copy, Holder, ObservedView, Zone, subscriptions};
 
-/// Label of a resource that is shown although nobody sees it now: since when, as ISO 8601 in its basic form (`20260131T120000Z`), which a
-/// label may hold.
+/// Label on the resources of an offline zone. Its value is the time of the last observation, in the basic format of ISO 8601 (`20260131T120000Z`),
+/// which is valid in a label.
 pub const OBSERVED_AS_OF: &str = "ursa.io/observed-as-of";
 
-/// Makes views as readers should see them: zones without a live stream at a live node are offline, and with them their proxies. Every change of a
-/// zone's resources changes its [`Copy`]. So a zone with the same `Copy` as before is not read again.
+/// Builds the views that readers see. A zone without a live stream to a live node is marked as offline, and so are its proxies. The result is cached
+/// per zone: every change of a zone's resources changes its [`Copy`], so a zone with an unchanged `Copy` is not read again.
 #[derive(Debug, Default)]
-pub struct Shown {
+pub struct ReaderViews {
     view: ObservedView,
     /// Sorted by zone.
     zones: Vec<ShownZone>,
@@ -25,11 +25,11 @@ pub struct Shown {
 struct ShownZone {
     zone: Zone,
     copy: Copy,
-    /// Its resources as they are stored, and as they are shown. Empty while it is online.
+    /// Pairs of a stored resource and its offline form. Empty while the zone is online.
     replaced: Vec<(Arc<Resource>, Arc<Resource>)>,
 }
 
-impl Shown {
+impl ReaderViews {
     /// The view for readers. If an earlier call passed a newer view than `newest`, the result of that call is returned.
     pub fn of(&mut self, newest: &ObservedView) -> ObservedView {
         if self.view.sequence >= newest.sequence {
@@ -68,7 +68,7 @@ impl ObservedView {
         }
     }
 
-    /// When the zone was last seen; `None` while it is.
+    /// When the zone was last seen. `None` if it is online.
     fn offline_since(&self, zone: &str, copy: &Copy) -> Option<Timestamp> {
         let insight = ResourceKey::new(Kind::ZoneInsight, "", zone).ok();
         let insight = insight.and_then(|key| self.objects.get(&key));

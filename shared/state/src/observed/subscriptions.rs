@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use ursa_model::Resource;
 
-/// What can change of a subscription, besides the counts of what was sent and accepted.
+/// The fields of a subscription that can change, without the counts of sent and acknowledged responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Subscription {

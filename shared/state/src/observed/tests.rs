@@ -263,7 +263,7 @@ fn a_zone_that_nobody_sees_is_shown_offline_with_its_proxies() {
         };
         [of(Kind::ZoneInsight), of(Kind::DataplaneInsight)]
     };
-    let (mut shown_at_one, mut shown_at_two) = (Shown::default(), Shown::default());
+    let (mut shown_at_one, mut shown_at_two) = (ReaderViews::default(), ReaderViews::default());
     assert_eq!(ends(&shown_at_two.of(&two.view())), [None, None]);
     let heard = Timestamp::parse_rfc3339("2026-01-31T12:34:56Z").unwrap();
     two.lost(1, heard);
@@ -535,7 +535,7 @@ fn a_change_in_one_zone_leaves_what_is_shown_of_the_others() {
         claims.claim(zone, 1);
         one.apply(Timestamp(1), [insight(zone, stream(end)), put(zone, "web", 1)]);
     }
-    let mut shown = Shown::default();
+    let mut shown = ReaderViews::default();
     let mut proxies = || -> Vec<Arc<Resource>> { shown.of(&one.view()).list(Kind::Dataplane).cloned().collect() };
     let offline = |all: &[Arc<Resource>]| -> Vec<bool> { all.iter().map(|proxy| proxy.label(OBSERVED_AS_OF).is_some()).collect() };
     let before = proxies();

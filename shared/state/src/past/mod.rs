@@ -21,23 +21,23 @@ use crate::{
     history::{History, Kept, Run},
     view::View,
 };
-use walk::{Flow, MetRevision, visit};
+use walk::{Flow, VisitedRevision, visit};
 
-/// Why the past cannot be read.
+/// Why an earlier revision cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PastError {
-    /// It was compacted away.
+    /// The revision was removed by compaction.
     #[error("revision {asked} is no longer kept: the oldest that can be read is {oldest}")]
     Compacted { asked: Revision, oldest: Revision },
-    /// It has not happened yet.
+    /// The revision does not exist yet.
     #[error("revision {asked} has not happened yet: the newest is {newest}")]
     Newer { asked: Revision, newest: Revision },
-    /// A fault of this program or machine.
+    /// A block of the history cannot be decoded, because of a bug or a hardware fault.
     #[error("the history from revision {first} to {last} cannot be read: {reason}")]
     Damaged { first: Revision, last: Revision, reason: String },
 }
 
-/// What became of a key in a revision.
+/// What a revision did to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Create,
@@ -50,40 +50,40 @@ pub enum Operation {
 pub struct LogEntry {
     pub revision: Revision,
     pub at: Timestamp,
-    /// Who asked; empty for the control plane itself.
+    /// The user who requested the change. Empty for the control plane itself.
     pub actor: String,
     pub global: Option<GlobalRevision>,
-    /// Those that were wanted, by key.
+    /// The changes that match the filter, ordered by key.
     pub changes: Vec<(ResourceKey, Operation)>,
 }
 
-/// Which keys are of interest. One key is found by index.
+/// Selects the keys to read: one key, or all keys that match a predicate. One key is faster, because it is found by index.
 #[derive(Clone, Copy)]
-pub enum Wanted<'a> {
+pub enum KeyFilter<'a> {
     Key(&'a ResourceKey),
-    Those(&'a dyn Fn(&ResourceKey) -> bool),
+    Matching(&'a dyn Fn(&ResourceKey) -> bool),
 }
 
-/// What is kept. The last revision itself can always be read.
+/// How much history to keep. The newest revision can always be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Revisions to keep, and up to a block of 64 more.
+    /// Number of revisions to keep. Up to one block (64 revisions) more may stay.
     pub revisions: u64,
-    /// Older ones are dropped, but for the newest [`Retention::ALWAYS`]: a clock that is wrong must not take all of it.
+    /// Maximum age of a revision. The newest [`Retention::ALWAYS`] revisions are exempt, so that a wrong clock cannot erase the whole history.
     pub age: Duration,
 }
 
 impl Retention {
-    /// Revisions that age alone never takes.
+    /// Number of newest revisions that are never dropped because of their age.
     pub const ALWAYS: u64 = 1_000;
 }
 
-/// See the module's text.
+/// Reads the earlier revisions of a [`View`]. Get one from [`View::past`].
 #[derive(Clone, Copy, Debug)]
 pub struct Past<'a>(&'a View);
 
 impl View {
-    /// What happened before, as far as it is kept.
+    /// Returns a reader for the earlier revisions that are still kept.
     pub fn past(&self) -> Past<'_> {
         Past(self)
     }
@@ -125,7 +125,7 @@ impl Past<'_> {
                 Run::Recent(recent) if recent.at > time => break,
                 Run::Recent(recent) => newest = Some(recent.revision),
                 Run::Packed(_) => {
-                    let _ = visit(&run, Wanted::Those(&nothing), false, &mut |met| {
+                    let _ = visit(&run, KeyFilter::Matching(&nothing), false, &mut |met| {
                         if met.at <= time {
                             newest = Some(met.revision);
                         }
@@ -134,18 +134,18 @@ impl Past<'_> {
                 }
             }
         }
-        // Below the floor, all that is known is that it was before.
+        // The changes of revisions at or below the floor are forgotten, so do not return such a revision.
         Ok(newest.filter(|revision| *revision > self.oldest()))
     }
 
-    /// One resource as it was.
+    /// Returns one resource as it was at revision `at`.
     ///
     /// # Errors
     /// See [`PastError`].
     pub fn get(&self, key: &ResourceKey, at: Revision) -> Result<Option<Arc<Resource>>, PastError> {
         self.check(at)?;
         let mut found = None;
-        self.walk(at, self.0.revision(), Wanted::Key(key), &mut |met| match met.changes.first() {
+        self.walk(at, self.0.revision(), KeyFilter::Key(key), &mut |met| match met.changes.first() {
             Some(change) => {
                 found = Some(change.before()?);
                 Ok(Break(()))
@@ -155,11 +155,11 @@ impl Past<'_> {
         Ok(found.unwrap_or_else(|| self.0.get(key).cloned()))
     }
 
-    /// The resources that are wanted as they were, by key.
+    /// Returns the resources that match the filter as they were at revision `at`, ordered by key.
     ///
     /// # Errors
     /// See [`PastError`].
-    pub fn those(&self, wanted: Wanted<'_>, at: Revision) -> Result<Vec<Arc<Resource>>, PastError> {
+    pub fn those(&self, wanted: KeyFilter<'_>, at: Revision) -> Result<Vec<Arc<Resource>>, PastError> {
         self.check(at)?;
         let now = self.0.iter().filter(|r| wanted.has(&r.key));
         let mut all: BTreeMap<ResourceKey, Arc<Resource>> = now.map(|r| (r.key.clone(), r.clone())).collect();
@@ -182,7 +182,7 @@ impl Past<'_> {
             return Ok(view);
         }
         let mut objects = self.0.objects.clone();
-        for (key, before) in self.first_changes(at, self.0.revision(), Wanted::Those(&|_| true))? {
+        for (key, before) in self.first_changes(at, self.0.revision(), KeyFilter::Matching(&|_| true))? {
             match before {
                 Some(before) => objects.insert_mut(key, before),
                 None => {
@@ -199,7 +199,7 @@ impl Past<'_> {
                 moved_global |= block.head.global.is_some();
                 continue;
             }
-            let _ = visit(&run, Wanted::Those(&nothing), true, &mut |met| {
+            let _ = visit(&run, KeyFilter::Matching(&nothing), true, &mut |met| {
                 if met.revision > self.0.revision() || met.revision <= self.oldest() {
                     return Ok(Continue(()));
                 }
@@ -231,18 +231,18 @@ impl Past<'_> {
         })
     }
 
-    /// What is different at `to` from what was at `from`, by key. A key that is the same again is left out.
+    /// Returns the differences between revisions `from` and `to`, ordered by key. A key that was changed and changed back is left out.
     ///
     /// # Errors
     /// See [`PastError`].
-    pub fn diff(&self, from: Revision, to: Revision, wanted: Wanted<'_>) -> Result<Vec<Change>, PastError> {
+    pub fn diff(&self, from: Revision, to: Revision, wanted: KeyFilter<'_>) -> Result<Vec<Change>, PastError> {
         self.check(from)?;
         self.check(to)?;
         let mut before = self.first_changes(from, to, wanted)?;
         let of_interest = |key: &ResourceKey| wanted.has(key) && before.contains_key(key);
         let wanted_after = match wanted {
-            Wanted::Key(_) => wanted,
-            Wanted::Those(_) => Wanted::Those(&of_interest),
+            KeyFilter::Key(_) => wanted,
+            KeyFilter::Matching(_) => KeyFilter::Matching(&of_interest),
         };
         let mut after = if before.is_empty() || to == self.0.revision() {
             BTreeMap::new()
@@ -263,12 +263,12 @@ impl Past<'_> {
         Ok(found)
     }
 
-    /// What each revision after `from` up to and including `to` changed, newest first, at most `most`. Those that changed nothing that is
-    /// wanted are left out if `touching` says so.
+    /// Lists what each revision after `from`, up to and including `to`, changed. Returns at most `most` entries, newest first. If `touching` is true,
+    /// revisions that changed no matching key are left out.
     ///
     /// # Errors
     /// See [`PastError`].
-    pub fn log(&self, from: Revision, to: Revision, wanted: Wanted<'_>, touching: bool, most: usize) -> Result<Vec<LogEntry>, PastError> {
+    pub fn log(&self, from: Revision, to: Revision, wanted: KeyFilter<'_>, touching: bool, most: usize) -> Result<Vec<LogEntry>, PastError> {
         self.check(from)?;
         self.check(to)?;
         let mut found = Vec::new();
@@ -298,7 +298,7 @@ impl Past<'_> {
         Ok(found)
     }
 
-    /// Up to where history may be forgotten now; `None` if all of it is to be kept.
+    /// The revision up to which `keep` allows compaction at time `now`. `None` if the whole history must stay.
     pub fn floor_for(&self, keep: Retention, now: Timestamp) -> Option<Revision> {
         let oldest_kept = now.0.saturating_sub(u64::try_from(keep.age.as_millis()).unwrap_or(u64::MAX));
         let mut left = self.0.history.revisions();
@@ -319,8 +319,8 @@ impl Past<'_> {
         floor.filter(|floor| *floor > self.oldest())
     }
 
-    /// Of each wanted key that changed in that range, the value before its first change.
-    fn first_changes(&self, after: Revision, upto: Revision, wanted: Wanted<'_>) -> Result<Values, PastError> {
+    /// For each matching key that changed in the range, returns its value before the first change.
+    fn first_changes(&self, after: Revision, upto: Revision, wanted: KeyFilter<'_>) -> Result<Values, PastError> {
         let mut first = BTreeMap::new();
         self.walk(after, upto, wanted, &mut |met| {
             for change in met.changes {
@@ -333,13 +333,13 @@ impl Past<'_> {
         Ok(first)
     }
 
-    /// Every revision after `after` up to and including `upto`, oldest first, with the changes that are wanted.
+    /// Calls `each` with the matching changes of every revision after `after`, up to and including `upto`, oldest first.
     fn walk(
         &self,
         after: Revision,
         upto: Revision,
-        wanted: Wanted<'_>,
-        each: &mut dyn FnMut(MetRevision<'_>) -> Flow,
+        wanted: KeyFilter<'_>,
+        each: &mut dyn FnMut(VisitedRevision<'_>) -> Flow,
     ) -> Result<(), PastError> {
         for run in self.0.history.runs(after) {
             match &run {

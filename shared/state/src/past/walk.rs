@@ -1,4 +1,4 @@
-//! Going through revisions, wherever they are kept, as if all were the same.
+//! Iterates over recent and packed revisions through one interface.
 use std::{
     ops::ControlFlow::{self, Break, Continue},
     sync::Arc,
@@ -6,30 +6,30 @@ use std::{
 
 use ursa_model::{Resource, ResourceKey, Timestamp};
 
-use super::{Operation, PastError, Wanted};
+use super::{Operation, PastError, KeyFilter};
 use crate::{
     change::{GlobalRevision, Revision, RevisionChanges},
     history::{Block, Damaged, Packed, PackedChange, Run, hash},
 };
 
-impl Wanted<'_> {
+impl KeyFilter<'_> {
     pub(super) fn has(&self, key: &ResourceKey) -> bool {
         match self {
             Self::Key(wanted) => *wanted == key,
-            Self::Those(wanted) => wanted(key),
+            Self::Matching(wanted) => wanted(key),
         }
     }
 
     pub(super) fn may_be_in(&self, block: &Block) -> bool {
         match self {
             Self::Key(key) => block.may_touch(hash(key)),
-            Self::Those(_) => true,
+            Self::Matching(_) => true,
         }
     }
 }
 
-/// A change, as the walk finds it.
-pub(super) struct Met<'a> {
+/// One change of a visited revision.
+pub(super) struct VisitedChange<'a> {
     pub(super) key: ResourceKey,
     pub(super) operation: Operation,
     before: Before<'a>,
@@ -40,7 +40,7 @@ enum Before<'a> {
     Packed(&'a PackedChange<'a>),
 }
 
-impl Met<'_> {
+impl VisitedChange<'_> {
     pub(super) fn before(&self) -> Result<Option<Arc<Resource>>, Damaged> {
         match &self.before {
             Before::Known(value) => Ok((*value).clone()),
@@ -49,21 +49,21 @@ impl Met<'_> {
     }
 }
 
-pub(super) struct MetRevision<'a> {
+pub(super) struct VisitedRevision<'a> {
     pub(super) revision: Revision,
     pub(super) at: Timestamp,
     pub(super) actor: &'a str,
     pub(super) global: Option<GlobalRevision>,
-    pub(super) changes: Vec<Met<'a>>,
+    pub(super) changes: Vec<VisitedChange<'a>>,
 }
 
-impl<'a> MetRevision<'a> {
-    fn of_packed(packed: &'a Packed<'a>, wanted: Wanted<'_>) -> Result<Self, Damaged> {
+impl<'a> VisitedRevision<'a> {
+    fn of_packed(packed: &'a Packed<'a>, wanted: KeyFilter<'_>) -> Result<Self, Damaged> {
         let mut changes = Vec::new();
         for change in &packed.changes {
             let key = change.key()?;
             if wanted.has(&key) {
-                changes.push(Met {
+                changes.push(VisitedChange {
                     key,
                     operation: operation(change.is_new(), change.gone),
                     before: Before::Packed(change),
@@ -79,7 +79,7 @@ impl<'a> MetRevision<'a> {
         })
     }
 
-    fn of_recent(recent: &'a RevisionChanges, wanted: Wanted<'_>) -> Self {
+    fn of_recent(recent: &'a RevisionChanges, wanted: KeyFilter<'_>) -> Self {
         let of_interest = recent.changes.iter().filter(|c| wanted.has(&c.key));
         Self {
             revision: recent.revision,
@@ -87,7 +87,7 @@ impl<'a> MetRevision<'a> {
             actor: &recent.actor,
             global: recent.global,
             changes: of_interest
-                .map(|change| Met {
+                .map(|change| VisitedChange {
                     key: change.key.clone(),
                     operation: operation(change.before.is_none(), change.after.is_none()),
                     before: Before::Known(&change.before),
@@ -107,16 +107,16 @@ fn operation(is_new: bool, gone: bool) -> Operation {
 
 pub(super) type Flow = Result<ControlFlow<()>, Damaged>;
 
-/// The revisions of one run.
+/// Calls `each` for every revision of one run.
 pub(super) fn visit(
     run: &Run<'_>,
-    wanted: Wanted<'_>,
+    wanted: KeyFilter<'_>,
     newest_first: bool,
-    each: &mut dyn FnMut(MetRevision<'_>) -> Flow,
+    each: &mut dyn FnMut(VisitedRevision<'_>) -> Flow,
 ) -> Result<ControlFlow<()>, PastError> {
     let block = match run {
         Run::Packed(block) => block,
-        Run::Recent(recent) => return each(MetRevision::of_recent(recent, wanted)).map_err(|d| at(recent.revision, recent.revision, d)),
+        Run::Recent(recent) => return each(VisitedRevision::of_recent(recent, wanted)).map_err(|d| at(recent.revision, recent.revision, d)),
     };
     let inside = || -> Flow {
         let unpacked = block.unpack()?;
@@ -125,7 +125,7 @@ pub(super) fn visit(
             all.reverse();
         }
         for packed in &all {
-            if each(MetRevision::of_packed(packed, wanted)?)?.is_break() {
+            if each(VisitedRevision::of_packed(packed, wanted)?)?.is_break() {
                 return Ok(Break(()));
             }
         }

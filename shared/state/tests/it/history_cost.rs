@@ -5,7 +5,7 @@ use std::{fs, time::Instant};
 
 use serde_json::json;
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
-use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State, Wanted};
+use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State, KeyFilter};
 
 const RESOURCES: u64 = 100_000;
 const REVISIONS: u64 = 1_000_000;
@@ -90,13 +90,13 @@ fn memory_restart_and_reads() {
         usize::from(past.get(&one, oldest).unwrap().is_some())
     });
     timed("its log", &mut || {
-        past.log(oldest, newest, Wanted::Key(&one), true, 100).unwrap().len()
+        past.log(oldest, newest, KeyFilter::Key(&one), true, 100).unwrap().len()
     });
     timed("the newest 100 of the log", &mut || {
-        past.log(oldest, newest, Wanted::Those(&all), false, 100).unwrap().len()
+        past.log(oldest, newest, KeyFilter::Matching(&all), false, 100).unwrap().len()
     });
     timed("changes of the last 100,000 revisions", &mut || {
-        past.diff(newest - 100_000, newest, Wanted::Those(&all)).unwrap().len()
+        past.diff(newest - 100_000, newest, KeyFilter::Matching(&all)).unwrap().len()
     });
     timed("everything at the oldest revision", &mut || past.view(oldest).unwrap().len());
     drop(state);

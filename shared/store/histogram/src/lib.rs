@@ -1,9 +1,9 @@
-//! Histograms that count nothing, in place of the crate `base2histogram`.
+//! A replacement for the crate `base2histogram` whose histograms record nothing.
 //!
-//! openraft counts every message in histograms, also without its feature `runtime-stats`, which alone lets them be read. The first one makes tables for
-//! all widths that the crate offers: 25 MiB in each process. With that feature, this crate has to go.
+//! openraft records every message in histograms, although they can only be read with its feature `runtime-stats`. The first real histogram builds
+//! tables for all widths that the crate offers, which takes 25 MiB in each process. Remove this crate before you enable that feature.
 //!
-//! Here is what openraft 0.10.0-alpha.37 calls, as <https://docs.rs/base2histogram/0.2.3> has it.
+//! It has only the API that openraft 0.10.0-alpha.37 calls, as documented at <https://docs.rs/base2histogram/0.2.3>.
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -18,7 +18,7 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// An empty one.
+    /// Creates an empty histogram.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -30,7 +30,7 @@ impl<T> Histogram<T> {
     /// Does nothing.
     pub fn record_n(&mut self, _value: u64, _count: u64) {}
 
-    /// Those of an empty histogram.
+    /// Returns the statistics of an empty histogram.
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
@@ -62,13 +62,13 @@ impl fmt::Display for PercentileStats {
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty one.
+    /// Creates an empty chart.
     #[must_use]
     pub fn new() -> Self {
         Self
     }
 
-    /// The same chart.
+    /// Ignores the histogram and returns the chart unchanged.
     #[must_use]
     pub fn add(self, _name: &str, _histogram: Histogram) -> Self {
         self

@@ -17,7 +17,7 @@ use crate::raft::Timings;
 
 /// Consecutive ticks at which the last answer of a majority was older than a lease. A tick is a heartbeat period.
 const STALE_TICKS: u32 = 3;
-/// Heartbeat periods for votes and the first entry of a new leader, after the leases and election timeouts of the others.
+/// Heartbeat periods that the others need to vote and commit a new leader's first entry, after their leases and election timeouts have passed.
 const VOTES: u32 = 3;
 
 /// Timeouts, derived from [`Timings`].
@@ -45,7 +45,7 @@ impl Limits {
 
 /// State of the node at a tick.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Seen {
+pub(super) struct TickState {
     pub(super) now: Instant,
     /// The term in which this node leads, if it does.
     pub(super) leads: Option<u64>,
@@ -77,7 +77,7 @@ pub(super) enum CheckQuorum {
 }
 
 impl CheckQuorum {
-    pub(super) fn tick(&mut self, limits: &Limits, seen: Seen) -> Action {
+    pub(super) fn tick(&mut self, limits: &Limits, seen: TickState) -> Action {
         let now = seen.now;
         if seen.leads != self.term() {
             let was_muted = matches!(self, Self::Muted { .. });
@@ -154,7 +154,7 @@ mod tests {
 
         fn tick(&mut self, leads: bool, answered: bool) -> Action {
             self.now += TICK;
-            let seen = Seen {
+            let seen = TickState {
                 now: self.now,
                 leads: leads.then_some(self.term),
                 age: self.now - self.answered,
@@ -257,7 +257,7 @@ mod tests {
         for _ in 0..200 {
             leader.now += TICK;
             leader.answered = leader.now;
-            let seen = Seen {
+            let seen = TickState {
                 now: leader.now,
                 leads: Some(1),
                 age: Duration::ZERO,

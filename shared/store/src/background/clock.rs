@@ -27,10 +27,10 @@ pub(super) enum Action {
     Heartbeat,
 }
 
-/// See the module's text.
+/// Decides, once per heartbeat period, whether openraft's clock must run or can be stopped.
 #[derive(Debug)]
 pub(super) struct Clock {
-    /// One and a half periods. With the period until the next look, that is less than the shortest election timeout, which is three periods.
+    /// One and a half periods. Together with the period until the next check, this is less than the shortest election timeout of three periods.
     late: Duration,
     last_entry: Option<u64>,
 }

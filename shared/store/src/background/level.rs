@@ -14,14 +14,14 @@ use crate::raft::members;
 use crate::store::{Inner, Store};
 
 /// Interval of the checks. Changes trigger one as well, but not every member that starts or stops answering causes such a change.
-const LOOK: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A member that was silent for this long may have been replaced by another version.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// Runs until the store ends.
 pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationToken) {
     let (mut leads, mut announced) = (peers.leader(), peers.shared.announced.subscribe());
-    let mut ticker = heartbeat::every(LOOK, &closing);
+    let mut ticker = heartbeat::every(CHECK_INTERVAL, &closing);
     loop {
         if *leads.borrow_and_update() == Some(peers.node_id()) {
             let Some(store) = inner.upgrade().map(Store::from) else { return };

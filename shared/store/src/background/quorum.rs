@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use ursa_runtime::{CancellationToken, heartbeat};
 
-use super::check_quorum::{Action, CheckQuorum, Limits, Seen};
+use super::check_quorum::{Action, CheckQuorum, Limits, TickState};
 use super::clock::{self, Clock, Role};
 use crate::defects::{self, Defect};
 use crate::log;
@@ -64,7 +64,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, timings: Timings, clos
             shared.replaced.store(false, Ordering::Release);
         }
         led = found.leads;
-        let seen = Seen {
+        let seen = TickState {
             now: Instant::now(),
             leads: found.leads,
             age: shared.contact.now().age(),

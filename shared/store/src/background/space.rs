@@ -15,14 +15,14 @@ use crate::store::{Inner, Store};
 
 /// Interval between attempts to write to a disk that refuses. File systems do not report free space, so this is a timer. An attempt takes a
 /// page and costs next to nothing.
-const TRIES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 /// Longest wait for one hand-over.
 const HAND_OVER: Duration = Duration::from_secs(2);
 
 /// Retries for as long as the disk refuses writes.
 pub(super) async fn retry(inner: Weak<Inner>, mut refused: watch::Receiver<Option<Refused>>, closing: CancellationToken) {
     while refused.wait_for(Option::is_some).await.is_ok() {
-        let mut backoff = Backoff::new(TRIES.0, TRIES.1);
+        let mut backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);
         while refused.borrow().is_some() {
             if !backoff.wait(&closing).await {
                 return;
@@ -38,7 +38,7 @@ pub(super) async fn retry(inner: Weak<Inner>, mut refused: watch::Receiver<Optio
 /// If the leader's disk refuses writes and the disks of a majority work, gives the lead to the member with the newest entries among those.
 pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: watch::Receiver<Option<Refused>>, closing: CancellationToken) {
     let (mut leads, mut others) = (peers.leader(), peers.shared.disks.others());
-    let mut backoff = Backoff::new(TRIES.0, TRIES.1);
+    let mut backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);
     loop {
         leads.mark_unchanged();
         others.mark_unchanged();
@@ -50,7 +50,7 @@ pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: wat
                 tracing::warn!(target: "ursa_store::background", error = %Chain(&error), "no other member has taken over the lead yet");
             }
         } else if !refuses {
-            backoff = Backoff::new(TRIES.0, TRIES.1);
+            backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);
         }
         drop(store);
         let changed = async {

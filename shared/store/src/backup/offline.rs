@@ -4,8 +4,8 @@
 //! when the store is next opened. So a power loss at any step leaves the old folder or the new one
 //! (`a_recovered_node_is_the_old_one_or_the_new_one_whenever_the_power_goes` in `backup/tests.rs`).
 //!
-//! The revisions of the new history start far above the old ones, and the state names its origin ([`ursa_state::HistoryOrigin`]). Nodes and
-//! folders of the old history are refused by name, and a zone keeps what the new history lacks until an operator decides.
+//! The revisions of the new history start far above the old ones, and the state names its origin ([`ursa_state::HistoryOrigin`]). Nodes and folders
+//! of the old history are refused because of their history id, and a zone keeps what the new history lacks until an operator decides.
 //! `global-cp/tests/it/backup.rs` shows this with real nodes and a zone.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,8 +41,8 @@ impl SoleMember {
     }
 }
 
-/// Makes the folder that of a group of one, which continues from `state` in a new history. `term` is a term that the old group has reached.
-/// Returns the new state.
+/// Turns the folder into a group of one that continues from `state` in a new history. `term` is a term that the old group has reached. Returns the
+/// new state.
 pub(super) async fn go_on(
     disk: &Arc<dyn Disk>,
     (snapshots, log): (&Arc<Snapshots>, &Log<Entry>),

@@ -30,7 +30,7 @@ use crate::store::{Opening, StoreConfig, Stored, open_stored};
 
 /// Bytes of entries that are read at a time.
 const PIECE: usize = 4 << 20;
-/// Longest `node.json` in bytes.
+/// Maximum size of `node.json`, in bytes.
 const MAX_NODE: u64 = 64 << 10;
 /// Time for a member to answer. A running one needs far less.
 const ANSWER: std::time::Duration = std::time::Duration::from_secs(3);
@@ -252,8 +252,8 @@ pub fn recover<'a>(
     })
 }
 
-/// Members that are still running. It tries the configured members and those that the folders know, and counts each that answers with its
-/// cluster certificate. `None` if there are other members but no certificate is configured to ask them with.
+/// Finds the members that are still running. It calls the configured members and those that the folders know, and counts each one that responds with
+/// its cluster certificate. `None` if there are other members, but this node has no certificate to call them with.
 ///
 /// # Errors
 /// This node's certificate cannot be used.

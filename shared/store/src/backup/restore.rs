@@ -17,8 +17,8 @@ use crate::store::{Opening, StoreConfig, open_stored};
 
 /// Marks a folder while a restore is writing to it.
 const MARK: &str = "restore-unfinished";
-/// Names that may be in the folder before a restore: the server certificates, and what a file system puts into its root.
-const HARMLESS: [&str; 2] = ["tls", "lost+found"];
+/// Names that may be in the folder before a restore: the server certificates, and the `lost+found` of a file system's root.
+const ALLOWED_NAMES: [&str; 2] = ["tls", "lost+found"];
 
 /// Why nothing was restored.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +85,7 @@ fn names(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         names => names?,
     };
-    names.retain(|name| !HARMLESS.contains(&name.as_str()));
+    names.retain(|name| !ALLOWED_NAMES.contains(&name.as_str()));
     names.sort();
     Ok(names)
 }

@@ -21,7 +21,7 @@ pub use real::RealDisk;
 pub use sim::SimDisk;
 
 /// Priority of threads that do background work, see nice(2). Against a busy thread such a thread gets about a quarter of a processor.
-const GIVES_WAY: i32 = 5;
+const BACKGROUND_NICE: i32 = 5;
 
 /// A file system. Calls block, so tasks use [`run`].
 pub trait Disk: Debug + Send + Sync + 'static {
@@ -75,7 +75,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// It is unknown then which names are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Whether calls may wait for a device. With `false`, callers use no threads, which keeps a paused clock still.
+    /// Whether calls may wait for a device. With `false`, callers use no threads, so a paused test clock does not advance.
     fn waits(&self) -> bool {
         true
     }
@@ -200,7 +200,7 @@ pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()
             false => file.sync_data(),
         });
     if let Err(error) = written.and_then(|()| disk.rename(&aside, path)) {
-        // The temporary file may take the very space that is missing.
+        // Remove the temporary file, because it may use the space that is missing.
         let _ = disk.remove(&aside);
         return Err(error);
     }
@@ -225,7 +225,7 @@ where
     let taken = work.clone();
     let thread = std::thread::Builder::new().name("store-aside".to_owned()).spawn(move || {
         // On Linux this affects only the calling thread. If it is refused, the work runs at normal priority.
-        let _ = rustix::process::nice(GIVES_WAY);
+        let _ = rustix::process::nice(BACKGROUND_NICE);
         let work = taken.lock().take();
         // The caller may have gone.
         let _ = work.map(|work| done.send(work()));
@@ -240,7 +240,7 @@ where
 /// Runs `work`, which blocks on `disk`, without blocking the runtime.
 ///
 /// # Errors
-/// Those of `work`. If the runtime ends, work that has not started is dropped.
+/// The errors of `work`. If the runtime ends, work that has not started is dropped.
 pub async fn run<T, F>(disk: &dyn Disk, work: F) -> io::Result<T>
 where
     T: Send + 'static,

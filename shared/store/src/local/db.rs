@@ -1,4 +1,4 @@
-//! One sled database: tables of values that are checked when they are read, and sealed where there are data keys.
+//! One sled database. Its values have a checksum that is verified when they are read, and are encrypted if the node has data keys.
 //!
 //! ```text
 //! m            the layout, and the key that the values are sealed with
@@ -17,7 +17,7 @@ use ursa_runtime::lease::Deadline;
 
 use super::Error;
 use crate::disk::is_refusal;
-use crate::seal::{DataKey, KeyId, Keys, OVERHEAD, Place};
+use crate::seal::{DataKey, KeyId, Keys, OVERHEAD, Location};
 
 /// Memory that sled may use for pages, bytes.
 const PAGE_CACHE: u64 = 16 << 20;
@@ -97,7 +97,7 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, E
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(Error::Damaged("sled panicked".to_owned())))
 }
 
-/// One sled database. See the module's documentation.
+/// One sled database, whose values have checksums and may be encrypted.
 pub(crate) struct Db {
     key: Option<Arc<DataKey>>,
     db: sled::Db,
@@ -143,8 +143,9 @@ impl Db {
         })
     }
 
-    /// Copies what is intact of a database that may be damaged to a new one at `path`: the events, newest first, then the observed state and the traffic. The copies
-    /// of zones count only if every row could be read, until `deadline`. Returns the new one with the number of events.
+    /// Copies the intact values of a possibly damaged database to a new one at `path`, until `deadline`: first the events, newest first, then the
+    /// observed state and the traffic. The copies of zones are valid only if every row could be read. Returns the new database and the number of
+    /// events.
     pub(super) fn rescue(from: &Path, path: &Path, keys: &Keys, deadline: Deadline) -> Result<(Self, usize), Error> {
         guarded(|| {
             let db = start(from)?;
@@ -168,12 +169,12 @@ impl Db {
         })
     }
 
-    /// Copies the intact values of a table, the last key first. Returns their number, and whether they are all there are.
+    /// Copies the intact values of a table, last key first. Returns their number, and whether the whole table was copied.
     fn copy_table(&self, to: &Self, table: Table, deadline: Option<Deadline>) -> Result<(usize, bool), Error> {
         let (mut batch, mut bytes) = (Batch::default(), 0);
         let (mut count, mut whole) = (0, true);
         for item in self.db.scan_prefix([table as u8]).rev() {
-            // sled repeats an error of its own for ever, so the first one ends the table.
+            // sled repeats its errors forever, so stop at the first one.
             let Ok((key, value)) = item else {
                 whole = false;
                 break;
@@ -242,7 +243,7 @@ impl Db {
         match &self.key {
             None => Ok(content.to_vec()),
             Some(seal) => {
-                let opened = seal.open(&Place::Value(key), content);
+                let opened = seal.open(&Location::Value(key), content);
                 opened.map_err(|error| Error::Damaged(error.to_string()))
             }
         }
@@ -293,7 +294,7 @@ impl Db {
             let framed = match &self.key {
                 None => frame(&key, &content),
                 Some(seal) => {
-                    let sealed = seal.seal(&Place::Value(&key), &content);
+                    let sealed = seal.seal(&Location::Value(&key), &content);
                     frame(&key, &sealed.map_err(|error| Error::Damaged(error.to_string()))?)
                 }
             };
@@ -318,7 +319,7 @@ impl Db {
     }
 }
 
-/// The key that the values of a database are sealed with, by its `m`.
+/// The data key that encrypts the values of a database, according to its `m` entry.
 fn sealed_with(meta: &[u8], keys: &Keys) -> Result<Option<Arc<DataKey>>, Error> {
     let damaged = |error: &dyn std::fmt::Display| Error::Damaged(error.to_string());
     let meta: Meta = serde_json::from_slice(unframe(META, meta)?).map_err(|error| damaged(&error))?;

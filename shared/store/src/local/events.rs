@@ -1,7 +1,7 @@
 //! The events in the node's own database: written as they are reported, read by position, deleted by age and size.
 //!
 //! Ids grow in the order in which events become readable, so a reader that has read up to one id misses nothing before it. An event that is
-//! repeated within [`AGAIN`] is stored once, with a count, and gets a new id at the newest end.
+//! repeated within [`REPEAT_WINDOW`] is stored once, with a count, and gets a new id at the newest end.
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use ursa_state::events::{Event, Filter, Reason, Recorder, Report, Subject};
 use super::{ANSWER, Batch, Db, Error, Local, Table, WHOLE};
 
 /// An event that is repeated within this time counts as the same event.
-const AGAIN: Duration = Duration::from_secs(3600);
+const REPEAT_WINDOW: Duration = Duration::from_secs(3600);
 /// Most reports that are written in one batch.
-const TOGETHER: usize = 512;
+const MAX_BATCH: usize = 512;
 /// Interval at which written events are flushed to the system.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Number of periods without reports after which old events are deleted.
-const AGED: u32 = 60;
+const IDLE_PERIODS: u32 = 60;
 /// Pause before events are written again after an error.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Most concurrent reads. Each may scan all events.
 const READERS: usize = 4;
-/// Name of the mark that has the newest revision whose changes were recorded as events.
-const TOLD: &[u8] = b"revision";
+/// Name of the mark that stores the newest revision whose changes were recorded as events.
+const RECORDED_REVISION: &[u8] = b"revision";
 const ALL: (&[u8], &[u8]) = (&[0; 8], &[u8::MAX; 8]);
 
 /// Limits for the stored events.
@@ -95,7 +95,7 @@ struct Recent {
 impl Writer {
     fn load(db: &Db) -> Result<Self, Error> {
         let mut writer = Self::default();
-        let since = now().saturating_sub(micros(AGAIN));
+        let since = now().saturating_sub(micros(REPEAT_WINDOW));
         db.scan(Table::Events, ALL, false, |key, value| {
             writer.newest = id_of(key);
             writer.bytes += value.size();
@@ -111,7 +111,7 @@ impl Writer {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let told = db.get(Table::Marks, TOLD)?;
+        let told = db.get(Table::Marks, RECORDED_REVISION)?;
         writer.told = told.map_or(0, |told| id_of(&told));
         Ok(writer)
     }
@@ -122,7 +122,7 @@ impl Writer {
         for report in reports {
             let likeness = report.likeness();
             let again = self.recent.get(&likeness).copied();
-            let again = again.filter(|recent| recent.id.saturating_add(micros(AGAIN)) >= now);
+            let again = again.filter(|recent| recent.id.saturating_add(micros(REPEAT_WINDOW)) >= now);
             if let Some(recent) = again {
                 batch.remove(Table::Events, &recent.id.to_be_bytes());
                 self.bytes = self.bytes.saturating_sub(recent.size);
@@ -160,7 +160,7 @@ impl Writer {
             batch.put(Table::Events, &event.id.to_be_bytes(), content);
         }
         if self.told > before {
-            batch.put(Table::Marks, TOLD, self.told.to_be_bytes().to_vec());
+            batch.put(Table::Marks, RECORDED_REVISION, self.told.to_be_bytes().to_vec());
         }
         db.apply(batch)
     }
@@ -178,7 +178,7 @@ impl Writer {
             batch.remove(Table::Events, key);
             Ok(ControlFlow::Continue(()))
         })?;
-        let since = now.saturating_sub(micros(AGAIN)).max(oldest);
+        let since = now.saturating_sub(micros(REPEAT_WINDOW)).max(oldest);
         self.recent.retain(|_, recent| recent.id >= since);
         if batch.is_empty() { Ok(()) } else { db.apply(batch) }
     }
@@ -208,7 +208,7 @@ impl EventLog {
                     biased;
                     () = cancel.cancelled() => ends = true,
                     _ = ticker.tick() => quiet += 1,
-                    count = reports.recv_many(&mut waiting, TOGETHER) => ends = count == 0,
+                    count = reports.recv_many(&mut waiting, MAX_BATCH) => ends = count == 0,
                 }
                 if ends {
                     while let Ok(report) = reports.try_recv() {
@@ -232,7 +232,7 @@ impl EventLog {
                 let done = if count > 0 {
                     dirty = true;
                     self.write(&mut writer, std::mem::take(&mut waiting)).await
-                } else if dirty || quiet >= AGED {
+                } else if dirty || quiet >= IDLE_PERIODS {
                     (dirty, quiet) = (false, 0);
                     self.settle(&mut writer).await
                 } else {
@@ -296,7 +296,7 @@ impl EventLog {
     /// See [`Error`].
     pub fn told(&self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
-            let told = self.0.local.get(Table::Marks, TOLD.to_vec()).await?;
+            let told = self.0.local.get(Table::Marks, RECORDED_REVISION.to_vec()).await?;
             Ok(told.map(|told| id_of(&told)))
         })
     }
@@ -318,7 +318,7 @@ impl EventLog {
         })
     }
 
-    /// Events with larger ids than `than`, oldest first, and the id up to which there are no others.
+    /// Returns events with ids above `than`, oldest first, and the id up to which the result is complete.
     ///
     /// # Errors
     /// See [`Error`].

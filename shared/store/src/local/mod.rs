@@ -1,9 +1,9 @@
 //! The node's own database, in sled, for data that may be lost and that the other nodes do not need: events ([`events`]), the observed
 //! state of zones, and the past of a zone's traffic. Nothing that was acknowledged is stored here.
 //!
-//! No change waits for this database. It is used again as it is only after a clean close, or under the same boot of the machine, and only if
-//! every value is intact: sled's `flush` does not sync, so a power loss can silently take any part of it. Otherwise what is intact goes into a new
-//! database, and [`Local::emptied`] tells that it may be incomplete.
+//! No change waits for this database. sled's `flush` does not sync, so a power loss can silently destroy any part of it. The database is therefore
+//! reused only after a clean close or within the same boot of the machine, and only if every value is intact. Otherwise the intact values are copied
+//! to a new database, and [`Local::emptied`] tells that it may be incomplete.
 mod db;
 pub mod events;
 mod marks;
@@ -63,7 +63,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 const WHOLE: Duration = Duration::from_secs(5 * 60);
 /// Longest wait for the content of a database that may be damaged. Reading 64 MiB takes a second.
 const RESCUE: Duration = Duration::from_secs(30);
-/// After this time no more of the observed state is copied: the zones send it again.
+/// Time limit for rescuing the observed state. The zones send the rest again.
 const ENOUGH: Duration = Duration::from_secs(10);
 
 /// A key and its value.
@@ -198,7 +198,7 @@ impl Local {
         Ok(None)
     }
 
-    /// `None`: it is damaged. An error is returned only if the disk refuses writes.
+    /// Opens the database at `path`. Returns `None` if it is damaged, and an error only if the disk refuses writes.
     fn usable(&self, path: &Path) -> Result<Option<Db>, Error> {
         match Db::open(path, &self.0.keys) {
             Ok(db) => Ok(Some(db)),
@@ -226,7 +226,7 @@ impl Local {
     /// Runs `work` on a thread that may block.
     ///
     /// # Errors
-    /// Those of `work`, or there is no database.
+    /// The errors of `work`, or there is no database.
     pub(crate) async fn ask<T: Send + 'static>(
         &self,
         limit: Duration,
@@ -247,7 +247,7 @@ impl Local {
     /// Applies changes; they are readable on return. Without [`Local::flush`] they may be lost when the process ends.
     ///
     /// # Errors
-    /// Nothing is known about what was changed. [`Error::Refused`]: nothing was.
+    /// It is unknown what was changed. With [`Error::Refused`], nothing was changed.
     pub fn apply(&self, batch: Batch) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.takes()?;
@@ -266,12 +266,12 @@ impl Local {
         })
     }
 
-    /// Increases whenever anything of what was written before may be gone.
+    /// A counter that increases whenever earlier writes may have been lost.
     pub fn emptied(&self) -> u64 {
         self.0.emptied.load(Ordering::Acquire)
     }
 
-    /// One value.
+    /// Reads one value.
     ///
     /// # Errors
     /// See [`Error`].
@@ -279,7 +279,7 @@ impl Local {
         Box::pin(self.ask(ANSWER, move |db| db.get(table, &key)))
     }
 
-    /// Everything in a table, by key.
+    /// Reads all rows of a table, ordered by key.
     ///
     /// # Errors
     /// See [`Error`].
@@ -349,7 +349,7 @@ impl Local {
         }
     }
 
-    /// Whether it is encrypted with another key than the active one, or not at all.
+    /// Whether the database still has to be encrypted with the active key.
     ///
     /// # Errors
     /// It does not answer.

@@ -1,4 +1,4 @@
-//! Errors of the log, by what the operator can do about them.
+//! Errors of the log, grouped by what the operator can do about them.
 use std::io;
 use std::path::PathBuf;
 

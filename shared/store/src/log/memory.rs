@@ -1,5 +1,5 @@
-//! In-memory index of the log: the place of every entry on disk, and the newest entries themselves. The index has no gaps between the
-//! purged entry and the last one. An entry that is not on disk yet is always in memory.
+//! In-memory index of the log: the position of every entry on disk, and the newest entries themselves. The index has no gaps between the purged entry
+//! and the last one. An entry that is not on disk yet is always in memory.
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use tokio::sync::watch;
 use super::part::Part;
 use super::{EntryId, Error, Failure, Item, Refused, Vote};
 
-/// Position of the record of an entry.
+/// Where the record of an entry is on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RecordPosition {
     pub segment: u64,
     pub offset: u64,
     pub size: usize,
@@ -21,7 +21,7 @@ struct Slot<E> {
     term: u64,
     /// Length of the encoded entry.
     size: usize,
-    place: Option<Place>,
+    place: Option<RecordPosition>,
     item: Option<E>,
 }
 
@@ -29,7 +29,7 @@ struct Slot<E> {
 #[derive(Debug)]
 pub(super) enum Found<E> {
     Here(E),
-    On { id: EntryId, place: Place, part: Part },
+    On { id: EntryId, place: RecordPosition, part: Part },
 }
 
 /// The index and the newest entries.
@@ -44,7 +44,7 @@ pub(super) struct Memory<E> {
     /// The entry before the first slot.
     base: Option<EntryId>,
     pub files: BTreeMap<u64, Part>,
-    /// Slots before this index have only the place, and no longer the entry.
+    /// Slots before this index keep only the position of their entry.
     cached_from: u64,
     cached_bytes: usize,
     cache_limit: usize,
@@ -96,7 +96,7 @@ impl<E> Memory<E> {
     }
 
     /// Adds an entry that follows the last one. `size` is the length of its encoding.
-    pub(super) fn push(&mut self, id: EntryId, size: usize, item: Option<E>, place: Option<Place>) -> Result<(), Error> {
+    pub(super) fn push(&mut self, id: EntryId, size: usize, item: Option<E>, place: Option<RecordPosition>) -> Result<(), Error> {
         self.may_follow(id)?;
         if self.last().is_none() {
             self.first = id.index;
@@ -140,8 +140,8 @@ impl<E> Memory<E> {
         self.settle();
     }
 
-    /// Updates the places of entries whose file was rewritten. Entries that were truncated meanwhile stay removed.
-    pub(super) fn moved(&mut self, seq: u64, part: Part, places: &[(EntryId, Place, Place)]) {
+    /// Updates the positions of entries whose file was rewritten. Entries that were truncated meanwhile stay removed.
+    pub(super) fn moved(&mut self, seq: u64, part: Part, places: &[(EntryId, RecordPosition, RecordPosition)]) {
         for (id, from, to) in places {
             if let Some(slot) = self.slot(id.index).filter(|slot| slot.term == id.term && slot.place == Some(*from)) {
                 slot.place = Some(*to);
@@ -227,8 +227,8 @@ impl<E> Memory<E> {
 }
 
 impl<E: Item> Memory<E> {
-    /// Notes the place of an entry that was written (perhaps not synced). An entry that was truncated meanwhile is ignored.
-    pub(super) fn written(&mut self, id: EntryId, place: Place) {
+    /// Records the position of an entry that was written (perhaps not synced). An entry that was truncated meanwhile is ignored.
+    pub(super) fn written(&mut self, id: EntryId, place: RecordPosition) {
         let Some(slot) = self.slot(id.index) else { return };
         if slot.term != id.term {
             return;

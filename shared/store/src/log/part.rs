@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::memory::Place;
+use super::memory::RecordPosition;
 use super::record::{self, Content};
 use super::{EntryId, Error, Item};
 use crate::disk::DiskFile;
@@ -25,7 +25,7 @@ impl Part {
     }
 
     /// Reads an entry from its place.
-    pub(super) fn read<E: Item>(&self, id: EntryId, place: Place, path: &Path) -> Result<E, Error> {
+    pub(super) fn read<E: Item>(&self, id: EntryId, place: RecordPosition, path: &Path) -> Result<E, Error> {
         let mut bytes = vec![0; place.size];
         let read = self.file.read_at(place.offset, &mut bytes);
         read.map_err(|source| Error::Io {
@@ -53,7 +53,7 @@ impl Part {
 pub(super) fn seal(key: Option<&DataKey>, id: EntryId, segment: u64, offset: u64, content: Bytes) -> io::Result<Bytes> {
     match key {
         None => Ok(content),
-        Some(key) => Ok(key.seal(&seal::Place::Entry { id, segment, offset }, &content)?.into()),
+        Some(key) => Ok(key.seal(&seal::Location::Entry { id, segment, offset }, &content)?.into()),
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) fn seal(key: Option<&DataKey>, id: EntryId, segment: u64, offset: u64
 pub(super) fn unseal(key: Option<&DataKey>, id: EntryId, segment: u64, offset: u64, payload: &[u8]) -> Result<Bytes, seal::Sealed> {
     match key {
         None => Ok(Bytes::copy_from_slice(payload)),
-        Some(key) => Ok(key.open(&seal::Place::Entry { id, segment, offset }, payload)?.into()),
+        Some(key) => Ok(key.open(&seal::Location::Entry { id, segment, offset }, payload)?.into()),
     }
 }
 

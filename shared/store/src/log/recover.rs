@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::memory::{Memory, Place};
+use super::memory::{Memory, RecordPosition};
 use super::part::{Part, content_len};
 use super::record::{self, Content, Invalid};
 use super::rewrite;
@@ -253,7 +253,7 @@ impl<E: Item> Scan<'_, E> {
                     match record.content {
                         Content::Head(head) => self.begin_file(head, path)?,
                         content => {
-                            let place = Place {
+                            let place = RecordPosition {
                                 segment: seq,
                                 offset: at as u64,
                                 size: record.size,
@@ -304,7 +304,7 @@ impl<E: Item> Scan<'_, E> {
         Ok((at as u64, proven))
     }
 
-    fn take(&mut self, content: &Content<'_>, place: Place) -> Result<(), Error> {
+    fn take(&mut self, content: &Content<'_>, place: RecordPosition) -> Result<(), Error> {
         match content {
             Content::Head(_) | Content::Close => {}
             Content::Entry(id, payload) => {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::memory::{Memory, Place};
+use super::memory::{Memory, RecordPosition};
 use super::part::{self, Part};
 use super::record::{self, Content, Invalid};
 use super::segment::{self, Head, Sealing};
@@ -28,7 +28,7 @@ pub(super) struct Rewritten {
     aside: PathBuf,
     part: Part,
     /// Old and new places of the entries.
-    places: Vec<(EntryId, Place, Place)>,
+    places: Vec<(EntryId, RecordPosition, RecordPosition)>,
     /// Receives the result.
     pub done: Option<oneshot::Sender<io::Result<()>>>,
 }
@@ -66,7 +66,7 @@ pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &Part, key: Ar
     }
     let file = disk.create(&aside).map_err(failed("make", &aside))?;
     if let Err(source) = file.write_at(0, &content).and_then(|()| file.sync_data()) {
-        // The unfinished file may take the very space that is missing. If it cannot be removed, the next attempt does so.
+        // Remove the unfinished file, because it may use the space that is missing. If that fails, the next attempt removes it.
         let _ = disk.remove(&aside);
         return Err(failed("write", &aside)(source));
     }
@@ -79,7 +79,7 @@ pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &Part, key: Ar
     })
 }
 
-type Resealed = (Vec<u8>, Vec<(EntryId, Place, Place)>);
+type Resealed = (Vec<u8>, Vec<(EntryId, RecordPosition, RecordPosition)>);
 
 fn reseal(bytes: &[u8], path: &Path, seq: u64, old: &Part, key: &DataKey) -> Result<Resealed, Error> {
     let damaged = |at: usize, reason: &str| Error::Damaged {
@@ -108,7 +108,7 @@ fn reseal(bytes: &[u8], path: &Path, seq: u64, old: &Part, key: &DataKey) -> Res
                 let content = content.map_err(|error| damaged(at, &error.to_string()))?;
                 let sealed = part::seal(Some(key), id, seq, buf.len() as u64, content).map_err(failed("encrypt", path))?;
                 let (offset, size) = record::encode(&mut buf, seq, 0, 0, &Content::Entry(id, &sealed));
-                let place = |offset, size| Place {
+                let place = |offset, size| RecordPosition {
                     segment: seq,
                     offset,
                     size,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0  "URSALOG\0"  8
-//! 8  format       4   1: not encrypted; 2: the head has [`Sealing`]; a newer one is refused by name
+//! 8  format       4   1: not encrypted; 2: the head has [`Sealing`]; a newer one is refused with an error that names it
 //! 12 crc32c       4   over the other 20 bytes
 //! 16 number       8
 //! ```
@@ -63,7 +63,7 @@ pub(super) struct Sealing {
 }
 
 impl Sealing {
-    /// Encodes it. The length is always the same.
+    /// Encodes the sealing. The length is always the same.
     pub(super) fn encode(&self) -> Vec<u8> {
         let (own, of) = self.instead.unwrap_or_default();
         let parts: [&[u8]; 4] = [

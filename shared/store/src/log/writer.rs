@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::handle::{Done, Guard};
-use super::memory::{Memory, Place};
+use super::memory::{Memory, RecordPosition};
 use super::part::{self, Part};
 use super::record::{self, Content};
 use super::rewrite::Rewritten;
@@ -86,7 +86,7 @@ pub(super) fn refused_or_failed(error: io::Error) -> WriteError {
 pub(super) struct Batch {
     /// Number of waiting jobs that it contains.
     jobs: usize,
-    placed: Vec<(EntryId, Place)>,
+    placed: Vec<(EntryId, RecordPosition)>,
     sync: bool,
     closes: bool,
     purges: bool,
@@ -338,14 +338,14 @@ impl<E: Item> Writer<E> {
         record::encode(&mut self.buf, self.current.seq, self.current.written, self.current.durable, content)
     }
 
-    fn append(&mut self, entry: &E) -> io::Result<Place> {
+    fn append(&mut self, entry: &E) -> io::Result<RecordPosition> {
         let (id, begin) = (entry.id(), self.current.written + self.buf.len() as u64);
         let payload = part::seal(self.current.key.as_deref(), id, self.current.seq, begin, entry.encode())?;
         let (offset, size) = self.put(&Content::Entry(id, &payload));
         self.head.last = Some(id);
         let newest = self.newest_in.entry(self.current.seq).or_default();
         *newest = (*newest).max(Some(id.index));
-        Ok(Place {
+        Ok(RecordPosition {
             segment: self.current.seq,
             offset,
             size,

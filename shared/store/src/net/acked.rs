@@ -1,5 +1,5 @@
-//! What each member has acknowledged of its log to the group. A member that comes back with less is not listened to, because the group may
-//! have relied on those entries.
+//! Tracks how much of its log each member has acknowledged to the group. A member that restarts with less is refused, because the group may have
+//! relied on those entries.
 //!
 //! A node notes by itself what it has confirmed (`raft::confirmed`) and refuses to start with less. This module covers what that note
 //! missed, for example if it was lost together with the log. A leader knows what each follower has acknowledged. It writes that down when
@@ -96,7 +96,7 @@ impl AckedIndexes {
         members.iter().filter_map(|(node, member)| Some((*node, member.settled?))).collect()
     }
 
-    /// Takes over what another member reports.
+    /// Merges the acknowledged indexes that another member reports.
     pub(crate) fn told(&self, acked: &BTreeMap<u64, AckedIndex>) {
         let mut members = self.members.lock();
         for (node, settled) in acked {
@@ -160,7 +160,7 @@ impl Shared {
         self.acked.ack(node, self.boot_of(node), vote, upto, committed);
     }
 
-    /// Writes down what a follower has acknowledged, because there is no contact with it.
+    /// Stores what a follower has acknowledged, when the contact with it is lost.
     pub(crate) async fn lost_sight(&self, node: u64, vote: Vote, committed: Option<EntryId>) {
         let Some(settled) = self.acked.settled(node, self.boot_of(node), vote, committed) else {
             return;
@@ -170,7 +170,7 @@ impl Shared {
         }
     }
 
-    /// A follower lacks `prev`, which it had acknowledged to this leader. It is not listened to any more.
+    /// Handles a follower that lacks `prev`, although it had acknowledged that entry to this leader. Its messages are refused from then on.
     pub(crate) fn found_short(&self, node: u64, had: EntryId, prev: EntryId) -> Refusal {
         let refusal = Refusal::Shortened {
             node,

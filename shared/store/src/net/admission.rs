@@ -1,5 +1,5 @@
-//! Admission: how a node with a new data folder takes its place in the group, before it votes or acknowledges anything. A node whose old
-//! folder was lost must never take part again, no matter which members are reachable at the moment.
+//! Admission: how a node with a new data folder takes its place in the group, before it votes or acknowledges anything. A node whose old folder was
+//! lost must never take part again, whichever members are reachable at the moment.
 //!
 //! Every member that hears of a data folder notes its id durably. Of N nodes, one takes its place only if one of these holds:
 //! - N - N/2 others have noted its folder and know no other one. Any earlier folder of this node was noted by at least N/2 others, so one
@@ -13,9 +13,9 @@
 //! Founders compare their configured members first. If two lists differ, the group is not founded until they are the same. A node that
 //! waits to be added always needs the first condition.
 //!
-//! There is one case that these rules cannot detect. Of three nodes one never started, one lost its folder, and the third, which has all
-//! the data, is away. The two then found a new group with a new history, and the third is refused by name when it returns. That is the loss
-//! of a majority.
+//! There is one case that these rules cannot detect. Of three nodes, one never started, one lost its folder, and the third, which has all the data,
+//! is unreachable. The first two then found a new group with a new history. When the third returns, it is refused because of its history id. This
+//! case is the loss of a majority.
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -38,8 +38,8 @@ use crate::store::{FirstStart, Inner, Store};
 const HELLO_WAIT: Duration = Duration::from_secs(1);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(300));
 
-/// Whether a node of `members` may take its place. `noted` has the members that noted its folder, and whether they hold data. `founds`
-/// tells whether this node may found a group.
+/// Whether a node of a group of `members` may be admitted. `noted` has the members that noted its folder, and whether they hold data. `founds` tells
+/// whether this node may found a group.
 fn may_enter(members: usize, noted: &BTreeMap<u64, bool>, founds: bool) -> bool {
     let half = members / 2;
     noted.len() >= members - half || founds && is_new(noted) && noted.len() >= half
@@ -72,7 +72,7 @@ async fn send_hello(peers: &Peers, node: u64, words: Bytes) -> Result<HelloAnswe
     Ok(hello)
 }
 
-/// Sends hellos to the others until this node may take its place, then takes it.
+/// Sends hellos to the other members until this node may be admitted, then admits it.
 pub(crate) async fn run(store: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, tasks: Tasks, cancel: CancellationToken) {
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let mut noted = BTreeMap::new();
@@ -135,7 +135,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: Peers, members: BTreeMap<u64,
     }
 }
 
-/// Takes the place. `first` has the members if the group is being founded.
+/// Admits this node. `first` has the members if the group is being founded.
 async fn enter(store: &Store, peers: &Peers, first: Option<BTreeMap<u64, MemberAddress>>) -> Result<(), String> {
     let inner = store.inner();
     let mut founder = false;

@@ -6,7 +6,7 @@
 //! - A folder that was noted is never replaced by another one.
 //! - A later process of a folder is noted only if that folder knows the process that was noted before it.
 //!
-//! Each process draws a random instance id. Start numbers would not do, because a copy of a folder counts on like the original.
+//! Each process picks a random instance id. Counting starts is not enough, because a copy of a folder continues the count like the original.
 //!
 //! Two lists of instance ids are involved: the one that this node has noted for each member, and those under which each member may know
 //! this node. The second list is short, because a new process is introduced first: the member answers [`Refusal::Introduce`] with the id
@@ -50,7 +50,7 @@ pub(crate) struct Instance {
 
 /// Identity that a member presents.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Shown {
+pub(crate) struct PresentedIdentity {
     pub(crate) instance: Instance,
     /// Instance ids under which it may be known here; `None` from programs that do not store them.
     pub(crate) past: Option<Vec<Uuid>>,
@@ -60,7 +60,7 @@ pub(crate) struct Shown {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Met {
     instance: Instance,
-    /// It stores under which instance ids it may be known.
+    /// The member stores the instance ids under which it may be known.
     keeps: bool,
 }
 
@@ -141,7 +141,7 @@ enum Judged {
     Doubled,
 }
 
-fn judge(known: Option<&Met>, found: &Shown) -> Judged {
+fn judge(known: Option<&Met>, found: &PresentedIdentity) -> Judged {
     // A program that does not store instance ids cannot be asked to.
     let later = match &found.past {
         Some(past) if !past.contains(&found.instance.instance_id) => Judged::Introduce,
@@ -202,7 +202,7 @@ pub(crate) enum Missing {
 /// The known members.
 #[derive(Debug)]
 pub(crate) struct Known {
-    /// This one.
+    /// The id of this node.
     node: u64,
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -277,7 +277,7 @@ impl Known {
     ///
     /// # Errors
     /// It is another node.
-    pub(crate) fn recognise(&self, node: u64, found: &Shown) -> Result<(), Refusal> {
+    pub(crate) fn recognise(&self, node: u64, found: &PresentedIdentity) -> Result<(), Refusal> {
         match self.admit(node, found) {
             Ok(_) | Err(Refusal::Introduce { .. }) => Ok(()),
             Err(refusal) => Err(refusal),
@@ -288,7 +288,7 @@ impl Known {
     ///
     /// # Errors
     /// It is not the known node, or it cannot be noted.
-    pub(crate) async fn meet(&self, node: u64, found: Shown) -> Result<(), Refusal> {
+    pub(crate) async fn meet(&self, node: u64, found: PresentedIdentity) -> Result<(), Refusal> {
         if self.admit(node, &found)? {
             return Ok(());
         }
@@ -374,7 +374,7 @@ impl Known {
     }
 
     /// `true` if nothing has to be stored.
-    fn admit(&self, node: u64, found: &Shown) -> Result<bool, Refusal> {
+    fn admit(&self, node: u64, found: &PresentedIdentity) -> Result<bool, Refusal> {
         let known = self.entries.lock().get(&node).and_then(|entry| entry.met);
         match judge(known.as_ref(), found) {
             Judged::Same => Ok(true),

@@ -28,7 +28,7 @@ use super::apply_lag::ApplyLag;
 use super::call::{CallError, ConnectionClass, Method, call_error};
 use super::dial::Dialer;
 use super::disks::Disks;
-use super::known::{Instance, Known, Shown};
+use super::known::{Instance, Known, PresentedIdentity};
 use super::roster::Roster;
 use super::tls::Identity;
 use super::{Contact, Refusal};
@@ -72,7 +72,7 @@ pub(crate) struct Shared {
     pub(crate) announced: watch::Sender<BTreeMap<u64, Levels>>,
     pub(crate) acked: AckedIndexes,
     pub(crate) roster: Roster,
-    /// This node has taken its place and may vote and accept entries.
+    /// This node has been admitted, so it may vote and accept entries.
     pub(crate) admitted: AtomicBool,
     pub(crate) contact: Contact,
     /// When this node last accepted a message of a leader.
@@ -184,7 +184,7 @@ impl Peers {
         self.members().into_keys().filter(|id| *id != self.shared.node).collect()
     }
 
-    /// End of this node's certificate, in seconds since 1970.
+    /// When this node's certificate expires, in seconds since 1970.
     pub fn certificate_ends(&self) -> i64 {
         self.shared.dial.identity.ends()
     }
@@ -521,7 +521,7 @@ impl Shared {
             instance_id: Uuid::from_bytes(sixteen(&sender.boot)?),
         };
         let past = sender.past.as_ref().map(super::introduction::instance_ids).transpose()?;
-        let found = Shown { instance, past };
+        let found = PresentedIdentity { instance, past };
         self.known.recognise(node, &found)?;
         self.check_levels(node, levels_of(sender))?;
         let end = sender.log_end.as_ref().map(|end| {
@@ -541,7 +541,7 @@ impl Shared {
 /// The feature levels that a sender has announced.
 pub(crate) fn levels_of(sender: &peer::Sender) -> Levels {
     let said = sender.levels.as_ref();
-    said.map_or(Levels::UNSAID, |said| Levels {
+    said.map_or(Levels::UNANNOUNCED, |said| Levels {
         min: said.min,
         max: said.max,
     })

@@ -20,7 +20,7 @@ pub enum Refusal {
          check that the addresses of the members are theirs"
     )]
     ForeignCertificate { reason: String },
-    /// The node was away for longer than its certificate was valid, or a clock is wrong.
+    /// The node's certificate expired while the node was down, or a clock is wrong.
     #[error(
         "the certificate of {whose} has expired: make a new one (`global-cp pki node`) and put its files in the place of the old ones, where \
          they are found within a minute; if it should still be good, correct the clocks"
@@ -103,7 +103,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether this passes by itself.
+    /// Whether the cause is temporary and needs no action.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::NotReady { .. } | Self::Stopped { .. } | Self::Introduce { .. } | Self::DiskRefuses { .. } => true,
@@ -124,7 +124,7 @@ impl Refusal {
         }
     }
 
-    /// Whether it says that the group does not accept `node` as the node it knows.
+    /// Whether this refusal means that the group does not accept the identity of `node`.
     pub fn evicts(&self, node: u64) -> bool {
         match self {
             Self::OtherFolder { node: it }

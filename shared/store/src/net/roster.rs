@@ -1,7 +1,7 @@
-//! The members of the group, as far as this node knows. Only they are listened to: a certificate of the cluster alone is not enough.
+//! The members of the group, as far as this node knows. Only their calls are accepted: a certificate of the cluster alone is not enough.
 //!
-//! A node that was away may lack a member in its log that was added meanwhile and leads now. So the configured members, and those that
-//! other members report in their hellos, count as well.
+//! After an outage, a node's log may lack a member that was added meanwhile and is the leader. So the configured members, and those that other
+//! members report in their hellos, count as well.
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::RwLock;

@@ -1,5 +1,5 @@
 //! Answers the calls of other nodes. Certificate, membership, addressee, history and data folder are checked in this order before the
-//! content is read. A node that has not taken its place answers hellos only, so it neither votes nor acknowledges anything.
+//! content is read. A node that has not been admitted answers only hellos, so it neither votes nor acknowledges anything.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -44,9 +44,9 @@ pub(crate) struct Service {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Needs {
     Nothing,
-    Place,
-    /// This node has its place. The caller need not be a member, because it presents a token.
-    PlaceAlone,
+    AdmittedMember,
+    /// This node has been admitted. The caller need not be a member, because it presents a token.
+    AdmittedOnly,
 }
 
 impl Service {
@@ -68,7 +68,7 @@ impl Service {
         if is != sender.node {
             return Err(Refusal::OtherCertificate { says: sender.node, is });
         }
-        if needs != Needs::PlaceAlone {
+        if needs != Needs::AdmittedOnly {
             shared.roster.check(is)?;
         }
         if call.to != shared.node {
@@ -80,7 +80,7 @@ impl Service {
         if sender.node == shared.node {
             return Err(Refusal::Doubled { node: shared.node });
         }
-        if needs != Needs::PlaceAlone {
+        if needs != Needs::AdmittedOnly {
             shared.check_sender(sender).await?;
         }
         shared.check_known_as(call).await?;
@@ -123,7 +123,7 @@ impl Service {
     async fn take_entries(&self, certified: Option<PeerNode>, call: Call) -> Answer {
         let peers = self.peers.clone();
         self.receiving.forget();
-        self.answer(certified, call, Needs::Place, |store, payload| async move {
+        self.answer(certified, call, Needs::AdmittedMember, |store, payload| async move {
             let closed = peers.shared.disks.closed();
             answers::append(&store, &peers.shared, closed, &payload).await
         })
@@ -136,7 +136,7 @@ impl Service {
         let first = chunks.message().await.map_err(|status| malformed(status.message()))?;
         let first = first.ok_or_else(|| malformed("a snapshot without anything"))?;
         let head = first.head.ok_or_else(|| malformed("a snapshot without a head"))?;
-        let store = self.check(certified, &head, Needs::Place).await?;
+        let store = self.check(certified, &head, Needs::AdmittedMember).await?;
         if let Some(reason) = self.peers.shared.disks.own() {
             let node = self.peers.shared.node;
             return Err(Refusal::DiskRefuses { node, reason });
@@ -182,28 +182,28 @@ impl RaftService for Service {
     }
 
     async fn vote(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
-        self.serve(request, Needs::Place, |store, payload| async move {
+        self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             answers::vote(&store.inner().raft, &payload, false).await
         })
         .await
     }
 
     async fn pre_vote(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
-        self.serve(request, Needs::Place, |store, payload| async move {
+        self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             answers::vote(&store.inner().raft, &payload, true).await
         })
         .await
     }
 
     async fn transfer_leader(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
-        self.serve(request, Needs::Place, |store, payload| async move {
+        self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             answers::transfer(&store.inner().raft, &payload).await
         })
         .await
     }
 
     async fn propose(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
-        self.serve(request, Needs::Place, |store, payload| async move {
+        self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             let (head, encoded) = wire::decode_with::<ProposeHead>(&payload)?;
             let answer = match Proposal::decode(encoded) {
                 Ok(proposal) => {
@@ -218,7 +218,7 @@ impl RaftService for Service {
     }
 
     async fn barrier(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
-        self.serve(request, Needs::Place, |store, payload| async move {
+        self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             let call: BarrierCall = wire::decode(&payload)?;
             let wait = Duration::from_millis(call.wait_ms).min(LONGEST);
             Ok(wire::encode(&store.barrier_for(Deadline::after(wait), call.relay).await))
@@ -252,8 +252,8 @@ impl RaftService for Service {
         let joins = matches!(wire::decode(&call.payload), Ok(MemberCall::Join { .. }));
         let node = call.from.as_ref().map(|sender| sender.node).unwrap_or_default();
         let folder = call.from.as_ref().map(|sender| sixteen(&sender.folder));
-        let levels = call.from.as_ref().map_or(Levels::UNSAID, levels_of);
-        let needs = if joins { Needs::PlaceAlone } else { Needs::Place };
+        let levels = call.from.as_ref().map_or(Levels::UNANNOUNCED, levels_of);
+        let needs = if joins { Needs::AdmittedOnly } else { Needs::AdmittedMember };
         self.serve(request, needs, |store, payload| async move {
             let answer = match wire::decode(&payload)? {
                 MemberCall::Change { wanted, wait_ms } => {
@@ -277,7 +277,7 @@ impl RaftService for Service {
 
     async fn snapshot_at(&self, request: Request<Call>) -> Result<Response<Answer>, Status> {
         let receiving = self.receiving.clone();
-        self.serve(request, Needs::Place, |store, payload| async move {
+        self.serve(request, Needs::AdmittedMember, |store, payload| async move {
             let ask: SnapshotAsk = wire::decode(&payload)?;
             let offset = receiving.has(&*store.inner().disk, &ask.id, ask.size).await?;
             Ok(wire::encode(&SnapshotHave { offset }))

@@ -51,7 +51,7 @@ struct Loaded {
     certified: Arc<CertifiedKey>,
     roots: Arc<RootCertStore>,
     clients: Arc<dyn ClientCertVerifier>,
-    /// End of the leaf's validity, in seconds since 1970.
+    /// When the leaf expires, in seconds since 1970.
     ends: i64,
 }
 
@@ -178,7 +178,7 @@ impl Identity {
         fresh
     }
 
-    /// End of the current certificate, in seconds since 1970.
+    /// When the current certificate expires, in seconds since 1970.
     pub(crate) fn ends(&self) -> i64 {
         self.current().ends
     }

@@ -211,7 +211,7 @@ impl Hello {
 /// Answer to a hello.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HelloAnswer {
-    /// The node has taken its place in the group.
+    /// The node has been admitted to the group.
     pub(crate) admitted: bool,
     /// Its log has more than the first list of members, so there was a leader.
     pub(crate) founded: bool,

@@ -42,7 +42,7 @@ impl Default for Timings {
 }
 
 impl Timings {
-    /// The same with invalid values replaced by the nearest valid ones.
+    /// Returns these timings with each invalid value replaced by the nearest valid one.
     pub(crate) fn sane(self) -> Self {
         let heartbeat = self.heartbeat.max(MIN_HEARTBEAT);
         let election_min = self.election_min.max(heartbeat * MIN_HEARTBEATS);

@@ -308,7 +308,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
             let (snapshots, snapshot) = (self.snapshots.clone(), snapshot.clone());
             move || snapshots.adopt(&snapshot)
         };
-        let loaded = stored(&*self.disk, &self.ended.token(), Wanted::Now, adopt).await?;
+        let loaded = stored(&*self.disk, &self.ended.token(), Priority::Normal, adopt).await?;
         self.rise(loaded.state.feature_level()).await?;
         self.load(loaded).map_err(io::Error::other)
     }
@@ -332,16 +332,16 @@ pub(super) fn to_meta(meta: &Meta) -> io::Result<SnapshotMetaOf<TypeConfig>> {
     })
 }
 
-/// Whether something waits for the snapshot.
+/// The priority with which a snapshot is written.
 #[derive(Clone, Copy)]
-enum Wanted {
-    Now,
+enum Priority {
+    Normal,
     /// Nothing waits for it. It is written with low priority.
-    Sometime,
+    Low,
 }
 
 /// Stores a snapshot. If the disk refuses, it tries again, because an error would stop the Raft core.
-async fn stored<T, W>(disk: &dyn disk::Disk, ended: &CancellationToken, wanted: Wanted, work: impl Fn() -> W) -> io::Result<T>
+async fn stored<T, W>(disk: &dyn disk::Disk, ended: &CancellationToken, priority: Priority, work: impl Fn() -> W) -> io::Result<T>
 where
     T: Send + 'static,
     W: FnOnce() -> Result<T, snapshot::Error> + Send + 'static,
@@ -353,9 +353,9 @@ where
             Err(error) if error.is_refusal() => Ok(Err(error)),
             done => Ok(Ok(done?)),
         };
-        let done = match wanted {
-            Wanted::Now => disk::run(disk, work).await,
-            Wanted::Sometime => disk::run_aside(disk, work).await,
+        let done = match priority {
+            Priority::Normal => disk::run(disk, work).await,
+            Priority::Low => disk::run_aside(disk, work).await,
         };
         let error = match done? {
             Ok(done) => return Ok(done),
@@ -386,7 +386,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             let (snapshots, meta, state) = (self.snapshots.clone(), self.meta.clone(), self.state.clone());
             move || snapshots.save(&meta, &state)
         };
-        let snapshot = stored(&*self.disk, &self.ended, Wanted::Sometime, save).await?;
+        let snapshot = stored(&*self.disk, &self.ended, Priority::Low, save).await?;
         Ok(SnapshotOf::<TypeConfig, _> {
             meta: to_meta(&self.meta)?,
             snapshot,

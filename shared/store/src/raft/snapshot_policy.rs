@@ -2,9 +2,9 @@
 //! almost without a break, and the cost of a change would grow with everything that is stored. With large entries, the log would fill the
 //! disk before there are enough of them.
 //!
-//! So a snapshot is made when the log since the last one is worth it, and at the latest after [`MOST`] + 1 times the usual number of
-//! entries, or [`MOST`] pieces of [`PIECE`] bytes. This limits the log that a start has to replay. Snapshots are written by a thread of low
-//! priority (`disk::run_aside`).
+//! So a snapshot is made when the log since the last one is large compared to that snapshot. It is made at the latest after [`MOST`] + 1 times the
+//! usual number of entries, or [`MOST`] pieces of [`PIECE`] bytes. This limits the log that a start has to replay. Snapshots are written by a thread
+//! of low priority (`disk::run_aside`).
 use std::sync::atomic::AtomicBool;
 
 use tokio::sync::Notify;

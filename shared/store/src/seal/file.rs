@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "URSASEAL"      8
-//! format          4   a newer one is refused by name
+//! format          4   a newer one is refused with an error that names it
 //! block           4   bytes of content in each block but the last
 //! key             16  id of the data key
 //! file            16  random id of this file
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{DataKey, Error, KeyId, Keys, OVERHEAD, Place};
+use super::{DataKey, Error, KeyId, Keys, OVERHEAD, Location};
 use crate::disk::DiskFile;
 
 const MAGIC: &[u8; 8] = b"URSASEAL";
@@ -178,7 +178,7 @@ fn open_block(file: &dyn DiskFile, key: &DataKey, header: &Header, number: u64, 
     if file.read_at(offset, &mut sealed)? < sealed.len() {
         return Err(ErrorKind::UnexpectedEof.into());
     }
-    let place = Place::Block {
+    let place = Location::Block {
         file: &header.file,
         number,
         last,
@@ -304,7 +304,7 @@ impl Writer {
     }
 
     fn seal(&self, number: u64, content: &[u8], last: bool) -> io::Result<Vec<u8>> {
-        let place = Place::Block {
+        let place = Location::Block {
             file: &self.header.file,
             number,
             last,

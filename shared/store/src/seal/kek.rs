@@ -10,15 +10,15 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
-use super::key::{Cipher, DataKey, KEY, KeyId, Place, Sealed, random};
+use super::key::{Cipher, DataKey, KEY, KeyId, Location, Sealed, random};
 
-/// Base64 as people write it.
+/// A lenient base64 decoder for keys that users provide.
 pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Why a text is no key.
+/// Why a text is not a valid key-encryption key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKek {
     #[error("it must be 32 random bytes as base64 or as 64 hexadecimal digits; `openssl rand -base64 32` makes one")]
@@ -88,20 +88,20 @@ impl Kek {
     /// Makes a new data key, and its wrapped form.
     pub(super) fn make_key(&self) -> io::Result<(DataKey, Vec<u8>)> {
         let (id, key) = (KeyId(*random()?), random::<KEY>()?);
-        let wrapped = self.cipher.seal(&Place::Key(id), &key[..])?;
+        let wrapped = self.cipher.seal(&Location::Key(id), &key[..])?;
         Ok((DataKey::new(id, &key), wrapped))
     }
 
     pub(super) fn unwrap(&self, id: KeyId, wrapped: &[u8]) -> Result<DataKey, Sealed> {
-        let key = Zeroizing::new(self.cipher.open(&Place::Key(id), wrapped)?);
+        let key = Zeroizing::new(self.cipher.open(&Location::Key(id), wrapped)?);
         let key: &[u8; KEY] = key.as_slice().try_into().map_err(|_| Sealed)?;
         Ok(DataKey::new(id, key))
     }
 
-    /// Wraps a data key with this key that is wrapped with `from`.
+    /// Unwraps a data key with `from`, and wraps it with this key.
     pub(super) fn rewrap(&self, from: &Self, id: KeyId, wrapped: &[u8]) -> io::Result<Vec<u8>> {
-        let key = Zeroizing::new(from.cipher.open(&Place::Key(id), wrapped)?);
-        self.cipher.seal(&Place::Key(id), &key)
+        let key = Zeroizing::new(from.cipher.open(&Location::Key(id), wrapped)?);
+        self.cipher.seal(&Location::Key(id), &key)
     }
 }
 

@@ -1,5 +1,4 @@
-//! A data key. It encrypts content for one [`Place`], and decrypts it only for the same place. The key leaves this type only in wrapped
-//! form.
+//! A data key. It encrypts content for one [`Location`], and decrypts it only for the same location. The key leaves this type only in wrapped form.
 use std::fmt;
 use std::io;
 
@@ -56,9 +55,9 @@ impl<'de> Deserialize<'de> for KeyId {
     }
 }
 
-/// The place for which content is encrypted.
+/// Where encrypted content is stored. It is the cipher's associated data, so content that was moved cannot be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place<'a> {
+pub(crate) enum Location<'a> {
     /// A log entry, and where its record starts.
     Entry { id: EntryId, segment: u64, offset: u64 },
     /// A block of an encrypted file.
@@ -69,8 +68,8 @@ pub(crate) enum Place<'a> {
     Key(KeyId),
 }
 
-impl Place<'_> {
-    /// The associated data. It is different for any two places.
+impl Location<'_> {
+    /// The associated data. It differs for any two locations.
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(64);
         let mut put = |name: u8, parts: &[&[u8]]| {
@@ -96,7 +95,7 @@ impl Place<'_> {
     }
 }
 
-/// The content was not encrypted with this key for this place, or has been changed.
+/// The content was not encrypted with this key for this location, or has been changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the seal does not fit: it was not written here, or has been changed since")]
 pub struct Sealed;
@@ -120,7 +119,7 @@ impl Cipher {
     ///
     /// # Errors
     /// The content exceeds the cipher's limit of 64 GiB.
-    pub(super) fn seal(&self, place: &Place<'_>, content: &[u8]) -> io::Result<Vec<u8>> {
+    pub(super) fn seal(&self, place: &Location<'_>, content: &[u8]) -> io::Result<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
         rand::rng().fill_bytes(&mut nonce);
         let mut out = Vec::with_capacity(content.len() + OVERHEAD);
@@ -136,7 +135,7 @@ impl Cipher {
         Ok(out)
     }
 
-    pub(super) fn open(&self, place: &Place<'_>, sealed: &[u8]) -> Result<Vec<u8>, Sealed> {
+    pub(super) fn open(&self, place: &Location<'_>, sealed: &[u8]) -> Result<Vec<u8>, Sealed> {
         let (nonce, rest) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(Sealed)?;
         let mut text = rest.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
@@ -185,15 +184,15 @@ impl DataKey {
     ///
     /// # Errors
     /// The content exceeds the cipher's limit of 64 GiB.
-    pub(crate) fn seal(&self, place: &Place<'_>, content: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) fn seal(&self, place: &Location<'_>, content: &[u8]) -> io::Result<Vec<u8>> {
         self.cipher.seal(place, content)
     }
 
     /// Reverses [`DataKey::seal`].
     ///
     /// # Errors
-    /// It was not encrypted with this key for this place.
-    pub(crate) fn open(&self, place: &Place<'_>, sealed: &[u8]) -> Result<Vec<u8>, Sealed> {
+    /// The content was not encrypted with this key for this location.
+    pub(crate) fn open(&self, place: &Location<'_>, sealed: &[u8]) -> Result<Vec<u8>, Sealed> {
         self.cipher.open(place, sealed)
     }
 }

@@ -6,7 +6,7 @@
 //!   real data folders for their Secrets.
 //! - **A torn tail, damage and a wrong key are told apart**, because the checksums cover the encrypted bytes. A wrong key never leads to a
 //!   truncation.
-//! - **A key is stored before it is used**, and deleted only when the last byte under it is durably gone.
+//! - **A key is stored before it is used**, and deleted only when all data that it encrypts is durably gone.
 //! - Keys are never printed or logged.
 //!
 //! [`key`] encrypts and decrypts. [`kek`] is the key that wraps the data keys, and [`ring`] holds the data keys of a folder. [`file`] is an
@@ -14,14 +14,14 @@
 //!
 //! # Nonces
 //!
-//! The cipher is AES-256-GCM-SIV (RFC 8452) with a random nonce of 96 bits per message. The place of the message (kind, term and index,
-//! segment and offset, file and block) is the associated data.
+//! The cipher is AES-256-GCM-SIV (RFC 8452) with a random nonce of 96 bits per message. The location of the message (kind, term and index, segment
+//! and offset, file and block) is the associated data.
 //!
 //! - Random nonces need no stored state. A counter would have to survive crashes, and would still repeat when a folder is restored or
 //!   copied and both copies continue, or when the end of the log is truncated and written again. A random nonce repeats only by chance, or
 //!   if the machine's random generator is rewound with the image of a virtual machine.
-//! - GCM-SIV tolerates a repeated nonce. It reveals only whether nonce, place and content are all the same. With GCM, a repeated nonce
-//!   would reveal the authentication key and the XOR of both contents.
+//! - GCM-SIV tolerates a repeated nonce. It reveals only whether nonce, location and content are all the same. With GCM, a repeated nonce would
+//!   reveal the authentication key and the XOR of both contents.
 //! - 100,000 records a second for ten years are 2^45 messages. The chance that any nonce has repeated by then is below 2^-7. So keys do not
 //!   wear out, and `global-cp encryption rotate` is needed only for keys that somebody may have seen.
 pub(crate) mod file;
@@ -34,7 +34,7 @@ pub(crate) mod tests;
 use std::path::PathBuf;
 
 pub use kek::{BadKek, Kek};
-pub(crate) use key::{DataKey, OVERHEAD, Place};
+pub(crate) use key::{DataKey, OVERHEAD, Location};
 pub use key::{KeyId, Sealed};
 pub use ring::Keys;
 

@@ -34,7 +34,7 @@ fn content(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
 fn what_is_sealed_opens_only_with_its_key_at_its_place() {
     let key = DataKey::ephemeral().unwrap();
     let id = EntryId { term: 2, index: 7 };
-    let entry = |id, segment, offset| Place::Entry { id, segment, offset };
+    let entry = |id, segment, offset| Location::Entry { id, segment, offset };
     let at = entry(id, 3, 64);
     let sealed = key.seal(&at, b"content").unwrap();
     assert_eq!(sealed.len(), b"content".len() + OVERHEAD);
@@ -46,13 +46,13 @@ fn what_is_sealed_opens_only_with_its_key_at_its_place() {
         entry(EntryId { index: 8, ..id }, 3, 64),
         entry(id, 4, 64),
         entry(id, 3, 72),
-        Place::Block {
+        Location::Block {
             file: &file,
             number: 7,
             last: false,
         },
-        Place::Value(b"key"),
-        Place::Key(KeyId(file)),
+        Location::Value(b"key"),
+        Location::Key(KeyId(file)),
     ] {
         assert_eq!(key.open(&other, &sealed), Err(Sealed), "{other:?}");
     }
@@ -65,7 +65,7 @@ fn what_is_sealed_opens_only_with_its_key_at_its_place() {
     for len in 0..sealed.len() {
         assert_eq!(key.open(&at, &sealed[..len]), Err(Sealed), "cut to {len}");
     }
-    let block = |number, last| Place::Block { file: &file, number, last };
+    let block = |number, last| Location::Block { file: &file, number, last };
     let sealed = key.seal(&block(1, false), b"").unwrap();
     assert_eq!(key.open(&block(1, false), &sealed).unwrap(), b"");
     assert!(key.open(&block(1, true), &sealed).is_err() && key.open(&block(2, false), &sealed).is_err());
@@ -75,7 +75,7 @@ fn what_is_sealed_opens_only_with_its_key_at_its_place() {
 fn nonces_are_drawn_anew_for_each_message() {
     let key = DataKey::ephemeral().unwrap();
     let nonces: std::collections::BTreeSet<Vec<u8>> = (0..5000)
-        .map(|_| key.seal(&Place::Value(b"k"), b"v").unwrap()[..12].to_vec())
+        .map(|_| key.seal(&Location::Value(b"k"), b"v").unwrap()[..12].to_vec())
         .collect();
     assert_eq!(nonces.len(), 5000);
 }
@@ -114,13 +114,13 @@ fn keys_are_taken_as_people_write_them_and_never_shown() {
 fn a_ring_is_made_once_and_found_again() {
     let mut disk = SimDisk::new(1);
     let first = ring(&disk, Some(&Encryption::default())).unwrap();
-    let sealed = first.active().unwrap().seal(&Place::Value(b"k"), b"v").unwrap();
+    let sealed = first.active().unwrap().seal(&Location::Value(b"k"), b"v").unwrap();
     let (file, own) = (content(&disk, RING_FILE).unwrap(), content(&disk, KEK_FILE).unwrap());
     for _ in 0..3 {
         disk = disk.power_loss();
         let again = ring(&disk, Some(&Encryption::default())).unwrap();
         assert_eq!(again.ids(), first.ids());
-        assert_eq!(again.active().unwrap().open(&Place::Value(b"k"), &sealed).unwrap(), b"v");
+        assert_eq!(again.active().unwrap().open(&Location::Value(b"k"), &sealed).unwrap(), b"v");
         assert_eq!(
             (content(&disk, RING_FILE).unwrap(), content(&disk, KEK_FILE).unwrap()),
             (file.clone(), own.clone())

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "URSASNAP"      8
-//! format          4   a newer one is refused by name
+//! format          4   a newer one is refused with an error that names it
 //! length of meta  4
 //! meta            JSON, see [`Meta`]
 //! content         the state's own document
@@ -44,9 +44,9 @@ pub struct Meta {
     pub last: Option<EntryId>,
     /// Members of the group at that entry.
     pub members: StoredMembers,
-    /// For people who inspect the file. The document has the value that counts.
+    /// The history id, for people who inspect the file. The program uses the value in the document.
     pub history: HistoryId,
-    /// As `history`.
+    /// The revision, for people who inspect the file.
     pub revision: Revision,
 }
 

@@ -41,7 +41,7 @@ const DAMAGED: &str = ".damaged";
 /// Number of intact files that are kept.
 const GENERATIONS: usize = 2;
 
-/// Errors of snapshots, by what the operator can do about them.
+/// Errors of snapshots, grouped by what the operator can do about them.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Error of the file system.
@@ -412,7 +412,7 @@ impl Snapshots {
             false => file.sync_data().map_err(io("sync")),
         });
         if let Err(error) = synced {
-            // The unfinished file may take the very space that is missing. If it cannot be deleted, the next attempt does so.
+            // Remove the unfinished file, because it may use the space that is missing. If that fails, the next attempt removes it.
             let _ = self.disk.remove(&aside);
             return Err(error);
         }

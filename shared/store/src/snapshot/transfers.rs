@@ -10,7 +10,8 @@ use crate::entry::EntryId;
 
 /// How long an interrupted transfer may take to continue, and how long the log is kept after a transfer for the receiver to catch up.
 const GRACE: Duration = Duration::from_secs(60);
-/// A file of 64 GiB can take hours over a slow link between regions. After this time the log since then is larger than the file would be.
+/// Maximum duration of a transfer. A file of 64 GiB can take hours over a slow link between regions. After this time, the log that is kept for it is
+/// larger than the file.
 const LONGEST: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug)]

@@ -173,8 +173,8 @@ impl Store {
         self.inner.contact.clone()
     }
 
-    /// How long this node has not reached what its leader had committed. A linearizable read that was requested that long ago is still
-    /// waiting. Zero if a read would be answered at once.
+    /// How long this node has been behind its leader's commit index. A linearizable read that was requested that long ago is still waiting. Zero if a
+    /// read would be answered at once.
     pub fn behind(&self) -> Duration {
         let peers = self.inner.peers.as_ref();
         peers.map_or(Duration::ZERO, |peers| peers.shared.apply_lag.since(self.applied_index()))

@@ -24,7 +24,7 @@ use crate::defects::{self, Defect};
 use crate::error::Error;
 use crate::net::wire::Proposed;
 
-/// Why a changeset was not, or not certainly, committed.
+/// Why [`Store::propose_in`] did not commit a changeset, or cannot confirm that it did.
 #[derive(Debug)]
 pub enum NotEarly {
     /// This node no longer leads in that term. Nothing was changed. Decide again, after a read barrier.

@@ -10,7 +10,7 @@ use super::Store;
 use crate::raft::members::group_state;
 
 /// A member counts as answering if it was heard within this time. It is long compared to a heartbeat, and to a pause of a busy machine.
-const HEARD: Duration = Duration::from_secs(2);
+const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// Where a write can be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Store {
         let me = peers.node_id();
         let mut full = disks.others().borrow().clone();
         full.extend(disks.own().map(|own| (me, own)));
-        let mut group = group_state(&self.inner.raft, HEARD);
+        let mut group = group_state(&self.inner.raft, SILENT_AFTER);
         let room = judge(me, &full, &group.voters, &group.answering);
         let until = self.all_had_time();
         if !matches!(room, Room::Nowhere(_)) || until.has_passed() {
@@ -96,7 +96,7 @@ impl Store {
         match &*known {
             Some((of, until)) if *of == term => *until,
             _ => {
-                let until = Deadline::after(HEARD);
+                let until = Deadline::after(SILENT_AFTER);
                 *known = Some((term, until));
                 until
             }

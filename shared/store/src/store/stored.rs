@@ -14,7 +14,8 @@ use crate::raft::{Confirmed, Entry, Machine};
 use crate::seal::Keys;
 use crate::snapshot::Snapshots;
 
-/// Most bytes of the newest entries that a group of one keeps in memory, where they take ten times as much: it has no followers that ask for them.
+/// Cache size for the newest log entries in a group of one, in encoded bytes. They take ten times as much memory. It is small, because no follower
+/// asks for them.
 const CACHE_ALONE: usize = 1 << 20;
 
 /// The opened parts of the folder.
@@ -56,7 +57,7 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     };
     let known = Known::open(disk.clone(), &folder, missing)?;
     if missing == Missing::Made && folder.is_used() {
-        // It was a group of one, and has its place by that.
+        // The node was a group of one, so it counts as admitted.
         let founder = folder.is_founder();
         folder.formed(founder).map_err(|source| OpenError::Io {
             action: "write",

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Bytes by which a match is first noticed.
+/// Length of the part of a value that the search looks up first.
 const SIGN: usize = 8;
 
 /// One encoded form of a value.
@@ -20,7 +20,7 @@ struct Needle {
 /// The values to search for.
 #[derive(Debug, Default)]
 pub struct Scanner {
-    /// By some bytes from the middle of the value, because keys start alike.
+    /// The encoded values, keyed by some bytes from their middle, because many keys have the same prefix.
     needles: HashMap<[u8; SIGN], Vec<Needle>>,
     drawn: u128,
 }

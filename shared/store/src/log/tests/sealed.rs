@@ -231,7 +231,7 @@ fn sealing_costs() {
     let key = ring.active().unwrap();
     for len in [64_usize, 512, 4096, 65_536] {
         let content = vec![b'x'; len];
-        let place = |n: u64| seal::Place::Entry {
+        let place = |n: u64| seal::Location::Entry {
             id: id(1, n),
             segment: 1,
             offset: n * 512,

@@ -13,14 +13,14 @@ fn instance(folder: u128, start: u64, instance_id: u128) -> Instance {
     }
 }
 
-fn shown(instance: Instance, past: &[u128]) -> Shown {
+fn shown(instance: Instance, past: &[u128]) -> PresentedIdentity {
     let past = Some(past.iter().map(|n| id(*n)).collect());
-    Shown { instance, past }
+    PresentedIdentity { instance, past }
 }
 
 /// A member whose program does not store instance ids.
-fn old(instance: Instance) -> Shown {
-    Shown { instance, past: None }
+fn old(instance: Instance) -> PresentedIdentity {
+    PresentedIdentity { instance, past: None }
 }
 
 fn open(disk: &SimDisk) -> Known {
@@ -156,7 +156,7 @@ async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
         // How far the process gets: nowhere; a first call; storing the id; the next call.
         let away = draw(3) == 0;
         let reach = if away { 0 } else { draw(4) };
-        let show = |known: &Known| Shown {
+        let show = |known: &Known| PresentedIdentity {
             instance: instance(20, start, instance_id),
             past: Some(known.possible(2)),
         };
@@ -188,7 +188,7 @@ async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
     copied.damage("/node/peers.json".as_ref(), |bytes| *bytes = copy.unwrap()).unwrap();
     let copied = open(&copied);
     for start in [201, 300, 399, 400, 900] {
-        let found = Shown {
+        let found = PresentedIdentity {
             instance: instance(20, start, 9999),
             past: Some(copied.possible(2)),
         };

@@ -20,7 +20,7 @@ const VALID_MS: std::ops::RangeInclusive<u64> = 1000..=30 * 24 * 60 * 60 * 1000;
 /// Time for a member to answer. Heartbeats are sent many times a second, so a member that is silent for this long counts as not answering.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// Interval of the checks for answers.
-const LOOK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why this node did not make a change.
 enum NotDone {
@@ -118,7 +118,7 @@ impl Store {
         group_state
     }
 
-    /// The group, no matter who answers.
+    /// The state of the group, without regard to which members answer.
     fn group_state(&self) -> GroupState {
         self.group_state_since(Instant::now())
     }
@@ -132,7 +132,7 @@ impl Store {
                 Err(Objection::LosesQuorum { .. } | Objection::Silent { .. }) if !patience.has_passed() => {}
                 judged => return judged.map_err(NotDone::from),
             }
-            if let Ok(Err(_ended)) = lease::within(LOOK.min(patience.remaining()), metrics.changed()).await {
+            if let Ok(Err(_ended)) = lease::within(CHECK_INTERVAL.min(patience.remaining()), metrics.changed()).await {
                 return Err(NotDone::Now("the store of the leader has stopped".to_owned()));
             }
         }

@@ -159,13 +159,13 @@ pub enum Objection {
     Alone,
 }
 
-/// Why there is no result.
+/// Why a membership change failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MemberError {
     /// The change is not allowed. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Objection),
-    /// It is not possible now, or its outcome is unknown. Repeat the request; that is harmless.
+    /// The change is not possible at the moment, or its outcome is unknown. It is safe to repeat the request.
     #[error(transparent)]
     Store(#[from] Error),
 }

@@ -10,7 +10,7 @@ fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Whether these may be the voters.
+/// Checks that the group keeps its quorum with these voters.
 ///
 /// # Errors
 /// [`Objection::LosesQuorum`].
