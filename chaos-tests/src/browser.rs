@@ -1,4 +1,4 @@
-//! A person at the GUI: a real Chromium that opens the pages through `ursactl gui`, reads them, clicks, and takes pictures.
+//! Drives the GUI with a real Chromium: opens pages through `ursactl gui`, reads them, clicks, and takes screenshots.
 //! Source of the driver's calls: <https://www.w3.org/TR/webdriver2/>.
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,9 +15,9 @@ use crate::harness::{Fleet, POLL, Poll, Spec, wait_through};
 
 const START: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(60);
-/// Widths of a desk, a laptop and a phone, in pixels.
+/// Screen widths of a desktop, a laptop and a phone, in pixels.
 const WIDTHS: [u32; 3] = [1440, 1180, 400];
-/// What to install, where [`driver`] finds nothing.
+/// The message for a machine on which [`driver`] finds no driver.
 pub const MISSING: &str = "chromium with chromedriver is not installed (Debian: chromium-driver)";
 /// The key Tab, for [`Tab::press`].
 pub const TAB: &str = "\u{e004}";
@@ -55,7 +55,7 @@ fn driver_port(log: &str) -> Option<u16> {
     rest.split_once('.')?.0.parse().ok()
 }
 
-/// A tab of a browser. Each method fails if the browser does not do what it says.
+/// A browser tab. Each method returns an error if the browser cannot perform the action.
 #[derive(Debug)]
 pub struct Tab {
     driver: Api,
@@ -74,7 +74,7 @@ impl Tab {
         .await?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let driver = Api::new(Target::Tcp(address)).with_deadline(START);
-        // Chromium needs the first for root. Without the others it asks servers of its maker.
+        // As root, Chromium needs `--no-sandbox`. The other flags stop it from contacting its vendor's servers.
         let is_root = std::fs::metadata("/proc/self")?.uid() == 0;
         let root = is_root.then_some("--no-sandbox".to_owned());
         let profile = format!("--user-data-dir={}", fleet.dir().join("browser").display());
@@ -101,7 +101,7 @@ impl Tab {
         self.call("execute/sync", json!({"script": script, "args": []})).await
     }
 
-    /// Waits until a person can read this on the page.
+    /// Waits until the page shows this text.
     pub async fn shows(&self, text: &str) -> anyhow::Result<()> {
         wait_through(&format!("the page shows {text:?}"), SOON, POLL, async || {
             let page = self.run("return document.body.innerText").await?;
@@ -160,8 +160,8 @@ impl Tab {
         Ok(roles.filter(|role| NAMED.contains(role)).map(str::to_owned).collect())
     }
 
-    /// Looks at the page as people do: in three widths, light and dark. It must fit, and a screen reader must have a name for each control. The pictures
-    /// are `NAME-WIDTH-SCHEME.png` in the folder.
+    /// Checks the page in three widths, in light and dark mode. It must fit the width, and each control must have a name for screen readers. Saves
+    /// the screenshots as `NAME-WIDTH-SCHEME.png` in `folder`.
     pub async fn look(&self, folder: &Path, name: &str) -> anyhow::Result<()> {
         std::fs::create_dir_all(folder)?;
         let nameless = self.nameless().await?;

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::client::Api;
 use crate::harness::{Poll, wait_through};
 
-/// Between two looks at a rollout.
+/// Poll interval for a rollout's status.
 const LOOK: Duration = Duration::from_millis(100);
 /// The path of the rollouts.
 pub const ROLLOUTS: &str = "/meshes/default/rollouts";

@@ -1,25 +1,27 @@
-//! Looks for inputs that our parsers cannot bear: changes values that they take, at random, and watches what they make of them.
+//! A fuzzer for Ursa's parsers. It mutates valid inputs at random and checks how each parser handles them.
 //!
-//! An input is a finding if the parser panics, ends the process, does not come to an end, or breaks a rule that its check knows, such as: what was
-//! written can be read again. So is an input that takes far more time once a part of it is there ten times as often.
+//! An input is a finding if the parser panics, ends the process, hangs, or breaks a rule of its check (for example: written output can be parsed
+//! again). An input is also a finding if the parse time grows much faster than the input when one part is repeated ten times as often.
 //!
-//! It runs on stable Rust, without measuring which code an input reaches. In place of that, inputs that are refused with a new reason are changed
-//! further, as those are that are accepted. `proptest`, which our unit tests use, makes values by their type and has no such feedback; `bolero` and
-//! `cargo-fuzz` need a build of everything with another compiler flag.
+//! The fuzzer runs on stable Rust and does not measure coverage. Instead, it keeps mutating inputs that are accepted, or rejected with a new reason.
+//! `proptest`, which the unit tests use, generates values by type and has no such feedback. `bolero` and `cargo-fuzz` need a rebuild of everything
+//! with another compiler flag.
 //!
-//! - [`mutate`]: changes inputs. [`trial`]: one input. [`search`]: many, and the smallest one that is wrong.
+//! - [`mutate`]: mutates inputs.
+//! - [`trial`]: runs one input.
+//! - [`search`]: runs many inputs, and shrinks one that fails.
 #![cfg_attr(test, allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may"))]
 
 pub mod mutate;
 pub mod search;
 pub mod trial;
 
-/// What a parser made of an input.
+/// A parser's result for one input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It took it.
+    /// The parser accepted the input.
     Accepted,
-    /// It refused it, for this reason.
+    /// The parser rejected the input, for this reason.
     Refused(String),
 }
 
@@ -30,18 +32,18 @@ impl Answer {
     }
 }
 
-/// What a check says: the error is the rule that the parser broke.
+/// The result of a [`Check`]. The error is the rule that the parser broke.
 pub type Checked = Result<Answer, String>;
 
-/// Gives a parser an input, and checks what must hold of the result.
+/// Passes an input to a parser, and checks the invariants of the result.
 pub type Check = Box<dyn Fn(&[u8]) -> Checked>;
 
 /// A parser under test.
 pub struct Parser {
-    /// Inputs that it accepts.
+    /// Valid inputs to start from.
     pub seeds: Vec<Vec<u8>>,
-    /// Texts that mean something to it, with a space between them.
+    /// Keywords of the format, separated by spaces.
     pub words: &'static str,
-    /// Tries an input.
+    /// Runs the parser on an input.
     pub check: Check,
 }

@@ -1,4 +1,4 @@
-//! `fuzz`: see [`ursa_fuzz`]. `make fuzz` builds and starts it.
+//! The `fuzz` command. [`ursa_fuzz`] has the fuzzer. `make fuzz` builds and runs it.
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ mod parsers;
 // See `parsers::store`.
 use parsers::store::{defects, log};
 
-/// Gives the parsers of Ursa inputs that nobody would write.
+/// Fuzzes the parsers of Ursa.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
@@ -18,28 +18,28 @@ struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Search with all parsers, or with these
+    /// Fuzz the named parsers, or all of them
     Search {
         #[arg(value_name = "PARSER", value_parser = parsers::names())]
         parsers: Vec<String>,
-        /// The same seed tries the same inputs
+        /// Random seed. Runs with equal seeds try equal inputs
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Time for all of them together
+        /// Total time for all parsers
         #[arg(long, default_value = "1m", value_parser = humantime::parse_duration)]
         duration: Duration,
-        /// Folder for inputs that are wrong
+        /// Folder for failing inputs
         #[arg(long, default_value = "target/fuzz", value_name = "DIR")]
         out: PathBuf,
     },
-    /// Give one input to a parser, and say what it makes of it
+    /// Run a parser on one input, and print the result
     One {
         #[arg(value_parser = parsers::names())]
         parser: String,
         #[arg(long, value_name = "FILE")]
         input: PathBuf,
     },
-    /// Search with one parser, in this process; the last input stays in the file
+    /// Fuzz one parser in this process. The last input stays in the file
     #[command(hide = true)]
     Many {
         #[arg(value_parser = parsers::names())]

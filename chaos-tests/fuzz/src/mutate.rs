@@ -1,4 +1,4 @@
-//! Changes inputs at random: their bytes, and the values in a text of JSON.
+//! Mutates inputs at random: raw bytes, and the values in a JSON document.
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedMutRandom as _, IndexedRandom as _, IteratorRandom as _};
@@ -6,16 +6,16 @@ use serde_json::{Map, Value, json};
 
 /// Longest input. Parsers have limits of their own, which are larger.
 pub const MAX_BYTES: usize = 64 << 10;
-/// Length of what is repeated in the shorter one of two inputs whose times are compared.
+/// Total length of the repeated part in the shorter of two inputs whose times are compared.
 const SHORT: usize = 8 << 10;
 
-/// Numbers at which something ends or overflows.
+/// Boundary values and overflowing numbers.
 const NUMBERS: &str = "0 -0 -1 1 127 255 256 65535 65536 2147483648 4294967295 9223372036854775807 \
     -9223372036854775808 18446744073709551616 1e400 0.1";
 /// Characters that mean something in many formats, or take more than one byte.
 const CHARACTERS: &str = "\"'\\%{}[]():,;=-_.*&!#|>\n\r\t\0 é\u{feff}\u{2028}😀";
 
-/// An input like `from`. `others` lends parts.
+/// Returns a mutation of `from`, which may contain parts of `others`.
 pub fn changed(rng: &mut StdRng, from: &[u8], others: &[Vec<u8>], words: &str) -> Vec<u8> {
     let mut input = from.to_vec();
     let mut changes = rng.random_range(1..=6);
@@ -26,7 +26,7 @@ pub fn changed(rng: &mut StdRng, from: &[u8], others: &[Vec<u8>], words: &str) -
             change_value(rng, &mut value, words);
         }
         input = value.to_string().into_bytes();
-        // Most remain documents, so that a parser goes on after the first byte.
+        // Most inputs stay valid JSON, so that the parser gets past the first byte.
         if rng.random_bool(0.8) {
             changes = 0;
         }
@@ -50,7 +50,7 @@ fn some(rng: &mut StdRng, words: &str) -> String {
     }
 }
 
-/// A part of the input: mostly a short one.
+/// Picks a random range of the input, usually a short one.
 fn part(rng: &mut StdRng, input: &[u8]) -> std::ops::Range<usize> {
     let start = rng.random_range(0..=input.len());
     let longest = if rng.random_bool(0.8) { 8 } else { input.len() };
@@ -79,7 +79,7 @@ fn change_bytes(rng: &mut StdRng, input: &mut Vec<u8>, others: &[Vec<u8>], words
             }
         }
         4 => {
-            // A whole number becomes another one.
+            // Replace an integer with another number.
             if let Some(found) = input[at.start..].iter().position(u8::is_ascii_digit) {
                 let first = at.start + found;
                 let len = input[first..].iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -143,19 +143,19 @@ fn change_member(rng: &mut StdRng, map: &mut Map<String, Value>, words: &str) {
     }
 }
 
-/// An input with a part that can be there any number of times.
+/// An input with a part that can be repeated any number of times.
 #[derive(Clone, Debug)]
 pub struct Repeated {
-    /// What is before it.
+    /// The bytes before the repeated part.
     pub before: Vec<u8>,
-    /// The part. It is not empty.
+    /// The repeated part. Never empty.
     pub unit: Vec<u8>,
-    /// What is after it.
+    /// The bytes after the repeated part.
     pub after: Vec<u8>,
 }
 
 impl Repeated {
-    /// Chooses an item of a list if `from` is a document that has one, otherwise some bytes. `None` if it is empty.
+    /// Chooses the part to repeat: a list item if `from` is JSON with a list, otherwise some bytes. `None` if `from` is empty.
     pub fn of(rng: &mut StdRng, from: &[u8]) -> Option<Self> {
         if rng.random_bool(0.5)
             && let Ok(mut document) = serde_json::from_slice::<Value>(from)
@@ -177,9 +177,9 @@ impl Repeated {
         })
     }
 
-    /// An input, and one with ten times as many of the part.
+    /// Returns two inputs. The second repeats the part ten times as often as the first.
     pub fn short_and_long(&self) -> (Vec<u8>, Vec<u8>) {
-        // An even number, so that both close the quotations that they open, or neither does.
+        // An even count, so that either both inputs close their quotes or neither does.
         let times = (SHORT / self.unit.len().max(1)).next_multiple_of(2);
         (self.times(times), self.times(10 * times))
     }
@@ -189,10 +189,10 @@ impl Repeated {
     }
 }
 
-/// Stands where an item of a list was.
+/// Placeholder for the list item that was taken out.
 const MARK: &str = "the item that is repeated";
 
-/// Takes an item out of a list, and leaves the mark at its place.
+/// Takes an item out of a list, and puts [`MARK`] in its place.
 fn marked(rng: &mut StdRng, value: &mut Value) -> Option<String> {
     match value {
         Value::Object(map) => {

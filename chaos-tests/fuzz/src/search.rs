@@ -1,4 +1,4 @@
-//! Tries many inputs. Each parser has a process of its own, which may end in any way: the input that it was given last is in a file.
+//! Runs many inputs. Each parser has its own process, which may crash at any time, so its latest input is always in a file.
 use std::collections::BTreeSet;
 use std::io::{Seek as _, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
@@ -18,20 +18,20 @@ use tokio::time::Instant;
 use crate::mutate::{self, Repeated};
 use crate::{Answer, Checked, Parser, trial};
 
-/// Most inputs of a kind that are kept to be changed further.
+/// Maximum number of inputs of each kind that are kept for further mutation.
 const MAX_KEPT: usize = 2_000;
-/// One in so many inputs is made long to see how its time grows, which takes much longer than the others.
-const SELDOM: u32 = 500;
-/// Memory of a process. No input is longer than 100 KiB: one for which a parser asks for more is a finding.
+/// One in this many inputs gets the test of time growth, which is much slower than the other tests.
+const GROWTH_TEST_EVERY: u32 = 500;
+/// Memory limit of a process. No input is longer than 100 KiB, so a parser that needs more memory is a finding.
 const MEMORY: u64 = 1 << 30;
-/// Time in which a finding is made smaller.
+/// Time limit for shrinking a finding.
 const SHORTENING: Duration = Duration::from_secs(5);
-/// A process that does not end by itself is ended after its time and this, of which only the time that it has a processor counts.
+/// Extra CPU time that a process gets beyond its duration before it is killed.
 const GRACE: Duration = Duration::from_secs(15);
 /// Bytes of an input that are printed.
 const PRINTED: usize = 400;
 
-/// Limits for this process, which is to try inputs for that long.
+/// Limits the memory and CPU time of this process, for a search of the duration `lasts`.
 ///
 /// # Errors
 /// If the system refuses them.
@@ -62,11 +62,11 @@ impl Last {
     }
 }
 
-/// Tries inputs for that long, in this process, which has its [`limit`]. Each is in the file `last` before it is tried.
-/// Returns how many there were, and how many different reasons for a refusal.
+/// Runs inputs for `lasts` in this process, which must have called [`limit`]. Writes each input to the file `last` before running it. Returns the
+/// number of inputs and the number of distinct refusal reasons.
 ///
 /// # Errors
-/// What is wrong with the input that is in the file then.
+/// If an input fails. The file `last` then holds that input.
 pub fn many(parser: &Parser, seed: u64, lasts: Duration, last: &Path) -> anyhow::Result<(u64, usize)> {
     let mut last = Last(std::fs::File::create(last)?);
     for seed in &parser.seeds {
@@ -74,8 +74,8 @@ pub fn many(parser: &Parser, seed: u64, lasts: Duration, last: &Path) -> anyhow:
         anyhow::ensure!(answer == Answer::Accepted, "a seed is refused: {answer:?}");
     }
     let mut rng = StdRng::seed_from_u64(seed);
-    // What is changed further: seeds, what was accepted, and the first input that was refused for each reason. A third of all comes from each, so that
-    // what is seldom is not lost among the others.
+    // Three pools feed the mutations: seeds, accepted inputs, and the first input refused for each reason. Each pool supplies a third, so that rare
+    // inputs are not drowned out.
     let mut sources = [parser.seeds.clone(), parser.seeds.clone(), parser.seeds.clone()];
     let (mut reasons, mut tried) = (BTreeSet::new(), 0);
     let start = Instant::now();
@@ -89,7 +89,7 @@ pub fn many(parser: &Parser, seed: u64, lasts: Duration, last: &Path) -> anyhow:
             Ok(Answer::Refused(why)) => reasons.insert(form(&why)).then_some(2),
             Err(why) => return Err(shorten(parser, input, why, &mut last)?),
         };
-        if rng.random_range(0..SELDOM) == 0
+        if rng.random_range(0..GROWTH_TEST_EVERY) == 0
             && let Some(part) = Repeated::of(&mut rng, &input)
         {
             let (short, long) = part.short_and_long();
@@ -109,7 +109,7 @@ pub fn many(parser: &Parser, seed: u64, lasts: Duration, last: &Path) -> anyhow:
     Ok((tried, reasons.len()))
 }
 
-/// A reason without what it quotes and counts.
+/// Removes quoted text and numbers from a refusal reason.
 fn form(why: &str) -> String {
     let why = why.replace("\\\\", "").replace("\\\"", "");
     let plain = why.split('"').step_by(2).flat_map(|part| part.split('`').step_by(2));
@@ -120,7 +120,7 @@ fn form(why: &str) -> String {
         .collect()
 }
 
-/// Leaves out parts of an input as long as something is still wrong, and returns what that is.
+/// Shrinks an input for as long as it still fails, and returns the failure.
 fn shorten(parser: &Parser, mut input: Vec<u8>, mut why: String, last: &mut Last) -> anyhow::Result<anyhow::Error> {
     let start = Instant::now();
     let mut size = input.len().div_ceil(2);
@@ -140,20 +140,20 @@ fn shorten(parser: &Parser, mut input: Vec<u8>, mut why: String, last: &mut Last
     Ok(anyhow::Error::msg(why))
 }
 
-/// What is to be searched, and where findings go.
+/// The parsers to fuzz, and where findings go.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The parsers, by name.
     pub parsers: Vec<String>,
-    /// Gives the same inputs again.
+    /// The random seed. Equal seeds give equal inputs.
     pub seed: u64,
-    /// Time for all of them together.
+    /// Total time for all parsers.
     pub lasts: Duration,
-    /// Folder for inputs that are wrong.
+    /// Folder for failing inputs.
     pub out: PathBuf,
 }
 
-/// Searches with all parsers, on all processors. Prints each result. Returns whether nothing was found.
+/// Fuzzes the planned parsers on all processors, and prints each result. Returns `true` if there is no finding.
 ///
 /// # Errors
 /// If the folder for findings cannot be made.
@@ -192,7 +192,7 @@ pub fn all(plan: &Plan) -> anyhow::Result<bool> {
     Ok(failed == 0)
 }
 
-/// Has a process search with one parser. Returns what it tells. The error is what it found.
+/// Fuzzes one parser in a child process. Returns its output, or its finding as the error.
 fn search(plan: &Plan, name: &str, lasts: Duration) -> anyhow::Result<String> {
     let file = plan.out.join(format!("{name}.input"));
     let output = Command::new(std::env::current_exe()?)

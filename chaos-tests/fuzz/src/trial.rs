@@ -1,4 +1,4 @@
-//! Gives a parser one input, and says what was wrong with that: a panic, a broken rule, or time that grows faster than the input.
+//! Runs a parser on one input, and detects a panic, a broken rule, or time that grows faster than the input.
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -6,18 +6,17 @@ use parking_lot::Mutex;
 
 use crate::{Checked, Parser};
 
-/// How many times as long an input that is ten times as long may take. Caches and the allocator explain some of it; what grows with the square of the
-/// length takes 100 times as long.
+/// Maximum slowdown for an input that is ten times as long. Caches and the allocator explain some of it. Quadratic growth gives a factor of 100.
 const SLOWER: u32 = 30;
-/// What takes less is not judged: it says nothing about growth.
+/// Shorter times are too noisy to show growth, and are ignored.
 const MEASURABLE: Duration = Duration::from_millis(5);
-/// How often both are tried before the parser is called slow. The best time of each counts.
+/// Number of runs of both inputs before the parser counts as slow. The best time of each counts.
 const RUNS: usize = 4;
 
-/// The last panic: its place and message.
+/// The location and message of the last panic.
 static PANIC: Mutex<String> = Mutex::new(String::new());
 
-/// From now on panics are noted for [`examine`], in place of being printed.
+/// Installs a hook that records panics for [`examine`] instead of printing them.
 pub fn note_panics() {
     std::panic::set_hook(Box::new(|panic| *PANIC.lock() = panic.to_string()));
 }
@@ -25,7 +24,7 @@ pub fn note_panics() {
 /// Runs the check of `parser` with `input`.
 ///
 /// # Errors
-/// What is wrong.
+/// If the parser panics or breaks a rule.
 pub fn examine(parser: &Parser, input: &[u8]) -> Checked {
     let checked = catch_unwind(AssertUnwindSafe(|| (parser.check)(input)));
     checked.unwrap_or_else(|_| Err(format!("it panics: {}", PANIC.lock())))
@@ -34,7 +33,7 @@ pub fn examine(parser: &Parser, input: &[u8]) -> Checked {
 /// Compares the times for an input and for one like it that is ten times as long.
 ///
 /// # Errors
-/// If time grows too fast, or something else is wrong.
+/// If the time grows too fast, or an input fails its check.
 pub fn compare(parser: &Parser, short: &[u8], long: &[u8]) -> Result<(), String> {
     let (mut for_short, mut for_long) = (Duration::MAX, Duration::MAX);
     for _ in 0..RUNS {
@@ -54,20 +53,20 @@ pub fn compare(parser: &Parser, short: &[u8], long: &[u8]) -> Result<(), String>
     ))
 }
 
-/// Time of a processor that the check takes. How busy the machine is does not count.
+/// Measures the CPU time of the check, which does not depend on the machine's load.
 ///
 /// # Errors
-/// What is wrong with the input.
+/// If the input fails its check.
 pub fn time(parser: &Parser, input: &[u8]) -> Result<Duration, String> {
     let start = processor_time();
     examine(parser, input)?;
     Ok(processor_time().saturating_sub(start))
 }
 
-/// Time that this thread has had a processor; always 0 where the kernel does not tell.
+/// Returns the CPU time of this thread, or 0 if the kernel does not report it.
 /// Source: <https://docs.rs/procfs/latest/procfs/process/struct.Schedstat.html>.
 fn processor_time() -> Duration {
-    // The kernel adds up when it chooses what runs next, and otherwise only every few milliseconds.
+    // The kernel updates the counter when it schedules, and otherwise only every few milliseconds.
     std::thread::yield_now();
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanoseconds = text.split(' ').next().and_then(|first| first.parse().ok());

@@ -19,7 +19,7 @@ pub struct Finding {
     pub what: String,
 }
 
-/// Clones share the findings.
+/// Collects the findings of a run. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Judge {
     trace: Trace,
@@ -50,7 +50,7 @@ impl Judge {
         self.failed.cancel();
     }
 
-    /// Is cancelled by the first finding.
+    /// Returns a token that the first finding cancels.
     pub fn failed(&self) -> CancellationToken {
         self.failed.clone()
     }

@@ -61,7 +61,7 @@ impl Process {
     }
 }
 
-/// Clones share the network.
+/// The simulated network. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Network {
     trace: Trace,

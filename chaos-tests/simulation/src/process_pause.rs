@@ -12,7 +12,7 @@ use ursa_runtime::lease::Deadline;
 
 use crate::effects::EffectCounter;
 
-/// Clones share the state.
+/// The pause state of one process. Clones share it.
 #[derive(Clone, Debug)]
 pub struct ProcessPause {
     until: Arc<Mutex<Deadline>>,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Clones share the trace.
+/// The event trace of a run. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Trace(Arc<Mutex<Lines>>);
 

@@ -76,7 +76,7 @@ enum NodeState {
 /// Called for each new node.
 type Follow = Arc<dyn Fn(&World, u64) + Send + Sync>;
 
-/// Clones share the nodes.
+/// The nodes, network and oracles of a run. Clones share them.
 #[derive(Clone)]
 pub struct World {
     pub settings: Arc<Settings>,
@@ -365,7 +365,7 @@ impl World {
         };
     }
 
-    /// Whether such a request is under way, so that an election is expected.
+    /// Whether a request that may change the leader is under way, so that an election is expected.
     pub fn is_handing_over(&self) -> bool {
         self.handing_over.load(Ordering::Relaxed) > 0
     }

@@ -43,26 +43,26 @@ pub enum Endpoint {
     Store(Store),
 }
 
-/// See the module's header.
+/// A connection to one member, which stores or reads one value at a time.
 #[derive(Debug)]
 pub enum Client {
-    /// Over HTTP/1.1.
+    /// A client of the REST API, over HTTP/1.1.
     Rest {
-        /// Where.
+        /// The server.
         target: Target,
-        /// `Authorization`.
+        /// The value of the `Authorization` header.
         bearer: String,
-        /// None after a call that failed: the next one opens another.
+        /// The connection. `None` after a failed call: the next call opens a new one.
         conn: Option<Conn>,
     },
-    /// Over gRPC.
+    /// A client of etcd's gRPC API.
     Etcd(EtcdApi),
-    /// Over nothing.
+    /// Direct calls to a store in this process.
     Store(Store),
 }
 
 impl Client {
-    /// Connects.
+    /// Connects to a member.
     ///
     /// # Errors
     /// If the member cannot be reached.
@@ -84,7 +84,7 @@ impl Client {
     /// Stores `value` under the key of this number.
     ///
     /// # Errors
-    /// It was not accepted, or it is unknown whether it was.
+    /// If the write was rejected, or its outcome is unknown.
     pub async fn put(&mut self, key: u64, value: Bytes) -> anyhow::Result<()> {
         match self {
             Self::Etcd(api) => Ok(api.put(etcd_key(key), value).await?),
@@ -101,7 +101,7 @@ impl Client {
     /// Reads the key of this number, which must exist, linearizably.
     ///
     /// # Errors
-    /// It was not answered, or there is no such key.
+    /// If the read fails, or the key does not exist.
     pub async fn get(&mut self, key: u64) -> anyhow::Result<()> {
         match self {
             Self::Etcd(api) => {

@@ -19,9 +19,9 @@ use crate::demo::topology::port;
 use crate::harness::wait::pause_until;
 use crate::harness::{Fleet, POLL, Poll, Spec, ports, wait_until};
 
-/// For anything to come up.
+/// Time limit for a member to start.
 const START: Duration = Duration::from_secs(60);
-/// etcd's ports, as usual.
+/// etcd's usual ports.
 const ETCD_CLIENT: u16 = 2379;
 const ETCD_PEER: u16 = 2380;
 const ETCD_METRICS: u16 = 2381;
@@ -29,21 +29,21 @@ const ETCD_METRICS: u16 = 2381;
 /// A file system in memory, on Linux.
 pub const MEMORY: &str = "/dev/shm";
 
-/// Whose store.
+/// The system that a cluster runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum System {
     /// global-cp.
     Ursa,
-    /// global-cp with its data in memory, where a sync costs nothing: what the processor allows.
+    /// global-cp with its data in memory, where a sync is free. It shows the limit that the CPU sets.
     Memory,
     /// The store of global-cp without its REST API; the load is made inside the leader.
     Inside,
-    /// The peer.
+    /// etcd, for comparison.
     Etcd,
 }
 
 impl System {
-    /// As shown.
+    /// The system's name in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -73,7 +73,7 @@ pub struct Places {
 /// One member.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// From 1.
+    /// The member's ID, from 1.
     pub id: u64,
     /// Name of the process and its folder.
     pub name: String,
@@ -81,10 +81,10 @@ pub struct Member {
     pub ip: Ipv4Addr,
 }
 
-/// See the module's header.
+/// Three running members of one system. Dropping it stops them.
 #[derive(Debug)]
 pub struct Cluster {
-    /// Which one.
+    /// The system that the members run.
     pub system: System,
     /// Its members.
     pub members: Vec<Member>,
@@ -92,11 +92,11 @@ pub struct Cluster {
     pub fleet: Fleet,
     dir: PathBuf,
     token: Option<std::sync::Arc<str>>,
-    /// The last of all: nobody writes there any more.
+    /// Declared last, so that the folder is removed after the processes have stopped.
     _in_memory: Option<InMemory>,
 }
 
-/// A folder in memory, removed with this.
+/// A folder in memory that is removed on drop.
 #[derive(Debug)]
 struct InMemory(PathBuf);
 
@@ -160,7 +160,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Where the syncs of a traced member are noted.
+    /// Returns the file in which strace records the syncs of a member.
     #[must_use]
     pub fn syncs_file(&self, member: &Member) -> PathBuf {
         self.dir.join(format!("{}.syncs", member.name))
@@ -253,7 +253,7 @@ impl Cluster {
             .ready_at((member.ip, port::DIAGNOSTICS).into(), "/ready"))
     }
 
-    /// This very program, in another role.
+    /// Returns how to start this program as `bench member`.
     fn store(&self, member: &Member) -> anyhow::Result<Spec> {
         let control = SocketAddr::from((member.ip, port::DIAGNOSTICS));
         let config = member::Config {
@@ -303,7 +303,7 @@ impl Cluster {
             .ready_at((member.ip, ETCD_METRICS).into(), "/health"))
     }
 
-    /// The mesh that the secrets lie in.
+    /// Creates the mesh for the secrets.
     async fn prepare(&mut self) -> anyhow::Result<()> {
         let first = self.members.first().context("no members")?.clone();
         if matches!(self.system, System::Etcd | System::Inside) {
@@ -335,7 +335,7 @@ impl Cluster {
         Ok(diagnostics.get_json("/cluster").await?)
     }
 
-    /// Where clients of this member go.
+    /// Returns the endpoint for clients of this member.
     ///
     /// # Errors
     /// If the CA cannot be read.
@@ -354,10 +354,10 @@ impl Cluster {
         })
     }
 
-    /// Has [`System::Inside`] make a load inside this member. Returns what came of it, and what each member had used when counting began.
+    /// Makes a [`System::Inside`] member generate load in its own process. Returns the outcome, and each member's usage when counting began.
     ///
     /// # Errors
-    /// It cannot.
+    /// If the member cannot run the load.
     pub async fn load_inside(&self, member: &Member, work: Work, clients: usize, time: Duration) -> anyhow::Result<(Outcome, Vec<Usage>)> {
         let api = Api::new(Target::Tcp((member.ip, port::DIAGNOSTICS).into())).with_deadline(START + time);
         let load = member::Load {
@@ -374,10 +374,10 @@ impl Cluster {
         Ok((serde_json::from_value(answer?.success()?.json()?)?, used?))
     }
 
-    /// Doors of all members but this one.
+    /// Returns the endpoints of all members except `left_out`.
     ///
     /// # Errors
-    /// As [`Cluster::endpoint`].
+    /// If the CA cannot be read.
     pub fn endpoints_but(&self, left_out: Option<u64>) -> anyhow::Result<Vec<Endpoint>> {
         let members = self.members.iter().filter(|m| Some(m.id) != left_out);
         members.map(|m| self.endpoint(m)).collect()
@@ -419,7 +419,7 @@ impl Cluster {
         })
     }
 
-    /// What each member has used so far, in their order.
+    /// Returns the resource usage of each member so far, in the order of `members`.
     ///
     /// # Errors
     /// If one is gone.
@@ -443,8 +443,8 @@ impl Cluster {
     }
 }
 
-/// The same program, with every sync noted. `-D`: the program stays our child, and gets our signals; the filter in the kernel stops
-/// it at no other call.
+/// Wraps `spec` in strace, which records every sync. With `-D` the program stays our child and gets our signals. The kernel's filter stops it at no
+/// other system call.
 fn under_strace(spec: Spec, places: &Places, to: &Path) -> anyhow::Result<Spec> {
     let strace = places.strace.as_ref().context("strace is not installed")?;
     let mut traced = Spec::new(&spec.name, strace)

@@ -1,8 +1,8 @@
 //! The two calls of etcd that the benchmark makes, over gRPC and TLS.
 //!
-//! In: keys and values. Out: whether they are stored, and what is. Invariant: a read is linearizable, which is etcd's default.
-//! Source: etcd's API, `rpc.proto` and `kv.proto` of version 3 (field numbers). Own messages, because the crate `etcd-client` needs
-//! protoc to be built; unknown fields are skipped, as protobuf does.
+//! Invariant: a read is linearizable, which is etcd's default.
+//! Source: etcd's API, `rpc.proto` and `kv.proto` of version 3 (field numbers). The messages are defined here, because the crate `etcd-client` needs
+//! protoc to build. Unknown fields are skipped, as usual in protobuf.
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -70,7 +70,7 @@ impl EtcdApi {
     /// Stores a value.
     ///
     /// # Errors
-    /// It may or may not be stored.
+    /// If the call fails. The value may or may not be stored then.
     pub async fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), tonic::Status> {
         let _stored: PutResponse = self.call("/etcdserverpb.KV/Put", PutRequest { key, value }).await?;
         Ok(())
@@ -79,7 +79,7 @@ impl EtcdApi {
     /// The value of a key.
     ///
     /// # Errors
-    /// The call's.
+    /// If the call fails.
     pub async fn get(&mut self, key: Bytes) -> Result<Option<Bytes>, tonic::Status> {
         let mut found: RangeResponse = self.call("/etcdserverpb.KV/Range", RangeRequest { key }).await?;
         Ok(found.kvs.pop().map(|kv| kv.value))

@@ -21,17 +21,19 @@ use crate::harness::{POLL, Poll, wait_until};
 use crate::report::{Report, Row};
 use crate::traffic::stats::Times;
 
-/// Clients in all.
+/// Total number of clients.
 const CLIENTS: usize = 16;
-/// What a client gives one call.
-const PATIENCE: Duration = Duration::from_millis(100);
-/// Between two calls of one client.
+/// Timeout of one call.
+const CALL_TIMEOUT: Duration = Duration::from_millis(100);
+/// Pause between two calls of one client.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Writes that must have been accepted before a kill, and since it, before it is over.
+/// Number of accepted writes that a round needs before the kill, and again after it.
 const ENOUGH: usize = 50;
-/// For a group to accept writes again.
-const PATIENT: Duration = Duration::from_secs(60);
+/// Time limit for the group to accept writes again.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 
+/// Measures the failover times of each cluster.
+///
 /// # Errors
 /// If writes are not accepted again, or a killed member does not come back.
 pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Report) -> anyhow::Result<()> {
@@ -70,7 +72,7 @@ pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Repor
     Ok(())
 }
 
-/// One kill, and back to three members.
+/// Kills the leader and restarts it. Returns the longest gap between accepted writes.
 async fn kill(cluster: &Cluster) -> anyhow::Result<Duration> {
     let leader = cluster.leader().await?;
     let endpoints = cluster.endpoints_but(Some(leader.id))?;
@@ -80,7 +82,7 @@ async fn kill(cluster: &Cluster) -> anyhow::Result<Duration> {
         clients.spawn(write(endpoint.clone(), number, accepted.clone()));
     }
     let since = async |from: Instant| {
-        wait_until("writes are accepted", PATIENT, POLL, async || {
+        wait_until("writes are accepted", RECOVERY_LIMIT, POLL, async || {
             let count = accepted.lock().iter().filter(|at| **at > from).count();
             Ok(Poll::when(count >= ENOUGH, (), || format!("{count} so far")))
         })
@@ -92,7 +94,7 @@ async fn kill(cluster: &Cluster) -> anyhow::Result<Duration> {
     since(killed).await?;
     clients.shutdown().await;
     let gap = longest_gap(accepted.lock().clone(), killed);
-    cluster.fleet.wait_gone(&leader.name, PATIENT).await?;
+    cluster.fleet.wait_gone(&leader.name, RECOVERY_LIMIT).await?;
     cluster.fleet.restart(&leader.name)?;
     cluster.wait_ready(&leader).await?;
     Ok(gap)
@@ -120,8 +122,8 @@ async fn write(endpoint: Endpoint, number: u64, accepted: Arc<Mutex<Vec<Instant>
             };
             open.put(number, value(n)).await
         };
-        // Otherwise not accepted; what it was is no matter here.
-        if let Ok(Ok(())) = tokio::time::timeout(PATIENCE, call).await {
+        // Any other result counts as not accepted, whatever its cause.
+        if let Ok(Ok(())) = tokio::time::timeout(CALL_TIMEOUT, call).await {
             accepted.lock().push(Instant::now());
         }
         pause_until(Instant::now() + PAUSE).await;

@@ -17,9 +17,9 @@ use crate::client::Api;
 use crate::harness::{POLL, Poll, wait_through};
 use crate::report::{Report, milliseconds};
 
-/// Length of a value: the largest secrets there are have a third more.
+/// Length of a value. The largest allowed secrets are a third longer.
 const LARGE: usize = 1 << 20;
-/// Memory for each byte stored, at the most.
+/// Maximum bytes of memory for each stored byte.
 const MEMORY: f64 = 3.0;
 /// Writers: enough to keep the leader busy.
 const CLIENTS: usize = 8;
@@ -32,6 +32,8 @@ fn secret(key: u64) -> Value {
     json!({"type": "Secret", "mesh": MESH, "name": format!("large-{key:06}"), "data": text(key, LARGE)})
 }
 
+/// Fills a store and checks its behaviour at the limit.
+///
 /// # Errors
 /// If a call is not answered, or a member does not come back.
 pub async fn run(places: &Places, report: &mut Report) -> anyhow::Result<()> {
@@ -55,7 +57,7 @@ pub async fn run(places: &Places, report: &mut Report) -> anyhow::Result<()> {
     let told = refusals.into_iter().next().unwrap_or_default();
     report.check("the answer names the limit and the way out", told.contains("store.max_bytes"), told);
     memory(&cluster, "the largest member needs", stored, report)?;
-    // What was on its way together has exceeded the limit by as many.
+    // Each concurrent writer may have exceeded the limit by one value.
     let mut gone = Vec::new();
     for key in 0..=CLIENTS as u64 {
         gone.push(api.delete(&path(key)).await?.status);
@@ -90,7 +92,7 @@ pub async fn run(places: &Places, report: &mut Report) -> anyhow::Result<()> {
     memory(&cluster, "the largest member needs after that", stored, report)
 }
 
-/// Stores one secret after the other, and notes the last one that was taken. Returns the refusal that ended it.
+/// Stores secrets until one is refused, and records the last accepted key. Returns the refusal.
 async fn fill(api: Api, next: &AtomicU64, last: &AtomicU64) -> anyhow::Result<String> {
     loop {
         let key = next.fetch_add(1, Ordering::Relaxed);

@@ -17,10 +17,10 @@ use crate::traffic::stats::Times;
 pub const VALUE: usize = 512;
 /// Keys of one client; it writes them in turn, over and over.
 pub const KEYS: u64 = 16;
-/// Before anything is counted.
+/// Duration of the load before counting begins.
 pub(super) const WARM_UP: Duration = Duration::from_millis(300);
 
-/// Which calls.
+/// The kind of call that the clients make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
     /// Store a new value.
@@ -29,16 +29,16 @@ pub enum Work {
     Get,
 }
 
-/// What became of a load.
+/// The result of a load.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Of calls that were accepted.
+    /// Latencies of the accepted calls.
     pub times: Times,
-    /// Calls that were not.
+    /// Number of failed calls.
     pub failed: u64,
     /// The first failure.
     pub failure: Option<String>,
-    /// How long was counted.
+    /// Duration of the counted period.
     pub took: Duration,
 }
 
@@ -70,11 +70,11 @@ pub fn value(n: u64) -> Bytes {
     text(n, VALUE).into()
 }
 
-/// As [`value`], of this length, which is a multiple of 4 and at least 16.
+/// Returns unique base64 text like [`value`]. `length` must be a multiple of 4 and at least 16.
 #[must_use]
 pub fn text(n: u64, length: usize) -> String {
     let mut text = format!("{n:016x}");
-    // Different for every value, so that nothing along the way can make it small.
+    // Pseudo-random content, so that no layer can compress it.
     let mut state = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
     while text.len() < length {
         state = state
@@ -93,7 +93,7 @@ pub async fn connect(endpoints: &[Endpoint], count: usize) -> anyhow::Result<Vec
     anyhow::ensure!(!endpoints.is_empty(), "nobody to connect to");
     let mut clients = Vec::with_capacity(count);
     let all: Vec<&Endpoint> = endpoints.iter().cycle().take(count).collect();
-    // Not all handshakes at once: servers limit how many they take in a moment.
+    // Connect in batches, because servers limit the rate of handshakes.
     for some in all.chunks(16) {
         clients.extend(try_join_all(some.iter().map(|endpoint| Client::open(endpoint))).await?);
     }
@@ -146,7 +146,7 @@ async fn one(mut client: Client, number: u64, work: Work, begin: Instant, end: I
         };
         let now = Instant::now();
         match done {
-            // What ends within the time counts: the rate is then right, whatever was under way at its ends.
+            // Count calls by their end time. The rate is then correct, whatever was in flight at the start and end of the period.
             Ok(()) if now >= begin && now < end => outcome.times.record(now - start),
             Ok(()) => {}
             Err(error) => {

@@ -26,17 +26,17 @@ use ursa_store::{ClusterConfig, NodeTls, Store, StoreConfig};
 use super::client::{Endpoint, MESH};
 use super::load::{Outcome, Work, connect, run as run_load};
 
-/// For the store to end.
+/// Time limit for the store to shut down.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// How a member is started.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Config {
-    /// From 1.
+    /// The member's ID, from 1.
     pub id: u64,
-    /// Of all members: where the others reach them.
+    /// The cluster address of every member, by ID.
     pub members: BTreeMap<u64, SocketAddr>,
-    /// Where it is told what to do.
+    /// The address of its control API.
     pub control: SocketAddr,
     /// Its own folder.
     pub data_dir: PathBuf,
@@ -44,21 +44,21 @@ pub struct Config {
     pub pki: PathBuf,
 }
 
-/// What a member says of itself.
+/// A member's answer to `/status`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Status {
-    /// It leads, and a majority knows.
+    /// The member leads and has a quorum.
     pub leads: bool,
 }
 
-/// A load to make.
+/// The request body of `POST /load`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Load {
     /// Number of clients.
     pub clients: usize,
-    /// Which calls.
+    /// The kind of call.
     pub work: Work,
-    /// How long is counted.
+    /// Duration of the counted period, in milliseconds.
     pub millis: u64,
 }
 
@@ -134,7 +134,7 @@ async fn put_mesh(store: &Store) -> anyhow::Result<()> {
 /// Stores a secret of this name, as the API would.
 ///
 /// # Errors
-/// It was not accepted, or it is unknown whether it was.
+/// If the write was rejected, or its outcome is unknown.
 pub(super) async fn put(store: &Store, name: &str, value: &Bytes) -> anyhow::Result<()> {
     let text = std::str::from_utf8(value).context("a value of the benchmark is base64")?;
     let owner = ResourceKey::mesh_itself(MESH)?;
@@ -144,7 +144,7 @@ pub(super) async fn put(store: &Store, name: &str, value: &Bytes) -> anyhow::Res
 /// Reads a secret of this name, which must exist, linearizably.
 ///
 /// # Errors
-/// The store cannot say, or has none.
+/// If the read fails, or the secret does not exist.
 pub(super) async fn read(store: &Store, name: &str) -> anyhow::Result<()> {
     let view = store.read().await?;
     view.get(&secret(name)?).map(drop).with_context(|| format!("there is no {name}"))

@@ -1,4 +1,4 @@
-//! Measures the store's speed, beside the bare disk and etcd, on the same machine at the same time.
+//! Measures the store's speed, and compares it with the bare disk and etcd on the same machine at the same time.
 //!
 //! The systems are measured in turn, in short slices, with the same values, TLS, durability and number of connections. The result is a report with
 //! tables, checks and the raw figures; `docs/reference/benchmarks.md` explains it.
@@ -30,7 +30,7 @@ use crate::report::Report;
 /// A row counts only if the probe's median moved by at most this factor between its slices.
 pub const RATIO_OF_VALID: f64 = 2.0;
 
-/// What a run is made of.
+/// The options of the store benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Folder for reports and data.
@@ -39,17 +39,17 @@ pub struct Options {
     pub bin: PathBuf,
     /// Numbers of clients.
     pub clients: Vec<usize>,
-    /// Of one system, before it is the other's turn.
+    /// How long one system is measured before the next one takes its turn.
     pub slice: Duration,
-    /// Slices of each in a row.
+    /// Number of slices per system for each row of the report.
     pub rounds: u32,
-    /// Kills of the leader.
+    /// Number of times that the leader is killed.
     pub kills: u32,
-    /// For memory and restart.
+    /// Number of resources for the memory and restart measurements.
     pub resources: u64,
-    /// Which parts.
+    /// The parts to run.
     pub parts: Vec<Part>,
-    /// Whether to run the peer.
+    /// Whether to measure etcd too.
     pub peer: bool,
 }
 
@@ -83,7 +83,7 @@ fn installed(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
 }
 
-/// Runs it. Returns whether every check passed.
+/// Runs the store benchmark. Returns whether every check passed.
 ///
 /// # Errors
 /// A missing program, an address in use, a member that fails.

@@ -28,7 +28,7 @@ struct State {
 }
 
 impl Probe {
-    /// In this folder, which must exist.
+    /// Creates the probe's file in `dir`, which must exist.
     ///
     /// # Errors
     /// If the file cannot be made.
@@ -44,7 +44,7 @@ impl Probe {
     /// Appends and syncs `bytes` at a time, again and again for this long.
     ///
     /// # Errors
-    /// The disk's.
+    /// If a write or sync fails.
     pub async fn run(&self, bytes: usize, time: Duration) -> anyhow::Result<Times> {
         let state = self.state.clone();
         let ran = tokio::task::spawn_blocking(move || state.lock().run(bytes, time)).await;

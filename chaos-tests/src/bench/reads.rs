@@ -1,6 +1,4 @@
-//! Linearizable reads of both systems, in turn: at the leader, and at a follower.
-//!
-//! In: both clusters, numbers of clients. Out: rates and times.
+//! Measures the rates and latencies of linearizable reads of both systems, at the leader and at a follower.
 use serde_json::json;
 
 use super::Options;
@@ -9,6 +7,8 @@ use super::load::{KEYS, Outcome, Work, connect, fill, ratio, run};
 use super::writes::note_failures;
 use crate::report::{Report, Row};
 
+/// Measures the reads of each cluster in turn.
+///
 /// # Errors
 /// If a load cannot run.
 pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Report) -> anyhow::Result<()> {

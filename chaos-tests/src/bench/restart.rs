@@ -1,6 +1,4 @@
-//! Memory and restart with many resources.
-//!
-//! In: clusters, a number of resources. Out: memory for each byte stored; how long a member, and how long all, take to be back.
+//! With many resources stored, measures the memory per stored byte, and the restart time of one member and of all members.
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -12,9 +10,11 @@ use super::cluster::Cluster;
 use super::load::{VALUE, connect, fill, ratio};
 use crate::report::{Report, milliseconds};
 
-/// For a member to end.
+/// Time limit for a member to shut down.
 pub(super) const GRACE: Duration = Duration::from_secs(30);
 
+/// Measures the memory and restart times of each cluster.
+///
 /// # Errors
 /// If a member does not come back.
 pub async fn run_all(options: &Options, clusters: &[Cluster], report: &mut Report) -> anyhow::Result<()> {

@@ -1,6 +1,5 @@
-//! How often a process waits for its disk, as strace has seen it.
-//!
-//! In: strace's notes of one process (`-f -ttt`), a span of time. Out: calls by name. Source: strace(1).
+//! Counts the sync calls of a process within a time span, from the output of `strace -f -ttt`.
+//! Source: strace(1).
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -46,13 +45,13 @@ fn count(text: &str, from: Duration, to: Duration) -> Syncs {
     syncs
 }
 
-/// All of them.
+/// Returns the total number of sync calls.
 #[must_use]
 pub fn sum(syncs: &Syncs) -> u64 {
     syncs.values().sum()
 }
 
-/// "2 fdatasync, 1 fsync".
+/// Formats the counts, for example "2 fdatasync, 1 fsync".
 #[must_use]
 pub fn shown(syncs: &Syncs) -> String {
     if syncs.is_empty() {

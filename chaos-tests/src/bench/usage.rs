@@ -1,16 +1,15 @@
-//! What a process has used so far: CPU, bytes it had written to disks, memory.
-//!
-//! In: a process id. Out: counters that only grow, and its memory of this moment. Source: proc(5).
+//! Reads the resource usage of a process: CPU time, bytes written to disk, and memory.
+//! Source: proc(5).
 use anyhow::Context as _;
 use serde::Serialize;
 
 /// Clock ticks per second in `/proc/PID/stat`: fixed at 100 in what the kernel shows to programs.
 const TICKS: f64 = 100.0;
 
-/// See the module's header.
+/// The CPU time, disk writes and memory of one process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Usage {
-    /// Seconds of CPU, in the program and in the kernel for it.
+    /// CPU seconds, user and system together.
     pub cpu_s: f64,
     /// Bytes that it caused to be written to disks (whole pages, as the kernel counts them).
     pub disk_bytes: u64,
@@ -21,7 +20,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Of this process.
+    /// Reads the usage of the process `pid`.
     ///
     /// # Errors
     /// If it is gone.
@@ -57,7 +56,7 @@ impl Usage {
     }
 }
 
-/// The memory of a process in bytes, of which what it shares with others is divided among them.
+/// Returns the proportional set size (PSS) of a process in bytes: shared memory is divided among its users.
 ///
 /// # Errors
 /// If it is gone.

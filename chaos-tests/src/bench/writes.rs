@@ -17,9 +17,9 @@ use super::{Options, RATIO_OF_VALID};
 use crate::report::{Report, Row, milliseconds};
 use crate::traffic::stats::Times;
 
-/// Clients from which on a share of what is possible is asked for.
+/// From this number of clients on, the write rate must reach a share of what disk and CPU allow.
 pub const MANY: usize = 256;
-/// Of the disk alone, around each slice of a system.
+/// How long the bare disk is measured before and after each slice.
 const PROBE: Duration = Duration::from_millis(500);
 
 /// How one system syncs at one number of clients.
@@ -95,7 +95,7 @@ pub async fn sync_counts(options: &Options, places: &Places, report: &mut Report
     Ok(batches)
 }
 
-/// Bytes of a member's log, without what is reserved at its end. etcd's files are used again, so that they say nothing.
+/// Returns the size of a member's log without its preallocated end. Returns 0 for etcd, which reuses its files.
 fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
     if cluster.system == System::Etcd {
         return 0;
@@ -106,7 +106,7 @@ fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
         .flatten()
         .flatten()
         .map(|file| file.path())
-        // The lock lies there too.
+        // The folder also holds the lock file.
         .filter(|path| path.extension().is_some_and(|end| end == "log"))
         .collect();
     files.sort();
@@ -194,6 +194,8 @@ pub async fn slice(cluster: &Cluster, work: Work, clients: usize, time: Duration
     Ok((outcome, used.into_iter().map(|(_, used)| used).collect()))
 }
 
+/// Measures the writes of each cluster with each number of clients.
+///
 /// # Errors
 /// If a load cannot run.
 pub async fn run_all(
@@ -261,7 +263,7 @@ impl RowOf {
         self.parts.iter().find(|(of, _)| *of == system).map(|(_, part)| part)
     }
 
-    /// Ursa's rows beside etcd's.
+    /// Pairs each of Ursa's results with etcd's.
     fn pairs(&self) -> impl Iterator<Item = (System, &Part, &Part)> {
         let theirs = self.of(System::Etcd);
         let ours = [System::Ursa, System::Inside].into_iter();
@@ -339,7 +341,7 @@ impl RowOf {
         let of = |limit: f64| ratio(ours.outcome.rate(), limit);
         let shown = format!("{:.0} % of {:.0} writes/s", of(self.limit()) * 100.0, self.limit());
         if clients >= MANY {
-            // A disk may be faster than any processor that has to answer for what it writes.
+            // The disk may be faster than the CPU, so the lower of the two limits applies.
             let processor = self.of(System::Memory).map_or(f64::INFINITY, |part| part.outcome.rate());
             report.check(
                 &format!("{clients} clients: at least 40 % of what the disk and the processor allow"),

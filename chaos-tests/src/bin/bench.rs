@@ -1,4 +1,5 @@
-//! `bench`: see [`ursa_chaos_tests::bench`] and [`ursa_chaos_tests::scale`]. `make bench-store` and `make bench-scale` build what it needs and start it.
+//! The `bench` command. [`ursa_chaos_tests::bench`] and [`ursa_chaos_tests::scale`] have the benchmarks. `make bench-store` and `make bench-scale`
+//! build and run it.
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use ursa_chaos_tests::bench::{Options, Part, member, run};
 use ursa_chaos_tests::scale::{self, calls, cost, proxies, rollouts, traffic, watchers, zones};
 
-/// Measurements with real programs on loopback, beside the bare disk and a peer.
+/// Benchmarks the real programs on loopback, and compares them with the bare disk, etcd and Kuma.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {
@@ -19,23 +20,24 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// The replicated store: store.json and store.txt go to OUT; exit 0 if every bar is met, else 1
+    /// Benchmark the replicated store. Writes store.json and store.txt to the --out folder. Exits with 1 if a target is missed
     Store(Store),
-    /// Many simulated sidecars and zones, and what they cost a control plane: scale-*.json and .txt go to OUT; exit 0 if every check passed, else 1
+    /// Measure what many simulated sidecars and zones cost a control plane. Writes scale-*.json and .txt to the --out folder. Exits with 1 if a check
+    /// fails
     Scale {
         #[command(subcommand)]
         part: Scale,
         /// Folder for the reports and the data
         #[arg(long, global = true, default_value = "target/bench", value_name = "DIR")]
         out: PathBuf,
-        /// Folder of the built programs [default: where this one is]
+        /// Folder of the built programs [default: the folder of this program]
         #[arg(long, global = true, value_name = "DIR")]
         bin: Option<PathBuf>,
     },
-    /// One member of a group of stores that make their load themselves; `store` starts it
+    /// Run one store member that generates its own load. `bench store` starts it
     #[command(hide = true)]
     Member {
-        /// What it is, as JSON
+        /// The member's configuration, as JSON
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
     },
@@ -43,82 +45,82 @@ enum Command {
 
 #[derive(Debug, Subcommand)]
 enum Scale {
-    /// A zone control plane with many sidecars: joining, one change at a time, a restart
+    /// Measure a zone control plane with many sidecars: joins, single changes and a restart
     Proxies {
         /// Numbers of sidecars, measured one after another
         #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [1000, 10_000])]
         proxies: Vec<usize>,
-        /// Services that they belong to and call
+        /// Number of services that the sidecars belong to and call
         #[arg(long, value_name = "N", default_value_t = 5000)]
         services: usize,
-        /// Changes of each kind
+        /// Number of changes of each kind
         #[arg(long, value_name = "N", default_value_t = 5)]
         rounds: usize,
-        /// Every sidecar may call every service by its name; otherwise each names five
+        /// Let every sidecar call every service by name. Otherwise each sidecar lists five services
         #[arg(long)]
         by_name: bool,
     },
-    /// A global control plane with many zones: first sets, one change at a time, a restart
+    /// Measure a global control plane with many zones: initial sync, single changes and a restart
     Zones {
         /// Numbers of zones, measured one after another
         #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [100, 1000])]
         zones: Vec<usize>,
-        /// Policies that every zone gets
+        /// Number of policies that every zone receives
         #[arg(long, value_name = "N", default_value_t = 10_000)]
         policies: usize,
-        /// Changes of one policy
+        /// Number of times that one policy is changed
         #[arg(long, value_name = "N", default_value_t = 100)]
         rounds: usize,
     },
-    /// A global control plane with many clients that watch a list, beside requests and changes
+    /// Measure a global control plane while many clients watch a list, and others send requests and changes
     Watchers {
-        /// Clients that watch
+        /// Number of watching clients
         #[arg(long, value_name = "N", default_value_t = 1000)]
         watchers: usize,
-        /// Policies in the list
+        /// Number of policies in the list
         #[arg(long, value_name = "N", default_value_t = 1000)]
         policies: usize,
-        /// Requests in a second
+        /// Requests per second
         #[arg(long, value_name = "N", default_value_t = 200)]
         requests: u32,
-        /// Changes in a second
+        /// Changes per second
         #[arg(long, value_name = "N", default_value_t = 5)]
         writes: u32,
-        /// How long
+        /// Duration in seconds
         #[arg(long, value_name = "S", default_value_t = 30)]
         seconds: u32,
     },
-    /// What a call from zone to zone costs, through three real Envoys
+    /// Measure the cost of a cross-zone call through three real Envoys
     Calls {
         /// The Envoy binary
         #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
         envoy: PathBuf,
-        /// Also measure a mesh with this policy, YAML or JSON, of the mesh `default`; up to 20 times
+        /// Also measure a mesh with this policy (YAML or JSON, written for the mesh `default`). Can be given up to 20 times
         #[arg(long, value_name = "FILE")]
         policy: Vec<PathBuf>,
-        /// How often each mesh is measured, for a second each time
+        /// Number of one-second measurements of each mesh
         #[arg(long, value_name = "N", default_value_t = 10)]
         rounds: usize,
     },
-    /// How well rollouts tell bad policies from good ones, with real Envoys in three zones
+    /// Measure how well rollouts tell bad policies from good ones, with real Envoys in three zones
     Rollouts {
         /// The Envoy binary
         #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
         envoy: PathBuf,
-        /// Bad policies, of eight sorts in turn
+        /// Number of bad policies. They cycle through eight kinds
         #[arg(long, value_name = "N", default_value_t = 60)]
         bad: usize,
-        /// Good policies
+        /// Number of good policies
         #[arg(long, value_name = "N", default_value_t = 60)]
         good: usize,
-        /// Services, whose rollouts run at the same time; at most 8
+        /// Number of services whose rollouts run at the same time, at most 8
         #[arg(long, value_name = "N", default_value_t = 4)]
         services: usize,
-        /// Seconds for which each wave is watched
+        /// Bake time of each wave, in seconds
         #[arg(long, value_name = "N", default_value_t = 10)]
         bake: u64,
     },
-    /// What it costs to count calls: at a real sidecar, and at a zone control plane with many simulated ones
+    /// Measure the cost of counting calls, at a real sidecar and at a zone control plane with many simulated sidecars
     Traffic {
         /// The Envoy binary
         #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
@@ -129,24 +131,24 @@ enum Scale {
         /// Numbers of simulated sidecars, measured one after another; 0 for none
         #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [100, 10_000])]
         proxies: Vec<usize>,
-        /// How long each cost is measured
+        /// Duration of each measurement, in seconds
         #[arg(long, value_name = "S", default_value_t = 60)]
         seconds: u64,
-        /// How long calls are counted around a restart of the zone control plane
+        /// Seconds for which calls are counted around a restart of the zone control plane
         #[arg(long, value_name = "S", default_value_t = 600)]
         counted: u64,
     },
-    /// The same single changes with 40 and with 400 sidecars: fails if more is built or sent because the zone is larger; at most a minute
+    /// Check that one change builds and sends no more with 400 sidecars than with 40. Takes at most a minute
     Growth,
-    /// A global control plane and two zones: joins, processor time, memory, and how fast a policy reaches proxies, beside a Kuma
+    /// Compare Ursa with Kuma, with a global control plane and two zones: joins, CPU time, memory and policy propagation
     Cost {
         /// Kuma's control plane program; its servers listen on all addresses of the machine [default: only Ursa is measured]
         #[arg(long, value_name = "KUMA-CP")]
         kuma: Option<PathBuf>,
-        /// How often each is started and measured
+        /// Number of times that each system is started and measured
         #[arg(long, value_name = "N", default_value_t = 3)]
         rounds: usize,
-        /// Changes of a policy in each round
+        /// Number of policy changes in each round
         #[arg(long, value_name = "N", default_value_t = 100)]
         changes: usize,
         /// Sidecars in each zone
@@ -155,7 +157,7 @@ enum Scale {
         /// Give Ursa's global control plane three nodes
         #[arg(long)]
         three_nodes: bool,
-        /// An Envoy binary; its start with up to 200 services is measured too
+        /// An Envoy binary. With it, Envoy's start with up to 200 services is measured too
         #[arg(long, value_name = "FILE")]
         envoy: Option<PathBuf>,
     },
@@ -163,31 +165,31 @@ enum Scale {
 
 #[derive(Debug, Args)]
 struct Store {
-    /// Folder for the reports and the data; the disk that it is on is measured
+    /// Folder for the reports and the data. The benchmark measures the disk of this folder
     #[arg(long, default_value = "target/bench", value_name = "DIR")]
     out: PathBuf,
-    /// Folder of the built programs [default: where this one is]
+    /// Folder of the built programs [default: the folder of this program]
     #[arg(long, value_name = "DIR")]
     bin: Option<PathBuf>,
     /// Numbers of clients
     #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [1, 16, 64, 256])]
     clients: Vec<usize>,
-    /// Seconds of a slice
+    /// Duration of one time slice, in seconds. The systems take turns, slice by slice
     #[arg(long, value_name = "S", default_value_t = 3)]
     seconds: u64,
-    /// Slices of each system in a row
+    /// Number of slices per system for each row of the report
     #[arg(long, value_name = "N", default_value_t = 5)]
     rounds: u32,
-    /// Kills of the leader
+    /// Number of times that the leader is killed
     #[arg(long, value_name = "N", default_value_t = 100)]
     kills: u32,
-    /// Resources for memory and restart
+    /// Number of resources for the memory and restart measurements
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     resources: u64,
-    /// Which parts [default: all but limit, which takes 10 GiB of memory and 30 of disk]
+    /// Parts to run [default: all except limit, which needs 10 GiB of memory and 30 GiB of disk]
     #[arg(long, value_enum, value_name = "PART,PART", value_delimiter = ',')]
     parts: Vec<Parts>,
-    /// Without etcd
+    /// Do not measure etcd
     #[arg(long)]
     no_peer: bool,
 }
@@ -215,15 +217,15 @@ impl From<Parts> for Part {
     }
 }
 
-/// As that of the programs that are measured: a member is one of them.
+/// Matches the allocator of the measured programs, because `bench member` is measured too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let done = match Cli::parse().command {
-        Command::Store(arguments) => until_told(Box::pin(store(arguments))).await,
-        Command::Scale { part, out, bin } => until_told(Box::pin(scale(part, out, bin))).await,
+        Command::Store(arguments) => until_signal(Box::pin(store(arguments))).await,
+        Command::Scale { part, out, bin } => until_signal(Box::pin(scale(part, out, bin))).await,
         Command::Member { config } => member::run(&config).await.map(|()| true),
     };
     match done {
@@ -237,8 +239,8 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Measures until it is done, or until Ctrl-C or SIGTERM: then the programs that it started end as well.
-async fn until_told(work: impl Future<Output = anyhow::Result<bool>>) -> anyhow::Result<bool> {
+/// Runs `work` until it finishes, or until Ctrl-C or SIGTERM. A signal also stops the programs that it started.
+async fn until_signal(work: impl Future<Output = anyhow::Result<bool>>) -> anyhow::Result<bool> {
     let (mut interrupted, mut terminated) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
         done = work => done,
@@ -247,12 +249,12 @@ async fn until_told(work: impl Future<Output = anyhow::Result<bool>>) -> anyhow:
     }
 }
 
-/// The folder of the built programs: what was asked for, or where this one is.
+/// Returns the folder of the built programs: `asked`, or else the folder of this program.
 fn programs(asked: Option<PathBuf>) -> anyhow::Result<PathBuf> {
-    let here = std::env::current_exe().context("where is this program?")?;
+    let here = std::env::current_exe().context("cannot find the path of this program")?;
     asked
         .or_else(|| Some(here.parent()?.to_owned()))
-        .context("no folder of the programs")
+        .context("cannot find the folder of the programs: use --bin")
 }
 
 async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Result<bool> {

@@ -1,4 +1,4 @@
-//! `chaos`: see [`ursa_chaos_tests::chaos`]. `make chaos SCENARIO=name` builds what it needs and starts it.
+//! The `chaos` command. [`ursa_chaos_tests::chaos`] has the scenarios. `make chaos SCENARIO=name` builds and runs it.
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use ursa_chaos_tests::check::place::Address;
 use ursa_chaos_tests::demo::Options;
 use ursa_chaos_tests::report::page;
 
-/// Scenarios in which nodes, zones, disks and networks fail under constant traffic, with real programs and real Envoys on loopback.
+/// Runs scenarios in which nodes, zones, disks and networks fail under constant traffic, with real programs and real Envoys on loopback.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {
@@ -27,17 +27,17 @@ struct Cli {
 enum Command {
     /// List the scenarios
     List,
-    /// Run scenarios, all of them unless some are named: each one's report goes to OUT/NAME, the page of all to OUT/report.html
-    /// and OUT/report.json; exit 0 if every check passed, else 1
+    /// Run the named scenarios, or all of them. Writes each report to OUT/NAME, and a summary to OUT/report.html and OUT/report.json. Exits with 1 if
+    /// a check fails
     Run(Run),
-    /// Check a running installation from outside, through its REST API, while you break it or leave it alone: writes and reads in a mesh
-    /// that is made for it and removed; exit 0 if every check passed, else 1
+    /// Check a running installation through its REST API, with or without faults that you cause. Writes and reads in a temporary mesh. Exits with 1
+    /// if a check fails
     Check(Check),
 }
 
 #[derive(Debug, Args)]
 struct Check {
-    /// A node's REST API, https://HOST[:PORT]; give each node's
+    /// REST API of a node, https://HOST[:PORT]. Repeat it for each node
     #[arg(long = "address", required = true, value_name = "URL")]
     addresses: Vec<Address>,
     /// The CA of the servers' certificates
@@ -46,22 +46,22 @@ struct Check {
     /// A file with an administrator's token
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
-    /// How long, such as 60s, 15m
+    /// Duration of the check, such as 60s or 15m
     #[arg(long, default_value = "60s", value_name = "TIME", value_parser = humantime::parse_duration)]
     duration: Duration,
-    /// The mesh to make and to remove [default: chaos-check- and a random suffix]
+    /// Name of the temporary mesh [default: chaos-check- and a random suffix]
     #[arg(long, value_name = "NAME")]
     mesh: Option<String>,
     /// Operations per second of each of six clients
     #[arg(long, default_value_t = 20, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     rate: u32,
-    /// Fail if no write is acknowledged for so long [default: only reported]
+    /// Fail if no write is acknowledged for this long [default: the pause is only reported]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     longest_pause: Option<Duration>,
     /// Folder for report.json and report.html
     #[arg(long, default_value = "target/chaos-check", value_name = "DIR")]
     out: PathBuf,
-    /// Do it; otherwise it only says what it would do
+    /// Run the check. Without this flag, only print the plan
     #[arg(long)]
     yes: bool,
 }
@@ -86,18 +86,18 @@ impl Check {
 
 #[derive(Debug, Args)]
 struct Run {
-    /// Some of `chaos list` [default: all]
+    /// Scenario names from `chaos list` [default: all]
     names: Vec<String>,
-    /// How often the fault is repeated [default: what the scenario says]
+    /// Number of times that the fault is repeated [default: depends on the scenario]
     #[arg(long, value_name = "N")]
     rounds: Option<u32>,
-    /// Seed of the random choices [default: another one each time; the report names it]
+    /// Seed of the random choices [default: random, shown in the report]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Makes limits of time so many times as long, for a machine that is slow or does other things; the demo's own stay
+    /// Multiply time limits by this factor, for a slow or busy machine. The demo's own limits do not change
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
     slack: u32,
-    /// How long `soak` goes on, such as 90s, 15m, 2h [default: what its rounds take]
+    /// Duration of `soak`, such as 90s, 15m or 2h [default: until its rounds are done]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     duration: Option<Duration>,
     /// Nodes of the global control plane, 1 or 3 [default: what the scenario needs]
@@ -112,12 +112,12 @@ struct Run {
     /// Folder of the resource files
     #[arg(long, default_value = "deploy/demo", value_name = "DIR")]
     resources: PathBuf,
-    /// Folder of the built programs [default: where this one is]
+    /// Folder of the built programs [default: the folder of this program]
     #[arg(long, value_name = "DIR")]
     bin: Option<PathBuf>,
 }
 
-/// One node, or a group that survives the loss of one.
+/// Parses a node count: 1, or 3 for a group that survives the loss of one node.
 fn nodes(text: &str) -> Result<u8, String> {
     match text {
         "1" => Ok(1),
@@ -174,14 +174,14 @@ fn minutes(time: Duration) -> String {
 
 async fn chaos(arguments: Run) -> anyhow::Result<bool> {
     let scenarios = chosen(&arguments.names)?;
-    let here = std::env::current_exe().context("where is this program?")?;
+    let here = std::env::current_exe().context("cannot find the path of this program")?;
     let bin = arguments
         .bin
         .clone()
         .or_else(|| Some(here.parent()?.to_owned()))
-        .context("no folder of the programs")?;
+        .context("cannot find the folder of the programs: use --bin")?;
     let seed = arguments.seed.unwrap_or_else(|| u64::from(uuid::Uuid::new_v4().as_fields().0));
-    // Ctrl-C ends the scenario in order, and the ones after it do not begin.
+    // Ctrl-C stops the current scenario gracefully and skips the remaining ones.
     let (mut interrupted, mut terminated) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (mut reports, mut passed) = (Vec::new(), true);
     let rounds = |scenario: &Scenario| arguments.rounds.unwrap_or(scenario.rounds).max(1);
@@ -191,7 +191,7 @@ async fn chaos(arguments: Run) -> anyhow::Result<bool> {
     };
     let (began, many) = (Instant::now(), scenarios.len());
     let all: Duration = scenarios.iter().map(takes).sum();
-    println!("{many} scenarios, about {} on a machine that does nothing else", minutes(all));
+    println!("{many} scenarios, about {} on an idle machine", minutes(all));
     for (nth, scenario) in (1..).zip(scenarios) {
         let settings = Settings {
             rounds: rounds(scenario),

@@ -1,4 +1,4 @@
-//! `demo`: see [`ursa_chaos_tests::demo`]. `make demo` builds what it needs and starts it.
+//! The `demo` command. [`ursa_chaos_tests::demo`] has the steps. `make demo` builds and runs it.
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,16 +11,16 @@ use ursa_chaos_tests::demo::{Options, manual, names, run};
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {
-    /// Check every step, write report.json, stop everything, exit 0 or 1; without it the demo stays up until Ctrl-C
+    /// Check every step, write report.json and stop. Exits with 1 if a check fails. Without this flag, the demo runs until Ctrl-C
     #[arg(long)]
     check: bool,
-    /// Run the commands in the pages of this folder beside the demo, write report.json, exit 0 or 1
+    /// Run the commands of the manual in this folder against the demo, and write report.json. Exits with 1 if a check fails
     #[arg(long, conflicts_with_all = ["check", "by_name"], value_name = "DIR")]
     manual: Option<PathBuf>,
-    /// Show calls by name alone, in a network of its own
+    /// Show only calls by DNS name, in a separate network namespace
     #[arg(long)]
     by_name: bool,
-    /// This is that network
+    /// This process already runs in that network namespace
     #[arg(long, hide = true, requires = "by_name")]
     inside: bool,
     /// The Envoy binary
@@ -32,24 +32,24 @@ struct Args {
     /// Folder of the resource files
     #[arg(long, default_value = "deploy/demo", value_name = "DIR")]
     resources: PathBuf,
-    /// Folder of the built programs [default: where this one is]
+    /// Folder of the built programs [default: the folder of this program]
     #[arg(long, value_name = "DIR")]
     bin: Option<PathBuf>,
     /// Nodes of the global control plane: 1 or 3
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = nodes)]
     nodes: u8,
-    /// Leaders that are killed in step 5
+    /// Number of times that step 5 kills the leader
     #[arg(long, default_value_t = 5, value_name = "N")]
     kills: u32,
-    /// Changes that are timed in step 4
+    /// Number of changes that step 4 measures
     #[arg(long, default_value_t = 200, value_name = "N")]
     changes: u32,
-    /// Stretches every limit of time: 1 on a machine that does nothing else
+    /// Multiply time limits by this factor. Use 1 on an idle machine
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
     slack: u32,
 }
 
-/// One node, or a group that survives the loss of one.
+/// Parses a node count: 1, or 3 for a group that survives the loss of one node.
 fn nodes(text: &str) -> Result<u8, String> {
     match text {
         "1" => Ok(1),
@@ -74,14 +74,14 @@ async fn main() -> ExitCode {
 async fn demo(args: Args) -> anyhow::Result<bool> {
     if args.by_name && !args.inside {
         let arguments = std::env::args().skip(1).chain(["--inside".to_owned()]);
-        // Returns only if this process could not become the other one.
+        // `exec` returns only if it fails.
         return Err(names::in_own_network(&arguments.collect::<Vec<_>>())?.exec().into());
     }
-    let here = std::env::current_exe().context("where is this program?")?;
+    let here = std::env::current_exe().context("cannot find the path of this program")?;
     let bin = args
         .bin
         .or_else(|| Some(here.parent()?.to_owned()))
-        .context("no folder of the programs")?;
+        .context("cannot find the folder of the programs: use --bin")?;
     let options = Options {
         out: args.out,
         resources: args.resources,

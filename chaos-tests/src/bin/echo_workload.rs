@@ -6,7 +6,7 @@ use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 use ursa_chaos_tests::echo::{Config, Workload};
 
-/// A small HTTP server that answers its instance, its zone and the identity that the caller proved.
+/// A small HTTP server that responds with its instance, its zone and the caller's authenticated identity.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Args {

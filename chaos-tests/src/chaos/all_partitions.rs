@@ -11,7 +11,7 @@ use crate::chaos::stage::Stage;
 use crate::demo::START;
 use crate::faults::Partition;
 use crate::oracles;
-use crate::oracles::leadership::{self, Expected, LIMIT, Seen, Tries, Wrong};
+use crate::oracles::leadership::{self, Expected, LIMIT, Observation, Tries, Wrong};
 use crate::report::milliseconds;
 use crate::traffic::stats::Times;
 
@@ -82,7 +82,7 @@ pub async fn any(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 /// Runs the partition. Runs it a second time, under the same leader, if it caused an election that it must not cause.
-async fn tried(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Seen, Option<Wrong>)> {
+async fn tried(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Observation, Option<Wrong>)> {
     let mut tries = Tries::default();
     loop {
         let (expected, seen) = one(stage, partition, nodes).await?;
@@ -95,7 +95,7 @@ async fn tried(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> a
     }
 }
 
-async fn one(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Seen)> {
+async fn one(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Observation)> {
     let limit = LIMIT * stage.slack;
     let of = |standing: Standing| (standing.leader.unwrap_or_default(), standing.term);
     let (leader, before) = stage.leader().await?;
@@ -117,7 +117,7 @@ async fn one(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> any
     }
     probe.stop();
     let after = stage.whole(&partition.to_string()).await?;
-    let seen = Seen {
+    let seen = Observation {
         before: of(before),
         after: of(after),
         accepted,

@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use crate::client::{Api, Mode};
 use crate::demo::topology::MESH;
-use crate::demo::{Demo, SOON, describe, said};
+use crate::demo::{Demo, SOON, describe, echo_reply};
 use crate::harness::wait::Pace;
 use crate::harness::{POLL, Poll, wait_through};
 use crate::oracles::streams::{Acknowledged, Excused};
@@ -66,7 +66,7 @@ fn pairs(demo: &Demo) -> [(&'static str, RequestTemplate, &'static str); 2] {
 
 fn answered_in(zone: &'static str) -> Judge {
     Arc::new(move |answer| {
-        let said = said(answer)?;
+        let said = echo_reply(answer)?;
         if said.zone == zone {
             Ok(said.instance)
         } else {
@@ -185,7 +185,7 @@ impl Background {
         WriteProbe::start(&self.nodes, SOON).await
     }
 
-    /// Like [`Background::probe`], when possibly no write is accepted yet.
+    /// Starts a write probe at every node, without waiting until a write is accepted.
     #[must_use]
     pub fn probe_at_once(&self) -> WriteProbe {
         WriteProbe::at_once(&self.nodes)

@@ -18,8 +18,10 @@ const JUMPS: [i64; 4] = [1, -280, 60, 2 * 3600];
 /// Range of the random jumps, in seconds.
 pub const ANY: std::ops::Range<i64> = -290..4_000;
 
+/// Runs every jump at a follower and at the leader, `rounds` times.
+///
 /// # Errors
-/// If the cluster is not whole afterwards.
+/// If the cluster does not recover.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     for _ in 0..rounds {
         for seconds in JUMPS {
@@ -34,7 +36,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 /// Sets the clock off by this much, and then back.
 ///
 /// # Errors
-/// As [`run`].
+/// If the cluster does not recover.
 pub async fn jump(stage: &mut Stage<'_>, seconds: i64, of_leader: bool) -> anyhow::Result<()> {
     let shim = stage.demo.places.shim.clone().context("the nodes run without the shim")?;
     let mut tries = Tries::default();

@@ -16,7 +16,7 @@ use crate::oracles;
 use crate::oracles::damage::{Outcome, judged, refusal};
 
 /// Log lines of a node about its damaged files.
-const SAID: [Allowed; 4] = [
+const ALLOWED_LINES: [Allowed; 4] = [
     Allowed {
         process: "global-",
         text: "/log",
@@ -39,10 +39,12 @@ const SAID: [Allowed; 4] = [
     },
 ];
 
+/// Applies each damage and checks how the node reacts.
+///
 /// # Errors
 /// If there is nothing to damage, or the cluster does not recover.
 pub async fn run(stage: &mut Stage<'_>, damages: &[Damage]) -> anyhow::Result<()> {
-    stage.demo.allowed.extend(SAID);
+    stage.demo.allowed.extend(ALLOWED_LINES);
     stage.demo.allowed.extend(leader::ALLOWED);
     stage.demo.allowed.extend(outage::GONE);
     for damage in damages {

@@ -29,7 +29,7 @@ const SLOW: Duration = Duration::from_millis(200);
 const MUCH: usize = 400 << 10;
 
 /// Log lines of nodes about such disks, and about their own end.
-const SAID: [Allowed; 9] = [
+const ALLOWED_LINES: [Allowed; 9] = [
     Allowed {
         process: "global-",
         text: "no other member has taken over the lead yet",
@@ -116,10 +116,12 @@ impl Disk {
     }
 }
 
+/// Runs the disk faults `rounds` times.
+///
 /// # Errors
 /// If the cluster does not recover.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
-    stage.demo.allowed.extend(SAID);
+    stage.demo.allowed.extend(ALLOWED_LINES);
     stage.demo.known_crashes.extend(CRASHES);
     stage.demo.allowed.extend(leader::ALLOWED);
     stage.demo.allowed.extend(outage::GONE);
@@ -330,7 +332,7 @@ async fn all_full(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 /// A slow disk triggers no election: a slow follower is not noticed, a slow leader makes writes slower.
 ///
 /// # Errors
-/// If the cluster is not whole afterwards.
+/// If the cluster does not recover.
 pub async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let shim = shim(stage)?;
     for of_leader in [false, true] {

@@ -19,6 +19,8 @@ const LASTS: Duration = Duration::from_secs(8);
 /// Range of the time in one state, in milliseconds.
 const PERIOD: std::ops::Range<u64> = 50..800;
 
+/// Flaps a follower's links, flaps the leader's links and resets connections, `rounds` times.
+///
 /// # Errors
 /// If the cluster does not recover.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {

@@ -197,7 +197,7 @@ fn ended(demo: &mut Demo, ending: &Ending) {
     demo.report.did(&format!("SIGTERM to {}: {}", ending.name, ending.how), ending.took);
     if !ending.clean {
         demo.report
-            .check(&format!("{} ends in order when asked to", ending.name), false, ending.how.clone());
+            .check(&format!("{} shuts down gracefully on SIGTERM", ending.name), false, ending.how.clone());
     }
 }
 

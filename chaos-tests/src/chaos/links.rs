@@ -57,7 +57,7 @@ impl Links {
         }
     }
 
-    /// Sets the same weather on every link between nodes.
+    /// Sets the same network conditions on every link between nodes.
     pub fn between_nodes(&self, weather: Weather) {
         self.nodes.values().for_each(|link| link.set(weather));
     }
@@ -68,7 +68,7 @@ impl Links {
         self.zones.get(&(zone.to_owned(), node))
     }
 
-    /// Sets the same weather on every link of a zone.
+    /// Sets the same network conditions on every link of a zone.
     pub fn of_zone(&self, zone: &str, weather: Weather) {
         let of_it = self.zones.iter().filter(|((z, _), _)| z == zone);
         of_it.for_each(|(_, link)| link.set(weather));

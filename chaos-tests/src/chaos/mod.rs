@@ -56,9 +56,9 @@ pub enum Needs {
     Any,
     /// A global of several nodes.
     Cluster,
-    /// A global of several nodes whose connections pass links.
+    /// A global of several nodes whose connections pass through fault proxies.
     Links,
-    /// The same, with the fault library in every node.
+    /// A global of several nodes with fault proxies, and with the fault library in every node.
     Shim,
 }
 
@@ -100,7 +100,7 @@ pub const SCENARIOS: [Scenario; 18] = [
         "global-down",
         Needs::Any,
         (1, 60),
-        "kill -9 of every global node, a zone lives on and takes in a new sidecar, the global returns",
+        "kill -9 of every global node; a zone keeps working and admits a new sidecar; the global returns",
     ),
     scenario(
         "zone-cp-restart",
@@ -112,7 +112,7 @@ pub const SCENARIOS: [Scenario; 18] = [
         "zone-nodes",
         Needs::Any,
         (4, 60),
-        "three nodes share a zone's store: the active one is killed, stands still, and is shut down",
+        "three nodes share a zone's store: the active one is killed, frozen, and shut down",
     ),
     scenario(
         "rolling-restart",
@@ -124,7 +124,7 @@ pub const SCENARIOS: [Scenario; 18] = [
         "restore",
         Needs::Cluster,
         (1, 10),
-        "every node of the global is lost with its disk, and made anew from a backup",
+        "every node of the global is lost with its disk, and restored from a backup",
     ),
     scenario(
         "partition",
@@ -142,7 +142,7 @@ pub const SCENARIOS: [Scenario; 18] = [
         "flapping",
         Needs::Links,
         (1, 45),
-        "links come and go: of a follower, of the leader, all of them",
+        "flapping links: a follower's, the leader's, all",
     ),
     scenario(
         "pause",
@@ -154,7 +154,7 @@ pub const SCENARIOS: [Scenario; 18] = [
         "wiped",
         Needs::Links,
         (2, 30),
-        "a node comes back without its data folder; with it, it is sent a snapshot",
+        "a node restarts without its data folder, then with its old one, and gets a snapshot",
     ),
     scenario(
         "damaged",
@@ -172,7 +172,7 @@ pub const SCENARIOS: [Scenario; 18] = [
         "ca-rotation",
         Needs::Links,
         (3, 95),
-        "the same faults while the CAs of both zones are rotated; no call may fail",
+        "the faults of `rollout` while the CAs of both zones are rotated; no call may fail",
     ),
     scenario(
         "disks",
@@ -184,14 +184,14 @@ pub const SCENARIOS: [Scenario; 18] = [
         "power",
         Needs::Shim,
         (3, 45),
-        "one, two, all nodes lose their power at once, and what was not synced",
+        "one, two or all nodes lose power at once, and with it their unsynced data",
     ),
     scenario("clocks", Needs::Shim, (1, 30), "the time of day jumps at one node"),
     scenario(
         "soak",
         Needs::Shim,
         (20, 130),
-        "faults of chance, one after another or two at once; rounds: how many",
+        "random faults, one after another or two at once; rounds: how many",
     ),
 ];
 
@@ -204,7 +204,7 @@ impl Scenario {
     }
 }
 
-/// The part of that for starting and ending the programs, in seconds.
+/// The seconds that a scenario needs to start and stop the programs.
 const SET_UP: u32 = 5;
 
 /// Settings for running a scenario.
@@ -352,7 +352,7 @@ async fn global_down(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
         Ok(())
     }
     .await;
-    background.finish(demo, "the global is away and returns").await;
+    background.finish(demo, "the global is down and returns").await;
     done
 }
 

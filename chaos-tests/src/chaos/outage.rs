@@ -88,7 +88,7 @@ pub async fn restart_zone(demo: &mut Demo, name: &str, how: How) -> anyhow::Resu
         How::Asked(grace) => {
             let ending = demo.fleet.terminate(&process, grace).await?;
             demo.report
-                .check(&format!("{process} ends in order when asked to"), ending.clean, ending.how);
+                .check(&format!("{process} shuts down gracefully on SIGTERM"), ending.clean, ending.how);
             format!("SIGTERM to {process}")
         }
     };

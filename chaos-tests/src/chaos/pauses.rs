@@ -15,6 +15,8 @@ use crate::oracles::leadership::Tries;
 /// Several election timeouts.
 const LONG: Duration = Duration::from_secs(3);
 
+/// Pauses the leader, a follower, all nodes and a zone control plane, `rounds` times.
+///
 /// # Errors
 /// If the cluster does not recover.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
@@ -55,7 +57,7 @@ pub async fn leader(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 /// A follower is paused and continues later; the other nodes are not affected.
 ///
 /// # Errors
-/// If the cluster is not whole afterwards.
+/// If the cluster does not recover.
 pub async fn follower(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let mut tries = Tries::default();
     while tries.due() {

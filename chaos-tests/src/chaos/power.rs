@@ -28,6 +28,8 @@ const TORN: Allowed = Allowed {
 /// Time in milliseconds until the power fails.
 const UNTIL: std::ops::Range<u64> = 300..1500;
 
+/// Runs the power failures `rounds` times.
+///
 /// # Errors
 /// If the cluster does not recover.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
@@ -51,7 +53,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 /// This many random nodes lose their power at once. Returns how many bytes they lost.
 ///
 /// # Errors
-/// As [`run`].
+/// If the cluster does not recover.
 pub async fn lose(stage: &mut Stage<'_>, count: usize) -> anyhow::Result<u64> {
     let shim = stage.demo.places.shim.clone().context("the nodes run without the shim")?;
     stage.demo.allowed.push(TORN);

@@ -24,6 +24,8 @@ const ALLOWED: [Allowed; 1] = [Allowed {
     reason: "the new global lacks what was made after the backup",
 }];
 
+/// Takes a backup, destroys the global control plane, restores it and checks the zones.
+///
 /// # Errors
 /// If a command fails, or an expected state is not reached in time.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {

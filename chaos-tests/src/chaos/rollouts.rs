@@ -1,6 +1,6 @@
 //! Rollouts and a CA rotation while the leader, a zone's control plane or the network to a zone fails.
 //!
-//! A rollout changes two policies. It must end as it was told, or pause. No zone may ever have the new form of one and the old form of the other.
+//! A rollout changes two policies. It must end as requested, or pause. No zone may ever have the new form of one and the old form of the other.
 //! The traffic of the scenario shows that no call fails.
 use std::convert::Infallible;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::harness::{Poll, wait_through};
 use crate::rollout::{ROLLOUTS, settled};
 
 const LOOK: Duration = Duration::from_millis(50);
-/// Both policies have this in their names.
+/// The API path that lists both policies, by the common part of their names.
 const POLICIES: &str = "/meshes/default/meshtimeouts?name=a-rolled";
 const ROTATION: &str = "/meshes/default/meshidentities/identity/_rotation";
 
@@ -40,7 +40,7 @@ enum Phase {
 const FAULTS: [Fault; 3] = [Fault::Leader, Fault::Zone, Fault::Network];
 const PHASES: [Phase; 4] = [Phase::Delivering, Phase::Baking, Phase::Paused, Phase::LastWave];
 
-/// The fault begins and ends. The cluster is whole afterwards.
+/// Injects the fault, ends it, and waits until the cluster has recovered.
 async fn suffer(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow::Result<()> {
     match fault {
         Fault::Leader => {
@@ -62,7 +62,7 @@ async fn suffer(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow::Resu
     stage.whole(&format!("{fault:?}")).await.map(drop)
 }
 
-/// The two policies. Their timeouts say which round has made them.
+/// Returns the two policies of a round. Their timeouts identify the round.
 fn policies(round: u32) -> Value {
     let conf = json!({"http": {"requestTimeout": format!("{}s", 20 + round % 40)}});
     let outbound = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
@@ -70,7 +70,7 @@ fn policies(round: u32) -> Value {
     json!([{"type": "MeshTimeout", "name": "a-rolled-in", "spec": inbound}, {"type": "MeshTimeout", "name": "a-rolled-out", "spec": outbound}])
 }
 
-/// The timeouts of these policies, as a list of them says.
+/// Extracts the timeouts from a list of these policies.
 fn timeouts(policies: &Value) -> Vec<Value> {
     let timeout = |policy: &Value| {
         ["/spec/to/0", "/spec/rules/0"]
@@ -80,7 +80,7 @@ fn timeouts(policies: &Value) -> Vec<Value> {
     policies.as_array().into_iter().flatten().filter_map(timeout).collect()
 }
 
-/// Ends only when a zone has half of a rollout.
+/// Polls the zones, and returns an error as soon as one has only half of a rollout.
 async fn watch(zones: &[Api], looks: &mut u64) -> anyhow::Result<Infallible> {
     let mut pace = Pace::every(Duration::from_millis(10));
     loop {
@@ -106,7 +106,7 @@ async fn all_have(planes: &[Api], round: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every fault in every phase takes twelve rounds.
+/// Runs one rollout with one fault per round. Twelve rounds cover every fault in every phase.
 ///
 /// # Errors
 /// If a zone has half of a rollout, or does not get the policies that it should have.
@@ -186,7 +186,7 @@ async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (F
     anyhow::bail!("the rollout pauses again and again without a fault")
 }
 
-/// The roots that the global control plane has of the zones.
+/// Returns the zones' root certificates as the global control plane knows them.
 async fn roots(global: &Api) -> anyhow::Result<Vec<Value>> {
     let trusts = global.get_json("/meshes/default/meshtrusts").await?;
     let bundles = trusts["items"]
@@ -211,7 +211,7 @@ async fn rotation_is(global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> a
 /// If a rotation does not wait, or does not end.
 pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     let global = stage.demo.global()?;
-    // A connection that stays open would never show a certificate again.
+    // Limit the age of connections, because an open connection never presents a new certificate.
     let renewing = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": "1s"}}}]});
     let renewing = json!({"type": "MeshTimeout", "name": "a-new-connection-each-second", "spec": renewing});
     global.post("/changesets?wait=30s", &renewing).await?.success()?;

@@ -20,7 +20,7 @@ use crate::harness::wait::pause_until;
 use crate::harness::{POLL, Poll, wait_through};
 use crate::oracles;
 use crate::oracles::caps::{self, Watch};
-use crate::oracles::leadership::{self, Expected, Return, Seen, Tries};
+use crate::oracles::leadership::{self, Expected, Return, Observation, Tries};
 use crate::oracles::replicas;
 use crate::report::milliseconds;
 use crate::traffic::probe::WriteProbe;
@@ -145,7 +145,7 @@ impl Stage<'_> {
     /// Checks that the same process leads in the same term as before ([`leadership`]). The first failure only leads to a repetition.
     pub fn same_leader(&mut self, tries: &mut Tries, before: Standing, after: Standing, during: &str) {
         let of = |standing: Standing| (standing.leader.unwrap_or_default(), standing.term);
-        let seen = Seen {
+        let seen = Observation {
             before: of(before),
             after: of(after),
             accepted: Some(Duration::ZERO),

@@ -21,6 +21,8 @@ const REFUSED: [Allowed; 1] = [Allowed {
 /// The instructions in the log of the node that is refused.
 const WAY_OUT: &str = "or remove node";
 
+/// Wipes and restores the data folder of a node, `rounds` times.
+///
 /// # Errors
 /// If the cluster does not recover.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {

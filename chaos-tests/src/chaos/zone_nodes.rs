@@ -1,5 +1,5 @@
-//! Three nodes share the store of a zone. The active one is lost, in each of three ways: its proxies go on with another node within seconds, and no request
-//! fails. The zone has one connection to the global, whichever node is active.
+//! Three nodes share the store of a zone, and the active node fails in each of three ways. Its proxies move to another node within seconds, and no
+//! request fails. The zone has one connection to the global, whichever node is active.
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -18,14 +18,14 @@ use crate::harness::metrics::Metrics;
 use crate::harness::{POLL, Poll, wait_through};
 use crate::report::milliseconds;
 
-/// All proxies are connected to the next active node after this time. Of a node that stands still, an Envoy hears nothing for 3 s before it gives up
-/// (`connection_keepalive` in `zone-cp/server/src/dp/bootstrap/envoy.rs`), and it may try the same one once more.
+/// Time limit for all proxies to connect to the next active node. An Envoy waits 3 s for a frozen node before it gives up (`connection_keepalive` in
+/// `zone-cp/server/src/dp/bootstrap/envoy.rs`), and may then try the same node once more.
 const LIMIT: Duration = Duration::from_secs(10);
 /// Longest time for the orderly end of a node.
 const GRACE: Duration = Duration::from_secs(60);
 /// Requests of each pair between two faults: 2 s.
 const BETWEEN: u32 = 400;
-/// Shows in both zones that the zone's configuration follows the global.
+/// Resource files whose changes show, in both zones, that the zone still syncs with the global.
 const CHANGE: [&str; 2] = ["propagation/permission-west-allow.yaml", "propagation/permission-east.yaml"];
 
 const ALLOWED: [Allowed; 2] = [
@@ -45,7 +45,7 @@ const ALLOWED: [Allowed; 2] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     Killed,
-    /// It answers nobody, as a machine that is cut off; later it goes on.
+    /// The node is frozen, like a machine that is cut off, and resumes later.
     Still,
     ShutDown,
 }
@@ -70,7 +70,7 @@ pub async fn certificates(demo: &Demo, zone: &Zone) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The nodes after the first one join with a token each, and get a vote.
+/// Joins the zone's other nodes to the first one, each with a token, and makes them voters.
 ///
 /// # Errors
 /// If they do not.
@@ -130,7 +130,7 @@ async fn taken_over(demo: &Demo, zone: &Zone, lost: u64) -> anyhow::Result<u64> 
             let diagnostics = demo.diagnostics(node.ip).with_mode(Mode::NewConnection);
             let connected = match diagnostics.get("/metrics").await {
                 Ok(answer) => Metrics::parse(&answer.text()).sum("xds_connected_proxies"),
-                // It begins anew while it becomes the active one.
+                // The node starts over while it becomes active.
                 Err(_) => None,
             };
             if connected == Some(want) {
@@ -144,10 +144,10 @@ async fn taken_over(demo: &Demo, zone: &Zone, lost: u64) -> anyhow::Result<u64> 
     Ok(active)
 }
 
-/// Takes the active node away, `rounds` times, each time in another way, and gives it back.
+/// Fails the active node and brings it back, `rounds` times, each time in another way.
 ///
 /// # Errors
-/// If the zone does not go on.
+/// If the zone does not fail over.
 pub async fn run(demo: &mut Demo, background: &Background, zone: &str, rounds: u32) -> anyhow::Result<()> {
     demo.allowed.extend(ALLOWED);
     demo.allowed.extend(leader::ALLOWED);

@@ -1,5 +1,4 @@
-//! Records what the nodes of an installation report about their group before and after a check. Read only. What they report meanwhile is in
-//! [`crate::traffic::sightings`].
+//! Reads the cluster status of each node before and after a check. [`crate::traffic::sightings`] records it during the check.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -11,13 +10,13 @@ use crate::harness::wait::{Poll, wait_through};
 use crate::oracles::standings::{self, Sighting};
 use crate::traffic::sightings::{LOOK, PERIOD, look};
 
-/// Time for all nodes that answer to agree at the end.
+/// Time limit for the reachable nodes to agree at the end.
 const SETTLE: Duration = Duration::from_secs(60);
 
-/// The reports of all addresses, before anything is done.
+/// Reads the status from every address before the check starts.
 ///
 /// # Errors
-/// One does not answer, or they are not of one installation.
+/// If an address does not respond, or the addresses belong to different installations.
 pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<Sighting>> {
     let mut seen = Vec::new();
     for api in nodes {
@@ -45,7 +44,7 @@ fn counting(mut seen: Vec<Sighting>) -> Vec<Sighting> {
     seen
 }
 
-/// The last report of each address that answers, once they agree or the time is over.
+/// Returns the last status of each reachable address, once they agree or the time limit has passed.
 pub async fn settled(nodes: &[Api]) -> Vec<Sighting> {
     let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(LOOK)).collect();
     let mut last = Vec::new();
@@ -59,7 +58,7 @@ pub async fn settled(nodes: &[Api]) -> Vec<Sighting> {
     last
 }
 
-/// The addresses that do not answer now, or that have no contact with a majority.
+/// Returns the addresses that do not respond or have no contact with a majority.
 pub async fn silent(nodes: &[Api]) -> BTreeSet<String> {
     let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(LOOK)).collect();
     let seen = join_all(clients.iter().map(look)).await;

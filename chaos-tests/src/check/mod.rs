@@ -1,10 +1,9 @@
-//! Checks a running installation from outside, through its public REST API, whether or not it is being disturbed at the same time. The
-//! result is `report.json` and a page with a verdict of each judge that needs nothing else.
+//! Checks a running installation through its public REST API, with or without faults in progress. The result is `report.json` and a page with the
+//! verdict of each oracle that needs only this API.
 //!
-//! Nothing happens before the caller has agreed to what will be done. Everything is written into a new mesh, which is removed afterwards; nothing
-//! else is written, and no fault is caused here.
+//! The check runs only after the user has confirmed its plan. It writes only into a new mesh, which it removes afterwards. It causes no faults.
 //!
-//! - [`place`]: addresses, and the mesh.
+//! - [`place`]: the addresses and the temporary mesh.
 //! - [`cluster`]: what nodes report before and after.
 pub mod cluster;
 pub mod place;
@@ -23,12 +22,12 @@ use crate::oracles::registers::History;
 use crate::oracles::streams::{Acknowledged, Excused, Story};
 use crate::oracles::{self, standings};
 use crate::report::{Report, Row, milliseconds, page};
-use crate::traffic::follow::{Followers, Told};
+use crate::traffic::follow::{Followers, FollowedHistory};
 use crate::traffic::registers::{self, Costs, Registers, Retry};
 use crate::traffic::sightings::Sightings;
 use crate::traffic::views::Views;
 use crate::traffic::waits::Waits;
-use place::{Address, Place};
+use place::{Address, TemporaryMesh};
 
 /// Interval of the progress messages.
 const PROGRESS: Duration = Duration::from_secs(5);
@@ -84,7 +83,7 @@ const CLIENTS: [(&str, Retry, u32); 2] = [("again", Retry::SameId, 2), ("once", 
 /// Runs the check, for the configured time or until `stop`. Returns whether everything passed.
 ///
 /// # Errors
-/// If it cannot begin, and then nothing was done; or its report cannot be written.
+/// If the check cannot start (nothing was changed then), or its report cannot be written.
 pub async fn run(options: &Options, stop: impl Future<Output = ()>) -> anyhow::Result<bool> {
     anyhow::ensure!(options.yes, "{}\nNothing was done: say --yes to do it.", options.plan());
     let nodes = place::clients(options)?;
@@ -106,7 +105,7 @@ pub async fn run(options: &Options, stop: impl Future<Output = ()>) -> anyhow::R
         let role = if one.leads { "leads" } else { "follows" };
         report.note(&format!("node {} {role} in term {}, revision {}", one.node, one.term, one.revision));
     }
-    let place = Place::claim(&nodes, &options.mesh).await?;
+    let place = TemporaryMesh::claim(&nodes, &options.mesh).await?;
     report.step(&format!("writes and reads for {:?}", options.duration));
     let judged = observe(options, &nodes, stop, &mut report).await;
     report.step("after");
@@ -255,7 +254,7 @@ fn judge_pauses(report: &mut Report, history: &History, limit: Option<Duration>,
     longest
 }
 
-fn judge_streams(report: &mut Report, told: &Told, acknowledged: &[Acknowledged], history: &History, away: BTreeSet<String>) {
+fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Acknowledged], history: &History, away: BTreeSet<String>) {
     // The history of an installation may be short, so followers may start again.
     let excused = Excused { anew: true, away };
     let found = told.wrong(acknowledged, &excused);

@@ -1,4 +1,4 @@
-//! Where a check works: the addresses of an installation, and a mesh of its own there, which [`Place::remove`] removes.
+//! The addresses of the checked installation, and the temporary mesh there, which [`TemporaryMesh::remove`] removes.
 //!
 //! An existing mesh is never touched. A token is never sent in plaintext, except to this machine.
 use std::fmt;
@@ -84,9 +84,9 @@ pub fn clients(options: &Options) -> anyhow::Result<Vec<Api>> {
     options.addresses.iter().map(client).collect()
 }
 
-/// The mesh of a check.
+/// The mesh that a check creates, writes into and removes.
 #[derive(Debug)]
-pub struct Place {
+pub struct TemporaryMesh {
     nodes: Vec<Api>,
     mesh: String,
 }
@@ -106,11 +106,11 @@ async fn ask(nodes: &[Api], what: &str, request: impl AsyncFn(&Api) -> Result<An
     Ok(answer)
 }
 
-impl Place {
+impl TemporaryMesh {
     /// Creates the mesh.
     ///
     /// # Errors
-    /// It exists, or cannot be made; then nothing was changed, or the text says what to do.
+    /// If the mesh exists or cannot be created. Either nothing was changed, or the error says what to do.
     pub async fn claim(nodes: &[Api], mesh: &str) -> anyhow::Result<Self> {
         let path = format!("/meshes/{mesh}");
         let there = ask(nodes, "whether the mesh exists", async |api: &Api| api.get(&path).await).await?;
@@ -139,7 +139,7 @@ impl Place {
     /// Removes everything in the mesh, and the mesh.
     ///
     /// # Errors
-    /// What is left behind, and how to remove it.
+    /// If something is left behind. The error says how to remove it.
     pub async fn remove(self) -> anyhow::Result<()> {
         self.try_remove()
             .await

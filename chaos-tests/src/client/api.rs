@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{Answer, Conn, Error, REQUEST_ID_HEADER, Target};
 
-/// A write on a loaded two-core machine takes milliseconds; half a minute means that something is broken.
+/// The default deadline of a call. A write on a loaded two-core machine takes milliseconds, so 30 s means that something is broken.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Whether calls share a connection.
@@ -57,7 +57,7 @@ impl Api {
         self
     }
 
-    /// The token in this file, surrounding white space removed.
+    /// Uses the token in this file, without surrounding white space.
     ///
     /// # Errors
     /// If the file cannot be read.
@@ -65,21 +65,21 @@ impl Api {
         Ok(self.with_token(&std::fs::read_to_string(path)?))
     }
 
-    /// How connections are used.
+    /// Sets whether calls share a connection.
     #[must_use]
     pub fn with_mode(mut self, mode: Mode) -> Self {
         self.mode = mode;
         self
     }
 
-    /// The time a call may take in all.
+    /// Sets the total time that a call may take.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// The same client with a connection of its own.
+    /// Returns a copy of this client that uses its own connection.
     #[must_use]
     pub fn fork(&self) -> Self {
         Self {
@@ -94,6 +94,8 @@ impl Api {
         &self.target
     }
 
+    /// Sends a GET request.
+    ///
     /// # Errors
     /// As [`Api::call`].
     pub async fn get(&self, path: &str) -> Result<Answer, Error> {
@@ -108,25 +110,31 @@ impl Api {
         self.get(path).await?.success()?.json()
     }
 
+    /// Sends a PUT request with a JSON body.
+    ///
     /// # Errors
     /// As [`Api::call`].
     pub async fn put(&self, path: &str, body: &Value) -> Result<Answer, Error> {
         self.call(Method::PUT, path, Some(body)).await
     }
 
+    /// Sends a POST request with a JSON body.
+    ///
     /// # Errors
     /// As [`Api::call`].
     pub async fn post(&self, path: &str, body: &Value) -> Result<Answer, Error> {
         self.call(Method::POST, path, Some(body)).await
     }
 
+    /// Sends a DELETE request.
+    ///
     /// # Errors
     /// As [`Api::call`].
     pub async fn delete(&self, path: &str) -> Result<Answer, Error> {
         self.call(Method::DELETE, path, None).await
     }
 
-    /// One request, one answer, whatever its status.
+    /// Sends one request and returns the response, whatever its status.
     ///
     /// # Errors
     /// Every [`Error`] but [`Error::Refused`]; after [`Error::Deadline`] or [`Error::Broken`] the outcome of a write is unknown.

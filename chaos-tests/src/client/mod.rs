@@ -48,7 +48,7 @@ impl Answer {
         self.received.duration_since(self.asked)
     }
 
-    /// The body as text; bytes that are no UTF-8 show as the replacement character.
+    /// The body as text. Invalid UTF-8 becomes the replacement character.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
@@ -65,7 +65,7 @@ impl Answer {
         })
     }
 
-    /// The store's revision that the answer was given at; none if the header is missing or no number.
+    /// The store's revision at the time of the answer. `None` if the header is missing or not a number.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         self.headers.get(REVISION_HEADER)?.to_str().ok()?.trim().parse().ok()

@@ -21,7 +21,7 @@ impl Trust {
     /// Trusts the CAs of this PEM file.
     ///
     /// # Errors
-    /// [`Error::CaFile`] if the file cannot be read, holds no certificate, or one that is no certificate.
+    /// [`Error::CaFile`] if the file cannot be read, has no certificate, or has an invalid one.
     pub fn from_ca_file(path: &Path) -> Result<Self, Error> {
         let bad = |problem: String| Error::CaFile {
             path: path.display().to_string(),
@@ -45,7 +45,7 @@ impl Trust {
         Ok(Self(Arc::new(config)))
     }
 
-    /// The same trust for connections that stand for many machines: each begins with a complete handshake, and offers this protocol (`h2`, `http/1.1`).
+    /// Returns a copy for simulating many machines: every connection makes a full handshake, and offers `protocol` (`h2` or `http/1.1`) by ALPN.
     #[must_use]
     pub fn of_many(&self, protocol: &str) -> Self {
         let mut config = ClientConfig::clone(&self.0);
@@ -54,7 +54,7 @@ impl Trust {
         Self(Arc::new(config))
     }
 
-    /// Makes TLS connections with it.
+    /// Returns a TLS connector that trusts these CAs.
     #[must_use]
     pub fn connector(&self) -> TlsConnector {
         TlsConnector::from(self.0.clone())

@@ -1,7 +1,7 @@
-//! The checks at the end of every run, and the orderly shutdown of all processes.
+//! The checks at the end of every run, and the graceful shutdown of all processes.
 //!
-//! Checked are: no panic, no restart, no refused resource in zone sync or xDS, no configuration sent twice unchanged, no WARN or ERROR
-//! without a rule, and an orderly end of every process. Events after [`judge`] count only if they are crashes.
+//! A run fails on a panic, a restart, a resource rejected in zone sync or xDS, an unchanged configuration sent twice, an unexpected WARN or ERROR, or
+//! an unclean shutdown. After [`judge`], only crashes count in the logs.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::harness::metrics::Metrics;
 use crate::harness::{POLL, Poll, wait_through};
 use crate::oracles;
 
-/// Longest time for the orderly end of a process: a sidecar has to drain and to end its Envoy.
+/// Time limit for the graceful shutdown of a process. A sidecar has to drain and stop its Envoy.
 const GRACE: Duration = Duration::from_secs(60);
 
 /// WARN and ERROR lines that are expected in this scenario.
@@ -24,7 +24,7 @@ const ALLOWED: [Allowed; 3] = [
     Allowed {
         process: "",
         text: "openraft::core::raft_core: A message will be ignored because Leader vote changed",
-        reason: "a store's first election: the report of an I/O of before the vote arrives after it, and openraft drops it, as it should",
+        reason: "in a store's first election, an I/O from before the vote completes after it, and openraft correctly drops the notification",
     },
     Allowed {
         process: "global-",
@@ -42,18 +42,18 @@ const ALLOWED: [Allowed; 3] = [
 const ZERO_AT_GLOBAL: [&str; 1] = ["kds_nack_total"];
 const ZERO_AT_ZONES: [&str; 3] = ["kds_nack_total", "xds_nacks_total", "xds_unchanged_pushes_total"];
 
-/// The results of the checks before the end.
+/// The state that [`judge`] passes to [`end`].
 #[derive(Debug)]
 pub struct Judged {
     /// Every step ran to its end.
     complete: bool,
-    /// The length of each log at that time: later lines belong to the end.
+    /// The length of each log when [`judge`] ran. Later lines belong to the shutdown.
     lengths: BTreeMap<String, u64>,
 }
 
 /// Checks the state after all steps. With `complete` false (a step failed), only what must hold even then is checked.
 pub async fn judge(demo: &mut Demo, complete: bool) -> Judged {
-    demo.report.step("After it all");
+    demo.report.step("Final checks");
     if complete {
         still_the_same_processes(demo);
         global_counters(demo).await;
@@ -75,9 +75,9 @@ pub async fn judge(demo: &mut Demo, complete: bool) -> Judged {
     Judged { complete, lengths }
 }
 
-/// Ends all processes, and checks how they end.
+/// Stops all processes, and checks that they exit cleanly.
 pub async fn end(demo: &mut Demo, judged: Judged) {
-    demo.report.step("The end");
+    demo.report.step("Shutdown");
     stop(demo, judged.complete).await;
     let found = scan(demo, &judged.lengths);
     demo.report.verdict(
@@ -116,7 +116,7 @@ fn still_the_same_processes(demo: &mut Demo) {
     let ended = demo.fleet.unasked_exits();
     demo.report.verdict(
         oracles::CRASHES,
-        "no process ended or was restarted",
+        "no process exited or was restarted",
         ended.is_empty(),
         format!("{} processes{}", demo.fleet.names().len(), list(&ended)),
     );
@@ -132,7 +132,7 @@ fn list(ended: &[(String, String)]) -> String {
     ended.iter().map(|(name, how)| format!("; {name}: {how}")).collect()
 }
 
-/// The counters of all nodes together: a node without a zone's stream has no such counters.
+/// Checks the sum of each counter over all nodes, because a node without a zone stream does not have these counters.
 async fn global_counters(demo: &mut Demo) {
     let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
     for global in demo.topology.globals.clone() {
@@ -158,7 +158,7 @@ async fn global_counters(demo: &mut Demo) {
     }
 }
 
-/// Checks the counters of a control plane that is about to end, since they are lost with it. Reports only errors.
+/// Checks the counters of a control plane before it is stopped and loses them. Reports only failures.
 pub async fn counters_before_the_end_of(demo: &mut Demo, process: &str) {
     counters(demo, process, false).await;
 }
@@ -217,7 +217,7 @@ async fn insights(demo: &mut Demo) {
     let seen = waited.map_or_else(|_| Vec::new(), |(seen, _)| seen);
     let rejected: u64 = seen.iter().map(|insight| sum_of(insight, "responsesRejected")).sum();
     demo.report.check(
-        "no proxy has rejected any",
+        "no proxy has rejected configuration",
         rejected == 0,
         format!("{rejected} rejections in {} insights", seen.len()),
     );
@@ -231,7 +231,7 @@ async fn insights(demo: &mut Demo) {
 /// Waits until the global control plane shows every proxy of the demo, and no other one.
 ///
 /// # Errors
-/// If it does not in time.
+/// If the wait times out.
 pub async fn global_knows_the_proxies(demo: &Demo, within: Duration) -> anyhow::Result<()> {
     let (global, proxies) = (demo.global()?, demo.topology.proxies().count() as u64);
     wait_through("the global control plane knows every proxy", within, POLL, async || {
@@ -244,7 +244,7 @@ pub async fn global_knows_the_proxies(demo: &Demo, within: Duration) -> anyhow::
     .map(drop)
 }
 
-/// The sum of all fields of this name, at any depth. 64-bit numbers are texts in protobuf's JSON.
+/// Sums all fields with this name, at any depth. Protobuf's JSON encodes 64-bit numbers as strings.
 fn sum_of(value: &Value, field: &str) -> u64 {
     match value {
         Value::Object(fields) => fields
@@ -260,7 +260,7 @@ fn sum_of(value: &Value, field: &str) -> u64 {
     }
 }
 
-/// Ends all processes in the order of their dependencies: proxies, applications, zones, global.
+/// Stops all processes in the order of their dependencies: proxies, applications, zones, global.
 pub async fn stop(demo: &mut Demo, check: bool) {
     let running = demo.fleet.names();
     let topology = &demo.topology;
@@ -285,7 +285,7 @@ pub async fn stop(demo: &mut Demo, check: bool) {
             .map(|e| format!("{}: {}", e.name, e.how))
             .collect();
         demo.report
-            .check("every process ends in order when asked to", unclean.is_empty(), unclean.join("; "));
+            .check("every process shuts down gracefully on SIGTERM", unclean.is_empty(), unclean.join("; "));
     }
 }
 

@@ -1,6 +1,6 @@
 //! `make demo` without `CHECK=1`: brings the mesh up, prints what to type as soon as its services answer, and keeps it up until Ctrl-C.
 //!
-//! Nothing is tested here. Whatever users do to the demo, even killing a process, is only told. Every failure says what to do.
+//! This mode tests nothing. If the user kills a process, the demo only reports it. Every error says what to do.
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::future::Future;
@@ -12,36 +12,36 @@ use tokio::time::Instant;
 
 use super::steps::bring_up;
 use super::topology::port;
-use super::{Demo, Options, SOON, Stop, after, describe, names, said};
+use super::{Demo, Options, SOON, Stop, after, describe, names, echo_reply};
 use crate::client::Api;
 use crate::harness::wait::{POLL, Poll, wait_through, wait_until};
 use crate::report::Report;
 
 /// Interval of the check whether a process has ended.
 const LOOK: Duration = Duration::from_millis(100);
-/// Longer than anyone tries the demo.
+/// A time limit that no user of the demo reaches.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// What is to be started.
+/// The variant of the demo to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Show {
     /// The mesh on the machine's loopback addresses.
     Mesh,
-    /// Calls by name, in a network of its own.
+    /// Calls by DNS name, in a separate network namespace.
     Names,
 }
 
-/// Starts it and keeps it up until Ctrl-C or SIGTERM.
+/// Starts the demo and keeps it running until Ctrl-C or SIGTERM.
 ///
 /// # Errors
 /// If it cannot be started. The text says what to do.
 pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Result<()> {
-    // Its checks are for `CHECK=1`: here it prints nothing.
+    // The report's checks are only printed with `CHECK=1`.
     demo.report = Report::quiet("demo");
     let fleet = demo.fleet.clone();
     let mut stop = Stop::listen()?;
     let began = Instant::now();
-    println!("\nStarting a mesh of two zones on this machine. It takes some seconds.");
+    println!("\nStarting a mesh of two zones on this machine. This takes a few seconds.");
     let started = tokio::select! {
         started = start(&mut demo, options, show) => started,
         ended = fleet.unasked_exit() => Err(anyhow::anyhow!(ended)),
@@ -54,7 +54,7 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
     if let Err(error) = started {
         after::stop(&mut demo, false).await;
         anyhow::bail!(
-            "the demo did not start: {error:#}\n\nWhat to do: run the same command again, when this machine is less busy. If it fails again, the reason is \
+            "the demo did not start: {error:#}\n\nWhat to do: run the same command again when this machine is less busy. If it fails again, the reason is \
              above or in the logs in {}",
             fleet.dir().join("logs").display()
         );
@@ -73,7 +73,7 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
 /// Brings the mesh up, and returns as soon as its services answer.
 ///
 /// # Errors
-/// If something does not come about in time.
+/// If a wait times out.
 pub(super) async fn start(demo: &mut Demo, options: &Options, show: Show) -> anyhow::Result<()> {
     let nodes = match demo.topology.globals.len() {
         1 => "a global control plane",
@@ -81,56 +81,56 @@ pub(super) async fn start(demo: &mut Demo, options: &Options, show: Show) -> any
     };
     let began = Instant::now();
     bring_up::global(demo).await?;
-    told(nodes, began);
+    print_progress(nodes, began);
     let began = Instant::now();
-    // Proxies that start with a policy need not be changed for it.
+    // Apply the policies first, so that the proxies start with them and need no update.
     for file in ["mesh-identity.yaml", "allow-frontend.yaml"] {
         demo.apply(file).await?;
     }
     bring_up::zones(demo).await?;
-    told("the control planes of the zones east and west", began);
+    print_progress("the control planes of the zones east and west", began);
     let began = Instant::now();
     bring_up::proxies(demo).await?;
-    told(
-        "a frontend in east, a backend in east and in west, each with an Envoy beside it",
+    print_progress(
+        "a frontend in east, a backend in east and in west, each with an Envoy sidecar",
         began,
     );
     let began = Instant::now();
     if show == Show::Names {
         names::redirect(demo).await?;
-        told("calls by name", began);
+        print_progress("calls by name", began);
         return Ok(());
     }
     log_in(demo, options).await?;
     answers(demo).await?;
-    told("the frontend's first call that the backend answers", began);
+    print_progress("the first successful call from the frontend to the backend", began);
     Ok(())
 }
 
 /// Waits until the backend answers the frontend.
 ///
 /// # Errors
-/// If it does not in time.
+/// If the wait times out.
 pub(super) async fn answers(demo: &Demo) -> anyhow::Result<()> {
     let api = Api::new(demo.call().target);
     wait_through("the backend answers the frontend", SOON, POLL, async || {
         let answer = api.get("/").await?;
-        Ok(said(&answer).map_or_else(|_| Poll::NotYet(describe(&answer)), Poll::Ready))
+        Ok(echo_reply(&answer).map_or_else(|_| Poll::NotYet(describe(&answer)), Poll::Ready))
     })
     .await
     .map(drop)
 }
 
-fn told(what: &str, since: Instant) {
+fn print_progress(what: &str, since: Instant) {
     println!("  {:>5.1} s  {what}", since.elapsed().as_secs_f64());
 }
 
-/// The file that a terminal reads to use the demo.
+/// Returns the path of the file that the user sources in a shell to work with the demo.
 pub(super) fn env_file(options: &Options) -> anyhow::Result<PathBuf> {
     Ok(options.out.canonicalize()?.join("env"))
 }
 
-/// Logs `ursactl` in, as a user does, but into a file of the demo: the user's own configuration is not touched.
+/// Runs `ursactl login` with a configuration file in the demo's folder, so that the user's own configuration stays untouched.
 async fn log_in(demo: &Demo, options: &Options) -> anyhow::Result<()> {
     let ursactl = demo.places.program("ursactl");
     anyhow::ensure!(ursactl.is_file(), "{} is missing: `make demo` builds it", ursactl.display());
@@ -154,7 +154,7 @@ async fn log_in(demo: &Demo, options: &Options) -> anyhow::Result<()> {
         String::from_utf8_lossy(&done.stderr).trim()
     );
     let lines = [
-        "# Written by `make demo`: `source` it in a terminal to use ursactl with the demo there.".to_owned(),
+        "# Written by `make demo`: `source` it in a shell to use ursactl with the demo.".to_owned(),
         format!("export PATH={}:\"$PATH\"", quoted(&demo.places.bin)),
         format!("export URSACTL_CONFIG={}", quoted(&config)),
         format!("export ENVOY_BIN={}", quoted(&demo.places.envoy)),
@@ -164,7 +164,7 @@ async fn log_in(demo: &Demo, options: &Options) -> anyhow::Result<()> {
     std::fs::write(&file, lines.join("\n") + "\n").with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// A path as one word of a shell.
+/// Quotes a path for the shell, if it needs quoting.
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
@@ -173,10 +173,10 @@ fn quoted(path: &Path) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// What a new user reads: the commands in the order in which they are typed.
+/// Returns the instructions for a new user, with the commands in the order to type them.
 fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
     let here = std::env::current_dir()?;
-    // Short where it is below this folder, which the first command enters.
+    // Paths below this folder are printed relative to it, because the first command enters it.
     let short = |path: &Path| quoted(path.strip_prefix(&here).unwrap_or(path));
     let url = format!("http://{}/", demo.topology.proxy("frontend-east").at(port::OUTBOUND));
     let call = format!("curl {url}");
@@ -209,15 +209,15 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
         ],
     );
     add(
-        &"Take the frontend's permission away. Now the answer is \"RBAC: access denied\":",
+        &"Delete the frontend's permission. Now the answer is \"RBAC: access denied\":",
         &["ursactl delete meshtrafficpermission allow-frontend --wait".to_owned(), call],
     );
     add(
-        &"Give it back:",
+        &"Restore the permission:",
         &[format!("ursactl apply -f {} --wait", resource("allow-frontend.yaml"))],
     );
     add(
-        &"Roll out a timeout that is too short, while calls run. It reaches one zone, and Ursa takes it back:",
+        &"Roll out a timeout that is too short, while calls run. It reaches one zone, and Ursa rolls it back:",
         &[
             format!("for i in {{1..300}}; do curl -so /dev/null '{url}?takes=30'; done & sleep 4"),
             format!(
@@ -253,14 +253,14 @@ fn has_program(name: &str) -> bool {
     std::env::split_paths(&path).any(|folder| folder.join(name).is_file())
 }
 
-/// Keeps running, and tells when a process ends.
+/// Waits for `stopped`, and reports each process that exits meanwhile.
 async fn until_stopped(demo: &Demo, stopped: impl Future<Output = &'static str>) {
     let mut told = BTreeSet::new();
     let watch = wait_until::<(), _>("the end", YEAR, LOOK, async || {
         for (name, how) in demo.fleet.unasked_exits() {
             if told.insert(name.clone()) {
                 println!(
-                    "{name} has ended: {how}. Everything else stays up. Its log: {}",
+                    "{name} has exited: {how}. Everything else stays up. Its log: {}",
                     demo.fleet.log(&name).display()
                 );
             }

@@ -1,11 +1,11 @@
-//! The commands of the manual, run as a user types them into a terminal beside the demo.
+//! Runs the commands of the manual against the demo, as a user types them.
 //!
 //! The `sh` blocks of a page run from top to bottom in one shell, which ends at the first command that fails. What they have changed is rolled
 //! back before the next page. `ursactl apply --dry-run` must accept each resource in a `yaml` block.
 //!
 //! A line of the form `COMMAND # expect: TEXT` also fails unless the command prints the text. The command runs in a subshell.
-//! A write before such a `curl` must have `--wait`. That waits for the zones, and on a busy machine a proxy can follow after the call. So only a
-//! `curl` is repeated until it prints the text.
+//! A write before such a `curl` must have `--wait`. That flag waits only for the zones, so on a busy machine a proxy can get the change after the
+//! call. Therefore a `curl`, and no other command, is retried until it prints the text.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -19,8 +19,8 @@ use tokio::process::Command;
 use super::topology::{Topology, port};
 use super::{Demo, Options, after, conduct, greet};
 
-/// Pages whose `sh` blocks need machines or clusters: their test beds run these.
-const ELSEWHERE: [&str; 6] = [
+/// Pages whose `sh` blocks need machines or clusters. The test beds run those blocks.
+const TEST_BED_PAGES: [&str; 6] = [
     "install-global",
     "install-vm-zone",
     "install-kubernetes",
@@ -28,9 +28,9 @@ const ELSEWHERE: [&str; 6] = [
     "expose-services-in-kubernetes",
     "scale-to-zero",
 ];
-/// Longest time for the commands of a page.
+/// Time limit for the commands of a page.
 const LONGEST: Duration = Duration::from_secs(120);
-/// Ends at the first failure, and names the command.
+/// Makes the shell exit at the first failure and print the failed command.
 const STRICT: &str = "set -e; trap 'echo \"failed: $BASH_COMMAND\"' ERR";
 /// Separates a command from the text that it must print.
 const EXPECT: &str = " # expect: ";
@@ -47,13 +47,13 @@ const EXPECT_FUNCTION: &str = r#"expect() {
     sleep 0.1
   done
 }"#;
-/// What a terminal with the demo has read, in the words of the manual.
+/// The command by which the manual loads the demo's environment.
 const ENV: &str = "source target/demo/env";
 
 /// Starts the demo as a user sees it, and runs the commands of all pages in the folder. Returns whether all of them work.
 ///
 /// # Errors
-/// As [`super::run`].
+/// If the demo cannot start, or the report cannot be written.
 pub async fn run(folder: &Path, options: &Options) -> anyhow::Result<bool> {
     let demo = Demo::prepare("manual", Topology::with_globals(options.nodes), options)?;
     conduct(demo, options, async |demo| act(demo, folder, options).await).await
@@ -63,7 +63,7 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
     greet::start(demo, options, greet::Show::Mesh).await?;
     let folder = folder.canonicalize()?;
     let terminal = Terminal {
-        here: folder.parent().context("the manual has no folder above it")?.to_owned(),
+        here: folder.parent().context("the manual's folder has no parent")?.to_owned(),
         env: greet::env_file(options)?,
         out: options.out.canonicalize()?,
         patience: LONGEST * options.slack,
@@ -73,7 +73,7 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
     for path in &pages {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let page = Page::read(&fs::read_to_string(path)?);
-        let commands = if ELSEWHERE.contains(&&*name) { "" } else { page.commands.as_str() };
+        let commands = if TEST_BED_PAGES.contains(&&*name) { "" } else { page.commands.as_str() };
         if commands.is_empty() && page.resources.is_empty() {
             continue;
         }
@@ -91,7 +91,7 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
                 problem.unwrap_or_default()
             );
             greet::answers(demo).await?;
-            // A proxy that a page has started and ended stays in the lists for a minute.
+            // A proxy that a page has started and stopped stays listed for a minute.
             after::global_knows_the_proxies(demo, LONGEST).await?;
         }
         let mut refused = Vec::new();
@@ -124,7 +124,7 @@ fn pages_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(pages)
 }
 
-/// The options of `ursactl` that name a zone's control plane, for what can only be made there.
+/// Returns the `ursactl` options that select a zone control plane, if the resource can only be created there.
 fn zone_of(demo: &Demo, resource: &str) -> String {
     let Some(zone) = demo.topology.zones.first().filter(|_| resource.starts_with("type: Dataplane\n")) else {
         return String::new();
@@ -139,7 +139,7 @@ fn zone_of(demo: &Demo, resource: &str) -> String {
     )
 }
 
-/// What of a page is tested.
+/// The tested parts of a page.
 #[derive(Debug, Default)]
 struct Page {
     /// All `sh` blocks.
@@ -167,7 +167,7 @@ impl Page {
     }
 }
 
-/// The lines of an `sh` block as the shell gets them.
+/// Converts an `sh` block to the script that the shell runs.
 fn script(block: &[&str]) -> String {
     let quoted = |text: &str| format!("'{}'", text.trim().replace('\'', r"'\''"));
     let mut script = String::new();
@@ -188,12 +188,12 @@ fn script(block: &[&str]) -> String {
     script
 }
 
-/// A terminal beside the demo.
+/// Runs shell commands with the demo's environment.
 struct Terminal {
-    /// The folder in which everything is typed.
+    /// The working directory of the commands.
     here: PathBuf,
     env: PathBuf,
-    /// Folder for what is printed.
+    /// Folder for the commands' output.
     out: PathBuf,
     patience: Duration,
 }
@@ -214,14 +214,14 @@ impl Terminal {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
-        let id = shell.id().context("the shell has ended at once")?;
+        let id = shell.id().context("the shell exited immediately")?;
         let ended = tokio::time::timeout(self.patience, shell.wait()).await;
-        // Whatever runs in the background ends with it.
+        // Kill the shell's background jobs too.
         let _gone = killpg(Pid::from_raw(id.cast_signed()), Signal::SIGKILL);
         let why = match ended.ok().transpose()? {
             Some(status) if status.success() => return Ok(None),
             Some(_) => "",
-            None => "it did not end in time. ",
+            None => "the commands timed out. ",
         };
         let printed = fs::read_to_string(&path)?;
         let last: Vec<&str> = printed.lines().rev().take(4).collect();

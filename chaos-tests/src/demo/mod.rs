@@ -1,8 +1,8 @@
-//! The demo: on loopback, with real programs, policies of a global control plane reach Envoys in two zones.
+//! The demo: real programs on loopback deliver the policies of a global control plane to Envoys in two zones.
 //!
-//! It needs built programs, an Envoy and the resource files of `deploy/demo`. [`greet`] brings the mesh up for somebody who wants to try it. With
-//! `check`, [`conduct`] goes through all steps and writes a report with a verdict. No process is left when it ends. Scenarios extend [`Demo`] by
-//! steps of their own.
+//! It needs the built programs, an Envoy and the resource files of `deploy/demo`. [`greet`] starts the mesh for interactive use. With `check`,
+//! [`conduct`] runs all steps and writes a report with a verdict. The demo leaves no process behind. Chaos scenarios run their own steps on a
+//! [`Demo`].
 pub mod after;
 pub mod greet;
 pub mod manual;
@@ -19,7 +19,7 @@ use anyhow::Context as _;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{Answer, Api, Target, Trust};
-use crate::echo::Said;
+use crate::echo::EchoReply;
 use crate::envoy_admin::EnvoyAdmin;
 use crate::harness::logs::Allowed;
 use crate::harness::{Fleet, ports};
@@ -46,7 +46,7 @@ pub struct Options {
     pub bin: PathBuf,
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// Go through all steps, check them and end, instead of staying up for the user.
+    /// Run and check all steps, then exit, instead of staying up for the user.
     pub check: bool,
     /// Nodes of the global control plane: 1 or 3.
     pub nodes: u8,
@@ -73,7 +73,7 @@ pub struct Demo {
     pub changes: u32,
     /// Number of leaders that are killed in step 5.
     pub kills: u32,
-    /// See [`Options::slack`].
+    /// Factor for all time limits, from [`Options::slack`].
     pub slack: u32,
     /// WARN and ERROR lines that are expected after the faults so far.
     pub allowed: Vec<Allowed>,
@@ -86,7 +86,7 @@ pub struct Demo {
 /// Runs the demo to its end. Returns whether every check passed; without `check` there are none.
 ///
 /// # Errors
-/// If it cannot even begin (an address is taken, a program is missing), or the report cannot be written.
+/// If the demo cannot start (an address is in use, a program is missing), or the report cannot be written.
 pub async fn run(options: Options) -> anyhow::Result<bool> {
     let demo = Demo::prepare("demo", Topology::with_globals(options.nodes), &options)?;
     if options.check {
@@ -95,7 +95,7 @@ pub async fn run(options: Options) -> anyhow::Result<bool> {
     greet::run(demo, &options, greet::Show::Mesh).await.map(|()| true)
 }
 
-/// Runs `act` with a prepared demo, checks the result and ends everything. Returns whether every check passed.
+/// Runs `act` with a prepared demo, checks the result and stops all processes. Returns whether every check passed.
 ///
 /// # Errors
 /// If the report cannot be written.
@@ -137,7 +137,7 @@ impl Demo {
     pub fn prepare(title: &str, topology: Topology, options: &Options) -> anyhow::Result<Self> {
         for program in ["global-cp", "zone-cp", "dataplane", "zone-ingress", "echo-workload"] {
             let path = options.bin.join(program);
-            anyhow::ensure!(path.is_file(), "{} is missing: `make build` makes it", path.display());
+            anyhow::ensure!(path.is_file(), "{} is missing: `make build` builds it", path.display());
         }
         anyhow::ensure!(
             options.envoy.is_file(),
@@ -187,18 +187,18 @@ impl Demo {
         let secrets = steps::secrets::Secrets::write(self).await.context("secrets")?;
         steps::canary::run(self).await.context("step 3")?;
         steps::limit::run(self).await.context("the rate limit")?;
-        steps::faults::run(self).await.context("faults on purpose")?;
+        steps::faults::run(self).await.context("fault injection")?;
         steps::propagation::run(self).await.context("step 4")?;
         steps::traffic::run(self).await.context("traffic")?;
         steps::survive::run(self).await?;
         secrets.search(self).await?;
-        names::in_passing(self).await
+        names::run_as_step(self).await
     }
 
     /// A client of a control plane's API, with its CA and its admin token.
     ///
     /// # Errors
-    /// If the control plane has not made them yet.
+    /// If the control plane has not created these files yet.
     pub fn api(&self, control_plane: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<Api> {
         let trust = Trust::from_ca_file(&self.places.ca_file(control_plane))?;
         let token = self.places.admin_token_file(control_plane);
@@ -210,7 +210,7 @@ impl Demo {
     /// A client of the global control plane.
     ///
     /// # Errors
-    /// As [`Demo::api`].
+    /// If the control plane has not created its CA and admin token yet.
     pub fn global(&self) -> anyhow::Result<Api> {
         let global = self.topology.globals.first().context("no global control plane")?;
         self.api(&global.name(), global.ip)
@@ -219,7 +219,7 @@ impl Demo {
     /// A client of each node of the global control plane, in the order of the topology.
     ///
     /// # Errors
-    /// As [`Demo::api`].
+    /// If a node has not created its CA and admin token yet.
     pub fn nodes(&self) -> anyhow::Result<Vec<Api>> {
         self.topology.globals.iter().map(|g| self.api(&g.name(), g.ip)).collect()
     }
@@ -227,7 +227,7 @@ impl Demo {
     /// A client of a zone's control plane.
     ///
     /// # Errors
-    /// As [`Demo::api`].
+    /// If the control plane has not created its CA and admin token yet.
     pub fn zone(&self, zone: &Zone) -> anyhow::Result<Api> {
         self.api(&zone.control_plane(), zone.ip)
     }
@@ -238,7 +238,7 @@ impl Demo {
         Api::new(Target::Tcp((ip, port::DIAGNOSTICS).into()))
     }
 
-    /// The Envoy of a proxy.
+    /// A client of the admin interface of a proxy's Envoy.
     #[must_use]
     pub fn envoy(&self, proxy: &Proxy) -> EnvoyAdmin {
         EnvoyAdmin::in_work_dir(&proxy.work_dir(&self.places.data))
@@ -280,14 +280,14 @@ impl Demo {
 /// Accepts answers with status 200 from a workload, and counts them by zone.
 #[must_use]
 pub fn answered() -> Judge {
-    Arc::new(|answer| said(answer).map(|said| said.zone))
+    Arc::new(|answer| echo_reply(answer).map(|said| said.zone))
 }
 
-/// The workload's answer.
+/// Parses a workload's reply from an HTTP response.
 ///
 /// # Errors
-/// Status and start of the body, if it is no 200 or not from the workload.
-pub fn said(answer: &Answer) -> Result<Said, String> {
+/// If the status is not 200 (the error has the status and the start of the body), or the body is not a workload's reply.
+pub fn echo_reply(answer: &Answer) -> Result<EchoReply, String> {
     if answer.status != http::StatusCode::OK {
         return Err(describe(answer));
     }
@@ -304,18 +304,18 @@ fn text(value: &serde_json::Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// What to do where another program has the addresses. All of them are taken if that is another demo, so only the first is named.
+/// Builds the error for addresses that are in use. It names only the first address, because another running demo holds all of them.
 fn in_use(ports::NotFree(taken): ports::NotFree) -> anyhow::Error {
     let first = taken.first().map(|(address, _, problem)| format!("{address}: {problem}"));
     anyhow::anyhow!(
-        "the demo needs {} addresses that are not free ({}). If another demo runs, use that one, or end it with Ctrl-C in its terminal; \
-         `ss -ltnp` shows which program has an address",
+        "the demo needs {} addresses that are not free ({}). If another demo runs, use that one, or stop it with Ctrl-C in its terminal; \
+         `ss -ltnp` shows which program listens on an address",
         taken.len(),
         first.unwrap_or_default()
     )
 }
 
-/// Longest path of the data folder: a unix socket's path has at most 107 bytes, of which names below the folder take up to about fifty.
+/// Maximum length of the data folder's path. A unix socket's path has at most 107 bytes, and names below the folder take up to about 50.
 const LONGEST_DATA_PATH: usize = 55;
 
 /// `<out>/data`, or a folder in /tmp if that path is too long for Envoy's admin socket.
@@ -332,7 +332,7 @@ fn data_folder(out: &Path) -> anyhow::Result<PathBuf> {
     Ok(std::env::temp_dir().join(format!("ursa-demo-{user}")))
 }
 
-/// Ctrl-C and SIGTERM.
+/// Listens for Ctrl-C and SIGTERM.
 struct Stop {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,

@@ -1,7 +1,7 @@
 //! Calls by name: an application calls `http://backend.svc.mesh.local` and knows nothing of the mesh.
 //!
-//! For that a machine redirects connections to its proxy, so this part of the demo runs in a network of its own ([`in_own_network`]), with its own
-//! control planes. Nothing of the machine's network changes, and no root is needed where users may make namespaces.
+//! This needs a transparent proxy, so this part of the demo runs in a separate network namespace ([`in_own_network`]), with its own control planes.
+//! The machine's network does not change. Root is not needed if users may create namespaces.
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::programs::OUTSIDE;
 use super::topology::Topology;
-use super::{Demo, Options, SOON, answered, conduct, describe, greet, said, steps};
+use super::{Demo, Options, SOON, answered, conduct, describe, greet, echo_reply, steps};
 use crate::client::{Api, Mode, Target};
 use crate::harness::{POLL, Poll, wait_through};
 use crate::traffic::RequestTemplate;
@@ -26,7 +26,7 @@ const RESOURCES: [&str; 5] = [
     "names/mesh-external-service.yaml",
     "names/allow-outside.yaml",
 ];
-/// What the frontend's application calls, and who answers.
+/// The names that the frontend's application calls, each with the instance that must answer.
 const NAMES: [(&str, &str); 4] = [
     ("backend.svc.mesh.local", "backend-east"),
     ("backend.svc.west.mesh.local", "backend-west"),
@@ -35,18 +35,18 @@ const NAMES: [(&str, &str); 4] = [
 ];
 /// Requests per second while endpoints fail.
 const RATE: u32 = 200;
-/// No program runs as this user here, where all are root. Those of another user than the sidecar's are redirected, and only calls to virtual IPs,
-/// which no proxy makes.
+/// The user whose connections are not redirected. Every program in the namespace runs as root, the proxies too. That causes no loop: only calls to
+/// virtual IPs are redirected, and no proxy makes such calls.
 const SIDECAR_USER: &str = "5678";
-/// Of the machine that this network stands for; from the range for tests (RFC 2544).
+/// The address of the simulated machine, from the range for benchmarks (RFC 2544).
 const ADDRESS: &str = "198.18.0.1/32";
-/// In the new network's own `resolv.conf`. The machine redirects queries to it to the resolver beside the proxy.
+/// The content of the namespace's `resolv.conf`. Queries to this address are redirected to the sidecar's resolver.
 const NAMESERVER: &str = "nameserver 127.0.0.1\n";
 
-/// This program again with other arguments, in a network without other programs.
+/// Returns a command that runs this program with `arguments` in a new network namespace.
 ///
 /// # Errors
-/// If this machine does not let this user make one; the text says why.
+/// If a tool is missing, or this user may not create a namespace. The error says why.
 pub fn in_own_network(arguments: &[String]) -> anyhow::Result<Command> {
     for tool in ["unshare", "ip", "nft", "mount"] {
         let found = Command::new("sh").args(["-c", &format!("command -v {tool}")]).output()?;
@@ -67,20 +67,20 @@ pub fn in_own_network(arguments: &[String]) -> anyhow::Result<Command> {
     };
     let may = unshare().arg("true").output()?;
     let why = String::from_utf8_lossy(&may.stderr).trim().to_owned();
-    anyhow::ensure!(may.status.success(), "this user may not make a network namespace: {why}");
+    anyhow::ensure!(may.status.success(), "this user may not create a network namespace: {why}");
     let mut command = unshare();
     command
-        .arg(std::env::current_exe().context("where is this program?")?)
+        .arg(std::env::current_exe().context("cannot find the path of this program")?)
         .args(arguments);
     Ok(command)
 }
 
-/// Shows this part as the last step of the demo.
+/// Runs the calls by name as the last step of the demo.
 ///
 /// # Errors
 /// If it cannot be started.
-pub async fn in_passing(demo: &mut Demo) -> anyhow::Result<()> {
-    demo.report.step("9. Calls by name, in a network of their own");
+pub async fn run_as_step(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.report.step("9. Calls by name, in a separate network namespace");
     let option = |name: &str, value: String| [name.to_owned(), value];
     let out = demo.places.data.join("names");
     let arguments = [
@@ -94,9 +94,9 @@ pub async fn in_passing(demo: &mut Demo) -> anyhow::Result<()> {
     let arguments: Vec<String> = flags.into_iter().chain(arguments.into_iter().flatten()).collect();
     let command = match in_own_network(&arguments) {
         Ok(command) => command,
-        // The build machine must be able to.
+        // In CI this step must not be skipped.
         Err(why) if std::env::var_os("CI").is_none() => {
-            demo.report.note(&format!("left out: {why:#}"));
+            demo.report.note(&format!("skipped: {why:#}"));
             return Ok(());
         }
         Err(why) => return Err(why),
@@ -110,10 +110,10 @@ pub async fn in_passing(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs this part. It must be in a network of its own.
+/// Runs the calls by name. The process must already be in its own network namespace.
 ///
 /// # Errors
-/// As [`super::run`].
+/// If the demo cannot start, or the report cannot be written.
 pub async fn run(options: Options) -> anyhow::Result<bool> {
     prepare_network(&options.out)?;
     let mut demo = Demo::prepare("calls by name", Topology::with_globals(1), &options)?;
@@ -124,19 +124,19 @@ pub async fn run(options: Options) -> anyhow::Result<bool> {
     greet::run(demo, &options, greet::Show::Names).await.map(|()| true)
 }
 
-/// Switches loopback on, and gives this network its own nameserver.
+/// Brings loopback up, and gives the namespace its own nameserver.
 fn prepare_network(out: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(out)?;
     let file = out.join("resolv.conf");
     std::fs::write(&file, NAMESERVER)?;
     let file = file.display().to_string();
-    do_it("ip", &["link", "set", "lo", "up"])?;
-    // As a machine has one: callers of virtual IPs need an address that is not a loopback one.
-    do_it("ip", &["address", "add", ADDRESS, "dev", "lo"])?;
-    do_it("mount", &["--bind", &file, "/etc/resolv.conf"])
+    run_command("ip", &["link", "set", "lo", "up"])?;
+    // Callers of virtual IPs need a source address that is not loopback, as on a real machine.
+    run_command("ip", &["address", "add", ADDRESS, "dev", "lo"])?;
+    run_command("mount", &["--bind", &file, "/etc/resolv.conf"])
 }
 
-fn do_it(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+fn run_command(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let done = Command::new(program)
         .args(arguments)
         .output()
@@ -170,7 +170,7 @@ pub async fn redirect(demo: &mut Demo) -> anyhow::Result<()> {
     }
     demo.report.step("2. The frontend's application calls by name");
     let dataplane = demo.places.program("dataplane").display().to_string();
-    do_it(
+    run_command(
         &dataplane,
         &[
             "transparent-proxy",
@@ -180,7 +180,7 @@ pub async fn redirect(demo: &mut Demo) -> anyhow::Result<()> {
             SIDECAR_USER,
         ],
     )?;
-    do_it(&dataplane, &["transparent-proxy", "dns", "on"])?;
+    run_command(&dataplane, &["transparent-proxy", "dns", "on"])?;
     demo.report.note("dataplane transparent-proxy install --redirect-inbound=false");
     for (name, instance) in NAMES {
         let begin = Instant::now();
@@ -189,7 +189,7 @@ pub async fn redirect(demo: &mut Demo) -> anyhow::Result<()> {
                 return Ok(Poll::NotYet("there is no such name".into()));
             };
             Ok(match Api::new(Target::Tcp(address)).get("/").await {
-                Ok(answer) => match said(&answer) {
+                Ok(answer) => match echo_reply(&answer) {
                     Ok(said) => Poll::when(said.instance == instance, address, || format!("{} answered", said.instance)),
                     Err(why) => Poll::NotYet(why),
                 },
@@ -204,13 +204,13 @@ pub async fn redirect(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// As every program does it: through the system's resolver.
+/// Resolves a name through the system's resolver, as an application does.
 pub(super) async fn resolve(name: &str) -> anyhow::Result<SocketAddr> {
     let mut all = tokio::net::lookup_host((name, 80)).await?;
     all.next().with_context(|| format!("{name} has no address"))
 }
 
-/// The backend of the caller's zone dies, and comes back.
+/// Kills the backend in the caller's zone and restarts it. No request may fail.
 async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
     demo.report.step(&format!(
         "4. kill -9 of the backend in the caller's zone, under constant calls to {name}"
@@ -225,7 +225,7 @@ async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
         judge: answered(),
     });
     let side = |old: &'static str| {
-        move |answer: &crate::client::Answer| match said(answer) {
+        move |answer: &crate::client::Answer| match echo_reply(answer) {
             Ok(said) if said.zone == old => Side::Old,
             Ok(_) => Side::New,
             Err(_) => Side::Wrong(describe(answer)),
@@ -258,22 +258,22 @@ async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a user can try while it stays up.
+/// Prints the commands that a user can try while the demo runs.
 pub fn tell(demo: &Demo) {
     let maps = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-    // Of a namespace that has not all users in it.
+    // In a user namespace, which does not map all user IDs, `nsenter` must enter that namespace too.
     let user = if maps.trim().ends_with("4294967295") {
         ""
     } else {
         " --user --preserve-credentials"
     };
-    println!("\nTo be on the frontend's machine, type in a second terminal:");
+    println!("\nTo open a shell on the frontend's machine, type in a second terminal:");
     println!("    nsenter --target {}{user} --net --mount bash", std::process::id());
-    println!("\nAnd there, to call others by name:");
+    println!("\nIn that shell, call other services by name:");
     for (name, _) in NAMES {
         println!("    curl http://{name}/");
     }
-    println!("\nWhat of the machine's traffic is redirected to the sidecar:");
+    println!("\nShow which traffic is redirected to the sidecar:");
     println!("    {} transparent-proxy show", demo.places.program("dataplane").display());
     println!("\nCtrl-C stops everything.");
 }

@@ -22,11 +22,11 @@ pub struct Places {
     pub resources: PathBuf,
     /// The run's folder: data, tokens, logs.
     pub data: PathBuf,
-    /// The library that causes faults of disk and clock in the nodes of the global.
+    /// The library that injects disk and clock faults into the nodes of the global control plane.
     pub shim: Option<Shim>,
     /// Sizes for the stores of all control planes; `None`: the programs' defaults.
     pub store: Option<StoreSizes>,
-    /// The frontend calls by name: its connections are redirected to its sidecar, which names no outbounds.
+    /// Whether the frontend calls by name. Its connections are then redirected to its sidecar, which lists no outbounds.
     pub by_name: bool,
 }
 
@@ -42,12 +42,12 @@ pub struct StoreSizes {
 /// Prefix of the names of the global's nodes.
 const GLOBAL: &str = "global-";
 
-/// What is redirected to the frontend's sidecar: what its application calls.
+/// The transparent proxy configuration of the frontend's sidecar: only outbound traffic is redirected.
 const REDIRECTED: &str = "{ipFamilyMode: ipv4, redirect: {inbound: {enabled: false}}}";
 
 /// Name of the process that stands for a server outside of the mesh.
 pub const OUTSIDE: &str = "outside";
-/// Its address, as `names/mesh-external-service.yaml` says it.
+/// The address of [`OUTSIDE`]. It must match `names/mesh-external-service.yaml`.
 const OUTSIDE_IP: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 3, 1);
 
 /// Drain times of a sidecar: long enough for running requests, short enough for a demo that ends.
@@ -128,14 +128,14 @@ impl Places {
         self.data.join("tokens").join(process)
     }
 
-    /// A resource file as JSON.
+    /// Reads a resource file as JSON.
     ///
     /// # Errors
-    /// If it cannot be read, or is no YAML.
+    /// If the file cannot be read or is not YAML.
     pub fn resource(&self, file: &str) -> anyhow::Result<Value> {
         let path = self.resources.join(file);
         let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        serde_saphyr::from_str(&text).with_context(|| format!("{} is no YAML", path.display()))
+        serde_saphyr::from_str(&text).with_context(|| format!("{} is not valid YAML", path.display()))
     }
 
     /// Runs a `global-cp` command to its end, as an operator does. Returns its output.
@@ -167,7 +167,7 @@ impl Places {
     pub fn reconfigure(&self, process: &str, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
         let path = self.config_file(process);
         let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut config: Value = serde_saphyr::from_str(&text).with_context(|| format!("{} is no YAML", path.display()))?;
+        let mut config: Value = serde_saphyr::from_str(&text).with_context(|| format!("{} is not valid YAML", path.display()))?;
         change(&mut config);
         self.write_config(process, &config).map(drop)
     }
@@ -180,7 +180,7 @@ impl Places {
         Ok(path)
     }
 
-    /// A node of the global control plane.
+    /// Writes the configuration of a global node, and returns how to start it.
     ///
     /// # Errors
     /// If its configuration cannot be written.
@@ -217,7 +217,7 @@ impl Places {
         Ok(spec)
     }
 
-    /// The control plane of a zone.
+    /// Writes the configuration of a zone control plane, and returns how to start it.
     ///
     /// # Errors
     /// If its configuration cannot be written.
@@ -225,7 +225,8 @@ impl Places {
         self.zone_node(topology, zone, (1, zone.ip))
     }
 
-    /// One of the nodes that share a zone's store. The first one founds their group, the others join it with a token.
+    /// Writes the configuration of one node of a zone control plane, and returns how to start it. Node 1 creates the group, and the others join with
+    /// a token.
     ///
     /// # Errors
     /// If its configuration cannot be written.
@@ -281,7 +282,7 @@ impl Places {
             .ready_at(ready, "/ready"))
     }
 
-    /// The application behind a sidecar.
+    /// Returns how to start the application behind a sidecar.
     #[must_use]
     pub fn application(&self, sidecar: &Proxy) -> Spec {
         let address = sidecar.at(port::APPLICATION);
@@ -292,7 +293,7 @@ impl Places {
             .ready_at(address, "/")
     }
 
-    /// A sidecar.
+    /// Returns how to start a sidecar.
     #[must_use]
     pub fn sidecar(&self, zone: &Zone, sidecar: &Proxy) -> Spec {
         let folder = if self.by_name { "names" } else { "dataplanes" };
@@ -304,7 +305,7 @@ impl Places {
         spec
     }
 
-    /// A zone ingress.
+    /// Returns how to start a zone ingress.
     #[must_use]
     pub fn ingress(&self, zone: &Zone, ingress: &Proxy) -> Spec {
         let spec = self
@@ -319,7 +320,7 @@ impl Places {
         spec
     }
 
-    /// A server outside of the mesh.
+    /// Returns how to start the server outside of the mesh.
     #[must_use]
     pub fn outside(&self) -> Spec {
         let address = (OUTSIDE_IP, port::APPLICATION).into();
@@ -355,7 +356,7 @@ impl Places {
 /// The path of a resource in the API, from its `type`, `mesh` and `name`.
 ///
 /// # Errors
-/// If it has none of these, or its type is unknown.
+/// If a required field is missing, or the type is unknown.
 pub fn path_of(resource: &Value) -> anyhow::Result<String> {
     let field = |name: &str| resource[name].as_str().with_context(|| format!("a resource without {name}"));
     let kind: Kind = field("type")?.parse()?;
@@ -375,7 +376,7 @@ pub fn fresh_folder(path: &Path) -> anyhow::Result<()> {
     if path.exists() {
         anyhow::ensure!(
             mark.exists() || path.read_dir()?.next().is_none(),
-            "{} is not a folder of the demo, remove it yourself",
+            "{} was not created by the demo: remove it yourself",
             path.display()
         );
         std::fs::remove_dir_all(path).with_context(|| format!("cannot empty {}", path.display()))?;

@@ -21,7 +21,7 @@ pub mod port {
     pub const KDS: u16 = 5685;
     /// Zone ingress.
     pub const INGRESS: u16 = 10001;
-    /// Zone egress, where the demo has one: in the same process.
+    /// Zone egress. If the demo has one, it runs in the process of the zone ingress.
     pub const EGRESS: u16 = 10002;
     /// A sidecar's readiness.
     pub const READINESS: u16 = 9902;

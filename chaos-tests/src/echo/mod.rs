@@ -1,10 +1,10 @@
 //! The workload behind the sidecars: a small HTTP/1.1 server that answers with its own name and the proven identity of the caller.
 //!
-//! It answers every request with 200 and [`Said`] as JSON. `caller` comes from `x-forwarded-client-cert` only, which the sidecar in front
+//! It answers every request with 200 and [`EchoReply`] as JSON. `caller` comes from `x-forwarded-client-cert` only, which the sidecar in front
 //! sets from the client certificate and strips from what clients send; without a sidecar it proves nothing. Source: Envoy documentation,
 //! "x-forwarded-client-cert".
 //!
-//! A request with `?takes=50` is answered after so many milliseconds, at most 10 s.
+//! A request with `?takes=50` is answered after 50 ms. The longest delay is 10 s.
 mod xfcc;
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 const MAX_CONNECTIONS: usize = 4096;
 /// Most request headers that are returned.
 const MAX_HEADERS: usize = 32;
-/// Longest time that an answer takes on purpose.
+/// Maximum delay that `?takes` can request.
 const MOST_TIME: Duration = Duration::from_secs(10);
 /// Time for running requests when the workload stops.
 const GRACE: Duration = Duration::from_secs(5);
@@ -59,9 +59,9 @@ impl Config {
     }
 }
 
-/// The answer's body.
+/// The JSON body of the workload's response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Said {
+pub struct EchoReply {
     /// Name of the instance that answered.
     pub instance: String,
     /// Its zone.
@@ -174,14 +174,14 @@ async fn serve(stream: TcpStream, config: Arc<Config>, stop: CancellationToken) 
     let _done = connection.await;
 }
 
-/// How long the answer shall take.
+/// Parses the requested delay from the query.
 fn takes(query: &str) -> Option<Duration> {
     let asked = query.split('&').find_map(|part| part.strip_prefix("takes="))?;
     Some(Duration::from_millis(asked.parse().ok()?).min(MOST_TIME))
 }
 
 fn answer(config: &Config, request: &Request<Incoming>) -> Response<Full<Bytes>> {
-    let said = Said {
+    let said = EchoReply {
         instance: config.instance.clone(),
         zone: config.zone.clone(),
         caller: request
@@ -228,7 +228,7 @@ mod tests {
         let workload = Workload::start(Config::local("backend-1", "west")).await.unwrap();
         let answer = Api::new(Target::Tcp(workload.address())).get("/cart?id=7").await.unwrap();
         assert!(answer.text().ends_with("}\n"), "a shell's prompt would follow on the same line");
-        let said: Said = answer.json().unwrap();
+        let said: EchoReply = answer.json().unwrap();
         assert_eq!(
             (said.instance.as_str(), said.zone.as_str(), said.path.as_str()),
             ("backend-1", "west", "/cart?id=7")

@@ -1,6 +1,6 @@
-//! What an Envoy says about itself on its admin socket.
+//! A client of Envoy's admin interface.
 //!
-//! In: the unix socket in the proxy's work folder. Out: statistics, certificates, listeners of the config dump.
+//! It reads statistics, certificates and listeners through the unix socket in the proxy's work folder.
 //! Invariant: read only; nothing of the admin interface that changes the Envoy is called.
 //! Source: Envoy documentation, "Administration interface".
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,13 +21,13 @@ pub struct EnvoyAdmin {
 }
 
 impl EnvoyAdmin {
-    /// The Envoy whose work folder this is.
+    /// Returns a client of the Envoy that has this work folder.
     #[must_use]
     pub fn in_work_dir(dir: &Path) -> Self {
         Self::at(dir.join(SOCKET))
     }
 
-    /// The Envoy behind this socket.
+    /// Returns a client of the Envoy behind this socket.
     #[must_use]
     pub fn at(socket: PathBuf) -> Self {
         Self {
@@ -102,7 +102,7 @@ impl EnvoyAdmin {
 /// The endpoints, as `ip:port`, of each cluster.
 pub type Endpoints = BTreeMap<String, BTreeSet<String>>;
 
-/// What `before` has and `now` has not: a cluster, or an endpoint of it.
+/// Lists the clusters and endpoints that are in `before` but not in `now`.
 #[must_use]
 pub fn lost(before: &Endpoints, now: &Endpoints) -> Vec<String> {
     let mut lost = Vec::new();
@@ -135,7 +135,7 @@ pub struct Stats(BTreeMap<String, u64>);
 
 impl Stats {
     fn parse(text: &str) -> Self {
-        // Histograms and texts are no numbers and are left out.
+        // Skip histograms and text values.
         Self(
             text.lines()
                 .filter_map(|line| line.rsplit_once(": "))

@@ -39,9 +39,9 @@ pub fn stored_in(applied: &Value) -> BTreeMap<String, u64> {
 /// Most findings that are kept.
 const KEEP: usize = 20;
 
-/// Result of checking many claims.
+/// The result of checking the claims of many `?wait` responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Said {
+pub struct ClaimTally {
     /// At least one zone was online and reported its progress, so there was something to claim.
     pub online: bool,
     /// Number of claims.
@@ -52,7 +52,7 @@ pub struct Said {
     pub wrong: Vec<String>,
 }
 
-impl Said {
+impl ClaimTally {
     /// Checks a claim.
     pub fn look_into(&mut self, claim: &Claim) {
         self.claims += 1;
@@ -95,10 +95,10 @@ mod tests {
         }
     }
 
-    fn said(claims: &[Claim]) -> Said {
-        let mut said = Said {
+    fn said(claims: &[Claim]) -> ClaimTally {
+        let mut said = ClaimTally {
             online: true,
-            ..Said::default()
+            ..ClaimTally::default()
         };
         claims.iter().for_each(|claim| said.look_into(claim));
         said
@@ -119,7 +119,7 @@ mod tests {
         let vacuous = said(&[claim("1", "2", Some(6)), claim("1", "1", None)]);
         assert_eq!((vacuous.claims, vacuous.looks, vacuous.holds()), (2, 0, Some(false)));
         assert_eq!(said(&[]).holds(), Some(false), "zones are online, and not one claim");
-        assert_eq!(Said::default().holds(), None, "no zone is online");
+        assert_eq!(ClaimTally::default().holds(), None, "no zone is online");
     }
 
     #[test]

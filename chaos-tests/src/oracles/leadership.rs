@@ -36,7 +36,7 @@ pub fn expected(partition: &Partition, nodes: &[u64], leader: u64) -> Expected {
 
 /// What was observed during a partition.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen {
+pub struct Observation {
     /// Leader and term before it.
     pub before: (u64, u64),
     /// Leader and term after it.
@@ -64,9 +64,9 @@ impl fmt::Display for Wrong {
 
 /// The error in an observation, if there is one. `slack` is a factor for time limits only; 1 on an idle machine.
 #[must_use]
-pub fn wrong(expected: Expected, seen: &Seen, slack: u32) -> Option<Wrong> {
+pub fn wrong(expected: Expected, seen: &Observation, slack: u32) -> Option<Wrong> {
     let limit = LIMIT * slack;
-    let Seen { before, after, accepted } = seen;
+    let Observation { before, after, accepted } = seen;
     let late = accepted.is_none_or(|took| took > limit);
     match expected {
         Expected::Stays if after != before => Some(Wrong::Election(format!(
@@ -152,12 +152,12 @@ mod tests {
     #[test]
     fn an_election_without_need_is_wrong_and_so_is_a_pause_that_is_too_long() {
         let ms = Duration::from_millis;
-        let seen = |after: (u64, u64), accepted: Option<u64>| Seen {
+        let seen = |after: (u64, u64), accepted: Option<u64>| Observation {
             before: (1, 4),
             after,
             accepted: accepted.map(ms),
         };
-        let is_wrong = |expected, seen: Seen| wrong(expected, &seen, 1).is_some();
+        let is_wrong = |expected, seen: Observation| wrong(expected, &seen, 1).is_some();
         assert!(!is_wrong(Expected::Stays, seen((1, 4), Some(20))));
         assert!(is_wrong(Expected::Stays, seen((1, 6), Some(20))), "the same node in a later term");
         assert!(is_wrong(Expected::Stays, seen((2, 5), Some(20))));
@@ -168,7 +168,7 @@ mod tests {
         assert!(!is_wrong(Expected::Nothing, seen((2, 9), None)));
         assert!(is_wrong(Expected::Stays, seen((2, 4), Some(20))), "two leaders of one term");
         // Slack extends time limits, but excuses no election.
-        let with_slack = |expected, seen: Seen| wrong(expected, &seen, 3);
+        let with_slack = |expected, seen: Observation| wrong(expected, &seen, 3);
         assert_eq!(with_slack(Expected::Stays, seen((1, 4), Some(5_900))), None);
         assert_eq!(with_slack(Expected::Fails, seen((2, 9), Some(5_900))), None);
         assert!(matches!(

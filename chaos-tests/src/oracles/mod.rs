@@ -1,5 +1,5 @@
-//! Judges, one per file, each with a name in the reports. They get what was observed, and return what must not have happened. The histories come from
-//! [`crate::traffic::registers`], findings about logs from [`crate::harness::logs`].
+//! Oracles, one per file, each with a name in the reports. An oracle takes observations and returns the violations in them. The histories come from
+//! [`crate::traffic::registers`], and findings about logs from [`crate::harness::logs`].
 pub mod applied;
 pub mod caps;
 pub mod compaction;
@@ -10,7 +10,7 @@ pub mod replicas;
 pub mod standings;
 pub mod streams;
 
-/// The names under which reports list the judges, with a description of each.
+/// The names of the oracles in reports, each with a description.
 pub const NAMES: [(&str, &str); 12] = [
     (
         REGISTERS,
@@ -19,47 +19,47 @@ pub const NAMES: [(&str, &str); 12] = [
     (ACKNOWLEDGED, "every write that is sent until it is acknowledged is acknowledged"),
     (
         STREAMS,
-        "what followers of the changes are told, to the end, has no gap, repeat or disorder, is the same at all nodes, and holds every acknowledged \
+        "each change stream reaches the end without gaps, repeats or reordering, is equal at all nodes, and contains every acknowledged \
          write",
     ),
-    (REPLICAS, "all nodes hold the same at the same revision"),
+    (REPLICAS, "all nodes have equal content at equal revisions"),
     (
         LEADERSHIP,
         "a leader in time wherever a majority is connected both ways; no election while a minority is disturbed",
     ),
     (APPLIED, "what `?wait` says is stored in every zone is stored there"),
     (TRAFFIC, "no request between workloads fails"),
-    (CRASHES, "no panic, no crash, no end that nobody asked for"),
+    (CRASHES, "no panic, no crash, no unexpected exit"),
     (LOGS, "no WARN or ERROR that the faults do not explain"),
     (CAPS, "memory and disk stay below their caps"),
-    (COMPACTION, "the state is written whole again and again, and the log before it goes"),
+    (COMPACTION, "snapshots are written regularly, and the log before them is deleted"),
     (
         DAMAGE,
-        "a node whose files are damaged repairs what can be made again, and takes no part if it lacks what it had confirmed",
+        "a node whose files are damaged repairs what it can, and refuses to start if it lacks acknowledged entries",
     ),
 ];
 
-/// See [`registers`].
+/// Report name of the linearizability check in [`registers`].
 pub const REGISTERS: &str = "linearizable";
-/// See [`registers`].
+/// Report name of the check that every retried write is acknowledged ([`registers`]).
 pub const ACKNOWLEDGED: &str = "acknowledged";
-/// See [`streams`].
+/// Report name of the change stream checks in [`streams`].
 pub const STREAMS: &str = "streams";
-/// See [`applied`].
+/// Report name of the `?wait` checks in [`applied`].
 pub const APPLIED: &str = "applied";
-/// See [`replicas`].
+/// Report name of the replica comparison in [`replicas`].
 pub const REPLICAS: &str = "equal replicas";
-/// See [`leadership`] and [`standings`].
+/// Report name of the leader checks in [`leadership`] and [`standings`].
 pub const LEADERSHIP: &str = "leadership";
-/// See [`crate::traffic::pairs`].
+/// Report name of the check that no call of [`crate::traffic::pairs`] fails.
 pub const TRAFFIC: &str = "traffic";
-/// See [`crate::harness::logs`].
+/// Report name of the search for crashes in [`crate::harness::logs`].
 pub const CRASHES: &str = "no panic";
-/// See [`crate::harness::logs`].
+/// Report name of the search for unexpected warnings in [`crate::harness::logs`].
 pub const LOGS: &str = "quiet logs";
-/// See [`caps`].
+/// Report name of the memory and disk limits in [`caps`].
 pub const CAPS: &str = "caps";
-/// See [`compaction`].
+/// Report name of the snapshot and log checks in [`compaction`].
 pub const COMPACTION: &str = "compaction";
-/// See [`damage`].
+/// Report name of the damaged file checks in [`damage`].
 pub const DAMAGE: &str = "damage";

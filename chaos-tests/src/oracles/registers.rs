@@ -236,9 +236,9 @@ mod tests {
     use super::*;
 
     /// Builds a history, with times in milliseconds from a common start.
-    struct Made(Instant, History);
+    struct HistoryBuilder(Instant, History);
 
-    impl Made {
+    impl HistoryBuilder {
         fn new() -> Self {
             Self(Instant::now(), History::default())
         }
@@ -282,8 +282,8 @@ mod tests {
     }
 
     /// 1 is acknowledged at 10, 2 at 30, 3 is sent at 40 and never acknowledged.
-    fn three() -> Made {
-        Made::new().write(1, 0, Some(10)).write(2, 20, Some(30)).write(3, 40, None)
+    fn three() -> HistoryBuilder {
+        HistoryBuilder::new().write(1, 0, Some(10)).write(2, 20, Some(30)).write(3, 40, None)
     }
 
     #[test]
@@ -313,7 +313,7 @@ mod tests {
     fn a_value_from_nowhere_is_found() {
         assert_eq!(three().read("a", 2, 11, 19).wrongs(), [Wrong::Invented { attempted: 1 }]);
         assert_eq!(three().read("a", 4, 50, 60).wrongs(), [Wrong::Invented { attempted: 3 }]);
-        assert_eq!(Made::new().read("a", 1, 0, 1).wrongs(), [Wrong::Invented { attempted: 0 }]);
+        assert_eq!(HistoryBuilder::new().read("a", 1, 0, 1).wrongs(), [Wrong::Invented { attempted: 0 }]);
     }
 
     #[test]
@@ -355,6 +355,6 @@ mod tests {
     #[test]
     #[should_panic(expected = "was begun before")]
     fn a_writer_that_does_not_wait_is_a_fault_of_the_test() {
-        let _judged = Made::new().write(1, 0, None).write(2, 5, Some(6)).1.violations();
+        let _judged = HistoryBuilder::new().write(1, 0, None).write(2, 5, Some(6)).1.violations();
     }
 }

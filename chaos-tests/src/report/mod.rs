@@ -38,7 +38,7 @@ pub struct Check {
     pub verdict: Verdict,
     /// The observed values.
     pub detail: String,
-    /// The judge of this check, one of [`crate::oracles::NAMES`].
+    /// The oracle of this check, one of [`crate::oracles::NAMES`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oracle: Option<&'static str>,
 }
@@ -176,7 +176,7 @@ impl Report {
         holds
     }
 
-    /// Like [`Report::check`]; the summary page lists it under this judge.
+    /// Adds a check with its result, which the summary page lists under `oracle`. Returns the result.
     pub fn verdict(&mut self, oracle: &'static str, name: &str, holds: bool, detail: impl Into<String>) -> bool {
         let verdict = if holds { Verdict::Passed } else { Verdict::Failed };
         self.add_check(Some(oracle), name, verdict, detail.into());
@@ -300,7 +300,7 @@ impl Report {
             && step.took_ms == 0.0
         {
             step.took_ms = in_ms(took);
-            self.say(&format!("   {:>10}  in all", milliseconds(took)));
+            self.say(&format!("   {:>10}  total", milliseconds(took)));
         }
     }
 

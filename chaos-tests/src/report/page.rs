@@ -1,5 +1,5 @@
-//! A summary page for a run of several scenarios: the faults, the verdict of every judge, the times, and how to repeat it. Written as
-//! `report.json` and `report.html`.
+//! A summary page for a run of several scenarios: the faults, the verdict of every oracle, the times, and the command that repeats the run. Written
+//! as `report.json` and `report.html`.
 //!
 //! Results of checks are shown unchanged. A scenario without a report counts as failed.
 use std::fmt::Write as _;
@@ -68,9 +68,9 @@ fn html(about: &Value, reports: &[Value]) -> String {
     page
 }
 
-/// A table with a row for each judge and a column for each scenario.
+/// Writes a table with a row for each oracle and a column for each scenario.
 fn judges(page: &mut String, reports: &[Value]) {
-    page.push_str("<h2>Verdict of each judge</h2><table><tr><th>judge");
+    page.push_str("<h2>Verdict of each oracle</h2><table><tr><th>oracle");
     for report in reports {
         let _ = write!(page, "<th>{}", escaped(&text(&report["title"])));
     }
@@ -94,13 +94,13 @@ fn one(page: &mut String, report: &Value) {
     let about = &report["about"];
     let _ = write!(
         page,
-        "<h2 id=\"{0}\">{0}</h2><p>{1}<p>Again: <code>{2}</code>",
+        "<h2 id=\"{0}\">{0}</h2><p>{1}<p>To repeat: <code>{2}</code>",
         escaped(&text(&report["title"])),
         escaped(&text(&about["scenario"])),
         escaped(&text(&about["command"]))
     );
     if report["passed"].is_null() {
-        page.push_str("<p class=failed>There is no report: it did not come to its end.");
+        page.push_str("<p class=failed>There is no report: the scenario did not finish.");
         return;
     }
     let injected = list(report, "injected");
@@ -123,7 +123,7 @@ fn one(page: &mut String, report: &Value) {
             text(&check["oracle"])
         );
     }
-    page.push_str("</table><h3>Times in ms</h3><table><tr><th>what<th>n<th>p50<th>p90<th>p99<th>max<th>how many took how long");
+    page.push_str("</table><h3>Times in ms</h3><table><tr><th>what<th>n<th>p50<th>p90<th>p99<th>max<th>histogram");
     for row in report["times"].as_array().into_iter().flatten() {
         let (group, name) = (escaped(&text(&row["group"])), escaped(&text(&row["name"])));
         let _ = write!(page, "<tr><td>{group}: {name}<td class=n>{}", text(&row["count"]));
@@ -183,7 +183,7 @@ mod tests {
             "make chaos SCENARIO=partitions SEED=7",
             "<td class=failed>0 of 1",
             "<td class=passed>1 of 1",
-            "did not come to its end",
+            "did not finish",
             "height:9px title=\"7 up to 4.1 ms\"",
         ] {
             assert!(page.contains(part), "{part}: {page}");

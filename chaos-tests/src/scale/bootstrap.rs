@@ -1,6 +1,4 @@
-//! What a sidecar's Envoy is told to start with, as far as a simulated one needs it.
-//!
-//! In: the answer to `POST /bootstrap`. Out: who the Envoy says that it is, and how it connects.
+//! Parses the response to `POST /bootstrap`, as far as a simulated Envoy needs it: its node identity and its connection settings.
 //! Source: Envoy's API v3, `bootstrap.proto`, `grpc_service.proto`, `backoff.proto`; protobuf's JSON mapping for durations.
 use std::time::Duration;
 
@@ -11,27 +9,27 @@ use prost_types::{ListValue, Struct};
 use serde_json::Value;
 use ursa_proto::discovery::Node;
 
-/// What an Envoy does that is told nothing.
+/// Envoy's default back-off.
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 
-/// See the module's header.
+/// The parts of an Envoy bootstrap that a simulated Envoy uses.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
-    /// Encoded, which takes a fraction of the memory: it is needed once for each connection.
+    /// The node identity. It is kept encoded to save memory, because each connection needs it only once.
     node: Box<[u8]>,
-    /// For TCP and TLS together.
+    /// Timeout for the TCP and TLS handshakes together.
     pub connect_timeout: Duration,
-    /// Of the pause before another connection: the longest first one, and the longest of all.
+    /// Reconnect back-off: the upper limit of the first pause, and the upper limit of any pause.
     pub back_off: (Duration, Duration),
 }
 
 impl Bootstrap {
-    /// Reads an answer.
+    /// Parses a bootstrap response.
     ///
     /// # Errors
-    /// If something is missing in it.
+    /// If the text cannot be parsed, or a field is missing.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        // Ursa answers in JSON, Kuma in YAML. JSON is YAML, but faster to read as what it is.
+        // Ursa answers in JSON, Kuma in YAML. The YAML parser reads both, but the JSON parser is faster.
         let json = serde_json::from_str(text);
         let all: Value = json
             .or_else(|_| serde_saphyr::from_str(text))
@@ -65,15 +63,15 @@ impl Bootstrap {
         })
     }
 
-    /// Who it says that it is.
+    /// Decodes the node identity that the Envoy sends.
     ///
     /// # Errors
-    /// None: it was encoded here.
+    /// Never in practice, because [`Bootstrap::parse`] encoded it.
     pub fn node(&self) -> Result<Node, prost::DecodeError> {
         Node::decode(&*self.node)
     }
 
-    /// The pause after so many failures in a row, with `random` in 0..1.
+    /// Returns the pause after this many consecutive failures. `random` is in 0..1.
     #[must_use]
     pub fn pause(&self, failures: u32, random: f64) -> Duration {
         let (first, longest) = self.back_off;

@@ -1,7 +1,7 @@
-//! What a call from zone to zone costs: through a sidecar, the ingress of the other zone and a sidecar there, with mutual TLS and a permission.
+//! Measures the cost of a cross-zone call through two sidecars and a zone ingress, with mutual TLS and a permission.
 //!
-//! In: the built programs, an Envoy, policies to compare. Out: times and rates as ratios to the same call without proxies, and the processor time of each
-//! Envoy. Each policy has a mesh of its own, and all are measured in turn.
+//! It reports latencies and rates relative to the same call without proxies, and the CPU time of each Envoy. Each compared policy has its own mesh,
+//! and the meshes are measured in turn.
 mod path;
 
 use std::net::Ipv4Addr;
@@ -22,7 +22,7 @@ use crate::traffic::stats::Times;
 const CALLERS: [usize; 2] = [1, 32];
 /// How long one address is called at a time.
 const ROUND: Duration = Duration::from_secs(1);
-/// Most policies: each takes three addresses.
+/// Maximum number of policies. Each needs three addresses.
 const MAX_POLICIES: u8 = 20;
 
 /// What to measure.
@@ -32,7 +32,7 @@ pub struct Options {
     pub envoy: PathBuf,
     /// Files with one policy each, of the mesh `default`.
     pub policies: Vec<PathBuf>,
-    /// How often each is measured.
+    /// Number of measurements of each mesh.
     pub rounds: usize,
 }
 
@@ -45,6 +45,8 @@ struct Measured {
     cpu_s: [f64; 3],
 }
 
+/// Measures the calls and adds the results to `report`.
+///
 /// # Errors
 /// If a policy cannot be read, a program does not start, or a call fails.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {

@@ -1,13 +1,14 @@
-//! Whether this process, and those that it starts, may have enough files and connections open.
-//!
-//! In: a number of connections. Out: nothing, or what to raise. Source: proc(5), `/proc/self/limits`.
+//! Checks that the limit of open files is high enough for a number of connections, in this process and its children.
+//! Source: proc(5), `/proc/self/limits`.
 use anyhow::Context as _;
 
-/// For everything but the connections: files of the store, logs, the REST API.
+/// File descriptors needed besides the connections: files of the store, logs, the REST API.
 const OTHERS: usize = 300;
 
+/// Checks that the limit of open files allows this many connections.
+///
 /// # Errors
-/// If they may not.
+/// If the limit is too low. The error says how to raise it.
 pub fn require(connections: usize) -> anyhow::Result<()> {
     let limits = std::fs::read_to_string("/proc/self/limits").context("cannot read how many files may be open")?;
     check(&limits, connections + OTHERS)
@@ -16,7 +17,7 @@ pub fn require(connections: usize) -> anyhow::Result<()> {
 fn check(limits: &str, wanted: usize) -> anyhow::Result<()> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     let mut words = line.unwrap_or_default().split_whitespace();
-    // "unlimited" is no number, and no limit.
+    // "unlimited" does not parse as a number, and means no limit.
     let mut limit = || words.next().map_or(usize::MAX, |word| word.parse().unwrap_or(usize::MAX));
     let (soft, hard) = (limit(), limit());
     let way_out = if hard >= wanted {

@@ -1,8 +1,8 @@
-//! An Envoy's side of a delta ADS stream, as a value: responses in, requests out. It accepts everything and keeps names and versions, not contents.
+//! The client side of a delta ADS stream as a state machine without I/O. It accepts every response, and keeps only names and versions.
 //!
-//! Invariants, as in Envoy: clusters and listeners are asked for as a whole, the rest by the names that those refer to; listeners come once the clusters
-//! are in place; a stream that is opened again says what is there already.
-//! Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>, "Incremental xDS". Not here: connections ([`super::sidecar`]).
+//! Invariants, as in Envoy: clusters and listeners use wildcard subscriptions, and other types are requested by the names that those refer to.
+//! Listeners are requested once the clusters are complete. A new stream reports the versions that are already there.
+//! Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>, "Incremental xDS". Connections are in [`super::sidecar`].
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -12,26 +12,26 @@ use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Node}
 
 use super::references::References;
 
-/// Whom a proxy can call, and how.
+/// Type URL of clusters.
 pub const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
-/// Endpoints of clusters.
+/// Type URL of the endpoints of a cluster.
 pub const ENDPOINT: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
-/// Certificates and whom to trust.
+/// Type URL of secrets: certificates and trusted CAs.
 pub const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 const ROUTE: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
 
-/// In the order in which an Envoy asks for them.
+/// All types, in the order in which an Envoy requests them.
 const TYPES: [&str; 5] = [CLUSTER, ENDPOINT, SECRET, LISTENER, ROUTE];
-/// Asked for by name.
+/// The types that are requested by name.
 const NAMED: [&str; 3] = [ENDPOINT, SECRET, ROUTE];
 
-/// What resources refer to, by type, name and version: many proxies get the same ones, which are read once.
+/// A cache of the references in resources, by type, name and version. Many proxies receive equal resources, so each is decoded once.
 #[derive(Debug, Default)]
-pub struct Known(Mutex<HashMap<(&'static str, Box<str>), Seen>>);
+pub struct Known(Mutex<HashMap<(&'static str, Box<str>), CachedReferences>>);
 
 #[derive(Debug)]
-struct Seen {
+struct CachedReferences {
     version: Box<str>,
     references: Arc<References>,
 }
@@ -48,7 +48,7 @@ impl Known {
             _ => References::of_listener(encoded)?,
         });
         // Only the newest version is kept: older ones are not sent any more.
-        let seen = Seen {
+        let seen = CachedReferences {
             version: version.into(),
             references: references.clone(),
         };
@@ -57,36 +57,36 @@ impl Known {
     }
 }
 
-/// One type of resources.
+/// The resources and the subscription of one type.
 #[derive(Debug, Default)]
-struct Held {
-    /// By name. None until the first response.
+struct TypeState {
+    /// Versions by resource name. `None` until the first response.
     versions: Option<BTreeMap<Box<str>, Box<str>>>,
     /// The names that this stream has asked for. None: it has not asked for the type yet.
     asked: Option<BTreeSet<Box<str>>>,
 }
 
-/// See the module's header.
+/// A simulated Envoy's xDS state. The caller passes in responses and sends the requests that it returns.
 #[derive(Debug)]
 pub struct Envoy {
     known: Arc<Known>,
-    held: BTreeMap<&'static str, Held>,
+    held: BTreeMap<&'static str, TypeState>,
     /// What each cluster and listener refers to.
     references: BTreeMap<(&'static str, Box<str>), Arc<References>>,
 }
 
 impl Envoy {
-    /// One that was just started, and has nothing.
+    /// Creates an Envoy that has no configuration yet.
     #[must_use]
     pub fn new(known: Arc<Known>) -> Self {
         Self {
             known,
-            held: TYPES.into_iter().map(|kind| (kind, Held::default())).collect(),
+            held: TYPES.into_iter().map(|kind| (kind, TypeState::default())).collect(),
             references: BTreeMap::new(),
         }
     }
 
-    /// A new stream: its first requests, at most one for each type. The node is in the first alone.
+    /// Starts a new stream and returns its first requests, at most one for each type. Only the first request carries the node.
     pub fn connect(&mut self, node: Node) -> Vec<DeltaDiscoveryRequest> {
         let mut node = Some(node);
         let mut requests = Vec::new();
@@ -115,10 +115,10 @@ impl Envoy {
         requests
     }
 
-    /// Takes a response in: what follows from it is asked for, and the last request but for that of listeners accepts it.
+    /// Processes a response. Returns its ACK and the subscriptions that follow from it. The ACK comes last, except for a first request for listeners.
     ///
     /// # Errors
-    /// If a cluster or listener is none.
+    /// If a cluster or listener cannot be decoded.
     pub fn take(&mut self, response: &DeltaDiscoveryResponse) -> Result<Vec<DeltaDiscoveryRequest>, DecodeError> {
         let mut requests = Vec::new();
         if let Some(kind) = TYPES.into_iter().find(|kind| *kind == response.type_url)
@@ -141,13 +141,13 @@ impl Envoy {
         Ok(requests)
     }
 
-    /// It has everything that it must ask for.
+    /// Whether the Envoy has every resource that it needs.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         TYPES.into_iter().all(|kind| self.has_all(kind))
     }
 
-    /// It has all clusters, and what they refer to: time for listeners.
+    /// Whether the Envoy has all clusters and what they refer to, so that it can request listeners.
     fn has_clusters(&self) -> bool {
         [CLUSTER, ENDPOINT, SECRET].into_iter().all(|kind| self.has_all(kind))
     }
@@ -175,7 +175,7 @@ impl Envoy {
         Ok(differs)
     }
 
-    /// Changes the subscription to what is referred to now. None if that is what it was.
+    /// Updates the subscription to the names that are referred to. Returns `None` if they have not changed.
     fn subscribe(&mut self, kind: &'static str) -> Option<DeltaDiscoveryRequest> {
         let wanted = self.wanted(kind);
         let held = self.held.get_mut(kind)?;
@@ -195,7 +195,7 @@ impl Envoy {
         })
     }
 
-    /// The names to ask for. None for clusters and listeners, which means all.
+    /// Returns the names to request. Empty for clusters and listeners, which means all.
     fn wanted(&self, kind: &str) -> BTreeSet<Box<str>> {
         let all = self.references.values().flat_map(|references| named(references, kind));
         all.map(|name| name.as_str().into()).collect()

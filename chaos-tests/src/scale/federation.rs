@@ -36,6 +36,8 @@ pub struct Zones {
 }
 
 impl Federation {
+    /// Starts a global control plane of one node at `ip`.
+    ///
     /// # Errors
     /// If the control plane does not start.
     pub async fn start(bin: &Path, data: &Path, ip: Ipv4Addr) -> anyhow::Result<Self> {
@@ -52,15 +54,15 @@ impl Federation {
         Ok(Self { global, zones })
     }
 
-    /// See [`Zones::start`].
+    /// Starts the control plane of another zone, with `more` settings.
     ///
     /// # Errors
-    /// As there.
+    /// If the control plane does not start.
     pub async fn zone(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
         self.zones.start(name, more).await
     }
 
-    /// The process of the global control plane, and what starts its zones.
+    /// Splits into the process of the global control plane and the starter of its zones.
     #[must_use]
     pub fn into_parts(self) -> (Fleet, Zones) {
         (self.global.fleet().clone(), self.zones)

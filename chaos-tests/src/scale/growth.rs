@@ -1,10 +1,10 @@
-//! A single change must cost what it touches, not what the zone holds: the same changes in a small zone and in one ten times as large.
+//! Checks that the cost of a change depends on what it affects, not on the size of the zone. It makes equal changes in a small zone and in one ten
+//! times as large.
 //!
-//! In: the built `zone-cp`. Out: a check for each count that may not grow. Counts decide, never times, so that a busy machine changes nothing; processor time is
-//! told beside them.
+//! The checks compare counts and never times, so a busy machine cannot fail them. CPU time is only reported.
 //!
-//! The zone grows between the measurements, and whom the changes concern stays: an endpoint joins and leaves a service with [`CALLERS`] callers, and a
-//! policy for the workload of one proxy is changed.
+//! The zone grows between the measurements, but the affected proxies stay the same. An endpoint joins and leaves a service with [`CALLERS`] callers,
+//! and a policy for the workload of one proxy is changed.
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,20 +17,20 @@ use super::sidecars::{Effect, Sidecars, counter, endpoint_joins, endpoint_leaves
 use super::topology::{Size, service_name};
 use crate::report::Report;
 
-/// Proxies at first.
+/// Number of proxies in the small zone.
 const SMALL: usize = 40;
-/// Proxies in the end.
+/// Number of proxies in the large zone.
 pub const LARGE: usize = 400;
 /// Proxies that call the service whose endpoints change.
 const CALLERS: usize = 10;
-/// Each change is made so often. The least count is taken: whatever else the control plane does at the same time can only add.
+/// Repetitions of each change. The lowest count is used, because other work of the control plane can only add to it.
 const ROUNDS: usize = 2;
-/// For all proxies to have their configuration, and for a change to be over.
+/// Time limit for all proxies to get their configuration, and for a change to settle.
 const LIMIT: Duration = Duration::from_secs(60);
 /// How long the idle control plane is measured.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// What one kind of change did at least.
+/// The lowest measured cost of one kind of change.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Cost {
     built: u64,
@@ -48,6 +48,8 @@ impl Cost {
     }
 }
 
+/// Measures both zone sizes and compares their costs.
+///
 /// # Errors
 /// If the control plane does not start, or ends.
 pub async fn run(bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
@@ -73,7 +75,7 @@ pub async fn run(bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result
 /// The changes, and how many proxies each concerns.
 const CHANGES: [(&str, usize); 2] = [("an endpoint", CALLERS), ("a policy for one workload", 1)];
 
-/// None if not all proxies came.
+/// Measures the costs with this many proxies. Returns `None` if not all of them connected.
 async fn measure(
     zone_cp: &ControlPlane,
     sidecars: &mut Sidecars,
@@ -102,7 +104,7 @@ async fn measure(
         tell_problems(sidecars, zone_cp, report);
         return Ok(None);
     }
-    // What follows from their coming is over then.
+    // Wait until the work caused by the joins has finished.
     sidecars.settle(zone_cp, LIMIT).await?;
     let idle = zone_cp.idle(IDLE).await?;
     let (mut endpoints, mut policies) = (Vec::new(), Vec::new());
@@ -116,7 +118,7 @@ async fn measure(
         };
         policies.push(sidecars.effect(zone_cp, idle, LIMIT, policy).await?);
     }
-    // Now and then a stream sees a newer world than the one that woke it, and builds everything.
+    // Sometimes a stream sees a newer state than the one that woke it, and builds everything.
     let alone = endpoints.iter().map(|effect| effect.only_endpoints).max().unwrap_or_default();
     let of_policies = policies.iter().map(|effect| effect.only_endpoints).min().unwrap_or_default();
     report.check(

@@ -1,6 +1,4 @@
-//! gRPC connections of which one process has thousands: each with a TLS connection of its own, all with one TLS configuration.
-//!
-//! In: an address and settings. Out: a channel that is connected.
+//! Opens gRPC channels for thousands of simulated clients. Each has its own TLS connection, and all share one TLS configuration.
 use std::net::SocketAddr;
 
 use hyper_util::rt::TokioIo;
@@ -12,10 +10,10 @@ use tower::service_fn;
 
 use crate::client::Trust;
 
-/// Settings of connections to this address. For tonic they are plain: TLS is made below it.
+/// Returns the connection settings for this address. tonic sees plain HTTP, because [`connect`] adds TLS below it.
 ///
 /// # Errors
-/// None for any address.
+/// Never in practice, because every socket address is a valid URI.
 pub fn endpoint(address: SocketAddr) -> Result<Endpoint, Error> {
     Endpoint::from_shared(format!("http://{address}"))
 }

@@ -1,23 +1,23 @@
-//! Thousands of simulated sidecars and zones in one process, and what they cost a control plane: time, processor, memory.
+//! Simulates thousands of sidecars and zones in one process, and measures what they cost a control plane in time, CPU and memory.
 //!
 //! The control planes are the real programs, on loopback. A simulated sidecar speaks as `kuma-dp` and its Envoy do, a simulated zone as a zone control
 //! plane does; both accept everything, and keep nothing but what the protocol needs.
 //!
 //! - [`proxies`]: a zone control plane with many sidecars; [`zones`]: a global control plane with many zones
 //! - [`watchers`]: a global control plane with many clients that watch a list
-//! - [`growth`]: the short form for every change: a single change must not cost more because the zone is larger
+//! - [`growth`]: a quick check that a single change costs no more in a larger zone
 //! - [`start`]: how long a real Envoy takes to start with many services
-//! - [`traffic`]: what it costs to count calls, and how exact and how new the numbers are
+//! - [`traffic`]: the cost of counting calls, and how exact and fresh the numbers are
 //! - [`calls`]: what a call from zone to zone costs, with real Envoys
 //! - [`rollouts`]: how well rollouts tell bad policies from good ones
-//! - [`cost`]: a mesh of two zones, beside a Kuma
+//! - [`cost`]: a mesh of two zones, compared with Kuma
 //! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
-//! - [`sidecar`]: a simulated sidecar; its pure half is [`envoy`], which finds names by [`references`];
-//!   it begins with a [`bootstrap`]; all of a zone are [`sidecars`]
+//! - [`sidecar`]: a simulated sidecar, built from [`bootstrap`], [`envoy`] (the xDS state) and [`references`]
+//! - [`sidecars`]: all simulated sidecars of a zone
 //! - [`topology`]: who is in the zone, and who calls whom; [`zone`]: a simulated zone
-//! - [`grpc`]: connections; [`descriptors`]: whether there may be so many
+//! - [`grpc`]: connections; [`descriptors`]: checks the limit of open files
 //!
-//! Clients take processor time from the same machine; reports say how much.
+//! The simulated clients use CPU on the same machine. The reports show how much.
 pub mod bootstrap;
 pub mod calls;
 pub mod cost;
@@ -46,7 +46,7 @@ use anyhow::Context as _;
 use crate::demo::programs::fresh_folder;
 use crate::report::Report;
 
-/// Where things are.
+/// The folders that a benchmark uses.
 #[derive(Clone, Debug)]
 pub struct Places {
     /// Folder for reports and data.
@@ -55,31 +55,31 @@ pub struct Places {
     pub bin: PathBuf,
 }
 
-/// What to measure.
+/// The benchmark to run.
 #[derive(Clone, Debug)]
 pub enum Part {
-    /// See [`proxies`].
+    /// A zone control plane with many sidecars ([`proxies`]).
     Proxies(proxies::Options),
-    /// See [`zones`].
+    /// A global control plane with many zones ([`zones`]).
     Zones(zones::Options),
-    /// See [`watchers`].
+    /// Many clients that watch a list ([`watchers`]).
     Watchers(watchers::Options),
-    /// See [`growth`].
+    /// The cost of a change in a small and a large zone ([`growth`]).
     Growth,
-    /// See [`cost`].
+    /// The comparison with Kuma ([`cost`]).
     Cost(cost::Options),
-    /// See [`start`].
+    /// The start time of an Envoy with many services ([`start`]).
     Start(start::Options),
-    /// See [`traffic`].
+    /// The cost of counting calls ([`traffic`]).
     Traffic(traffic::Options),
-    /// See [`calls`].
+    /// The cost of a cross-zone call ([`calls`]).
     Calls(calls::Options),
-    /// See [`rollouts`].
+    /// How well rollouts detect bad policies ([`rollouts`]).
     Rollouts(rollouts::Options),
 }
 
 impl Part {
-    /// Names the reports.
+    /// The base name of the report files.
     fn name(&self) -> &'static str {
         match self {
             Self::Proxies(_) => "scale-proxies",
@@ -94,7 +94,7 @@ impl Part {
         }
     }
 
-    /// The most connections at a time.
+    /// The maximum number of concurrent connections.
     fn connections(&self) -> usize {
         let most = |counts: &[usize]| counts.iter().copied().max().unwrap_or_default();
         match self {
@@ -109,7 +109,7 @@ impl Part {
     }
 }
 
-/// Runs it. Returns whether every check passed.
+/// Runs a benchmark. Returns whether every check passed.
 ///
 /// # Errors
 /// Too few file descriptors, a missing program, an address in use, a control plane that fails.
@@ -139,7 +139,7 @@ pub async fn run(part: &Part, places: &Places) -> anyhow::Result<bool> {
     let path = |ending: &str| places.out.join(format!("{}.{ending}", part.name()));
     report.write_json(&path("json"))?;
     report.write_summary(&path("txt"))?;
-    // Of a run in which something failed, logs and data say more.
+    // Keep logs and data if a check failed.
     if failed == 0 {
         std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
     } else {

@@ -1,6 +1,5 @@
-//! One control plane as a process of its own: started, killed, started again, and asked over its REST API as the administrator.
-//!
-//! It ends when this is dropped. Not here: who is connected to it ([`super::sidecars`], [`super::zones`]).
+//! Runs one control plane as a process: starts, kills and restarts it, and calls its REST API as the administrator. Its simulated clients are in
+//! [`super::sidecars`] and [`super::zones`].
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,21 +17,21 @@ use crate::harness::metrics::Metrics;
 use crate::harness::wait::pause_until;
 use crate::harness::{Fleet, POLL, Poll, Spec, ports, wait_through};
 
-/// For it to come up, also while thousands connect.
+/// Time limit for the start, also while thousands of clients connect.
 const START: Duration = Duration::from_secs(120);
-/// Calls of one kind at a time.
+/// Number of concurrent calls in [`ControlPlane::each`].
 const CALLS: usize = 32;
 /// The only mesh.
 pub const MESH: &str = "default";
-/// What gives its proxies certificates.
+/// The name of the MeshIdentity that gives the proxies certificates.
 pub const IDENTITY: &str = "identity";
 
-/// See the module's header.
+/// A running control plane and the clients of its APIs. Dropping it stops the process.
 #[derive(Debug)]
 pub struct ControlPlane {
     /// Its address.
     pub ip: Ipv4Addr,
-    /// Whom clients trust.
+    /// The CA that its clients trust.
     pub trust: Trust,
     program: &'static str,
     fleet: Fleet,
@@ -90,7 +89,7 @@ impl ControlPlane {
         })
     }
 
-    /// Ends it by kill -9.
+    /// Kills the process with SIGKILL.
     ///
     /// # Errors
     /// If it does not end.
@@ -100,10 +99,10 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Asks it to end, and waits for that.
+    /// Sends SIGTERM and waits until the process has exited.
     ///
     /// # Errors
-    /// If it does not end in order.
+    /// If it does not exit cleanly.
     pub async fn stop(&self) -> anyhow::Result<()> {
         let ending = self.fleet.terminate(self.program, START).await?;
         anyhow::ensure!(ending.clean, "{} did not end in order: {}", self.program, ending.how);
@@ -141,7 +140,7 @@ impl ControlPlane {
         Usage::of(*pid).with_context(|| format!("{} ended, see {}", self.program, self.log().display()))
     }
 
-    /// The share of one processor that it uses now, measured for so long.
+    /// Measures the control plane's CPU use for `time`, as a share of one processor.
     ///
     /// # Errors
     /// If it does not run.
@@ -157,7 +156,7 @@ impl ControlPlane {
         self.fleet.log(self.program)
     }
 
-    /// What it has counted.
+    /// Scrapes the control plane's metrics.
     ///
     /// # Errors
     /// If it does not answer.
@@ -168,10 +167,10 @@ impl ControlPlane {
         ))
     }
 
-    /// Makes `count` calls, some at a time, each with its number. Returns what they gave, in order.
+    /// Makes `count` numbered calls, several at a time. Returns their results in order.
     ///
     /// # Errors
-    /// The first of any call.
+    /// If a call fails.
     pub async fn each<T>(&self, count: usize, call: impl AsyncFn(&Api, usize) -> anyhow::Result<T>) -> anyhow::Result<Vec<T>> {
         let call = &call;
         let callers = (0..CALLS).map(|first| {
@@ -232,7 +231,7 @@ pub fn identity() -> Value {
     json!({"type": "MeshIdentity", "mesh": MESH, "name": IDENTITY, "spec": spec})
 }
 
-/// Adds the fields of an object to those of another, and those of the objects in it.
+/// Merges the JSON object `from` into `into`, recursively.
 pub(super) fn merge(into: &mut Value, from: Value) {
     match (into, from) {
         (Value::Object(into), Value::Object(from)) => {
@@ -244,7 +243,7 @@ pub(super) fn merge(into: &mut Value, from: Value) {
     }
 }
 
-/// Stores a resource. Returns the revision from which on it is there.
+/// Stores a resource, and returns the revision of the write.
 ///
 /// # Errors
 /// If it is refused.
@@ -254,7 +253,7 @@ pub async fn put(api: &Api, path: &str, resource: &Value) -> anyhow::Result<u64>
     answer.revision().with_context(|| format!("PUT {path}: the answer has no revision"))
 }
 
-/// A token of this kind (`dataplane`, `zone`).
+/// Requests a token of this kind (`dataplane` or `zone`).
 ///
 /// # Errors
 /// If it is refused.

@@ -1,6 +1,4 @@
-//! A zone control plane with many sidecars: how long they take to join, and what idling, single changes, a policy for all and a restart cost.
-//!
-//! In: the built `zone-cp`, numbers of proxies. Out: a table and a check for each situation, and the raw figures.
+//! Measures a zone control plane with many sidecars: their join time, and the cost of idling, single changes, a mesh-wide policy and a restart.
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -23,17 +21,17 @@ use crate::traffic::stats::Times;
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 1);
 /// Proxies that call the service whose endpoints change.
 const CALLERS: usize = 50;
-/// Changes of the policy for all: each sends something to everybody.
+/// Number of changes of the mesh-wide policy. Each one updates every proxy.
 const POLICIES: usize = 3;
-/// For all to have their configuration.
+/// Time limit for all proxies to get their configuration.
 const JOIN: Duration = Duration::from_secs(300);
-/// For a change to be over.
+/// Time limit for a change to settle.
 const CHANGE: Duration = Duration::from_secs(120);
 /// How long the idle control plane is measured.
 const IDLE: Duration = Duration::from_secs(10);
 /// Resources on a page: the most that the API gives.
 const PAGE: usize = 1000;
-/// Reasons that are told.
+/// Maximum number of distinct problems in the report.
 const REASONS: usize = 5;
 
 /// What to measure.
@@ -49,7 +47,7 @@ pub struct Options {
     pub by_name: bool,
 }
 
-/// A zone control plane with a mesh and a policy for all.
+/// Starts a zone control plane with a mesh and a mesh-wide policy.
 ///
 /// # Errors
 /// If it does not start.
@@ -61,7 +59,7 @@ pub async fn start(bin: &Path, data: &Path) -> anyhow::Result<ControlPlane> {
     Ok(zone_cp)
 }
 
-/// Why proxies are missing, as far as they know.
+/// Reports the errors that the sidecars saw, to explain why proxies are missing.
 pub fn tell_problems(sidecars: &Sidecars, zone_cp: &ControlPlane, report: &mut Report) {
     let mut problems: Vec<(String, usize)> = sidecars.take_problems().into_iter().collect();
     problems.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
@@ -71,6 +69,8 @@ pub fn tell_problems(sidecars: &Sidecars, zone_cp: &ControlPlane, report: &mut R
     report.note(&format!("log of the control plane: {}", zone_cp.log().display()));
 }
 
+/// Measures each number of proxies in turn.
+///
 /// # Errors
 /// If a control plane does not start, or ends.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
@@ -81,7 +81,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         by_name: options.by_name,
     };
     let sizes: Vec<Size> = options.proxies.iter().map(size).collect();
-    // Before the first: it takes minutes.
+    // Validate all sizes first, because each measurement takes minutes.
     sizes.iter().try_for_each(Size::check)?;
     for size in sizes {
         let calls = if size.by_name { ", all called by name" } else { "" };
@@ -134,10 +134,10 @@ impl<'a> Run<'a> {
         Ok(self.figures.into())
     }
 
-    /// Returns whether all came.
+    /// Connects all sidecars at once. Returns whether all got their configuration.
     async fn join(&mut self) -> anyhow::Result<bool> {
         self.report.step(&format!("{}: all join at once", self.title));
-        // What the preparations led to is over then.
+        // Wait until the work caused by the preparation has finished.
         self.sidecars.settle(&self.zone_cp, CHANGE).await?;
         let (empty, clients_before) = (self.zone_cp.usage()?, own()?);
         let began = Instant::now();
@@ -166,7 +166,7 @@ impl<'a> Run<'a> {
         Ok(true)
     }
 
-    /// Tells how all came. Returns whether they did.
+    /// Reports the times and costs of the joins. Returns whether all proxies joined.
     fn came(&mut self, name: &str, what: &str, times: Times, before: &Usage, own_before: &Usage) -> anyhow::Result<bool> {
         let (used, clients) = (self.zone_cp.usage()?.since(before), own()?.since(own_before));
         let (count, wanted) = (times.count(), u64::try_from(self.size.proxies)?);
@@ -292,7 +292,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// When each Dataplane was made: one that was removed and came back is younger.
+    /// Returns the creation time of each Dataplane. A Dataplane that was removed and created again has a later one.
     async fn created(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let mut created = BTreeMap::new();
         for offset in (0..).step_by(PAGE) {
@@ -317,7 +317,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// What this process, with all clients in it, has used.
+/// Returns the resource usage of this process, which runs all clients.
 fn own() -> anyhow::Result<Usage> {
     Usage::of(i32::try_from(std::process::id())?)
 }

@@ -1,7 +1,7 @@
-//! What clusters and listeners refer to: the names that an Envoy must ask for next.
+//! Extracts the names of endpoints, secrets and routes from an encoded `Cluster` or `Listener`. An Envoy requests these next.
 //!
-//! In: an encoded `Cluster` or `Listener`. Out: names of endpoints, secrets and routes. Own messages with the fields on the way to those names and no
-//! others: protobuf skips the rest, and thousands of simulated sidecars need no more of Envoy's types.
+//! The messages here have only the fields that lead to those names. Protobuf skips the rest, and thousands of simulated sidecars need no more of
+//! Envoy's types.
 //! Source: Envoy's API v3 (field numbers): `cluster.proto`, `listener.proto`, `listener_components.proto`, `base.proto`, `tls.proto`, `common.proto`
 //! and `http_connection_manager.proto`.
 use prost::{DecodeError, Message, Oneof};
@@ -123,10 +123,10 @@ struct Rds {
 }
 
 impl References {
-    /// Of a cluster.
+    /// Extracts the references from an encoded `Cluster`.
     ///
     /// # Errors
-    /// If it is none.
+    /// If the cluster cannot be decoded.
     pub fn of_cluster(encoded: &[u8]) -> Result<Self, DecodeError> {
         let cluster = Cluster::decode(encoded)?;
         let mut found = Self::default();
@@ -144,10 +144,10 @@ impl References {
         Ok(found)
     }
 
-    /// Of a listener.
+    /// Extracts the references from an encoded `Listener`.
     ///
     /// # Errors
-    /// If it is none.
+    /// If the listener cannot be decoded.
     pub fn of_listener(encoded: &[u8]) -> Result<Self, DecodeError> {
         let listener = Listener::decode(encoded)?;
         let mut found = Self::default();

@@ -1,7 +1,5 @@
-//! One simulated sidecar: asks for its bootstrap as `kuma-dp` does, then keeps a stream as its Envoy does, and connects again when it ends.
-//!
-//! In: who it is, and what all sidecars of the zone share. Out: [`Progress`], for whoever measures.
-//! What it asks for and accepts is decided in [`super::envoy`].
+//! One simulated sidecar. It requests its bootstrap as `kuma-dp` does, then keeps an xDS stream as Envoy does, and reconnects when the stream ends.
+//! It records its [`Progress`]. The xDS logic is in [`super::envoy`].
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,12 +25,12 @@ use crate::demo::topology::port;
 use crate::harness::wait::pause_until;
 use crate::traffic::stats::Times;
 
-/// Requests on their way: one for each type, and what one response leads to.
+/// Capacity of the request queue: one request for each type, plus those that one response causes.
 const REQUESTS: usize = 16;
 /// The pause before the bootstrap is asked for again.
 const AGAIN: Duration = Duration::from_secs(1);
-/// A reason is told up to here, in characters.
-const SHOWN: usize = 200;
+/// Maximum length of a recorded error, in characters.
+const MAX_PROBLEM_CHARS: usize = 200;
 
 /// What all sidecars of a zone share.
 #[derive(Debug)]
@@ -42,28 +40,28 @@ pub struct Shared {
     bootstraps: Api,
     endpoint: Endpoint,
     trust: Trust,
-    /// What a sidecar tells the control plane to trust it by, PEM. None: its own CA.
+    /// The CA certificate (PEM) that a sidecar sends to the control plane. `None`: the control plane uses its own CA.
     ca: Option<String>,
     known: Arc<Known>,
-    /// Starts of the control plane. Each start issues new certificates, by which a sidecar knows that it was served by this one.
+    /// Number of control plane starts. Each start issues new certificates, so a sidecar can tell which start served it.
     starts: AtomicU32,
     /// Why streams ended, and how often.
     problems: Mutex<BTreeMap<String, usize>>,
 }
 
 impl Shared {
-    /// For the sidecars of this zone control plane.
+    /// Creates the shared state for the sidecars of this zone control plane.
     ///
     /// # Errors
-    /// None for any address.
+    /// Never in practice, because every socket address is a valid URI.
     pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
         Self::at((zone_cp.ip, port::DP_SERVER).into(), &zone_cp.trust, None)
     }
 
-    /// For the sidecars of a control plane at this address.
+    /// Creates the shared state for the sidecars of a control plane at this address.
     ///
     /// # Errors
-    /// None for any address.
+    /// Never in practice, because every socket address is a valid URI.
     pub fn at(address: SocketAddr, trust: &Trust, ca: Option<String>) -> anyhow::Result<Self> {
         let target = Target::Tls(address, trust.of_many("http/1.1"));
         Ok(Self {
@@ -78,7 +76,7 @@ impl Shared {
         })
     }
 
-    /// The control plane is about to be started again.
+    /// Records that the control plane is about to restart.
     pub fn starts_again(&self) {
         self.starts.fetch_add(1, Ordering::Relaxed);
     }
@@ -89,7 +87,7 @@ impl Shared {
     }
 
     fn problem(&self, error: &anyhow::Error) {
-        let text = format!("{error:#}").chars().take(SHOWN).collect();
+        let text = format!("{error:#}").chars().take(MAX_PROBLEM_CHARS).collect();
         *self.problems.lock().entry(text).or_default() += 1;
     }
 }
@@ -107,7 +105,7 @@ pub struct Reports {
     pub times: Mutex<Times>,
 }
 
-/// How far a sidecar is.
+/// The configuration progress of a sidecar.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
     /// The start of the control plane that issued its certificate.
@@ -130,7 +128,7 @@ impl Progress {
     }
 }
 
-/// See the module's header.
+/// A simulated sidecar. [`Sidecar::run`] keeps it connected, and [`Sidecar::progress`] shows what it has received.
 #[derive(Debug)]
 pub struct Sidecar {
     shared: Arc<Shared>,
@@ -142,7 +140,7 @@ pub struct Sidecar {
 }
 
 impl Sidecar {
-    /// One that is not connected yet. Its token must be for this name.
+    /// Creates a sidecar that is not connected yet. The token must be valid for `name`.
     #[must_use]
     pub fn new(shared: Arc<Shared>, name: String, token: String, dataplane: String) -> Self {
         Self {
@@ -154,19 +152,19 @@ impl Sidecar {
         }
     }
 
-    /// How far it is now.
+    /// Returns the sidecar's current progress.
     #[must_use]
     pub fn progress(&self) -> Progress {
         *self.progress.lock()
     }
 
-    /// Why the streams of all that it shares with ended since the last call, and how often.
+    /// Returns why the streams of this zone's sidecars ended since the last call, and how often.
     #[must_use]
     pub fn take_problems(&self) -> BTreeMap<String, usize> {
         self.shared.take_problems()
     }
 
-    /// When it had everything from the control plane that runs now. None: it has not yet.
+    /// Returns when the sidecar had its whole configuration from the running control plane, or `None` if it does not have it yet.
     #[must_use]
     pub fn complete_at(&self) -> Option<Instant> {
         let start = self.shared.starts.load(Ordering::Relaxed);
@@ -250,7 +248,7 @@ impl Sidecar {
         let channel = grpc::connect(&endpoint, shared.address, &shared.trust)
             .await
             .context("connecting")?;
-        // Read now: this start took the connection, and the one before it is gone.
+        // Read the counter after connecting: the current start accepted the connection, and the previous one is gone.
         let start = shared.starts.load(Ordering::Relaxed);
         let mut client = AggregatedDiscoveryServiceClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, outbound) = mpsc::channel(REQUESTS);
@@ -286,7 +284,7 @@ impl Sidecar {
     }
 }
 
-/// What the control plane said, without what is different each time.
+/// Converts a gRPC status to an error, without the parts that differ each time.
 fn ended(status: &Status) -> anyhow::Error {
     anyhow::anyhow!("{:?}: {}", status.code(), status.message())
 }

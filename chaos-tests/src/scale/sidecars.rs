@@ -1,6 +1,4 @@
-//! All simulated sidecars of a zone, and what a change does to them and to their control plane.
-//!
-//! In: a running zone control plane, the size of the zone, changes. Out: times, counts, processor time.
+//! Runs all simulated sidecars of a zone, and measures the effect of a change on them and on their control plane.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,17 +16,17 @@ use crate::client::{Answer, Api};
 use crate::harness::wait::pause_until;
 use crate::traffic::stats::Times;
 
-/// How often is looked whether all have come.
+/// Poll interval while waiting for all sidecars to join.
 const LOOK: Duration = Duration::from_millis(20);
-/// How often is looked whether a change still has effects, and how often in a row there must be none.
+/// Poll interval while a change settles. It has settled after `QUIET_STEPS` consecutive polls without activity.
 const STEP: Duration = Duration::from_millis(200);
 const QUIET_STEPS: u32 = 4;
-/// The kernel tells processor time in steps of 10 ms: so much in one look is nothing.
-const NOTHING: f64 = 0.02;
+/// CPU seconds per poll that still count as idle. The kernel reports CPU time in steps of 10 ms.
+const IDLE_CPU_PER_POLL: f64 = 0.02;
 /// The extra instance of service 0.
 const EXTRA: &str = "extra";
 
-/// See the module's header.
+/// The simulated sidecars of one zone. Prepare them, connect them, then measure changes with [`Sidecars::effect`].
 #[derive(Debug)]
 pub struct Sidecars {
     zone: String,
@@ -38,20 +36,20 @@ pub struct Sidecars {
     running: JoinSet<()>,
 }
 
-/// What a change did.
+/// The measured effect of a change.
 #[derive(Clone, Debug, Default)]
 pub struct Effect {
-    /// From the change until each proxy that was sent something had accepted the last of it.
+    /// For each updated proxy, the time from the change until it accepted the last response.
     pub accepted: Times,
     /// Responses that were sent.
     pub responses: u64,
-    /// Configurations of proxies that were worked out.
+    /// Number of proxy configurations that were built.
     pub built: u64,
     /// Builds among these that made only the endpoints.
     pub only_endpoints: u64,
-    /// Processor time of the control plane, without what it uses anyway.
+    /// CPU seconds of the control plane, without its idle use.
     pub cpu_s: f64,
-    /// Nothing more came of it.
+    /// Whether the change settled within the time limit.
     pub is_over: bool,
 }
 
@@ -83,18 +81,18 @@ pub async fn counter(zone_cp: &ControlPlane, name: &str) -> anyhow::Result<u64> 
 }
 
 impl Sidecars {
-    /// None yet.
+    /// Creates an empty set of sidecars for the zone [`ZONE`].
     ///
     /// # Errors
-    /// None for any address.
+    /// Never in practice, because every socket address is a valid URI.
     pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
         Self::in_zone(zone_cp, ZONE)
     }
 
-    /// The same in a zone of another name.
+    /// Creates an empty set of sidecars for the zone named `zone`.
     ///
     /// # Errors
-    /// None for any address.
+    /// Never in practice, because every socket address is a valid URI.
     pub fn in_zone(zone_cp: &ControlPlane, zone: &str) -> anyhow::Result<Self> {
         Ok(Self {
             zone: zone.to_owned(),
@@ -117,7 +115,7 @@ impl Sidecars {
             let name = format!("still-{n}");
             put(api, &path(&name), &dataplane(&self.zone, &name, MOST - 1 - n, service, Some(&[]))).await
         };
-        // Those of an earlier size are there.
+        // After an earlier size, these Dataplanes exist already.
         if have == 0 {
             zone_cp.each(still, store).await?;
         }
@@ -156,10 +154,11 @@ impl Sidecars {
         }
     }
 
-    /// Waits until all have everything from the control plane that runs now. Returns when each had; in vain waited for are those that are missing.
+    /// Waits until all sidecars have their whole configuration from the running control plane. Returns their times. Sidecars that miss `limit` are
+    /// left out.
     pub async fn wait_complete(&self, began: Instant, limit: Duration) -> Times {
         loop {
-            // Ends at the first that is missing: a look at all of them would take processor time from the control plane.
+            // Stop at the first incomplete sidecar, because checking all of them would take CPU from the control plane.
             if self.all.iter().rev().all(|sidecar| sidecar.complete_at().is_some()) || began.elapsed() >= limit {
                 let mut times = Times::default();
                 let complete = self.all.iter().filter_map(|sidecar| sidecar.complete_at());
@@ -170,7 +169,7 @@ impl Sidecars {
         }
     }
 
-    /// The control plane was killed, and is about to be started again.
+    /// Records that the control plane was killed and is about to restart.
     pub fn control_plane_starts_again(&self) {
         self.shared.starts_again();
     }
@@ -180,17 +179,17 @@ impl Sidecars {
         self.shared.take_problems()
     }
 
-    /// Waits until nothing more comes of what was done before.
+    /// Waits until the effects of earlier changes have settled.
     ///
     /// # Errors
     /// If the control plane ends.
     pub async fn settle(&self, zone_cp: &ControlPlane, limit: Duration) -> anyhow::Result<()> {
-        // What idle streams cost is not known yet: more than this would be work.
+        // The idle cost of the streams is not measured yet. Anything above this estimate counts as work.
         let idle = 0.05 + self.connected as f64 / 20_000.0;
         self.effect(zone_cp, idle, limit, async { anyhow::Ok(()) }).await.map(drop)
     }
 
-    /// Makes a change and waits until nothing more comes of it. `idle` is the share of a processor that the control plane uses anyway.
+    /// Makes a change and waits until it has settled. `idle` is the control plane's idle CPU use, as a share of one processor.
     ///
     /// # Errors
     /// If the change fails, or the control plane ends.
@@ -219,7 +218,7 @@ impl Sidecars {
         while quiet < QUIET_STEPS && began.elapsed() < limit {
             pause_until(Instant::now() + STEP).await;
             let (now, now_used) = (Instant::now(), zone_cp.usage()?.cpu_s);
-            let is_busy = now_used - used > 2.0 * idle * (now - at).as_secs_f64() + NOTHING;
+            let is_busy = now_used - used > 2.0 * idle * (now - at).as_secs_f64() + IDLE_CPU_PER_POLL;
             let is_heard = self.accepted_since(at).next().is_some();
             quiet = if is_busy || is_heard { 0 } else { quiet + 1 };
             (at, used) = (now, now_used);
@@ -247,7 +246,7 @@ fn path(dataplane: &str) -> String {
     format!("/meshes/{MESH}/dataplanes/{dataplane}")
 }
 
-/// Another instance of service 0 joins.
+/// Adds an extra instance of service 0.
 ///
 /// # Errors
 /// If it is refused.
@@ -256,7 +255,7 @@ pub async fn endpoint_joins(zone_cp: &ControlPlane) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// It leaves.
+/// Removes the extra instance of service 0.
 ///
 /// # Errors
 /// If it is refused.

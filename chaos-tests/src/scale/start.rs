@@ -1,7 +1,7 @@
-//! How long an Envoy takes to start in a mesh with many services, and how much processor time. Each service gives it 250 metrics:
+//! Measures the time and CPU that an Envoy needs to start in a mesh with many services. Each service gives it 250 metrics:
 //! `zone-cp/server/src/dp/bootstrap/stats_tags.rs` says what makes their names slow.
 //!
-//! In: the built `zone-cp`, a real Envoy. Out: for each number of services the time until the Envoy is ready for traffic.
+//! The result is the time until the Envoy is ready for traffic, for each number of services.
 //! The Envoy is started as `dataplane` starts it, with the bootstrap that the control plane gives, and may call every service by name.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,11 +22,11 @@ use crate::harness::Spec;
 use crate::harness::wait::{Poll, wait_until};
 use crate::report::Report;
 
-/// Its Dataplane, and the name of its process.
+/// The name of the Envoy's Dataplane and process.
 const NAME: &str = "measured";
-/// For the services to be there, and for the Envoy to be ready.
+/// Time limit for the services to appear, and for the Envoy to be ready.
 const LIMIT: Duration = Duration::from_secs(300);
-/// How often is looked.
+/// Poll interval.
 const STEP: Duration = Duration::from_millis(10);
 
 /// What to measure.
@@ -38,6 +38,8 @@ pub struct Options {
     pub envoy: PathBuf,
 }
 
+/// Measures the start with each number of services.
+///
 /// # Errors
 /// If the control plane or the Envoy does not start.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
-//! Who is in the simulated zone, and who calls whom.
+//! The services and sidecars of the simulated zone, and which services each sidecar calls.
 //!
-//! Every sidecar is of one service and calls five. Service 0 is the one whose endpoints change: its instances are not connected, and a fixed number of
-//! sidecars calls it, however many there are. The other services are shared out among the sidecars, and so are the calls.
+//! Every sidecar belongs to one service and calls five. Service 0 is the one whose endpoints change. Its instances are not connected, and it has a
+//! fixed number of callers in a zone of any size. The other services and the calls are spread evenly over the sidecars.
 use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ const OUTBOUNDS: usize = 5;
 pub const INSTANCES: usize = 10;
 /// The first address. Nobody listens there.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
-/// Where the connections of applications are redirected to that call by name.
+/// The redirect port for applications that call by name.
 const REDIRECTED: u16 = 15001;
 /// The most Dataplanes with an address of their own, in 127.1.0.0/16.
 pub const MOST: usize = 65_000;
@@ -36,6 +36,8 @@ pub struct Size {
 }
 
 impl Size {
+    /// Validates the size.
+    ///
     /// # Errors
     /// If it is too small or too large to be simulated.
     pub fn check(&self) -> anyhow::Result<()> {
@@ -57,7 +59,7 @@ impl Size {
         1 + proxy % (self.services - 1)
     }
 
-    /// The services that it names to call them; `None` if it calls all by their names.
+    /// Returns the services that a sidecar lists as outbounds, or `None` if it calls all services by name.
     #[must_use]
     pub fn named_by(&self, proxy: usize) -> Option<[usize; OUTBOUNDS]> {
         (!self.by_name).then(|| self.called_by(proxy))
@@ -78,7 +80,7 @@ impl Size {
     }
 }
 
-/// The workload of a service has its name.
+/// Returns the name of a service, which is also the name of its workload.
 #[must_use]
 pub fn service_name(service: usize) -> String {
     format!("svc-{service}")

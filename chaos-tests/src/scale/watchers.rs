@@ -1,8 +1,7 @@
-//! A global control plane of one node whose list of policies many clients watch, while others read and write: how long requests take, when a change has
-//! reached the clients, and what each client costs.
+//! Measures a global control plane of one node while many clients watch its list of policies, and others read and write.
 //!
-//! In: the built `global-cp`. Out: a table of times, beside the same while nobody watches; a check that every client got every change once and in
-//! order; the raw figures.
+//! It reports request times with and without watchers, the time until a change reaches the clients, and the cost of each client. It checks that every
+//! client received every change once and in order.
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
@@ -27,11 +26,11 @@ use crate::traffic::stats::Times;
 
 /// Where the global control plane listens.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 3);
-/// For all clients to have the list, and the last change.
+/// Time limit for all clients to get the list, and to get the last change.
 const LIMIT: Duration = Duration::from_secs(120);
-/// How often is looked whether all have it.
+/// Poll interval while waiting for the clients.
 const LOOK: Duration = Duration::from_millis(5);
-/// Before memory is measured.
+/// Pause before memory is measured.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Clients that connect at a time.
 const AT_ONCE: usize = 64;
@@ -51,7 +50,7 @@ pub struct Options {
     pub requests: u32,
     /// Changes in a second.
     pub writes: u32,
-    /// How long.
+    /// Duration of the load, in seconds.
     pub seconds: u32,
 }
 
@@ -112,7 +111,7 @@ async fn watch(mut conn: Conn, request: Request<Full<Bytes>>, shared: Arc<Shared
     got.lock().fault.get_or_insert(format!("the stream ended: {ended:?}"));
 }
 
-/// Waits until all clients are so far. Returns whether they are.
+/// Waits until `is_done` is true for all clients. Returns `false` if the wait times out.
 async fn all(clients: &[Arc<Mutex<Got>>], is_done: impl Fn(&Got) -> bool) -> bool {
     let began = Instant::now();
     loop {
@@ -126,7 +125,7 @@ async fn all(clients: &[Arc<Mutex<Got>>], is_done: impl Fn(&Got) -> bool) -> boo
     }
 }
 
-/// What a time of requests and changes came to.
+/// The results of one period of requests and changes.
 struct Load {
     read: Times,
     stored: Times,
@@ -153,7 +152,7 @@ async fn load(global_cp: &ControlPlane, options: &Options, shared: &Shared) -> a
             let mut times = Times::default();
             let mut failed = 0_u64;
             for number in (reader..requests * seconds).step_by(connections as usize) {
-                // From the time at which it was due: one that is late because of the one before it counts as slow.
+                // Measure from the time when the request was due, so that one delayed by its predecessor counts as slow.
                 let due = start + Duration::from_secs(1) * number / requests;
                 pause_until(due).await;
                 let path = match number % 2 {
@@ -192,6 +191,8 @@ async fn load(global_cp: &ControlPlane, options: &Options, shared: &Shared) -> a
     })
 }
 
+/// Measures the load without and with watchers.
+///
 /// # Errors
 /// If the control plane does not start, or ends.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {

@@ -1,7 +1,8 @@
 //! One simulated zone: speaks to the global control plane as a zone control plane does, accepts everything, and stores nothing.
 //!
-//! In: its name and token. Out: which revision it had complete, and when. It asks for progress markers, and resumes from the last one when it may.
-//! What it would send itself is open and silent. Source: [`ursa_sync::peer`] (features and headers), [`ursa_sync::client`] (streams).
+//! It records when it had each revision completely. It asks for progress markers, and resumes from the last one if it may. Its streams towards the
+//! global are open, but it sends nothing on them.
+//! Source: [`ursa_sync::peer`] (features and headers), [`ursa_sync::client`] (streams).
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,14 +40,14 @@ use crate::harness::wait::pause_until;
 
 /// Room for the first requests, one for each kind, so that they are sent before the first answer.
 const REQUESTS: usize = 128;
-/// As the zone control plane has them.
+/// The connect timeout. This and the following values match those of the zone control plane.
 const CONNECT: Duration = Duration::from_secs(3);
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
-/// A response of the global, as far as it matters here. Its resources stay encoded: to take apart what hundreds of zones get would take longer than to
-/// send it.
+/// The fields of a global's response that are needed here. Resources stay encoded, because decoding them for hundreds of zones would take longer than
+/// sending them.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Received {
     #[prost(string, tag = "1")]
@@ -65,16 +66,16 @@ pub struct Shared {
     address: SocketAddr,
     endpoint: Endpoint,
     trust: Trust,
-    /// Zones say what they have when they connect.
+    /// Whether zones resume from their last revision when they connect.
     resumes: AtomicBool,
     received: AtomicU64,
 }
 
 impl Shared {
-    /// For the zones of this global control plane.
+    /// Creates the shared state for the zones of this global control plane.
     ///
     /// # Errors
-    /// None for any address.
+    /// Never in practice, because every socket address is a valid URI.
     pub fn new(global_cp: &ControlPlane) -> anyhow::Result<Self> {
         let address = SocketAddr::from((global_cp.ip, port::KDS));
         let endpoint = grpc::endpoint(address)?
@@ -90,7 +91,7 @@ impl Shared {
         })
     }
 
-    /// Whether zones go on from what they have when they connect the next time, or get everything anew.
+    /// Sets whether zones resume at their next connection, or get a full sync.
     pub fn resume(&self, resumes: bool) {
         self.resumes.store(resumes, Ordering::Relaxed);
     }
@@ -101,7 +102,7 @@ impl Shared {
     }
 }
 
-/// See the module's header.
+/// A simulated zone control plane. [`Zone::run`] keeps it connected, and [`Zone::complete_at`] shows when it had a revision.
 #[derive(Debug)]
 pub struct Zone {
     shared: Arc<Shared>,
@@ -109,19 +110,19 @@ pub struct Zone {
     token: String,
     /// What it had complete, and when, since the last [`Zone::forget`].
     complete: Mutex<Vec<(u64, Instant)>>,
-    held: Mutex<Option<Held>>,
+    held: Mutex<Option<SyncPosition>>,
 }
 
-/// What a zone has, by the progress markers. Each of them states only the digests that changed.
+/// The zone's sync position, built from progress markers. Each marker has only the digests that changed.
 #[derive(Debug, Default)]
-struct Held {
+struct SyncPosition {
     /// `<history>:<revision>`.
     revision: String,
     /// By kind.
     digests: BTreeMap<String, u128>,
 }
 
-impl Held {
+impl SyncPosition {
     fn take(&mut self, marker: &Received) -> anyhow::Result<()> {
         self.revision.clone_from(&marker.version);
         for encoded in &marker.resources {
@@ -139,7 +140,7 @@ impl Held {
 }
 
 impl Zone {
-    /// One that is not connected yet.
+    /// Creates a zone that is not connected yet.
     #[must_use]
     pub fn new(shared: Arc<Shared>, name: String, token: String) -> Self {
         Self {
@@ -158,7 +159,7 @@ impl Zone {
         complete.iter().find(|(at, _)| *at >= revision).map(|(_, when)| *when)
     }
 
-    /// Only what comes from now on counts.
+    /// Clears the recorded completion times.
     pub fn forget(&self) {
         self.complete.lock().clear();
     }
@@ -168,7 +169,7 @@ impl Zone {
         let mut back_off = Backoff::new(BACK_OFF.0, BACK_OFF.1);
         for session in 1_u64.. {
             let began = Instant::now();
-            // The reason is in the log of the global, and whoever measures misses the zone.
+            // The global logs the reason, and the benchmark notices the missing zone.
             let _ended = Box::pin(self.session(session)).await;
             if self.complete.lock().last().is_some_and(|(_, at)| *at > began) {
                 back_off.reset();
@@ -222,7 +223,7 @@ impl Zone {
             requests.send(request).await?;
         }
         let mut call = self.request(session, ReceiverStream::new(outbound))?;
-        let held = self.held.lock().as_ref().map(Held::header);
+        let held = self.held.lock().as_ref().map(SyncPosition::header);
         if let Some(held) = held.filter(|_| self.shared.resumes.load(Ordering::Relaxed)) {
             call.metadata_mut().insert(RESUME_HEADER, held.parse()?);
         }
@@ -285,7 +286,7 @@ impl Zone {
     }
 }
 
-/// A stream on which this zone never says anything, until the global ends it.
+/// Keeps a stream open without sending anything, until the global ends it.
 async fn silent<T>(call: impl Future<Output = Result<Response<Streaming<T>>, Status>>) -> anyhow::Result<()> {
     let mut asked = call.await?.into_inner();
     while asked.message().await?.is_some() {}

@@ -1,6 +1,5 @@
-//! A global control plane of one node with many zones: how long first sets take, when all zones have a change, and how they come back after a restart.
-//!
-//! In: the built `global-cp`, numbers of zones. Out: a table and a check for each situation, and the raw figures.
+//! Measures a global control plane of one node with many zones: the initial sync, the time until all zones have a change, and their return after a
+//! restart.
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,11 +20,11 @@ use crate::traffic::stats::Times;
 
 /// Where the global control plane listens.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 2);
-/// For all zones to have everything.
+/// Time limit for the initial sync of all zones.
 const CONNECT: Duration = Duration::from_secs(300);
-/// For all zones to have a change.
+/// Time limit for a change to reach all zones.
 const CHANGE: Duration = Duration::from_secs(60);
-/// How often is looked whether all have it. When each had it is noted by itself.
+/// Poll interval while waiting for the zones. Each zone records its own arrival time.
 const LOOK: Duration = Duration::from_millis(1);
 /// The wait before the idle control plane is measured.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -45,6 +44,8 @@ pub struct Options {
     pub rounds: usize,
 }
 
+/// Measures each number of zones in turn.
+///
 /// # Errors
 /// If a control plane does not start, or ends.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
@@ -133,7 +134,7 @@ impl<'a> Run<'a> {
         Ok(true)
     }
 
-    /// Waits until all zones have everything, and tells how that went. Returns whether they have.
+    /// Waits until all zones are in sync, and reports the times and costs. Returns whether they all are.
     async fn came(&mut self, what: &str, began: Instant, before: &Usage) -> anyhow::Result<bool> {
         let times = self.wait(began, 0, CONNECT).await;
         let used = self.global_cp.usage()?.since(before);

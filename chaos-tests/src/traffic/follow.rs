@@ -41,14 +41,14 @@ pub struct Followers {
 
 /// What the followers received.
 #[derive(Debug)]
-pub struct Told {
+pub struct FollowedHistory {
     /// The record of each follower.
     pub stories: Vec<Story>,
     /// Why some followers ended early.
     died: Vec<String>,
 }
 
-impl Told {
+impl FollowedHistory {
     /// The errors in the records.
     #[must_use]
     pub fn wrong(&self, acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
@@ -100,14 +100,14 @@ impl Followers {
 
     /// Waits until each follower has reached the newest revision of its node, and at least this one. Returns what they received. Must be
     /// called when nothing is being written any more.
-    pub async fn stop(mut self, upto: u64) -> Told {
+    pub async fn stop(mut self, upto: u64) -> FollowedHistory {
         self.stop.send_replace(Some(upto));
         let mut died = Vec::new();
         while let Some(ended) = self.tasks.join_next().await {
             died.extend(ended.err().map(|why| why.to_string()));
         }
         let stories = self.stories.iter().map(|story| std::mem::take(&mut *story.lock()));
-        Told {
+        FollowedHistory {
             stories: stories.collect(),
             died,
         }

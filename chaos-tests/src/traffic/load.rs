@@ -214,11 +214,11 @@ async fn send(plan: Plan, limit: Option<u32>, stop: CancellationToken) -> Outcom
 mod tests {
     use super::*;
     use crate::client::Target;
-    use crate::echo::{Config, Said, Workload};
+    use crate::echo::{Config, EchoReply, Workload};
     use crate::harness::{POLL, Poll, wait_until};
 
     fn plan(target: Target, rate: u32, mode: Mode) -> Plan {
-        let judge: Judge = Arc::new(|answer| answer.json::<Said>().map(|said| said.zone).map_err(|e| e.to_string()));
+        let judge: Judge = Arc::new(|answer| answer.json::<EchoReply>().map(|said| said.zone).map_err(|e| e.to_string()));
         Plan {
             name: "test".into(),
             template: RequestTemplate::get(target),

@@ -29,11 +29,11 @@ pub struct WriteProbe {
     stop: CancellationToken,
     /// Aborted when the probe is dropped.
     _task: JoinSet<()>,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<ProbeResults>>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct ProbeResults {
     accepted: Vec<Accepted>,
     last_failure: String,
 }
@@ -68,7 +68,7 @@ impl WriteProbe {
     /// Starts a probe when possibly no write is accepted yet. The first write at each node also opens the connection.
     #[must_use]
     pub fn at_once(nodes: &[Api]) -> Self {
-        let (stop, seen, mut task) = (CancellationToken::new(), Arc::<Mutex<Seen>>::default(), JoinSet::new());
+        let (stop, seen, mut task) = (CancellationToken::new(), Arc::<Mutex<ProbeResults>>::default(), JoinSet::new());
         task.spawn(run(nodes.to_vec(), stop.clone(), seen.clone()));
         Self { stop, _task: task, seen }
     }
@@ -124,7 +124,7 @@ fn key(turn: u64) -> String {
     format!("probe-{}", turn % KEYS)
 }
 
-async fn run(nodes: Vec<Api>, stop: CancellationToken, seen: Arc<Mutex<Seen>>) {
+async fn run(nodes: Vec<Api>, stop: CancellationToken, seen: Arc<Mutex<ProbeResults>>) {
     let mut idle: Vec<VecDeque<Api>> = nodes.iter().map(|_| VecDeque::new()).collect();
     // Each write ends after ATTEMPT at the latest, so at most ATTEMPT / PERIOD are running.
     let mut on_their_way: JoinSet<(usize, Api)> = JoinSet::new();

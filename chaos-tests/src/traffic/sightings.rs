@@ -73,17 +73,17 @@ impl Sightings {
     }
 
     /// Stops and returns the reports.
-    pub async fn stop(mut self) -> Seen {
+    pub async fn stop(mut self) -> SightingLog {
         self.task.shutdown().await;
-        Seen(std::mem::take(&mut *self.seen.lock()))
+        SightingLog(std::mem::take(&mut *self.seen.lock()))
     }
 }
 
 /// All collected reports.
 #[derive(Debug)]
-pub struct Seen(Vec<Sighting>);
+pub struct SightingLog(Vec<Sighting>);
 
-impl Seen {
+impl SightingLog {
     /// Judges the reports, together with the last ones.
     pub fn judge(mut self, report: &mut Report, during: &str, last: &[Sighting]) {
         self.0.extend_from_slice(last);

@@ -32,7 +32,7 @@ pub enum Side {
 
 /// The observations of one probe.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct SwitchOutcome {
     /// Time from sending the change to the first answer under the new rule.
     pub first_new: Duration,
     /// Answers under the old rule to requests that were sent after the first new answer was there.
@@ -76,11 +76,11 @@ impl Probe {
         changed: Instant,
         deadline: Duration,
         side: impl Fn(&Answer) -> Side,
-    ) -> anyhow::Result<Seen> {
+    ) -> anyhow::Result<SwitchOutcome> {
         let overlap = if self.mode == Mode::KeptAlive { 1 } else { OVERLAP };
         let mut pace = Pace::every(PERIOD);
         let mut on_their_way = JoinSet::new();
-        let (mut seen, mut first_new, mut further) = (Seen::default(), None, 0);
+        let (mut seen, mut first_new, mut further) = (SwitchOutcome::default(), None, 0);
         while first_new.is_none() || further < AFTERWARDS {
             if changed.elapsed() > deadline && first_new.is_none() {
                 let wrong = seen.wrong.last().map(|w| format!(", last failure: {w}")).unwrap_or_default();
@@ -114,7 +114,7 @@ impl Probe {
         side: &impl Fn(&Answer) -> Side,
         changed: Instant,
         first_new: &mut Option<Instant>,
-        seen: &mut Seen,
+        seen: &mut SwitchOutcome,
     ) {
         self.pool.put(self.mode, conn);
         let answer = match answer {

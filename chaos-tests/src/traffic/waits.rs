@@ -12,7 +12,7 @@ use crate::chaos::cluster;
 use crate::client::{Answer, Api};
 use crate::harness::wait::Pace;
 use crate::oracles;
-use crate::oracles::applied::{self, Claim, Said, ZoneSeen};
+use crate::oracles::applied::{self, Claim, ClaimTally, ZoneSeen};
 use crate::report::Report;
 use crate::traffic::registers;
 
@@ -27,11 +27,11 @@ const APPLIED_HEADER: &str = "ursa-applied";
 /// Name of the resource that is written.
 const NAME: &str = "waiting";
 
-/// The results so far.
+/// The results of the writes with `?wait` so far.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct WaitResults {
     /// The claims in the answers, and the results of checking them.
-    said: Said,
+    said: ClaimTally,
     /// Writes whose answers did not claim that all zones have stored them.
     without: u64,
 }
@@ -39,7 +39,7 @@ pub struct Seen {
 /// The running writes. Dropping it stops them.
 #[derive(Debug)]
 pub struct Waits {
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<WaitResults>>,
     task: JoinSet<()>,
 }
 
@@ -47,7 +47,7 @@ impl Waits {
     /// Starts writing, at each node in turn.
     #[must_use]
     pub fn start(nodes: &[Api], mesh: &str) -> Self {
-        let (seen, mut task) = (Arc::<Mutex<Seen>>::default(), JoinSet::new());
+        let (seen, mut task) = (Arc::<Mutex<WaitResults>>::default(), JoinSet::new());
         let (nodes, mesh, to) = (nodes.to_vec(), mesh.to_owned(), seen.clone());
         task.spawn(async move {
             let (mut pace, mut turn) = (Pace::every(PERIOD), 0_u64);
@@ -70,13 +70,13 @@ impl Waits {
     }
 
     /// Stops and returns the results.
-    pub async fn stop(mut self) -> Seen {
+    pub async fn stop(mut self) -> WaitResults {
         self.task.shutdown().await;
         std::mem::take(&mut *self.seen.lock())
     }
 }
 
-impl Seen {
+impl WaitResults {
     /// Judges the results.
     pub fn judge(&self, report: &mut Report, during: &str) {
         let Self { said, without } = self;
@@ -107,7 +107,7 @@ pub fn path(mesh: &str) -> String {
     registers::path(mesh, NAME)
 }
 
-async fn once(api: &Api, mesh: &str, turn: u64, seen: &Mutex<Seen>) -> anyhow::Result<Option<Claim>> {
+async fn once(api: &Api, mesh: &str, turn: u64, seen: &Mutex<WaitResults>) -> anyhow::Result<Option<Claim>> {
     let streams = async || -> anyhow::Result<BTreeMap<String, String>> {
         let open = cluster::streams(api).await?;
         Ok(open.into_iter().map(|(zone, stream)| (zone, stream.id)).collect())

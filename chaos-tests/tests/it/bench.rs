@@ -1,6 +1,5 @@
-//! The benchmark measures: a short run of its writes, through the API and inside the store, with nothing failed.
-//!
-//! In: the built programs. Out: its report. What the figures are is no matter here.
+//! Runs a short write benchmark, through the API and inside the store, and checks that no call fails. The measured figures do not matter here. Needs
+//! the built programs.
 use std::path::Path;
 use std::process::Command;
 
@@ -41,7 +40,7 @@ fn a_short_run_counts_writes_of_both_ways() {
     }
 }
 
-/// What was measured of a system, wherever the report has it.
+/// Finds the measurements of a system anywhere in the report.
 fn find<'a>(report: &'a Value, system: &str) -> Option<&'a Value> {
     match report {
         Value::Object(fields) => match fields.get("systems").and_then(|systems| systems.get(system)) {

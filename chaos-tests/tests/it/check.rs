@@ -1,7 +1,7 @@
-//! `chaos check` against a real global of three nodes: as it is, while its leader dies, and through a node that lies.
+//! Runs `chaos check` against a real global of three nodes: undisturbed, while its leader dies, and through a proxy that falsifies answers.
 //!
-//! In: the built `global-cp` beside the test's own programs (`make build` makes it). Out: the verdicts of the check.
-//! Invariant: what passes has left nothing behind; each lie is caught, and by the judge whose business it is.
+//! Needs the built `global-cp` (`make build`).
+//! Invariant: a check that passes leaves nothing behind, and the responsible oracle catches each kind of false answer.
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::process::Command;
@@ -25,7 +25,7 @@ use ursa_chaos_tests::oracles::{self, replicas};
 use ursa_test_kit::{network, patience};
 
 const API: u16 = 5682;
-/// Long enough for every judge to see something; the lies come all the time.
+/// Long enough for every oracle to see something, since false answers come all the time.
 const SHORT: Duration = Duration::from_secs(4);
 
 /// Three nodes.
@@ -100,7 +100,7 @@ impl Installation {
         serde_json::from_slice(&report).unwrap()
     }
 
-    /// Failed checks of the last report, with the judge.
+    /// The failed checks of the last report, each with its oracle.
     fn failed(&self) -> Vec<(String, String)> {
         let report = self.report();
         let steps = report["scenarios"][0]["steps"].as_array().unwrap().iter();
@@ -165,7 +165,7 @@ async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_b
     );
     assert_eq!(it.stored().await, before);
 
-    // A mesh that is there is not touched; nor is anything without a yes; nor with a limit that cannot be kept does it pass.
+    // The check leaves an existing mesh alone, does nothing without `--yes`, and fails with a limit that cannot be met.
     it.api(0)
         .put("/meshes/chaos-check-test", &json!({"type": "Mesh", "name": "chaos-check-test"}))
         .await
@@ -194,7 +194,7 @@ async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_b
     assert_eq!(it.stored().await, before);
 }
 
-/// What a node says that is not so.
+/// The kind of false answer that a node gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lie {
     None,
@@ -206,13 +206,13 @@ enum Lie {
     Gap,
     /// A list at a revision shows something else.
     OtherView,
-    /// It leads too.
+    /// The node claims to lead too.
     TwoLeaders,
-    /// A zone is behind that is said not to be.
+    /// A zone is behind, but is reported as up to date.
     ZoneBehind,
 }
 
-/// A node, as it is heard through somebody who lies.
+/// A proxy in front of a node that falsifies its answers.
 struct Liar {
     api: Api,
     lie: Mutex<Lie>,
@@ -260,7 +260,7 @@ impl Liar {
                     first["spec"]["targetRef"]["kind"] = json!("Mesh");
                 }
             }
-            // It stops in time: in the end all are waited for until they agree.
+            // Stop lying in time, because the check waits at the end until all nodes agree.
             Lie::TwoLeaders if path == "/cluster" && self.looks.fetch_add(1, Ordering::Relaxed) < 6 => {
                 body["role"] = json!("leader");
                 body["leader"] = body["nodeId"].clone();
@@ -276,7 +276,8 @@ impl Liar {
         }
     }
 
-    /// Whether this write is only said to be done. As many in a row as were done before: a single one the next would cover.
+    /// Whether this write is acknowledged but dropped. Writes are dropped in runs as long as the preceding successful run, because the next write
+    /// would hide a single one.
     fn loses(&self, uri: &Uri) -> bool {
         let mut writes = self.writes.lock();
         writes.0 += 1;
@@ -326,7 +327,7 @@ async fn a_node_that_lies_is_caught_by_the_judge_whose_business_it_is() {
     let it = Installation::start().await;
     let (before, mut servers) = (it.stored().await, JoinSet::new());
     let (liar, address) = Liar::start(it.api(2), &mut servers).await;
-    // The leader must be heard without lies: of two who say that they lead, one does.
+    // The real leader must answer truthfully, so that one of the two nodes that claim to lead really does.
     let leader = it.cluster.leader().await.unwrap();
     if leader.id == it.cluster.members[2].id {
         let done = it

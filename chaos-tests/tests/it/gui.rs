@@ -1,4 +1,4 @@
-//! The GUI in a real browser, through `ursactl gui`: what is there is shown, a resource is added, and a change of somebody else is seen without a reload.
+//! Tests the GUI in a real browser, through `ursactl gui`: it shows resources, adds one, and shows another user's change without a reload.
 //! Needs the built programs, Chromium and its driver.
 
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use ursa_chaos_tests::harness::{Fleet, Spec};
 use ursa_chaos_tests::scale::{federation::Federation, sidecar::Reports, sidecars::Sidecars, topology::Size};
 use ursa_test_kit::{network, patience};
 
-/// Text that would be a picture, and rename the page, if it were taken for markup.
+/// Text that would load an image and rename the page if it were treated as markup.
 const MARKUP: &str = "<img src=x onerror=document.title='markup'>";
 
 /// Pages of the menu, with a text that each shows.
@@ -57,7 +57,7 @@ struct Plane {
     api: SocketAddr,
     ca: PathBuf,
     token: PathBuf,
-    /// As `ursactl gui` prints it, with the key.
+    /// The GUI's address as `ursactl gui` prints it, with the key.
     address: String,
 }
 
@@ -80,7 +80,7 @@ async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value
     Ok(Plane { api, ca, token, address })
 }
 
-/// Adds a resource as a person does: looks at what would change, and applies it.
+/// Adds a resource as a user does: previews the change, then applies it.
 async fn apply(tab: &Tab, resource: &Value, wanted: &str) -> anyhow::Result<()> {
     tab.click("//nav/a[.='Apply']").await?;
     tab.write("//textarea", &resource.to_string()).await?;
@@ -126,7 +126,7 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
         .success()?;
     tab.shows("by-somebody-else").await?;
 
-    // What somebody else writes meanwhile stays.
+    // A concurrent write by another user is kept.
     tab.click("//a[.='by-somebody-else']").await?;
     tab.shows("Delete").await?;
     tab.click("//button[.='Change']").await?;
@@ -141,7 +141,7 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     tab.click("//button[.='Show what would change']").await?;
     tab.shows("has changed since you read it").await?;
 
-    // Somebody takes the other one's last change back.
+    // Roll back the other user's last change.
     tab.visit(&format!("{base}#/history/MeshTimeout/default/by-somebody-else")).await?;
     tab.shows("changed MeshTimeout by-somebody-else").await?;
     tab.click("//ol/li[1]/button").await?;
@@ -247,7 +247,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     anyhow::bail!("60 stops of the keyboard do not reach the table of edges")
 }
 
-/// A person looks at the plan of a change, sends it out in waves, pauses it, and takes it back.
+/// A user previews the plan of a change, rolls it out in waves, pauses it and rolls it back.
 async fn roll_out(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> {
     let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "7s"}}}]);
     let timeout = json!({"type": "MeshTimeout", "mesh": "default", "name": "a-shorter-timeout", "spec": {"to": to}});

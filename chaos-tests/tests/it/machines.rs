@@ -10,7 +10,7 @@ use ursa_test_kit::wait;
 
 /// The user of the sidecars. It needs no name.
 const SIDECAR: &str = "5678";
-/// From the range for tests (RFC 2544).
+/// A network from the range for benchmarks (RFC 2544).
 const CONTROL_PLANE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 
 /// Prints the answer to a GET: status and body.
@@ -98,14 +98,14 @@ fn ip(arguments: &[&str]) {
     done(Command::new("ip").args(arguments));
 }
 
-/// What a command prints, which must succeed.
+/// Runs a command that must succeed, and returns its output.
 fn done(command: &mut Command) -> String {
     let Output { status, stdout, stderr } = command.output().unwrap();
     assert!(status.success(), "{command:?}: {}", String::from_utf8_lossy(&stderr));
     String::from_utf8(stdout).unwrap()
 }
 
-/// Whether this machine can do it. Says why not, and fails under CI.
+/// Whether this machine can run the test. If not, it prints the reason, and fails in CI.
 fn may_run() -> Option<PathBuf> {
     let is_root = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata("/proc/self").unwrap()) == 0;
     if !is_root {
@@ -221,7 +221,7 @@ async fn what_gets_out(web: &Machine, zone: &Machine, data: &Path) {
         ask(zone, data, "PUT", "/meshes/default/meshpassthroughs/out", &policy);
     };
     let plain = |host: &str| web.get(&format!("http://{host}:5680/ready"));
-    // Whoever gets as far as the certificate of the other end is through.
+    // A client that gets to see the server's certificate has passed through.
     let tls = |host: &str| web.get(&format!("https://{host}:5682/")).1.contains("CERTIFICATE_VERIFY_FAILED");
     let address = CONTROL_PLANE.to_string();
     assert_eq!(plain(&address).0, 200, "without a policy everything gets out");

@@ -1,4 +1,4 @@
-//! Who is told to stop fails no call: sidecars one after the other, zone ingresses one after the other. Real processes, real Envoys,
+//! A graceful shutdown fails no call: sidecars stop one after the other, then zone ingresses. Real processes, real Envoys,
 //! traffic at 200 requests/s per pair, open loop. Nothing hides a failure: neither the client nor the mesh retries (the mesh is made
 //! without its initial policies, so there is no MeshRetry). Needs Envoy and the built programs.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use ursa_chaos_tests::client::{Api, Mode, Target, Trust};
-use ursa_chaos_tests::echo::Said;
+use ursa_chaos_tests::echo::EchoReply;
 use ursa_chaos_tests::harness::{Fleet, POLL, Poll, Spec, wait_through};
 use ursa_chaos_tests::traffic::RequestTemplate;
 use ursa_chaos_tests::traffic::load::{Judge, Load, Outcome, Plan};
@@ -219,7 +219,7 @@ impl World {
         let api = Api::new(Target::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port))).with_mode(Mode::NewConnection);
         wait_through(&format!("an answer of {instance}"), patience::deadline(), POLL, async || {
             let said = match api.get("/").await {
-                Ok(answer) => answer.json::<Said>().map(|said| said.instance).unwrap_or_else(|_| answer.text()),
+                Ok(answer) => answer.json::<EchoReply>().map(|said| said.instance).unwrap_or_else(|_| answer.text()),
                 Err(error) => error.to_string(),
             };
             Ok(Poll::when(said == instance, (), || said.clone()))
@@ -245,7 +245,7 @@ impl World {
     }
 
     fn load(&self, port: u16, mode: Mode) -> Load {
-        let judge: Judge = Arc::new(|answer| match answer.json::<Said>() {
+        let judge: Judge = Arc::new(|answer| match answer.json::<EchoReply>() {
             Ok(said) => Ok(said.instance),
             Err(_) => Err(format!("{} {}", answer.status, answer.text())),
         });
@@ -329,7 +329,7 @@ async fn who_is_told_to_stop_fails_no_call() {
     let (Some(bin), Some(envoy)) = (bin, ursa_test_kit::envoy::find()) else {
         return;
     };
-    // Short: Envoy's admin sockets lie in it.
+    // The path must be short, because it holds Envoy's admin sockets.
     let dir = tempfile::Builder::new().prefix("ursa-stop-").tempdir_in("/tmp").unwrap();
     let world = World {
         fleet: Fleet::new(dir.path()).unwrap(),

@@ -1,8 +1,7 @@
-//! Data that an earlier release stored opens, whole, in the programs of today.
+//! Checks that the current programs open the data of an earlier release, and lose nothing.
 //!
-//! In: data folders of data format 1, one of a global control plane and one of a zone's, both killed in the middle of their work
-//! (`tests/released`, where each has a list of the resources that it held). Out: every one of them, as REST showed it then.
-//! Their keys and tokens were made for this alone.
+//! `tests/released` has two data folders of format 1, from a global and a zone control plane that were killed while working. Each comes with a list
+//! of its resources, which the REST API must still show. Their keys and tokens were made only for this test.
 use std::path::Path;
 use std::process::Command;
 
@@ -72,7 +71,7 @@ async fn opens(name: &str, config: &str) {
     fleet.terminate(name, patience::deadline()).await.unwrap();
 }
 
-/// Notes what of `wanted` is not in `found`, or is something else there. More fields than then are fine.
+/// Records the parts of `wanted` that are missing or different in `found`. Additional fields are allowed.
 fn missing(wanted: &Value, found: &Value, at: &str, lacking: &mut Vec<String>) {
     match (wanted, found) {
         (Value::Object(wanted), Value::Object(found)) => {

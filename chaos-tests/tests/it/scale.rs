@@ -1,6 +1,5 @@
-//! What a single change costs must not grow with the zone.
-//!
-//! In: the built programs. Out: the checks of `bench scale growth`, which judge by counts and never by times.
+//! Runs the checks of `bench scale growth`: the cost of a single change must not grow with the zone. They compare counts and never times. Needs the
+//! built programs.
 use std::path::Path;
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Three nodes share a zone's store. One is active, the others pass on to it what comes to them; when it is killed another one takes over, with all data.
+//! Three nodes share a zone's store. One is active, and the others forward requests to it. When it is killed, another one takes over with all data.
 //! Real processes, without proxies: `make chaos SCENARIO=zone-nodes` has those.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 

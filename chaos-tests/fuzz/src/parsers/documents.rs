@@ -1,4 +1,4 @@
-//! What users send to the REST API, and what control planes send each other as resources.
+//! Fuzz targets for REST API bodies, and for the resources that control planes send each other.
 use serde_json::Value;
 use ursa_fuzz::{Answer, Checked, Parser};
 use ursa_model::kind::Encoding;
@@ -31,7 +31,7 @@ fn seeds() -> Vec<Value> {
     documents.flatten().filter(is_resource).collect()
 }
 
-/// YAML and JSON, as the body of a request.
+/// The fuzz target for YAML and JSON request bodies.
 pub fn documents() -> Parser {
     let check = |input: &[u8]| -> Checked {
         let text = match text::decode(input) {
@@ -63,7 +63,7 @@ pub fn documents() -> Parser {
     }
 }
 
-/// A resource, as the API reads it, and as another control plane gets it.
+/// The fuzz target for a resource, as the API reads it and as another control plane receives it.
 pub fn resources() -> Parser {
     let check = |text: &str| -> Checked {
         let document = match document::from_json(text) {

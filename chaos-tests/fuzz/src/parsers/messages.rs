@@ -1,4 +1,4 @@
-//! What the nodes of a control plane send each other.
+//! The fuzz target for messages between the nodes of a control plane.
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -8,7 +8,7 @@ use ursa_model::Resource;
 
 use super::{same, store::wire};
 
-/// A message of this type, read from its JSON, can be sent again.
+/// Checks that a message of type `T` that was decoded from JSON can be sent again.
 fn sent_again<T: DeserializeOwned + Serialize + PartialEq + std::fmt::Debug>(json: &[u8]) -> Checked {
     let message: T = match wire::decode(&[&[1], json].concat()) {
         Ok(message) => message,
@@ -18,7 +18,7 @@ fn sent_again<T: DeserializeOwned + Serialize + PartialEq + std::fmt::Debug>(jso
     Ok(Answer::Accepted)
 }
 
-/// An append as it is sent: version, length of the JSON, JSON, entries.
+/// Checks an append message in its wire format: version, length of the JSON, JSON, entries.
 fn append(input: &[u8]) -> Checked {
     let input = Bytes::copy_from_slice(input);
     let (head, rest) = match wire::decode_with::<wire::AppendHead>(&input) {

@@ -1,4 +1,4 @@
-//! The parsers that are searched, each with seeds of our own and what must hold of its results.
+//! The fuzz targets. Each has its seed inputs and the invariants of its results.
 use std::fmt::{Debug, Display};
 use std::process::ExitCode;
 use std::str::FromStr;
@@ -18,10 +18,10 @@ mod storage;
 pub mod store;
 mod values;
 
-/// Makes a parser's seeds, which takes a while for some.
+/// Builds a fuzz target with its seeds, which is slow for some targets.
 type Make = fn() -> anyhow::Result<Parser>;
 
-/// By name.
+/// All fuzz targets, by name.
 const ALL: [(&str, Make); 14] = [
     ("documents", || Ok(documents::documents())),
     ("resources", || Ok(documents::resources())),
@@ -111,12 +111,12 @@ fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// The input as text; what is none is not for a parser of texts.
+/// Returns the input as text, or a refusal if it is not UTF-8.
 fn text(input: &[u8]) -> Result<&str, Answer> {
     std::str::from_utf8(input).map_err(|_| Answer::refused("it is no text"))
 }
 
-/// A check of a parser that takes texts.
+/// Wraps a check of text as a check of bytes.
 fn of_text(check: impl Fn(&str) -> Checked + 'static) -> Check {
     Box::new(move |input| match text(input) {
         Ok(text) => check(text),
@@ -124,7 +124,7 @@ fn of_text(check: impl Fn(&str) -> Checked + 'static) -> Check {
     })
 }
 
-/// The rule that two values are equal.
+/// Checks that two values are equal.
 fn same<T: PartialEq + Debug>(what: &str, one: &T, other: &T) -> Result<(), String> {
     match one == other {
         true => Ok(()),
@@ -132,7 +132,7 @@ fn same<T: PartialEq + Debug>(what: &str, one: &T, other: &T) -> Result<(), Stri
     }
 }
 
-/// What is read and shown can be read again, as the same.
+/// Checks that a parsed value, once displayed, parses to an equal value.
 fn read_and_shown<T>(text: &str) -> Checked
 where
     T: FromStr<Err: Display> + Display + PartialEq + Debug,

@@ -1,4 +1,4 @@
-//! Texts in policies that Envoy gets: regular expressions, formats of logs and headers, templates. And the metrics of applications.
+//! Fuzz targets for policy texts that Envoy receives (regular expressions, log and header formats, templates), and for application metrics.
 use ursa_fuzz::{Answer, Checked, Parser};
 use ursa_model::header_format::{self, Reading};
 use ursa_model::log_format::{self, Part};
@@ -7,7 +7,7 @@ use ursa_model::{Violations, template};
 
 use super::{of_text, same, texts};
 
-/// It is private to its crate, and compiled here once more in place of being public for a test.
+/// The metrics parser is private to its crate. It is compiled again here, so that it need not be public for a test.
 #[allow(dead_code, reason = "not all of it is called here")]
 #[path = "../../../../shared/proxy/src/mesh_metric/exposition.rs"]
 mod exposition;
@@ -17,7 +17,7 @@ pub fn patterns() -> Parser {
         if let Err(why) = re2::check(pattern) {
             return Ok(Answer::refused(why));
         }
-        // A group around an expression changes nothing but its size, unless the expression ends within a quotation.
+        // Wrapping an expression in a group changes only its size, unless the expression ends inside `\Q`.
         if pattern.rfind("\\Q") > pattern.rfind("\\E") {
             return Ok(Answer::Accepted);
         }

@@ -1,4 +1,4 @@
-//! Tokens, and files that are encrypted to recipients. Whatever is changed in them must be noticed.
+//! Fuzz targets for tokens and encrypted files. The parsers must detect any change to them.
 use std::io::Read as _;
 
 use base64::Engine as _;
@@ -11,13 +11,13 @@ use ursa_runtime::text as tokens_in;
 
 use super::{of_text, read_and_shown, text};
 
-/// Made for tests alone.
+/// A signing key that is only used in tests.
 const KEY: &[u8] = include_bytes!("../../../../shared/pki/tests/data/rsa.pkcs8.pem");
-/// When the tokens are made and checked.
+/// The Unix time at which the tokens are issued and validated.
 const NOW: i64 = 1_800_000_000;
 const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
 
-/// What a token says, as far as it is checked.
+/// Validates a token and returns its claims as text.
 fn claims<C: Claims + std::fmt::Debug>(token: &str, keys: &KeySet, now: OffsetDateTime) -> Result<String, String> {
     let valid = token::validate::<C>(token, keys, &Revocations::new(), now);
     valid.map(|valid| format!("{:?}", valid.claims)).map_err(|why| why.to_string())
@@ -53,7 +53,7 @@ pub fn tokens() -> anyhow::Result<Parser> {
     let header = signed[0].split('.').next().unwrap_or_default().to_owned();
 
     let check = move |text: &str| -> Checked {
-        // What is no token may be what is in one: then it is looked at without its signature, as for messages about a token.
+        // Treat JSON as a token's payload, and read it without checking the signature, as error messages about a token do.
         if text.starts_with('{') {
             let token = format!("{header}.{}.AAAA", BASE64_URL_SAFE_NO_PAD.encode(text));
             let _issuer = provider::issuer(&token);

@@ -1,4 +1,4 @@
-//! What a control plane reads from its disk: the log, the entries in it, and snapshots of the whole state.
+//! Fuzz targets for a control plane's files: the log, its entries, and snapshots.
 use serde_json::{Value, json};
 use ursa_fuzz::{Answer, Checked, Parser};
 use ursa_state::{Command, State};
@@ -8,7 +8,7 @@ use ursa_store::log::{EntryId, Vote};
 use super::same;
 use super::store::record::{self, Content};
 
-/// The segment in which the records are.
+/// The number of the segment that holds the records.
 const SEGMENT: u64 = 3;
 const ID: EntryId = EntryId { term: 3, index: 7 };
 
@@ -32,7 +32,7 @@ fn records() -> [Content<'static>; 7] {
     ]
 }
 
-/// Reads a file from record to record. Every record that is read is there again when it is written at its place.
+/// Decodes a file record by record. Encoding each record at the same offset must reproduce it.
 fn walk(file: &[u8]) -> Checked {
     let mut at = 0;
     while at < file.len() {
@@ -52,7 +52,7 @@ fn walk(file: &[u8]) -> Checked {
     Ok(Answer::Accepted)
 }
 
-/// A record with this kind, version and payload, and the checksum that it needs.
+/// Builds a record with a valid checksum from the kind, version and payload in `input`.
 fn sealed(input: &[u8]) -> Vec<u8> {
     let (start, payload) = input.split_at(input.len().min(2));
     let mut rest = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes().to_vec();
@@ -69,7 +69,7 @@ fn sealed(input: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// The log's files: as they are on a damaged disk, and with records that are whole and hold something else than they should.
+/// The fuzz target for log files: damaged files, and records with a valid checksum but wrong content.
 pub fn log() -> Parser {
     let mut file = Vec::new();
     for content in &records() {
@@ -99,7 +99,7 @@ pub fn log() -> Parser {
     }
 }
 
-/// Commands, as they are in entries.
+/// Sample commands for log entries.
 fn commands() -> Vec<Value> {
     let key = |name: &str| json!({"kind": "MeshTimeout", "mesh": "default", "name": name});
     let id = |n: u8| format!("{n:032x}");
@@ -114,7 +114,7 @@ fn commands() -> Vec<Value> {
     ]
 }
 
-/// The state after these commands.
+/// Returns the state after applying [`commands`].
 fn state() -> anyhow::Result<State> {
     let mut state = State::default();
     for (index, command) in (1..).zip(commands()) {
@@ -131,7 +131,7 @@ fn written(state: &State) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// A state can be written, and read as the same.
+/// Checks that a state survives a round trip through a snapshot.
 fn is_whole(state: &State) -> Result<(), String> {
     let bytes = written(state)?;
     let again = State::read_snapshot(bytes.as_slice()).map_err(|error| format!("a state that was written is refused: {error}"))?;
@@ -142,12 +142,12 @@ fn is_whole(state: &State) -> Result<(), String> {
     )
 }
 
-/// Every replica applies every entry, also after each start: whatever can be decoded must not end it.
+/// The fuzz target for log entries. Every replica applies every entry, also after each restart, so no entry that decodes may crash it.
 pub fn entries() -> anyhow::Result<Parser> {
     let state = state()?;
     let check = move |input: &[u8]| -> Checked {
         let mut refusals = String::new();
-        // A command and the members, without the two bytes before them; and a whole entry.
+        // Try the input as a command and as a member list (adding their two-byte prefix), and as a whole entry.
         for content in [[&[1, 1], input].concat(), [&[1, 2], input].concat(), input.to_vec()] {
             let payload = match Payload::decode(&content) {
                 Ok(payload) => payload,
@@ -185,14 +185,14 @@ pub fn entries() -> anyhow::Result<Parser> {
 
 pub fn snapshots() -> anyhow::Result<Parser> {
     let whole = written(&state()?).map_err(anyhow::Error::msg)?;
-    // The first format was the document alone, without what is before and after it.
+    // The first snapshot format is the bare document, without header and trailer.
     let begin = whole.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let document = serde_json::Deserializer::from_slice(&whole[begin..]).into_iter::<Value>().next();
     let mut document = document.unwrap_or(Ok(Value::Null))?;
     document["format"] = json!(1);
     let check = |input: &[u8]| -> Checked {
         match State::read_snapshot(input) {
-            // What is in a damaged one may contradict itself: it is only read again, not compared.
+            // A damaged snapshot may be inconsistent, so it is only read again, not compared.
             Ok(state) => State::read_snapshot(written(&state)?.as_slice())
                 .map(|_again| Answer::Accepted)
                 .map_err(|why| format!("a state that was written is refused: {why}")),

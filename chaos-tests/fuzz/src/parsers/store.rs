@@ -1,12 +1,12 @@
-//! Two parsers that are private to the store: the records of its log, and the messages between nodes. They are compiled here once more in place of being
-//! public for a test. What they find around themselves in the store is here, too; `main.rs` puts `log` and `defects` where they look for them.
+//! Two private parsers of the store: for log records, and for messages between nodes. They are compiled again here, so that they need not be public
+//! for a test. This module also has the items that they import. `main.rs` makes `log` and `defects` available at the paths that they expect.
 pub use ursa_store::Refusal;
 
 pub mod log {
     pub use ursa_store::log::{EntryId, Vote};
 }
 
-/// None is built in.
+/// A stub of the store's seeded defects, with all of them off.
 pub mod defects {
     pub enum Defect {
         TornRecordIgnored,

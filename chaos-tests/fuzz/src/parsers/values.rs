@@ -1,4 +1,4 @@
-//! Short texts with a meaning: durations, names, identities, and the settings of the transparent proxy.
+//! Fuzz targets for short values: durations, names, identities, and the settings of the transparent proxy.
 use ursa_fuzz::{Answer, Checked, Parser};
 use ursa_model::duration::GoDuration;
 use ursa_model::{Kri, ZoneName};
@@ -10,7 +10,7 @@ use ursa_runtime::document;
 
 use super::{of_text, read_and_shown, same, texts};
 
-/// Each type reads the text. What one accepts counts, otherwise all their reasons together.
+/// Parses the text with each type. It is accepted if any type accepts it. Otherwise the refusal joins all their reasons.
 fn any_of(text: &str, types: &[fn(&str) -> Checked]) -> Checked {
     let mut reasons = String::new();
     let mut is_accepted = false;
@@ -46,7 +46,7 @@ pub fn values() -> Parser {
     }
 }
 
-/// Besides, nothing that is accepted can end the element of an nftables set in which it is written.
+/// Checks that an accepted value cannot break out of its element in an nftables set.
 fn is_one_element(text: &str, shown: Option<String>) -> Result<(), String> {
     match shown.filter(|shown| shown.contains(['{', '}', ';', '"', '\'', '\n', '\\', '#', '$'])) {
         Some(shown) => Err(format!("{text:?} would be {shown:?} in the ruleset")),

@@ -21,15 +21,15 @@ pub struct Entry {
     first: u64,
 }
 
-/// Clones share the observations.
+/// The oracle that compares the states and changes of all replicas. Clones share the observations.
 #[derive(Clone, Debug)]
 pub struct Agreement {
     judge: Judge,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<ReplicaObservations>>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct ReplicaObservations {
     history: Option<HistoryId>,
     /// Hash of the whole state, and the node that showed it first.
     states: BTreeMap<Revision, (u64, u64)>,

@@ -17,15 +17,15 @@ use ursa_store::log::Vote;
 
 use crate::judge::Judge;
 
-/// Clones share the observations.
+/// The oracle that checks votes and leaders per term. Clones share the observations.
 #[derive(Clone, Debug)]
 pub struct Votes {
     judge: Judge,
-    said: Arc<Mutex<Said>>,
+    records: Arc<Mutex<VoteRecords>>,
 }
 
 #[derive(Debug, Default)]
-struct Said {
+struct VoteRecords {
     /// Newest term in which each node voted.
     terms: BTreeMap<u64, u64>,
     /// Candidate that a node voted for, by (node, term).
@@ -63,7 +63,7 @@ impl Votes {
     pub fn new(judge: Judge) -> Self {
         Self {
             judge,
-            said: Arc::default(),
+            records: Arc::default(),
         }
     }
 
@@ -105,14 +105,14 @@ impl Votes {
     }
 
     fn voted(&self, node: u64, term: u64, candidate: u64) {
-        let mut said = self.said.lock();
-        let newest = said.terms.entry(node).or_default();
+        let mut records = self.records.lock();
+        let newest = records.terms.entry(node).or_default();
         *newest = term.max(*newest);
-        if said.lost.contains(&node) {
+        if records.lost.contains(&node) {
             let text = format!("node {node}, which has lost its folder, votes for {candidate} in term {term}");
             self.judge.report("votes", text);
         }
-        let first = *said.votes.entry((node, term)).or_insert(candidate);
+        let first = *records.votes.entry((node, term)).or_insert(candidate);
         if first != candidate {
             self.judge
                 .report("votes", format!("node {node} voted for {first} and for {candidate} in term {term}"));
@@ -120,7 +120,7 @@ impl Votes {
     }
 
     fn led(&self, node: u64, term: u64) {
-        let first = *self.said.lock().leaders.entry(term).or_insert(node);
+        let first = *self.records.lock().leaders.entry(term).or_insert(node);
         if first != node {
             self.judge
                 .report("votes", format!("nodes {first} and {node} both lead in term {term}"));
@@ -129,18 +129,18 @@ impl Votes {
 
     /// The node lost its data folder.
     pub fn lost(&self, node: u64) {
-        self.said.lock().lost.insert(node);
+        self.records.lock().lost.insert(node);
     }
 
     /// Checks a store that was just opened.
     ///
     /// # Errors
-    /// What the node has forgotten.
+    /// If the node has forgotten the term of its last vote.
     pub fn opened(&self, node: u64, status: &StoreStatus) -> Result<(), String> {
-        if self.said.lock().lost.contains(&node) {
+        if self.records.lock().lost.contains(&node) {
             return Ok(());
         }
-        let promised = self.said.lock().terms.get(&node).copied().unwrap_or_default();
+        let promised = self.records.lock().terms.get(&node).copied().unwrap_or_default();
         if status.term < promised {
             return Err(format!(
                 "node {node} voted in term {promised}, and after a restart knows of term {} only",

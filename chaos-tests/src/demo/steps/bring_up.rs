@@ -18,8 +18,10 @@ use crate::harness::{POLL, Poll, wait_through};
 /// How long the demo's tokens are valid.
 const TOKEN_VALIDITY: &str = "24h";
 
+/// Starts the global control plane, the zones and the proxies.
+///
 /// # Errors
-/// If a process does not start, or something does not come about in time.
+/// If a process does not start, or a wait times out.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     let title = match demo.topology.globals.len() {
         1 => "1. One global control plane, two zones, three workloads",
@@ -34,7 +36,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
 /// Starts the global control plane, and makes the mesh.
 ///
 /// # Errors
-/// As [`run`].
+/// If a process does not start, or a wait times out.
 pub async fn global(demo: &mut Demo) -> anyhow::Result<()> {
     if demo.topology.is_cluster() {
         cluster_pki(demo).await?;
@@ -42,7 +44,7 @@ pub async fn global(demo: &mut Demo) -> anyhow::Result<()> {
     globals(demo).await
 }
 
-/// The CA of the cluster and a certificate for each node, as an operator makes them.
+/// Creates the CA of the cluster and a certificate for each node, as an operator does.
 async fn cluster_pki(demo: &mut Demo) -> anyhow::Result<()> {
     let start = Instant::now();
     for arguments in demo.places.pki_commands(&demo.topology) {
@@ -75,7 +77,7 @@ async fn globals(demo: &mut Demo) -> anyhow::Result<()> {
 /// Starts the control planes of the zones, and waits until they are online at the global one.
 ///
 /// # Errors
-/// As [`run`].
+/// If a process does not start, or a wait times out.
 pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
     let global = demo.global()?;
     let zones = demo.topology.zones.clone();
@@ -113,7 +115,7 @@ pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
 /// Starts the workloads with their sidecars, and the zone ingresses.
 ///
 /// # Errors
-/// As [`run`].
+/// If a process does not start, or a wait times out.
 pub async fn proxies(demo: &mut Demo) -> anyhow::Result<()> {
     let start = Instant::now();
     for zone in demo.topology.zones.clone() {

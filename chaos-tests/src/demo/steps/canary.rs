@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 use crate::client::{Answer, Api, Mode};
-use crate::demo::{Demo, SOON, answered, said};
+use crate::demo::{Demo, SOON, answered, echo_reply};
 use crate::harness::{POLL, Poll, wait_through};
 use crate::traffic::RequestTemplate;
 use crate::traffic::load::{Load, Outcome, Plan};
@@ -20,6 +20,8 @@ const BACKGROUND: u32 = 100;
 /// Number of consecutive answers from the expected zone before a measurement starts.
 const IN_A_ROW: u32 = 20;
 
+/// Applies the three routes and checks where the calls go.
+///
 /// # Errors
 /// If a change does not take effect in time.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
@@ -79,7 +81,7 @@ async fn switch(demo: &mut Demo, file: &str, template: &RequestTemplate, zone: &
     wait_through(&format!("{file} takes effect"), SOON, POLL, async || {
         while row < in_a_row {
             let answer: Answer = api.get("/").await?;
-            match said(&answer) {
+            match echo_reply(&answer) {
                 Ok(said) if said.zone == zone => row += 1,
                 other => {
                     row = 0;

@@ -1,15 +1,17 @@
-//! Between steps 3 and 4: a fault on purpose. The backend in west answers the frontend's calls with an error while the policy is there; the application
-//! behind it, and the backend in east, notice nothing.
+//! Between steps 3 and 4: fault injection. While the policy exists, the sidecar of the backend in west answers the frontend's calls with an error.
+//! Its application and the backend in east are not affected.
 use http::StatusCode;
 
 use crate::client::Api;
 use crate::demo::{Demo, SOON, describe};
 use crate::harness::{POLL, Poll, wait_through};
 
+/// Applies the fault injection, checks that calls fail, and deletes it.
+///
 /// # Errors
-/// If the policy does not take effect, or does not end.
+/// If applying or deleting the policy has no effect.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
-    demo.report.step("Faults on purpose: calls to the backend in west fail");
+    demo.report.step("Fault injection: calls to the backend in west fail");
     let api = Api::new(demo.call().target);
     demo.apply("mesh-fault-injection.yaml").await?;
     let (_, took) = wait_for(&api, StatusCode::IM_A_TEAPOT).await?;

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::client::{Answer, Api, Mode};
 use crate::demo::topology::port;
-use crate::demo::{Demo, SOON, answered, describe, said};
+use crate::demo::{Demo, SOON, answered, describe, echo_reply};
 use crate::harness::{POLL, Poll, wait_through};
 use crate::traffic::load::{Judge, Load, Plan};
 
@@ -16,8 +16,10 @@ const CALLS: u32 = 40;
 /// Calls per second.
 const RATE: u32 = 200;
 
+/// Checks the certificates, the denied call, the allowed call and the call's path.
+///
 /// # Errors
-/// If something does not come about in time.
+/// If a wait times out.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     demo.report
         .step("2. Identities, and a permission: frontend (east) calls backend (west)");
@@ -56,7 +58,7 @@ async fn certificates(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Envoy's message for a denial by RBAC.
+/// Whether the response is Envoy's RBAC denial.
 fn is_denied(answer: &Answer) -> bool {
     answer.status == http::StatusCode::FORBIDDEN && answer.text().contains("RBAC: access denied")
 }
@@ -98,7 +100,7 @@ async fn denied(demo: &mut Demo) -> anyhow::Result<()> {
     let stats = demo.envoy(demo.topology.proxy("backend-west")).stats().await?;
     let denied = stats.sum(|name| name.ends_with("rbac.denied"));
     demo.report.check(
-        "it is the destination's Envoy that denies",
+        "the destination's Envoy denies the calls",
         denied >= u64::from(CALLS),
         format!("rbac.denied of backend-west: {denied}"),
     );
@@ -111,7 +113,7 @@ async fn allowed(demo: &mut Demo) -> anyhow::Result<()> {
     let api = Api::new(demo.call().target);
     let (said, _) = wait_through("the call is answered", SOON, POLL, async || {
         let answer = api.get("/hello").await?;
-        Ok(said(&answer).map_or_else(Poll::NotYet, Poll::Ready))
+        Ok(echo_reply(&answer).map_or_else(Poll::NotYet, Poll::Ready))
     })
     .await?;
     demo.report.did("the call is answered", start.elapsed());

@@ -1,5 +1,5 @@
-//! Between steps 3 and 4: a rate limit for one caller, and one that counts for both zones. Envoys answer 429 when it is reached, and 200 again when the
-//! policy is deleted.
+//! Between steps 3 and 4: a rate limit for one caller, and a global rate limit across both zones. The Envoys answer 429 when a limit is reached, and
+//! 200 again when the policy is deleted.
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -7,7 +7,7 @@ use futures::future::join;
 use http::StatusCode;
 
 use crate::client::{Answer, Api, Mode};
-use crate::demo::{Demo, SOON, describe, said};
+use crate::demo::{Demo, SOON, describe, echo_reply};
 use crate::harness::metrics::Metrics;
 use crate::harness::{POLL, Poll, wait_through};
 use crate::traffic::RequestTemplate;
@@ -15,11 +15,13 @@ use crate::traffic::load::{Load, Plan};
 
 /// Requests that the policy allows per hour.
 const SHARE: u32 = 5;
-/// Requests that all zones together may take.
+/// Requests that the global rate limit allows in all zones together.
 const TOGETHER: u64 = 100;
 
+/// Checks both rate limits.
+///
 /// # Errors
-/// If a policy does not take effect, or does not end.
+/// If applying or deleting a policy has no effect.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     of_a_caller(demo).await?;
     of_all_zones(demo).await
@@ -27,7 +29,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
 
 async fn of_a_caller(demo: &mut Demo) -> anyhow::Result<()> {
     demo.report
-        .step("A rate limit: the backend in west takes 5 requests an hour from the frontend");
+        .step("A rate limit: the backend in west accepts 5 requests an hour from the frontend");
     let api = Api::new(demo.call().target);
     let mut passed = 0_u32;
     demo.apply("mesh-rate-limit.yaml").await?;
@@ -66,10 +68,10 @@ async fn passes_again(api: &Api) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Calls backends in both zones at once until neither takes one more. By then the control planes have counted as many as the policy says.
+/// Calls the backends of both zones at once until both refuse. The control planes must then have allowed exactly the policy's limit.
 async fn of_all_zones(demo: &mut Demo) -> anyhow::Result<()> {
     demo.report
-        .step("A rate limit without a Redis: the backends of both zones take 100 requests a day together");
+        .step("A global rate limit without Redis: both zones together accept 100 requests a day");
     demo.apply("mesh-global-rate-limit.yaml").await?;
     let (west, east) = (demo.call(), demo.call().with("x-canary", "yes"));
     let (mut passed, mut refused) = ([0, 0], 0);
@@ -94,12 +96,12 @@ async fn of_all_zones(demo: &mut Demo) -> anyhow::Result<()> {
     #[allow(clippy::cast_precision_loss, reason = "some hundred")]
     let together = counted - refused as f64;
     demo.report.check(
-        "both zones together take as many requests as the policy says",
+        "both zones together accept exactly the policy's limit",
         (together - TOGETHER as f64).abs() < 0.5,
         format!("{together} of {TOGETHER}; {refused} were refused"),
     );
     demo.report.check(
-        "both of them take some",
+        "each zone accepts some requests",
         passed.iter().all(|passed| *passed > 0),
         format!("west {}, east {}", passed[0], passed[1]),
     );
@@ -110,11 +112,11 @@ async fn of_all_zones(demo: &mut Demo) -> anyhow::Result<()> {
     passes_again(&Api::new(west.target)).await
 }
 
-/// How many of some calls pass, and how many are refused.
+/// Sends 40 calls. Returns how many passed and how many were refused.
 async fn calls(template: &RequestTemplate) -> (u64, u64) {
     let judge = |answer: &Answer| match answer.status {
         StatusCode::TOO_MANY_REQUESTS => Ok("refused".to_owned()),
-        _ => said(answer).map(|_| "passed".to_owned()),
+        _ => echo_reply(answer).map(|_| "passed".to_owned()),
     };
     let plan = Plan {
         name: "both zones".into(),

@@ -1,34 +1,33 @@
-//! In the part where applications call by name: a policy that makes the backends of all zones alike to their callers, who otherwise get those of
-//! their own zone.
+//! Part of the calls by name: a policy spreads calls evenly over the backends of all zones. Without it, callers use their own zone.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::client::{Api, Target};
 use crate::demo::names::resolve;
-use crate::demo::{Demo, SOON, said};
+use crate::demo::{Demo, SOON, echo_reply};
 use crate::harness::{POLL, Poll, wait_through};
 
 const CALLS: u32 = 100;
-/// Answers from the caller's zone after which none from another one is expected: in turn, the other zone has every second.
+/// Number of consecutive answers from the caller's zone that show that round robin has stopped. With round robin, the zones alternate.
 const IN_A_ROW: u32 = 10;
 
-/// Takes the multi-zone name `name`, which two zones can answer.
+/// Applies and deletes the policy, and checks which zones answer `name`, a multi-zone name with backends in two zones.
 ///
 /// # Errors
-/// If the policy does not take effect, or does not end.
+/// If applying or deleting the policy has no effect.
 pub async fn run(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
     demo.report
-        .step(&format!("3. All zones alike: a MeshLoadBalancingStrategy for {name}"));
+        .step(&format!("3. Round robin across zones: a MeshLoadBalancingStrategy for {name}"));
     let api = Api::new(Target::Tcp(resolve(name).await?));
     demo.apply("names/mesh-load-balancing-strategy.yaml").await?;
     let took = wait_for(&api, "west", 1).await?;
     demo.report.did("the first answer from zone west", took);
     let mut zones = BTreeMap::<String, u32>::new();
     for _ in 0..CALLS {
-        let answered = said(&api.get("/").await?).map_err(anyhow::Error::msg)?;
+        let answered = echo_reply(&api.get("/").await?).map_err(anyhow::Error::msg)?;
         *zones.entry(answered.zone).or_default() += 1;
     }
-    // In turn: half of them each, but for a call or two.
+    // Round robin gives each zone half of the calls, give or take one or two.
     let in_turn = ["east", "west"]
         .iter()
         .all(|&zone| zones.get(zone).is_some_and(|&n| n >= CALLS * 2 / 5));
@@ -61,7 +60,7 @@ pub async fn run(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
 async fn wait_for(api: &Api, zone: &str, in_a_row: u32) -> anyhow::Result<Duration> {
     let ((), took) = wait_through(&format!("{in_a_row} answers from {zone}"), SOON, POLL, async || {
         for _ in 0..in_a_row {
-            let answered = said(&api.get("/").await?).map_err(anyhow::Error::msg)?;
+            let answered = echo_reply(&api.get("/").await?).map_err(anyhow::Error::msg)?;
             if answered.zone != zone {
                 return Ok(Poll::NotYet(format!("{} answered", answered.instance)));
             }

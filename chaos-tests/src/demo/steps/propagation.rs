@@ -15,12 +15,12 @@ use tokio::time::Instant;
 use crate::client::{Answer, Api, Mode};
 use crate::demo::programs::path_of;
 use crate::demo::topology::{Proxy, Zone};
-use crate::demo::{Demo, SOON, describe, said};
+use crate::demo::{Demo, SOON, describe, echo_reply};
 use crate::harness::stages::Stages;
 use crate::report::{Row, milliseconds};
 use crate::traffic::RequestTemplate;
 use crate::traffic::stats::Times;
-use crate::traffic::switch::{Probe, Seen, Side};
+use crate::traffic::switch::{Probe, SwitchOutcome, Side};
 
 /// Limit for the 99th percentile of the time to the first answer under the new rule.
 const LIMIT: Duration = Duration::from_millis(500);
@@ -39,7 +39,7 @@ fn origin(answer: &Answer) -> Result<From, String> {
     if answer.status == http::StatusCode::FORBIDDEN {
         return Ok(From::WestDenied);
     }
-    match said(answer)?.zone.as_str() {
+    match echo_reply(answer)?.zone.as_str() {
         "east" => Ok(From::East),
         "west" => Ok(From::West),
         _ => Err(describe(answer)),
@@ -52,7 +52,7 @@ struct Toggle {
     /// Both forms, which are sent in turn, beginning with the first.
     forms: [Value; 2],
     path: String,
-    /// The form under which an answer was made: 0, 1, or neither.
+    /// Maps the source of an answer to the form that produced it: 0, 1, or neither.
     form_of: fn(From) -> Option<usize>,
     template: RequestTemplate,
     zone: Zone,
@@ -79,6 +79,8 @@ struct Totals {
     one_kept: Times,
 }
 
+/// Makes the changes, and reports their propagation times.
+///
 /// # Errors
 /// If a change is refused, or does not take effect at all.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
@@ -176,7 +178,7 @@ async fn prepare(demo: &mut Demo) -> anyhow::Result<[Toggle; 2]> {
     Probe::new(Mode::NewConnection)
         .watch(&toggles[1].template, Instant::now(), SOON, side)
         .await
-        .context("the rules to start from take effect")?;
+        .context("the initial rules take effect")?;
     Ok(toggles)
 }
 
@@ -239,7 +241,7 @@ async fn one(
 }
 
 impl Totals {
-    fn add(&mut self, new: Seen, kept: Seen) {
+    fn add(&mut self, new: SwitchOutcome, kept: SwitchOutcome) {
         self.old_after_new += new.old_after_new + kept.old_after_new;
         new.requests.iter().for_each(|time| self.one_new.record(*time));
         kept.requests.iter().for_each(|time| self.one_kept.record(*time));
@@ -275,7 +277,7 @@ fn conclude(demo: &mut Demo, toggles: &[Toggle], totals: &Totals, kept_connectio
         row(both, "(d) first request, new connection", &all_new),
         row(both, "(d) first request, kept connection", &all_kept),
     ]);
-    let one = "for comparison: any one request of the probes";
+    let one = "for comparison: a single probe request";
     rows.extend([
         row(one, "on a new connection", &totals.one_new),
         row(one, "on the kept connection", &totals.one_kept),
@@ -303,7 +305,7 @@ fn conclude(demo: &mut Demo, toggles: &[Toggle], totals: &Totals, kept_connectio
         totals.old_after_new.to_string(),
     );
     demo.report
-        .fact("connections that the kept connection took", kept_connections.to_string());
+        .fact("connections opened by the keep-alive probe", kept_connections.to_string());
 }
 
 /// Restores the rules of steps 2 and 3, for users who try the demo afterwards.

@@ -1,4 +1,4 @@
-//! The wrong timeout again, this time as a rollout: it reaches one zone, fails calls there, and is taken back without a person.
+//! Applies the wrong timeout as a rollout. It reaches one zone, fails calls there, and is rolled back automatically.
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -6,12 +6,12 @@ use crate::demo::{Demo, SOON};
 use crate::harness::{POLL, Poll, wait_through};
 use crate::rollout::{ROLLOUTS, settled};
 
-/// Needs traffic from the frontend whose calls take 30 ms.
+/// Starts the rollout and checks its rollback. The caller must keep sending frontend calls that take 30 ms.
 ///
 /// # Errors
 /// If the rollout is refused or does not end.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
-    demo.report.step("A rollout of the wrong timeout takes itself back");
+    demo.report.step("A rollout of the wrong timeout is rolled back automatically");
     let (global, timeout) = (demo.global()?, demo.places.resource("mesh-timeout.yaml")?);
     let began = Instant::now();
     let request = json!({"name": "impatient", "waves": "east; west", "bake": "59s", "put": [timeout]});
@@ -21,7 +21,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     let message = status["message"].as_str().unwrap_or_default();
     let is_back = status["phase"] == "TakenBack" && status["wave"] == 1 && message.contains("calls from frontend in east to backend");
     demo.report
-        .check("it was taken back in its first wave, for the frontend's calls", is_back, message);
+        .check("it was rolled back in its first wave, because of the frontend's calls", is_back, message);
     let stored = global.get(&crate::demo::programs::path_of(&timeout)?).await?.status;
     demo.report.check("the timeout was never stored", stored == 404, stored.to_string());
     let frontend = crate::client::Api::new(demo.call().target);

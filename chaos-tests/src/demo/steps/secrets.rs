@@ -1,20 +1,21 @@
-//! What is secret is on no disk in plain text: a Secret and tokens are written, and after all other steps the folders and logs of the control planes are
-//! searched for them.
+//! Checks that no secret is stored in plain text. It writes a Secret and tokens, and after the other steps searches the folders and logs of the
+//! control planes for them.
 use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use crate::demo::Demo;
 use crate::demo::topology::{Global, Zone};
 
-/// Characters of a secret that are searched for. They are from its middle, for keys begin alike.
+/// Number of characters of a secret to search for. They come from its middle, because keys share a prefix.
 const SEARCHED: usize = 40;
 
-/// Texts that must not be found, each with what it is.
+/// The secrets to search for, as pairs of description and text.
 #[derive(Debug)]
 pub struct Secrets(Vec<(String, String)>);
 
 impl Secrets {
-    /// Writes a Secret, which the zones get, and a GlobalSecret, and has a token made. The keys by which tokens are signed are GlobalSecrets too.
+    /// Writes a Secret (which the zones receive) and a GlobalSecret, and requests a token. Also collects the token signing keys, which are
+    /// GlobalSecrets.
     ///
     /// # Errors
     /// If one of them is refused.
@@ -80,7 +81,7 @@ impl Secrets {
             let output = grep.args(&places).output().await.context("cannot run grep")?;
             Ok(String::from_utf8_lossy(&output.stdout).trim().replace('\n', ", "))
         };
-        // This one is in a file of its own, in plain text. A search that does not find it would find nothing.
+        // Test the search itself: the admin token is in a plain-text file, so it must be found.
         let first = names.first().context("no control plane")?;
         let known = std::fs::read_to_string(demo.places.admin_token_file(first))?;
         let mut found = Vec::new();
@@ -99,7 +100,7 @@ impl Secrets {
             found.join("; ")
         };
         demo.report
-            .check("no Secret, token or signing key is there in plain text", found.is_empty(), detail);
+            .check("no Secret, token or signing key is stored in plain text", found.is_empty(), detail);
         Ok(())
     }
 }

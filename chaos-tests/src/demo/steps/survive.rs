@@ -8,11 +8,13 @@ use crate::chaos::outage::{self, How, JOIN_LIMIT};
 use crate::chaos::{graceful, leader};
 use crate::demo::Demo;
 
-/// Requests of each pair that show the effect of a fault after its first moment: 2 s.
+/// Number of requests per caller and callee that pass after a fault (2 s), so that delayed effects show.
 const CALM: u32 = 400;
 
+/// Runs steps 5 to 8.
+///
 /// # Errors
-/// If something does not come about at all.
+/// If a wait times out.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     if demo.topology.is_cluster() {
         kills(demo).await.context("step 5")?;
@@ -37,7 +39,7 @@ async fn kills(demo: &mut Demo) -> anyhow::Result<()> {
 
 async fn outage(demo: &mut Demo) -> anyhow::Result<()> {
     demo.report
-        .step("6. No global at all: zone west restarts, and a new sidecar joins it");
+        .step("6. The global control plane is down: zone west restarts, and a new sidecar joins it");
     open_the_way(demo).await?;
     let background = Background::start(demo, None).await?;
     let done = async {
@@ -46,16 +48,16 @@ async fn outage(demo: &mut Demo) -> anyhow::Result<()> {
         outage::restart_zone(demo, "west", How::Killed).await?;
         background.pass(CALM).await;
         outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
-        demo.report.step("7. The global returns");
+        demo.report.step("7. The global control plane returns");
         outage::globals_return(demo).await
     }
     .await;
-    background.finish(demo, "the global is away and returns").await;
+    background.finish(demo, "the global is down and returns").await;
     done
 }
 
 async fn ends(demo: &mut Demo) -> anyhow::Result<()> {
-    demo.report.step("8. Graceful ends");
+    demo.report.step("8. Graceful shutdowns");
     let cluster = demo.topology.is_cluster();
     let background = Background::start(demo, cluster.then_some("ends")).await?;
     let done = async {
@@ -66,6 +68,6 @@ async fn ends(demo: &mut Demo) -> anyhow::Result<()> {
         graceful::sidecars(demo).await
     }
     .await;
-    background.finish(demo, "graceful ends").await;
+    background.finish(demo, "graceful shutdowns").await;
     done
 }

@@ -1,5 +1,5 @@
-//! After step 4: calls are counted, and a wrong timeout is found. An alarm names the revision that did it, and ends when a person takes that
-//! back in a browser. The same calls then serve [`super::rollout`].
+//! After step 4: traffic statistics reveal a wrong timeout. An alarm names the revision that caused it, and clears after a rollback in the browser.
+//! The calls continue for [`super::rollout`].
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,17 +17,19 @@ use crate::traffic::load::{Load, Plan};
 
 /// Calls per second.
 const RATE: u32 = 25;
-/// Each takes 30 ms, which is longer than the wrong timeout.
+/// A call to this path takes 30 ms, which is longer than the wrong timeout.
 const PATH: &str = "/?takes=30";
-/// An edge has a past after two minutes, an alarm comes after about two, and its end takes about one.
+/// Time limit of each wait. An edge has a baseline after two minutes. An alarm fires after about two, and clears after about one.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// How often is looked. The global control plane has new numbers once a second.
+/// Poll interval. The global control plane updates its numbers once a second.
 const LOOK: Duration = Duration::from_millis(250);
-/// The wrong timeout.
+/// The API path of the wrong timeout.
 const POLICY: &str = "/meshes/default/meshtimeouts/impatient-frontend";
 
+/// Runs the alarm step and the rollout step under constant calls.
+///
 /// # Errors
-/// If calls are not counted, or no alarm comes or ends.
+/// If calls are not counted, or the alarm does not fire or clear.
 pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     demo.report.step("Traffic: a wrong timeout, and an alarm that names it");
     let mut template = demo.call();
@@ -58,7 +60,7 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
     })
     .await?;
     demo.report.did("the global control plane has counted the calls", took);
-    alarms(demo, &global, "the calls have a past", |answer| answer["newEdges"] == 0).await?;
+    alarms(demo, &global, "the calls have a baseline", |answer| answer["newEdges"] == 0).await?;
     alarms(demo, &global, "nothing is wrong", |answer| of_backend(answer).is_none()).await?;
 
     let (revision, _) = demo.apply("mesh-timeout.yaml").await?;
@@ -66,7 +68,7 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
     for (what, is_certain) in [("notice", false), ("alarm", true)] {
         let is_there = |answer: &Value| of_backend(answer).is_some_and(|alarm| !is_certain || alarm["certain"] == true);
         let (answer, _) = alarms(demo, &global, what, is_there).await?;
-        demo.report.did(&format!("the {what} is there"), began.elapsed());
+        demo.report.did(&format!("the {what} has appeared"), began.elapsed());
         let alarm = of_backend(&answer).context("no alarm")?;
         let cause = &alarm["cause"];
         let is_between = cause["after"].as_u64().zip(cause["revision"].as_u64());
@@ -81,38 +83,38 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
             demo.report.check("it explains the calls to both zones", fits, cause.to_string());
         }
     }
-    let (told, _) = wait_through("an event tells of the alarm", SOON * demo.slack, LOOK, async || {
+    let (told, _) = wait_through("an event reports the alarm", SOON * demo.slack, LOOK, async || {
         let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
         let told = events["items"][0]["message"].as_str().map(str::to_owned);
         Ok(told.map_or_else(|| Poll::NotYet(events.to_string()), Poll::Ready))
     })
     .await?;
     demo.report
-        .check("an event says the same", told.contains("because of revision"), told);
+        .check("the event names a revision as the cause", told.contains("because of revision"), told);
 
     match browser::driver() {
         Some(driver) => {
             let began = Instant::now();
-            take_back(demo, &driver).await.context("in the browser")?;
+            roll_back(demo, &driver).await.context("in the browser")?;
             demo.report
-                .did("the page Traffic shows it, and its button takes the change back", began.elapsed());
+                .did("the Traffic page shows the alarm, and its button rolls the change back", began.elapsed());
             let status = global.get(POLICY).await?.status;
             demo.report.check("the wrong timeout is gone", status == 404, status.to_string());
         }
         None => {
             demo.report
-                .note(&format!("the API takes the change back, because {}", browser::MISSING));
+                .note(&format!("the API rolls the change back, because {}", browser::MISSING));
             global.delete(POLICY).await?.success()?;
         }
     }
     let (_, took) = alarms(demo, &global, "the alarm is over", |answer| of_backend(answer).is_none()).await?;
-    demo.report.did("the alarm ends after the change was taken back", took);
+    demo.report.did("the alarm clears after the rollback", took);
     Ok(())
 }
 
-/// A person reads the alarm on the page Traffic, and takes the change back. The pictures are in the folder `gui` beside that of the programs.
-async fn take_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
-    // The browser is no part of the mesh: nobody judges its log, and it ends here.
+/// Reads the alarm on the Traffic page and rolls the change back, as a user does. Screenshots go to the folder `gui` beside the programs' folder.
+async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
+    // The browser has its own fleet: its log is not checked, and it stops when this function returns.
     let dir = demo.places.data.join("browser");
     std::fs::create_dir_all(&dir)?;
     let fleet = Fleet::new(&dir)?;
@@ -141,7 +143,7 @@ async fn take_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
     tab.shows("All connected zones have it").await
 }
 
-/// The alarm or notice that calls to the backend fail.
+/// Finds the alarm or notice about failed calls to the backend.
 fn of_backend(answer: &Value) -> Option<Value> {
     let alarms = answer["alarms"].as_array()?;
     let found = alarms

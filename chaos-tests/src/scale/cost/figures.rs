@@ -25,7 +25,7 @@ fn sorted(rounds: &[Figures], name: &str) -> Vec<f64> {
     values
 }
 
-/// Tells the median of each figure, and the smallest and largest value.
+/// Reports the median, minimum and maximum of each figure.
 pub(super) fn tell(ours: &[Figures], peers: &[Figures], report: &mut Report) {
     let median = |values: &[f64]| values.get(values.len() / 2).copied();
     let shown = |values: &[f64]| Some(format!("{:.2} ({:.2} to {:.2})", median(values)?, values.first()?, values.last()?));

@@ -11,7 +11,7 @@ use super::{Planes, START, ZONES, Zone};
 use crate::client::{Api, Target, Trust};
 use crate::harness::{Fleet, Spec, ports};
 
-/// Whoever calls from here is its administrator.
+/// The address of Kuma's servers. Kuma treats callers from this address as administrators.
 const ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// The first port of the first process, and how many each has.
 const FIRST: u16 = 25_600;
@@ -74,7 +74,7 @@ pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Re
             .env("KUMA_GENERAL_TLS_KEY_FILE", pki.join("node.key").display().to_string())
             .env("KUMA_DEFAULTS_SKIP_MESH_CREATION", "true")
             .env("KUMA_REPORTS_ENABLED", "false")
-            // Otherwise it looks for an address by which other machines reach it, and ends where there is none.
+            // Without this, Kuma looks for a non-loopback address, and exits if there is none.
             .env("KUMA_INTER_CP_CATALOG_INSTANCE_ADDRESS", ADDRESS.to_string())
             // A server for Prometheus, which Ursa does not have.
             .env("KUMA_MONITORING_ASSIGNMENT_SERVER_ENABLED", "false")
@@ -119,7 +119,7 @@ pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Re
     })
 }
 
-/// A CA in `dir/ca`, and a server certificate by it in `dir/server`: what a Kuma makes for itself is both in one, which many clients refuse.
+/// Creates a CA in `dir/ca` and a server certificate in `dir/server`. Kuma's self-generated certificate is both at once, which many clients refuse.
 async fn certificate(bin: &Path, dir: &Path) -> anyhow::Result<()> {
     let (ca, server, address) = (dir.join("ca"), dir.join("server"), ADDRESS.to_string());
     let commands = [

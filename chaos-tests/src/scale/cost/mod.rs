@@ -1,10 +1,8 @@
-//! What a mesh of two zones costs its control planes, a global one and one for each zone: processor time and memory when nothing happens and for single
-//! changes of a policy, how long proxies take to join, and how long a change takes to reach them. Beside a Kuma, if there is one.
+//! Measures a global and two zone control planes: CPU time and memory when idle and per policy change, the join time of proxies, and the propagation
+//! time of a change. With Kuma's `kuma-cp`, it measures Kuma too and reports the ratios of the medians.
 //!
-//! In: the built programs, and Kuma's `kuma-cp`. Out: the figures of each round, and the ratios of the medians.
-//!
-//! Both get the same resources and changes, and the same simulated sidecars. They are measured in turn, each started anew for each round.
-//! Where they are started: [`ours`], [`kuma`].
+//! Both systems get the same resources, changes and simulated sidecars. They are measured in turn, and restarted for each round. [`ours`] and
+//! [`kuma`] start them.
 mod figures;
 mod kuma;
 mod ours;
@@ -33,21 +31,21 @@ use crate::traffic::stats::Times;
 
 /// The zones.
 const ZONES: [&str; 2] = ["east", "west"];
-/// For everything to come up. A Kuma looks every five seconds whether a MeshIdentity can be used.
+/// Time limit for the start. Kuma checks only every five seconds whether a MeshIdentity can be used.
 const START: Duration = Duration::from_secs(300);
-/// For all proxies to have a change.
+/// Time limit for a change to reach all proxies.
 const CHANGE: Duration = Duration::from_secs(60);
-/// Before the idle control planes are measured: what the start led to is over then.
+/// Pause before the idle measurement, so that start-up work has finished.
 const SETTLE: Duration = Duration::from_secs(15);
-/// How long they are measured.
+/// Duration of the idle measurement.
 const IDLE: Duration = Duration::from_secs(15);
-/// How often is looked whether all have a change. When each had it is noted by itself.
+/// Poll interval while waiting for a change. Each sidecar records its own arrival time.
 const LOOK: Duration = Duration::from_millis(1);
 
 /// What to measure.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Kuma's control plane program. None: ours alone.
+    /// Kuma's control plane program. With `None`, only Ursa is measured.
     pub kuma: Option<PathBuf>,
     /// How often each system is started and measured.
     pub rounds: usize,
@@ -68,7 +66,7 @@ struct Zone {
     api: Api,
     server: SocketAddr,
     trust: Trust,
-    /// PEM of whom to trust.
+    /// The CA certificate to trust, as PEM.
     ca: String,
 }
 
@@ -80,6 +78,8 @@ struct Planes {
     fleets: Vec<Fleet>,
 }
 
+/// Runs the rounds and adds the results to `report`.
+///
 /// # Errors
 /// A program that is missing or ends, or a change that does not arrive.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
@@ -94,7 +94,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
             report.step(&format!("Round {round}: Kuma"));
             let (dir, mut figures) = (data.join(format!("kuma-{round}")), Figures::default());
             let planes = kuma::start(program, bin, &dir).await?;
-            // What was measured until then still counts.
+            // Figures that were measured before a failure still count.
             if let Err(error) = measure(planes, options, ("Kuma", &dir), &mut figures, report).await {
                 report.check("Kuma came to the end of the round", false, format!("{error:#}"));
             }
@@ -116,7 +116,7 @@ async fn measure(
     planes.make_mesh().await?;
     let mut running = JoinSet::new();
     let sidecars = planes.sidecars(options.proxies).await?;
-    // The first of each zone shows that its control plane can issue certificates.
+    // Start one sidecar per zone first, to see that its control plane can issue certificates.
     let first: Vec<_> = sidecars.iter().step_by(options.proxies).collect();
     for sidecar in &first {
         running.spawn(Arc::clone(sidecar).run());
@@ -237,7 +237,7 @@ impl Planes {
         Ok(last - began)
     }
 
-    /// Another value for each number: an unchanged policy is no change.
+    /// Writes the timeout policy with a different value for each `number`, so that each write is a change.
     async fn put_timeout(&self, number: usize) -> anyhow::Result<()> {
         let rule = json!({"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": format!("{}ms", 5000 + number)}});
         let spec = json!({"targetRef": {"kind": "Mesh"}, "to": [rule]});

@@ -1,4 +1,4 @@
-//! Starts a real Envoy with the bootstrap and the configuration of a zone's control plane, Ursa's or Kuma's, until it listens for all its services.
+//! Measures how long a real Envoy needs to listen for all its services, with the bootstrap and configuration of a zone control plane (Ursa or Kuma).
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use crate::harness::{Fleet, Spec};
 use crate::scale::process::{MESH, token};
 use crate::scale::topology::{MOST, dataplane, service_name};
 
-/// Its Dataplane, and the name of its process.
+/// The name of the Envoy's Dataplane and process.
 const NAME: &str = "real";
-/// Most services that it calls.
+/// Maximum number of services that the Envoy calls.
 const SERVICES: usize = 200;
-/// How often is looked whether it listens.
+/// Poll interval while waiting for the listeners.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// `services`: how many the zone has.
+/// Measures the start of an Envoy in a zone that has `services` services.
 pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Path, figures: &mut Figures) -> anyhow::Result<()> {
     let called: Vec<usize> = (0..services.min(SERVICES)).collect();
     std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::client::{Api, Mode, Target};
 use crate::demo::topology::port;
-use crate::demo::{START, describe, said};
+use crate::demo::{START, describe, echo_reply};
 use crate::echo::{Config, Workload};
 use crate::harness::{Poll, Spec, wait_through};
 use crate::scale::federation::Federation;
@@ -25,9 +25,9 @@ pub const ZONES: [&str; 3] = ["east", "west", "north"];
 const RATE: u32 = 20;
 /// Each call takes 100 ms, so that two run at a time.
 const PATH: &str = "/?takes=100";
-/// A call that takes longer is hurt.
+/// A call that takes longer than this counts as slow.
 pub const SLOW: Duration = Duration::from_millis(350);
-/// A service is well when its calls of this many seconds are.
+/// A service counts as healthy after this many seconds of good calls.
 const WELL: u32 = 6;
 const LOOK: Duration = Duration::from_millis(250);
 
@@ -52,7 +52,7 @@ fn offset(port: u16, by: usize) -> u16 {
     port.saturating_add(u16::try_from(by).unwrap_or(u16::MAX))
 }
 
-/// The Dataplane of a service; with `service == services`, of the caller. All of a zone have its address, and different ports.
+/// Returns the Dataplane of a service, or of the caller if `service == services`. All Dataplanes of a zone share its address and use different ports.
 fn resource(zone: &str, ip: Ipv4Addr, service: usize, services: usize) -> Value {
     let calls: Vec<usize> = (0..services).filter(|_| service == services).collect();
     let mut resource = dataplane(zone, &format!("{}-0", service_name(service)), 0, service, Some(&calls));
@@ -112,7 +112,7 @@ impl Mesh {
         };
         for call in mesh.calls() {
             let api = Api::new(call.target);
-            let look = async || Ok(said(&api.get("/").await?).map_or_else(Poll::NotYet, Poll::Ready));
+            let look = async || Ok(echo_reply(&api.get("/").await?).map_or_else(Poll::NotYet, Poll::Ready));
             wait_through("a service answers", START, LOOK, look).await?;
         }
         Ok(mesh)
@@ -151,7 +151,7 @@ impl Mesh {
                 rate: RATE,
                 mode: Mode::KeptAlive,
                 judge: Arc::new(move |answer| {
-                    said(answer).and_then(|said| (answer.took() < slow).then_some(said.zone).ok_or_else(|| describe(answer)))
+                    echo_reply(answer).and_then(|said| (answer.took() < slow).then_some(said.zone).ok_or_else(|| describe(answer)))
                 }),
             })
         };
@@ -162,7 +162,7 @@ impl Mesh {
     /// calls that were reported seconds before its wave, and the first report of a sidecar may bring many calls at once.
     ///
     /// # Errors
-    /// If that does not come about.
+    /// If the wait times out.
     pub async fn is_well(&self, service: usize) -> anyhow::Result<()> {
         let path = |window: u32| format!("/traffic?to={}&window={window}s", service_name(service));
         let look = async || {

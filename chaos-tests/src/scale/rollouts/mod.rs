@@ -1,4 +1,4 @@
-//! How well rollouts tell bad policies from good ones, with real Envoys in three zones under traffic.
+//! Measures how well rollouts tell bad policies from good ones, with real Envoys in three zones under traffic.
 //!
 //! [`mesh`] starts the programs; [`policies`] has what is rolled out. Each service has its own rollouts, one after the other.
 pub mod mesh;
@@ -23,13 +23,13 @@ use mesh::{Mesh, ZONES};
 pub struct Options {
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// Numbers of bad and of good policies.
+    /// Number of bad policies.
     pub bad: usize,
-    /// See `bad`.
+    /// Number of good policies.
     pub good: usize,
     /// Services. Their rollouts run at the same time.
     pub services: usize,
-    /// Seconds for which each wave is watched.
+    /// Bake time of each wave, in seconds.
     pub bake: u64,
 }
 
@@ -82,6 +82,8 @@ async fn roll_out_all(
         .collect())
 }
 
+/// Rolls out the bad and the good policies, and reports the outcomes.
+///
 /// # Errors
 /// If a program does not start, or a rollout is refused.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {

@@ -20,7 +20,7 @@ use crate::harness::{POLL, Poll, Spec, procfs, wait_through};
 use crate::scale::process::{ControlPlane, MESH, put, token};
 use crate::scale::topology::{dataplane, service_name};
 
-/// Its process and its Dataplane.
+/// The name of the caller's process and Dataplane.
 pub const NAME: &str = "caller";
 
 /// The sidecar and its services. The sidecar ends when the [`ControlPlane`] of its zone is dropped.
@@ -38,9 +38,9 @@ pub struct Caller {
 /// What a sidecar has used.
 #[derive(Clone, Copy, Debug)]
 pub struct Used {
-    /// Processor time of `dataplane`, and of Envoy's main thread, which answers the questions for its statistics.
+    /// CPU seconds of `dataplane`.
     pub dataplane_s: f64,
-    /// See `dataplane_s`.
+    /// CPU seconds of Envoy's main thread, which answers the requests for its statistics.
     pub envoy_s: f64,
     /// Resident bytes of `dataplane`, and of Envoy.
     pub resident: [u64; 2],
@@ -68,7 +68,7 @@ impl Caller {
         zone_cp.fleet().start(spec(zone_cp, zone, services, bin, envoy).await?)?;
         zone_cp.fleet().wait_ready(NAME, START).await?;
         let (dataplane, envoy) = pids(zone_cp, NAME)?;
-        // A connection alone is no call.
+        // A connection without a request does not count as a call.
         for address in &addresses {
             let listens = async || Ok(Poll::Ready(TcpStream::connect(address).await?));
             wait_through("the sidecar has all services", START, POLL, listens).await?;
@@ -82,6 +82,8 @@ impl Caller {
         })
     }
 
+    /// Calls a service once.
+    ///
     /// # Errors
     /// If the service does not answer with 200.
     pub async fn call(&self, service: usize) -> anyhow::Result<()> {
@@ -114,6 +116,8 @@ impl Caller {
         self.calls.load(Ordering::Relaxed)
     }
 
+    /// Returns the sidecar's CPU time and memory.
+    ///
     /// # Errors
     /// If a process has ended.
     pub fn used(&self) -> anyhow::Result<Used> {

@@ -1,4 +1,4 @@
-//! A zone control plane whose simulated sidecars all report calls: what that costs it, beside the same sidecars when they report nothing.
+//! Measures what call reports from many simulated sidecars cost a zone control plane, compared with the same sidecars without reports.
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,13 +19,13 @@ use crate::scale::sidecars::Sidecars;
 use crate::scale::topology::Size;
 use crate::traffic::stats::Times;
 
-/// Each calls five others, which makes as many edges as a zone keeps.
+/// Maximum number of services. Each calls five others, which gives the maximum number of edges that a zone keeps.
 const MOST_SERVICES: usize = 2000;
-/// For all to have their configuration.
+/// Time limit for all sidecars to get their configuration.
 const JOIN: Duration = Duration::from_secs(300);
 /// The longest pause between two reports of a sidecar.
 const PERIOD: Duration = Duration::from_secs(10);
-/// Questions that are timed, and how often each is asked.
+/// The API requests that are timed. Each is sent `ASKED` times.
 const QUESTIONS: [&str; 4] = [
     "/traffic",
     "/traffic?window=1h",
@@ -34,6 +34,8 @@ const QUESTIONS: [&str; 4] = [
 ];
 const ASKED: usize = 10;
 
+/// Measures the cost with `proxies` sidecars.
+///
 /// # Errors
 /// If the control plane does not start, or ends.
 pub async fn run(proxies: usize, time: Duration, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {

@@ -1,9 +1,9 @@
-//! What it costs to count calls, and how exact and how new the numbers are.
+//! Measures the cost of counting calls, and how exact and fresh the numbers are.
 //!
-//! - [`one`]: a real `dataplane` with its Envoy, beside one in a zone that counts nothing; [`caller`] starts them
+//! - [`one`]: a real `dataplane` with its Envoy, compared with one in a zone that counts nothing; [`caller`] starts them
 //! - [`many`]: a zone control plane with thousands of simulated sidecars that report
 //!
-//! Checks judge counts. Times and costs are only told.
+//! Only counts are checked. Times and costs are reported.
 pub mod caller;
 pub mod many;
 pub mod one;
@@ -29,6 +29,8 @@ pub struct Options {
     pub counted: Duration,
 }
 
+/// Measures the real sidecar, then the simulated ones.
+///
 /// # Errors
 /// If a program does not start, or a call fails.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! One real sidecar that reports its calls, beside one that does not, under the same load at the same time: the difference is the cost. Then how soon a
-//! call is in the numbers, and whether all calls are, after a restart of the zone control plane.
+//! Runs a real sidecar that reports its calls and one that does not, under equal load at the same time. The difference is the cost. Then measures how
+//! soon a call appears in the statistics, and checks that all calls are counted across a restart of the zone control plane.
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
@@ -26,12 +26,12 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 20);
 const RATE: u32 = 200;
 /// Services that get one call each, which is then looked for.
 const SAMPLES: usize = 10;
-/// Most services of one report.
+/// Maximum number of services in one report.
 const MOST: usize = 1000;
-/// How often is looked.
+/// Poll interval.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// `restart`: for how long calls are counted around a restart.
+/// Measures the cost with `services` services. With `restart`, also counts calls for that long around a restart.
 ///
 /// # Errors
 /// If a program does not start, or a call fails.
@@ -45,7 +45,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let title = format!("A sidecar that calls {services} services, {RATE} times a second");
     report.step(&title);
-    // A proxy names only so many services in a report, and sums the others.
+    // A report names at most `MOST` services, and sums up the others.
     let services = services.min(MOST - SAMPLES);
     let mut federation = Federation::start(bin, data, ADDRESS).await?;
     // No identity: the server behind all services has no sidecar.
@@ -108,7 +108,7 @@ fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duratio
     );
 }
 
-/// How long single calls take to be in the numbers. They go to the services from `first` on, which have no other calls.
+/// Measures how soon single calls appear in the statistics. They go to the services from `first` on, which have no other calls.
 async fn soon(caller: &Caller, first: usize, zone: &Api, global: &Api) -> anyhow::Result<[(&'static str, Times); 3]> {
     let mut rows = ["a call is at the zone", "its latency is at the zone", "both are at the global"].map(|name| (name, Times::default()));
     for service in first..first + SAMPLES {
@@ -142,7 +142,7 @@ async fn count(caller: &Caller, services: usize, zone_cp: &ControlPlane, time: D
     try_join(caller.load(services, RATE, time), restart).await?;
     let made = caller.calls();
     let all = async || Ok(Poll::when(counted(zone_cp.api()).await? >= made, (), String::new));
-    // Fewer is judged below.
+    // A timeout shows in the check below.
     let _waited = wait_through("all calls are counted", SOON, LOOK, all).await;
     let found = counted(zone_cp.api()).await?;
     let name = format!("after {time:?} with a restart, the zone has counted the calls to 0.1 %");
