@@ -57,11 +57,11 @@ impl Change {
                 format!("The token lets node {} join, once, until {until}.", answer["id"])
             }
             Self::PromoteNode(id, _) => format!("Node {id} has a vote."),
-            Self::RemoveNode(id) => format!("Node {id} has left. Stop it for good; its id is never used again."),
+            Self::RemoveNode(id) => format!("Node {id} has left. Stop it permanently; its id is never used again."),
             Self::MoveNode(id, address) => format!("Node {id} is reached at {address} from now on."),
             Self::TransferLead(_) => format!("Node {} leads.", answer["id"]),
-            Self::ConfirmDeletions(zone, _) => format!("{} removals of {zone} are being done.", answer["confirmed"]),
-            Self::CancelDeletions(zone) => format!("What is held for {zone} stays until it is confirmed."),
+            Self::ConfirmDeletions(zone, _) => format!("Deleting {} resources of {zone}.", answer["confirmed"]),
+            Self::CancelDeletions(zone) => format!("The resources that {zone} lacks are kept until you confirm their deletion."),
         }
     }
 }

@@ -157,7 +157,7 @@ async fn drive<T>(address: &str, driver: &mut Option<Driver>, limit: Duration, w
 fn broken(address: &str, error: &(dyn StdError + 'static)) -> Error {
     match tls::cause(error) {
         Cause::Protocol => Error::Port(address.to_owned()),
-        _ => Error::Away(format!("{address} gave no whole answer: {}", Chain(error))),
+        _ => Error::Away(format!("{address} sent no complete response: {}", Chain(error))),
     }
 }
 
@@ -183,7 +183,7 @@ pub fn request(address: &str, token: &str, method: &Method, path: &str, body: Op
         request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
     }
     let request = request.body(Full::new(body));
-    request.map_err(|error| Error::Malformed(format!("this cannot be asked for: {error}")))
+    request.map_err(|error| Error::Malformed(format!("the request is invalid: {error}")))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ pub enum NotAddress {
     Form,
     #[error("is not host:port: it names another protocol, but the server speaks TLS; write https:// in front, or nothing")]
     Scheme,
-    #[error("is not host:port: leave out what stands behind the port")]
+    #[error("is not host:port: remove everything after the port")]
     Path,
     #[error("is not host:port: ports are numbers from 1 to 65535")]
     Port,

@@ -11,7 +11,7 @@ pub fn take_all() {
     }
     let all = Rlimit { current: maximum, maximum };
     if let Err(error) = setrlimit(Resource::Nofile, all) {
-        tracing::warn!(%error, ?current, "this process cannot have more files and connections open");
+        tracing::warn!(%error, ?current, "cannot raise the limit on open files and connections");
     }
 }
 

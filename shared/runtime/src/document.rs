@@ -45,7 +45,7 @@ fn is_deeper(value: &serde_json::Value, levels: usize) -> bool {
 /// Explains how to rewrite a Kubernetes object in Kuma's universal format. `identity` lists the keys that replace its metadata, and `spec` says where
 /// its spec goes.
 pub fn for_kubernetes(identity: &str, spec: &str) -> String {
-    format!("this is an object for Kubernetes; here, {identity} and `labels` stand in place of apiVersion, kind and metadata, and {spec}")
+    format!("this is an object for Kubernetes; here, {identity} and `labels` replace apiVersion, kind and metadata, and {spec}")
 }
 
 /// Returns a message if a template placeholder explains an error in `line` (counted from 1). Also checks the line before, because a parser may fail

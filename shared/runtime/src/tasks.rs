@@ -290,7 +290,7 @@ impl Tasks {
             }
             info!(tasks = ?self.counted(), "waiting for tasks to end");
             if within(grace - silent, ended).await.is_err() {
-                warn!(tasks = ?self.counted(), ?grace, "tasks still running after the grace");
+                warn!(tasks = ?self.counted(), ?grace, "tasks still running after the grace period");
             }
         })
     }

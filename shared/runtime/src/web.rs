@@ -34,7 +34,7 @@ pub enum Error {
     Unreachable(String, String),
     #[error("{0} answers with status {1}")]
     Status(String, StatusCode),
-    #[error("the answer of {0} breaks off, or has more than {MAX_BYTES} bytes")]
+    #[error("the response of {0} is incomplete, or has more than {MAX_BYTES} bytes")]
     Body(String),
 }
 

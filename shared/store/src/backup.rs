@@ -86,7 +86,7 @@ impl Head {
 /// Why a backup cannot be written or used. Each text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("it is no backup ({0}): name a file that `global-cp backup` made")]
+    #[error("it is not a backup ({0}): name a file that `global-cp backup` made")]
     NotABackup(&'static str),
     #[error("the backup has format {found}, this program knows up to {known}: use the version that wrote it, or a newer one")]
     Newer { found: u32, known: u32 },
@@ -109,7 +109,7 @@ impl From<age::Error> for Error {
         match error {
             age::Error::CutShort => Self::CutShort,
             age::Error::Damaged(what) => Self::Damaged(what.to_owned()),
-            age::Error::Format(_) => Self::NotABackup("it is no age file"),
+            age::Error::Format(_) => Self::NotABackup("it is not an age file"),
             age::Error::Io(error) => error.into(),
             error => Self::Sealed(error),
         }
@@ -217,7 +217,7 @@ impl<R: BufRead> Backup<R> {
         let mut begin = [0; 16];
         body.read_exact(&mut begin)?;
         if !begin.starts_with(MAGIC) {
-            return Err(Error::NotABackup("it begins otherwise"));
+            return Err(Error::NotABackup("it has no backup header"));
         }
         let number = |at: usize| {
             begin
@@ -267,7 +267,7 @@ impl<R: BufRead> Backup<R> {
         self.body.end()?;
         let view = state.view();
         if (view.history_id(), view.revision()) != (self.head.history, self.head.revision) {
-            return Err(Error::Damaged("its head is that of another state".to_owned()));
+            return Err(Error::Damaged("its header does not match its content".to_owned()));
         }
         Ok(state)
     }
@@ -302,7 +302,7 @@ impl<R: Read> Body<R> {
             return Err(Error::CutShort);
         }
         if self.sum.finalize().as_slice() != sum || length != self.passed.to_le_bytes() {
-            return Err(Error::Damaged("its sum is another one".to_owned()));
+            return Err(Error::Damaged("its checksum does not match".to_owned()));
         }
         Ok(self.passed)
     }

@@ -46,7 +46,7 @@ pub enum Error {
     /// work.
     #[error(
         "nothing can be stored, because a disk refuses writes ({0}): make room in that file system, or make it writable again; writes are taken \
-         again as soon as it is, without a restart, and meanwhile by any node whose disk is well, if a majority's are"
+         again as soon as it is, without a restart, and meanwhile by any node with a working disk, if a majority has one"
     )]
     NoSpace(String),
     /// The store of this node has stopped, on request or because its disk failed. It must be restarted.
@@ -89,7 +89,7 @@ pub enum OpenError {
     LogLost { dir: PathBuf, log: PathBuf },
     /// The log is shorter than when it was last written. The missing entries were confirmed, and possibly no other node has them.
     #[error(
-        "the log in {}/ is not all of it: {lacking}, so entries or votes that this node has confirmed were taken from it; put back the files of \
+        "the log in {}/ is incomplete: {lacking}, so entries or votes that this node has confirmed were taken from it; put back the files of \
          {} as they were (a backup from before will not do), or remove this node from the group and add a new one with an empty folder under \
          an id that was never used; a node without others is restored from a backup",
         log.display(), dir.display()
@@ -102,7 +102,7 @@ pub enum OpenError {
     },
     /// The folder belongs to a member of a group, but the list of the other members is gone.
     #[error(
-        "{} is gone, but this node has taken its place in a group: without it, it would listen to a member that has lost its folder; restore \
+        "{} is gone, but this node has been admitted to a group: without it, it would listen to a member that has lost its folder; restore \
          that file, or remove this node from the group and add a new one with an empty folder under an id that was never used",
         path.display()
     )]

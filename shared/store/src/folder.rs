@@ -113,7 +113,7 @@ impl WeakLock {
         match &self.0 {
             None => Ok(None),
             Some(lock) => match lock.upgrade() {
-                None => Err(std::io::Error::other("the data folder was let go of")),
+                None => Err(std::io::Error::other("the lock of the data folder was released")),
                 lock => Ok(lock),
             },
         }

@@ -535,7 +535,7 @@ impl Store {
         match running {
             Err(fatal) => Some(Chain(&fatal).to_string()),
             // After a panic, the core has no error to report.
-            Ok(()) if self.inner.core_ended.load(Ordering::Acquire) => Some("its core has ended by a defect".to_owned()),
+            Ok(()) if self.inner.core_ended.load(Ordering::Acquire) => Some("its Raft core has stopped because of a bug".to_owned()),
             Ok(()) => None,
         }
     }

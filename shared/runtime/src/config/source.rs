@@ -116,7 +116,7 @@ pub(super) fn environment(variables: impl IntoIterator<Item = (String, String)>,
         };
         let path: Vec<String> = key.split(LEVEL).map(str::to_ascii_lowercase).collect();
         if path.len() > MAX_DEPTH || path.iter().any(String::is_empty) || !insert(&mut values, &path, parsed(&value)) {
-            problems.push(format!("variable {name} names no key, or another variable sets the same"));
+            problems.push(format!("variable {name} names no key, or another variable sets the same key"));
         }
     }
     Layer::new(Source::Environment, values)

@@ -285,7 +285,7 @@ fn the_body_of_a_request_is_read_with_the_same_words() {
         (r#"{"id": -1}"#, "`id`: must be a whole number, 0 or greater, not -1"),
         (r#"{"id": 1, "listn": "a"}"#, "unknown key `listn`: did you mean `listen`?"),
         ("7", "must be a group of keys (`key: value`), not 7"),
-        ("{\n\"id\" 1}", "a colon is missing behind the key at line 2 column 6"),
+        ("{\n\"id\" 1}", "a colon is missing after the key at line 2 column 6"),
     ] {
         assert_eq!(from_json::<Member>(body.as_bytes()).unwrap_err(), wanted, "{body}");
     }

@@ -26,7 +26,7 @@ fn reason(text: &str, error: &Error) -> String {
         return EMPTY.to_owned();
     }
     if looks_like_yaml(text) {
-        return "this looks like YAML, and JSON is wanted".to_owned();
+        return "this looks like YAML, but JSON is required".to_owned();
     }
     if let Some(reason) = unfilled(text, error.line()) {
         return reason;
@@ -60,22 +60,22 @@ fn syntax(told: &str, next: Option<char>) -> &'static str {
     match next {
         Some('#' | '/') => "JSON has no comments: remove it",
         Some('{' | '[') if is("trailing characters") => SEVERAL,
-        _ if is("trailing characters") => "there is something behind the end of the document",
+        _ if is("trailing characters") => "there is text after the end of the document",
         _ if is("trailing comma") => "there is a comma before the closing bracket: remove it",
-        _ if is("control character") => "a text goes on in the next line, or has a tab in it, which JSON does not allow",
-        _ if is("invalid number") || is("number out of range") => "this is no number in JSON",
+        _ if is("control character") => "a string contains a line break or a tab, which JSON does not allow",
+        _ if is("invalid number") || is("number out of range") => "this is not a valid number in JSON",
         _ if ["escape", "unicode", "surrogate"].iter().any(|word| told.contains(word)) => {
-            "a backslash stands before a character that it does not go with: double it"
+            "a backslash starts an invalid escape sequence: double it"
         }
         Some('\'' | '“' | '”' | '„' | '‘' | '’' | '`') => "JSON has texts and keys in double quotes, not in any others",
-        _ if is("expected `:`") => "a colon is missing behind the key",
+        _ if is("expected `:`") => "a colon is missing after the key",
         _ if is("expected `,`") => "a comma or a closing bracket is missing",
         Some(',' | ':' | '}' | ']') => "something is missing before this character",
         _ if is("key must be") => "a key must be in double quotes",
         _ if is("expected value") || is("expected ident") => {
             "a text must be in double quotes: without them there are numbers, true, false and null"
         }
-        _ => "it is no JSON from here on",
+        _ => "invalid JSON syntax",
     }
 }
 

@@ -73,20 +73,20 @@ fn mistakes_in_json_are_told_with_the_way_out() {
         ),
         ("{\"a\": 1 /* one */}", "JSON has no comments"),
         ("{\"a\": 1}\n{\"a\": 2}", "there is more than one document in it at line 2 column 1"),
-        ("{\"a\": 1} x", "there is something behind the end of the document"),
-        ("{\"a\": 1}}", "there is something behind the end of the document"),
+        ("{\"a\": 1} x", "there is text after the end of the document"),
+        ("{\"a\": 1}}", "there is text after the end of the document"),
         ("{\"a\": 1,}", "a comma before the closing bracket"),
         ("[1, 2,]", "a comma before the closing bracket"),
         ("{\n\"a\": 1,,}", "something is missing before this character at line 2 column 8"),
-        ("{\"a\" 1}", "a colon is missing behind the key"),
+        ("{\"a\" 1}", "a colon is missing after the key"),
         ("{\"a\": 1 \"b\": 2}", "a comma or a closing bracket is missing"),
         ("{\"a\": [1,", "it ends before it is complete at line 1 column 9"),
         (
             "{\"a\": \"x\ny\"}",
-            "a text goes on in the next line, or has a tab in it, which JSON does not allow at line 1",
+            "a string contains a line break or a tab, which JSON does not allow at line 1",
         ),
-        ("{\"a\": \"C:\\dir\"}", "a backslash stands before a character"),
-        ("{\"a\": 007}", "this is no number in JSON"),
+        ("{\"a\": \"C:\\dir\"}", "a backslash starts an invalid escape"),
+        ("{\"a\": 007}", "this is not a valid number in JSON"),
         ("{\"a\": {\"b\": 1, \"b\": 2}}", "the key `b` is there twice at line 1 column"),
         (
             "{\"port\": {{ .Values.port }}}",
@@ -129,14 +129,14 @@ fn mistakes_in_yaml_are_told_with_the_way_out() {
         ("a:\n  - b\n - c\n", indented),
         ("type: Mesh\n name: m\n", "there is a colon where no key can be"),
         ("url: a: b\n", "part of a text that needs quotes at line 1 column 7"),
-        ("a: 1\nb\nc: 2\n", "this is no `key: value`"),
+        ("a: 1\nb\nc: 2\n", "this is not `key: value`"),
         ("a:\n\tb: 1\n", "there is a tab: YAML is indented with spaces at line 2"),
         ("a: [1,\n b: {", "a bracket is not closed"),
         ("a: [1, 2\nb: 3\n", "at line "),
         ("a: 1]\nb: ]\n", "a bracket is closed that was not opened"),
         ("a: 'x\nb: 1\n", "a quote that was opened before this is not closed at line 2"),
-        ("a: \"x\" y\n", "there is something behind the closing quote"),
-        ("a: \"C:\\dir\"\n", "a backslash stands before"),
+        ("a: \"x\" y\n", "there is text after the closing quote"),
+        ("a: \"C:\\dir\"\n", "a backslash starts an invalid"),
         ("a: @x\n", "must be in quotes at line 1"),
         ("a: *\n", "must be in quotes at line 1"),
         ("a: *x\n", "a text that begins with `*` must be in quotes at line 1"),
@@ -169,7 +169,7 @@ fn hostile_yaml_is_refused() {
     for i in 1..20 {
         chain.push_str(&format!("a{i}: &a{i} [*a{}, *a{}, *a{}]\n", i - 1, i - 1, i - 1));
     }
-    is_told(from_yaml(&chain), &chain, "its aliases stand for too much at line");
+    is_told(from_yaml(&chain), &chain, "its aliases expand to too much data at line");
 }
 
 proptest::proptest! {

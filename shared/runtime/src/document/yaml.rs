@@ -89,7 +89,7 @@ fn reason(text: &str, error: &Error) -> String {
 }
 
 fn what(error: &Error) -> String {
-    let aliases = "its aliases stand for too much";
+    let aliases = "its aliases expand to too much data";
     let what = match error {
         Error::AliasError { error, .. } | Error::WithSnippet { error, .. } => return what(error),
         Error::DuplicateMappingKey { key: Some(key), .. } => return is_twice(key),
@@ -129,7 +129,7 @@ fn what(error: &Error) -> String {
     what.to_owned()
 }
 
-const UNKNOWN: &str = "it is no YAML from here on";
+const UNKNOWN: &str = "invalid YAML syntax";
 const BRACKET: &str = "a bracket is closed that was not opened";
 
 /// The message for a syntax error.
@@ -148,7 +148,7 @@ fn syntax(kind: &ErrorKind) -> &'static str {
         K::ExpectedDocumentStart => {
             "the document ends before this line, which is indented less than the first one, or belongs to another document"
         }
-        K::SimpleKeyExpected | K::InvalidSimpleKey => "this is no `key: value`: the colon is missing, or the space behind it",
+        K::SimpleKeyExpected | K::InvalidSimpleKey => "this is not `key: value`: the colon is missing, or the space after it",
         K::TabNotAllowed | K::TabInBlockIndentation | K::TabInIndentation | K::TabAtBlockScalarStart | K::TabInPlainScalar => {
             "there is a tab: YAML is indented with spaces"
         }
@@ -164,19 +164,19 @@ fn syntax(kind: &ErrorKind) -> &'static str {
         K::UnclosedQuotedScalar | K::DocumentIndicatorInQuotedScalar | K::InvalidQuotedScalarIndent => {
             "a quote that was opened before this is not closed"
         }
-        K::InvalidTrailingSingleQuotedScalar | K::InvalidTrailingDoubleQuotedScalar => "there is something behind the closing quote",
+        K::InvalidTrailingSingleQuotedScalar | K::InvalidTrailingDoubleQuotedScalar => "there is text after the closing quote",
         K::UnknownQuotedScalarEscape
         | K::InvalidQuotedScalarHexEscape
         | K::InvalidLowSurrogateHexEscape
         | K::InvalidLowSurrogate
         | K::MissingLowSurrogate
         | K::UnpairedLowSurrogate
-        | K::InvalidUnicodeEscape => "a backslash stands before a character that it does not go with: double it, or use single quotes",
-        K::UnexpectedCharacter { character } if character.is_control() => "there is a character here that cannot be seen: remove it",
+        | K::InvalidUnicodeEscape => "a backslash starts an invalid escape sequence: double it, or use single quotes",
+        K::UnexpectedCharacter { character } if character.is_control() => "there is an invisible control character here: remove it",
         K::UnexpectedCharacter { .. } | K::MissingAnchorOrAliasName | K::UnknownAnchor | K::PlainScalarStartsWithDashFlowIndicator => {
             "a text that begins with this character must be in quotes"
         }
-        K::CommentNotSeparated | K::CommentInterceptedScalar => "a comment stands where none can be",
+        K::CommentNotSeparated | K::CommentInterceptedScalar => "a comment is not allowed here",
         K::MultipleDocumentsUnsupported => SEVERAL,
         _ => UNKNOWN,
     }

@@ -28,11 +28,11 @@ pub enum NotToken {
     Several,
     #[error("there is a name with `=` in front of the token: remove it")]
     Named,
-    #[error("there is something else than a token in it")]
+    #[error("there is something other than a token in it")]
     Other,
-    #[error("the token is not whole, part of it was lost: copy it again, from the first character to the last")]
+    #[error("the token is incomplete: copy it again, from the first character to the last")]
     Cut,
-    #[error("it is no token, which is a text of three parts with a dot between them")]
+    #[error("it is not a token: a token has three parts, separated by dots")]
     NoJwt,
 }
 

@@ -92,10 +92,10 @@ fn why_renew(loaded: &Loaded, wanted: &[SanType], now: OffsetDateTime) -> Option
         _ => None,
     });
     if let Some(missing) = missing {
-        return Some(format!("does not hold for {missing}"));
+        return Some(format!("is not valid for {missing}"));
     }
     if loaded.not_after - now < RENEW_BEFORE {
-        return Some(format!("ends at {}", moment(loaded.not_after)));
+        return Some(format!("expires at {}", moment(loaded.not_after)));
     }
     let signed = signed_by(&loaded.certified.cert, &loaded.ca_pem, now);
     signed.err().map(|reason| format!("is not signed by its CA ({reason})"))

@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
 /// The error message for a binary file, which is most likely DER.
-pub(super) const BINARY: &str = "it is no PEM file; if it is in DER, `openssl x509 -inform der -in FILE` prints a certificate as PEM, and \
+pub(super) const BINARY: &str = "it is not a PEM file; if it is in DER, `openssl x509 -inform der -in FILE` prints a certificate as PEM, and \
                                  `openssl pkey -inform der -in FILE` a key";
 
 /// Normalizes a text to the form that every PEM parser accepts. Removes the white space and quotes that YAML or JSON put around lines. Starts each
@@ -65,7 +65,7 @@ fn damage(error: &Error) -> String {
     match error {
         Error::MissingSectionEnd { .. } => "it is cut short: a line `-----END ...` is missing".to_owned(),
         Error::IllegalSectionStart { line } => format!("the line {:?} is damaged", String::from_utf8_lossy(line)),
-        _ => "what stands between a BEGIN and its END is damaged".to_owned(),
+        _ => "the data between a BEGIN line and its END line is damaged".to_owned(),
     }
 }
 

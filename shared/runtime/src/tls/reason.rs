@@ -72,17 +72,17 @@ fn told(error: &Error) -> Option<&'static str> {
                 Some("the certificate of the server is not valid yet: is a clock wrong?")
             }
             Certificate::NotValidForName | Certificate::NotValidForNameContext { .. } => {
-                Some("the certificate of the server does not hold for the name or address that was called")
+                Some("the certificate of the server is not valid for the name or address that was called")
             }
-            _ => Some("the certificate of the server is damaged, or is none for a server"),
+            _ => Some("the certificate of the server is damaged, or is not a server certificate"),
         },
-        Error::InvalidMessage(_) => Some("what answers there does not speak TLS"),
+        Error::InvalidMessage(_) => Some("the server does not speak TLS"),
         Error::NoApplicationProtocol | Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
-            Some("what answers there speaks another protocol: is it the right port?")
+            Some("the server speaks another protocol: is it the right port?")
         }
-        Error::AlertReceived(AlertDescription::CertificateRequired) => Some("what answers there wants a certificate of its clients"),
-        Error::AlertReceived(AlertDescription::ProtocolVersion) => Some("what answers there does not speak TLS 1.3"),
-        Error::AlertReceived(_) => Some("what answers there refused the TLS connection"),
+        Error::AlertReceived(AlertDescription::CertificateRequired) => Some("the server requires a client certificate"),
+        Error::AlertReceived(AlertDescription::ProtocolVersion) => Some("the server does not speak TLS 1.3"),
+        Error::AlertReceived(_) => Some("the server refused the TLS connection"),
         _ => None,
     }
 }

@@ -171,7 +171,7 @@ fn files_are_read_as_they_are_meant_and_a_wrong_one_is_named() {
             assert_eq!((tls.ca_pem(), tls.server_chain_pem()), (wanted.ca_pem(), wanted.server_chain_pem()));
         }
         for (bytes, reason) in [
-            (&[0x30, 0x82, 0xff][..], "it is no PEM file"),
+            (&[0x30, 0x82, 0xff][..], "it is not a PEM file"),
             (
                 encrypted.as_bytes(),
                 if name.ends_with("key") {

@@ -39,7 +39,7 @@ pub fn server_verifier_of(ca_pem: &[u8], names: Vec<ServerName<'static>>) -> Res
     let mut roots = RootCertStore::empty();
     for certificate in &certificates {
         let added = roots.add(certificate.clone());
-        added.map_err(|_| unusable_ca("there is something in it that is labelled as a certificate and is none".to_owned()))?;
+        added.map_err(|_| unusable_ca("a CERTIFICATE section in it is not a valid certificate".to_owned()))?;
     }
     let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
         .build()

@@ -81,7 +81,7 @@ pub struct Survey {
 /// Why a folder cannot be inspected or used.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    #[error("{} is no data folder of a node ({reason}); name the one that its configuration has as data_dir", dir.display())]
+    #[error("{} is not the data folder of a node ({reason}); name the one that its configuration has as data_dir", dir.display())]
     NoFolder { dir: PathBuf, reason: String },
     #[error("there is nothing in {}: no entry and no snapshot; recover from another node, or restore a backup", dir.display())]
     Empty { dir: PathBuf },

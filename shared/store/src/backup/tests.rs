@@ -266,7 +266,7 @@ async fn looking_changes_nothing_and_tells_what_is_there() {
     let survey = surveyed(&young.power_loss()).await;
     assert_eq!((survey.voters.len(), survey.members.len()), (1, 1));
     let nothing = recover::survey(&config(), &shared(&SimDisk::new(3)), None).await.unwrap_err();
-    assert!(nothing.to_string().contains("no data folder of a node"), "{nothing}");
+    assert!(nothing.to_string().contains("not the data folder of a node"), "{nothing}");
 }
 
 #[tokio::test]

@@ -42,14 +42,14 @@ pub enum Error {
     },
     #[error("its database cannot be used")]
     Sled(#[from] sled::Error),
-    #[error("it holds something else than was written: {0}")]
+    #[error("its content differs from what was written: {0}")]
     Damaged(String),
     #[error("it is closed")]
     Closed,
     #[error("it did not answer in time")]
     Slow,
     /// The disk refuses writes at the moment, so nothing was tried.
-    #[error("the disk takes nothing")]
+    #[error("the disk refuses writes")]
     Refused,
 }
 

@@ -127,7 +127,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: Peers, members: BTreeMap<u64,
     let members = members.into_iter().map(|(id, address)| (id, MemberAddress::at(&address))).collect();
     let first = is_new(&noted).then_some(members);
     if let Err(error) = enter(&store, &peers, first).await {
-        tracing::error!(error, "cannot take this node's place in the group");
+        tracing::error!(error, "cannot admit this node to the group");
         tasks.stop(StopReason::Failed {
             task: "store".to_owned(),
             error,
@@ -153,7 +153,7 @@ async fn enter(store: &Store, peers: &Peers, first: Option<BTreeMap<u64, MemberA
         let folder = inner.folder.clone();
         match disk::run(&*inner.disk, move || folder.lock().formed(founder)).await {
             Ok(()) => break,
-            Err(error) if disk::is_refusal(&error) => tracing::warn!(%error, "it cannot be stored yet that this node has taken its place"),
+            Err(error) if disk::is_refusal(&error) => tracing::warn!(%error, "cannot record this node's admission yet"),
             Err(error) => return Err(format!("node.json: {error}")),
         }
         if !backoff.wait(&inner.closing).await {
@@ -161,7 +161,7 @@ async fn enter(store: &Store, peers: &Peers, first: Option<BTreeMap<u64, MemberA
         }
     }
     peers.shared.admitted.store(true, Ordering::Release);
-    tracing::info!(node = peers.node_id(), "this node has taken its place in the group");
+    tracing::info!(node = peers.node_id(), "this node has been admitted to the group");
     Ok(())
 }
 

@@ -92,7 +92,7 @@ impl Dialer {
         let mut states = self.states.lock();
         let state = states.entry(node).or_default();
         if state.problem.take().is_some() && std::mem::take(&mut state.told) {
-            tracing::info!(peer = node, "the member answers as it should");
+            tracing::info!(peer = node, "the member answers normally");
         }
         state.unreachable = None;
         state.answered = Some(Instant::now());
@@ -112,11 +112,11 @@ impl Dialer {
                 _ if !may_tell() => {}
                 (_, Refusal::NotMember { .. }) => {
                     state.told = true;
-                    tracing::warn!(peer = node, %refusal, "no traffic with a member");
+                    tracing::warn!(peer = node, %refusal, "cannot communicate with a member");
                 }
                 _ => {
                     state.told = true;
-                    tracing::error!(peer = node, %refusal, "no traffic with a member");
+                    tracing::error!(peer = node, %refusal, "cannot communicate with a member");
                 }
             }
             state.problem = Some(refusal.clone());

@@ -23,7 +23,7 @@ pub enum Refusal {
     /// The node's certificate expired while the node was down, or a clock is wrong.
     #[error(
         "the certificate of {whose} has expired: make a new one (`global-cp pki node`) and put its files in the place of the old ones, where \
-         they are found within a minute; if it should still be good, correct the clocks"
+         they are found within a minute; if it should still be valid, correct the clocks"
     )]
     Expired { whose: String },
     /// The two nodes belong to groups that were founded or restored separately.
@@ -72,8 +72,8 @@ pub enum Refusal {
     },
     /// The node has a certificate of the cluster but is not a member of the group.
     #[error(
-        "node {node} is no member of the group as far as node {here} knows: add it to the group first; if it has been added while node {here} \
-         was away, add it to the list of members of node {here} too"
+        "node {node} is not a member of the group as far as node {here} knows: add it to the group first; if it has been added while node {here} \
+         was unreachable, add it to the list of members of node {here} too"
     )]
     NotMember { node: u64, here: u64 },
     /// The node has left the group.
@@ -92,7 +92,7 @@ pub enum Refusal {
     #[error("the disk of node {node} refuses writes at the moment ({reason})")]
     DiskRefuses { node: u64, reason: String },
     /// The node is on its first start and may not take part yet.
-    #[error("node {node} has not taken its place in the group yet")]
+    #[error("node {node} has not been admitted to the group yet")]
     NotReady { node: u64 },
     /// The store of the node is closed or closing.
     #[error("the store of node {node} has stopped")]

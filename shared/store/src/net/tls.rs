@@ -163,7 +163,7 @@ impl Identity {
             Ok((node, loaded)) if node == self.node => Arc::new(loaded),
             outcome => {
                 let reason = outcome.err().unwrap_or_else(|| "it is another node's".to_owned());
-                tracing::error!(reason, "the renewed node certificate cannot be used, the one before stays");
+                tracing::error!(reason, "the renewed node certificate cannot be used, the previous one stays in use");
                 // Marks the new ones as seen, so that they are not parsed again.
                 Arc::new(Loaded {
                     from: newest,

@@ -361,7 +361,7 @@ where
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
-        tracing::warn!(error = %Chain(&error), "a snapshot cannot be stored: tried again in a while");
+        tracing::warn!(error = %Chain(&error), "a snapshot cannot be stored: it will be tried again");
         if !backoff.wait(ended).await {
             return Err(error.into());
         }

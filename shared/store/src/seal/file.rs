@@ -117,12 +117,12 @@ pub(crate) fn open(file: Arc<dyn DiskFile>, keys: &Keys) -> Result<Arc<dyn DiskF
         .ok_or(Unopened::Damaged("it is too short"))?;
     let mut trailer = [0; 16];
     if file.read_at(end, &mut trailer)? < trailer.len() || !trailer.ends_with(END) {
-        return Err(Unopened::Damaged("its seal does not end as one"));
+        return Err(Unopened::Damaged("its encrypted form has no valid trailer"));
     }
     let [l0, l1, l2, l3, l4, l5, l6, l7, c0, c1, c2, c3, ..] = trailer;
     let len = u64::from_le_bytes([l0, l1, l2, l3, l4, l5, l6, l7]);
     if sum(&*file, end + 8)? != u32::from_le_bytes([c0, c1, c2, c3]) {
-        return Err(Unopened::Damaged("the checksum of its seal does not match"));
+        return Err(Unopened::Damaged("the checksum of its encrypted form does not match"));
     }
     if header.format > FORMAT {
         return Err(Unopened::Newer {
@@ -131,7 +131,7 @@ pub(crate) fn open(file: Arc<dyn DiskFile>, keys: &Keys) -> Result<Arc<dyn DiskF
         });
     }
     if header.block == 0 || header.block > MAX_BLOCK || HEADER.checked_add(sealed_len(len, header.block.into())) != Some(end) {
-        return Err(Unopened::Damaged("the lengths of its seal do not add up"));
+        return Err(Unopened::Damaged("the lengths of its encrypted form do not add up"));
     }
     let key = keys.get(header.key).map_err(Unopened::Key)?;
     Ok(Arc::new(Reader {

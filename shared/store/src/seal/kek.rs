@@ -23,7 +23,7 @@ pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub enum BadKek {
     #[error("it must be 32 random bytes as base64 or as 64 hexadecimal digits; `openssl rand -base64 32` makes one")]
     NotAKey,
-    #[error("all its bytes are the same: that is no random key; `openssl rand -base64 32` makes one")]
+    #[error("all its bytes are the same: that is not a random key; `openssl rand -base64 32` makes one")]
     NotRandom,
 }
 

@@ -39,7 +39,7 @@ impl std::str::FromStr for KeyId {
             .ok()
             .filter(|_| text.len() == 32)
             .map(|id| Self(id.to_be_bytes()))
-            .ok_or_else(|| format!("{text:?} is no id of a key"))
+            .ok_or_else(|| format!("{text:?} is not a key id"))
     }
 }
 
@@ -97,7 +97,7 @@ impl Location<'_> {
 
 /// The content was not encrypted with this key for this location, or has been changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the seal does not fit: it was not written here, or has been changed since")]
+#[error("decryption failed: the data was not written here, or has been changed since")]
 pub struct Sealed;
 
 impl From<Sealed> for io::Error {

@@ -58,7 +58,7 @@ impl Snapshots {
                 continue;
             }
             if path.to_string_lossy().ends_with(DAMAGED) {
-                tracing::warn!(path = %path.display(), "a damaged snapshot is removed: the key under which it was written goes");
+                tracing::warn!(path = %path.display(), "a damaged snapshot is removed: the key that encrypts it is being deleted");
             }
             // Any other unknown file was replaced by newer ones.
             match self.disk.remove(&path) {

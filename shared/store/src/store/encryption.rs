@@ -47,9 +47,9 @@ enum Unfinished {
     Snapshot(#[from] snapshot::Error),
     #[error(transparent)]
     Local(#[from] local::Error),
-    #[error("{files} files are still under another key")]
+    #[error("{files} files are still encrypted with another key")]
     Left { files: usize },
-    #[error("cannot make sure that what was removed stays so, or drop the old keys")]
+    #[error("cannot sync the deletion of old files, or delete the old keys")]
     Io(#[from] io::Error),
 }
 
@@ -183,7 +183,7 @@ async fn drop_old(inner: &Inner, key: KeyId) -> io::Result<()> {
         keys.keep_only(key)
     });
     let dropped = dropped.await?;
-    tracing::info!(%key, dropped, "nothing is left under the old data keys: they are dropped");
+    tracing::info!(%key, dropped, "no data uses the old data keys: they are deleted");
     Ok(())
 }
 

@@ -107,7 +107,7 @@ impl std::fmt::Debug for MemberDone {
 pub enum Objection {
     #[error("node {node} is a member already")]
     IsMember { node: u64 },
-    #[error("node {node} is no member: its members are those of GET /cluster; a new node joins with a token first")]
+    #[error("node {node} is not a member: GET /cluster lists the members; a new node joins with a token first")]
     NoMember { node: u64 },
     #[error("node {node} has no vote: promote it first")]
     NoVoter { node: u64 },
@@ -131,22 +131,22 @@ pub enum Objection {
     #[error("node {node} is the only voter: add and promote another node first")]
     LastVoter { node: u64 },
     #[error(
-        "node {node} lacks {behind} entries of the log and did not catch up in time: wait until it has, and see that it runs and is reached"
+        "node {node} lacks {behind} entries of the log and did not catch up in time: wait until it has, and check that it is running and reachable"
     )]
     Lags { node: u64, behind: u64 },
-    #[error("node {node} does not answer the leader: see that it runs and is reached")]
+    #[error("node {node} does not answer the leader: check that it is running and reachable")]
     Silent { node: u64 },
     #[error("another change of the members is under way: try again when it is done")]
     UnderWay,
     #[error("node {node} was given no token: an administrator adds it first, with this id (POST /cluster/members)")]
     NotInvited { node: u64 },
-    #[error("the token is not the one that node {node} was given last: use that one, or have a new one made")]
+    #[error("the token is not the one that node {node} was given last: use that one, or create a new one")]
     WrongToken { node: u64 },
     #[error(
-        "the token of node {node} was used already, by a node with another data folder: have a new one made, for an id that was never used"
+        "the token of node {node} was used already, by a node with another data folder: create a new one, for an id that was never used"
     )]
     TokenUsed { node: u64 },
-    #[error("the token of node {node} was valid until {}: have a new one made", until.rfc3339())]
+    #[error("the token of node {node} was valid until {}: create a new one", until.rfc3339())]
     TokenExpired { node: u64, until: Timestamp },
     #[error(
         "node {node} runs a version that knows feature levels {min} to {max}, and the group is at level {level}: install the version that the \

@@ -307,7 +307,7 @@ async fn a_certificate_of_the_cluster_is_not_enough() {
     let answer = call(node.store().clone()).await;
     assert_eq!(answer.headers()["grpc-status"], "7");
     let text = answer.headers()["grpc-message"].to_str().unwrap();
-    assert!(text.contains("node 4 is no member"), "{text}");
+    assert!(text.contains("node 4 is not a member"), "{text}");
     let answer = call(group.store(2).clone()).await;
     assert!(
         answer.status().is_success() && !answer.headers().contains_key("grpc-status"),
