@@ -111,10 +111,10 @@ impl Config {
             format!("--proxy-type {:?} is not known; the only one is {PROXY_TYPE:?}", self.proxy_type)
         });
         problems.check(self.metrics_cert_path.is_some() == self.metrics_key_path.is_some(), || {
-            "metrics_cert_path and metrics_key_path need each other".to_owned()
+            "metrics_cert_path and metrics_key_path must be given together".to_owned()
         });
         problems.check(self.dns_proxy_port != Some(0), || {
-            "--dns-proxy-port 0 is no port; leave it out for 15053, or give --dns-enabled=false".to_owned()
+            "--dns-proxy-port 0 is not a valid port; leave it out for 15053, or give --dns-enabled=false".to_owned()
         });
         let readers = self.dataplane_file.as_deref().and_then(|path| path.to_str()).into_iter();
         let readers = readers.chain(self.transparent_proxy_config.iter().map(|value| value.trim()));

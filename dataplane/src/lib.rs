@@ -64,7 +64,7 @@ Example:
   dataplane run --cp-address https://zone-cp:5678 --ca-cert-file ca.crt --dataplane-token-file token \\
     --dataplane-file dataplane.yaml --dataplane-var name=web-1 --dataplane-var address=10.0.0.7
 
-When Envoy ends by itself this program ends too, with exit code 1 and Envoy's last words: let systemd restart it (Restart=always).";
+If Envoy exits unexpectedly, this program exits with code 1 and Envoy's last log lines: let systemd restart it (Restart=always).";
 
 /// Why the program cannot start.
 #[derive(Debug, thiserror::Error)]

@@ -46,7 +46,7 @@ pub enum Error {
     #[error("the Dataplane cannot be read: {reason}")]
     Document { reason: String },
     /// The document is not a Dataplane.
-    #[error("this is no Dataplane: {reason}")]
+    #[error("this is not a Dataplane: {reason}")]
     Other { reason: String },
 }
 
@@ -85,7 +85,7 @@ fn render(template: &str, variables: &BTreeMap<String, String>) -> Result<String
         let line = error.line().map(|line| format!(" in line {line}")).unwrap_or_default();
         let hint = match error.kind() {
             minijinja::ErrorKind::UndefinedError => "a variable has no value",
-            _ => "there is something else than the name of a variable in braces",
+            _ => "there is something other than a variable name in braces",
         };
         Error::Template {
             reason: format!("{hint}{line}"),
@@ -200,7 +200,7 @@ networking:
         for template in ["name: {{#if}}", "name: {{ .Values.name }}"] {
             let told = problem(template);
             assert!(
-                told.contains("something else than the name of a variable in braces in line 1") && told.contains("--dataplane-var"),
+                told.contains("something other than a variable name in braces in line 1") && told.contains("--dataplane-var"),
                 "{told}"
             );
         }
@@ -219,7 +219,7 @@ networking:
         let object = "apiVersion: kuma.io/v1alpha1\nkind: Dataplane\nmesh: shop\nmetadata: {name: web-1, namespace: a}\nspec: {}\n";
         assert_eq!(
             problem(object),
-            "this is no Dataplane: this is an object for Kubernetes; here, `type: Dataplane`, `mesh: shop`, `name: web-1` and `labels` stand in \
+            "this is not a Dataplane: this is an object for Kubernetes; here, `type: Dataplane`, `mesh: shop`, `name: web-1` and `labels` stand in \
              place of apiVersion, kind and metadata, and the fields of `spec` stand beside them"
         );
         let labelled = "apiVersion: kuma.io/v1alpha1\nkind: Dataplane\nmetadata: {labels: {kuma.io/mesh: shop}}\n";

@@ -68,7 +68,7 @@ impl Inside {
     pub(super) fn redirect(&self, request: &Request) -> Result<bool, String> {
         let flags = request.install_flags()?;
         let text = |error: Error| match error {
-            Error::Failed { said, .. } => said.trim_start_matches("error: ").to_owned(),
+            Error::Failed { stderr, .. } => stderr.trim_start_matches("error: ").to_owned(),
             other => Chain(&other).to_string(),
         };
         let tables = Call::new("nft", &["list", "tables", "inet"]).run().map_err(text)?;

@@ -15,13 +15,13 @@ use super::nameservers::{Nameserver, Nameservers};
 use super::table::Transport;
 
 /// Timeout for one nameserver. The C library waits 5 s for all of them together.
-const PATIENCE: Duration = Duration::from_secs(2);
+const NAMESERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Attempts per nameserver, because a packet can get lost.
 const ROUNDS: usize = 2;
 /// Maximum size of a DNS message.
 const MAX_MESSAGE: usize = 65_535;
 /// Response codes after which the next nameserver is tried, as in the C library: SERVFAIL, NOTIMP and REFUSED.
-const ANOTHER_MAY_KNOW: [u8; 3] = [2, 4, 5];
+const RETRYABLE_CODES: [u8; 3] = [2, 4, 5];
 
 /// Forwards queries to the nameservers.
 #[derive(Debug)]
@@ -50,11 +50,11 @@ impl Forward {
         let mut failure = None;
         for _ in 0..ROUNDS {
             for nameserver in self.nameservers.in_turn() {
-                match within(PATIENCE, self.ask_one(&nameserver, query)).await {
+                match within(NAMESERVER_TIMEOUT, self.ask_one(&nameserver, query)).await {
                     Ok(Ok(answer)) => {
                         nameserver.answered();
                         let code = answer.get(3).copied().unwrap_or_default() & 0x0f;
-                        if !ANOTHER_MAY_KNOW.contains(&code) {
+                        if !RETRYABLE_CODES.contains(&code) {
                             return Some(answer);
                         }
                         failure.get_or_insert(answer);
@@ -91,7 +91,7 @@ impl Forward {
     pub(crate) async fn connect(&self) -> Option<(TcpStream, Asking<'_>)> {
         for nameserver in self.nameservers.in_turn() {
             // A nameserver that refuses TCP may still answer over UDP, so it is not marked as failed.
-            if let Ok(Ok(stream)) = within(PATIENCE, TcpStream::connect(nameserver.address)).await
+            if let Ok(Ok(stream)) = within(NAMESERVER_TIMEOUT, TcpStream::connect(nameserver.address)).await
                 && let Ok(address) = stream.local_addr()
             {
                 return Some((stream, Asking::new(self, Transport::Tcp, address)));

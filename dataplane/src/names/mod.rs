@@ -70,7 +70,7 @@ pub(crate) fn start(settings: Settings, beside: Beside) -> BoxFuture<'static, Re
             table: publisher.table.subscribe(),
             forward: Forward::new(Nameservers::new(settings.resolv_conf, nameservers::PORT, sockets.addresses.clone())),
             metrics,
-            told: Throttle::default(),
+            log_limit: Throttle::default(),
         });
         for socket in sockets.udp {
             let resolver = resolver.clone();

@@ -21,7 +21,7 @@ const MAX_BYTES: u64 = 1024 * 1024;
 /// Maximum number of nameservers. The C library uses only the first three.
 const MAX_NAMESERVERS: usize = 8;
 /// How long a nameserver is tried last after it did not respond.
-const REST: Duration = Duration::from_secs(30);
+const DEMOTION_TIME: Duration = Duration::from_secs(30);
 
 /// The nameservers in `resolv.conf`, reloaded when the file changes.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Nameserver {
 
     /// Records that the nameserver timed out or refused a packet.
     pub(crate) fn stayed_silent(&self) {
-        *self.silent_until.lock() = Some(Deadline::after(REST));
+        *self.silent_until.lock() = Some(Deadline::after(DEMOTION_TIME));
     }
 
     fn is_silent(&self) -> bool {
@@ -123,7 +123,7 @@ impl Nameservers {
         if list.is_empty() {
             warn!(%path, "the only nameserver that this file names is this proxy: names outside of the mesh are not resolved; name another one there");
         } else {
-            info!(%path, nameservers = ?list, "other names than those of the mesh are resolved there");
+            info!(%path, nameservers = ?list, "names outside of the mesh are forwarded to these nameservers");
         }
         let known = |address: &SocketAddr| before.iter().find(|server| server.address == *address).cloned();
         list.into_iter()
@@ -222,7 +222,7 @@ mod tests {
         let nameservers = Nameservers::new(path, PORT, Vec::new());
         nameservers.in_turn()[0].stayed_silent();
         assert_eq!(addresses(&nameservers), ["10.0.0.3:53", "10.0.0.2:53"]);
-        tokio::time::advance(REST).await;
+        tokio::time::advance(DEMOTION_TIME).await;
         assert_eq!(addresses(&nameservers), ["10.0.0.2:53", "10.0.0.3:53"]);
         nameservers.in_turn()[0].stayed_silent();
         nameservers.in_turn()[1].answered();

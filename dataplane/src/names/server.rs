@@ -81,7 +81,7 @@ pub(crate) struct Resolver {
     /// Counters.
     pub metrics: Metrics,
     /// Rate limit for log messages that a client can trigger.
-    pub told: Throttle,
+    pub log_limit: Throttle,
 }
 
 impl Resolver {
@@ -102,9 +102,9 @@ impl Resolver {
     /// Does this query come from ourselves?
     fn is_own(&self, transport: Transport, client: SocketAddr) -> bool {
         let is_own = self.forward.is_own(transport, client);
-        if is_own && self.told.pass("own").is_some() {
+        if is_own && self.log_limit.pass("own").is_some() {
             error!(
-                "the DNS queries of this process are redirected to itself, so no other names than those of the mesh are resolved: run it as the user whose \
+                "the DNS queries of this process are redirected to itself, so names outside of the mesh are not resolved: run it as the user whose \
                  traffic is not redirected (--kuma-dp-user of `dataplane transparent-proxy install`)"
             );
         }
@@ -142,7 +142,7 @@ impl Resolver {
                 }
                 Reply::PassOn if waiting.len() >= MAX_WAITING => {
                     self.metrics.count(Answered::BY_NOBODY);
-                    if self.told.pass("waiting").is_some() {
+                    if self.log_limit.pass("waiting").is_some() {
                         warn!(limit = MAX_WAITING, "too many DNS queries wait for nameservers: dropping new ones");
                     }
                 }
@@ -158,7 +158,7 @@ impl Resolver {
                 Reply::Answer(answer)
             }
             None => {
-                if self.told.pass("silent").is_some() {
+                if self.log_limit.pass("silent").is_some() {
                     warn!("no nameserver of this machine answers");
                 }
                 self.failure(&query)

@@ -68,7 +68,7 @@ impl Table {
         };
         for record in &names.records {
             let Ok(mut name) = Name::from_ascii(&record.name) else {
-                warn!(name = record.name, "the control plane sent something that is no DNS name");
+                warn!(name = record.name, "the control plane sent an invalid DNS name");
                 continue;
             };
             name.set_fqdn(true);

@@ -53,7 +53,7 @@ impl Nameserver {
     }
 }
 
-/// Flags of an answer without an error, and some bytes that are no DNS.
+/// Flags of a successful response, followed by bytes that are not valid DNS.
 const OPAQUE: &[u8] = &[0x81, 0x80, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14];
 /// Flags of SERVFAIL.
 const FAILURE: &[u8] = &[0x81, 0x82, 0, 0, 0, 0, 0, 0, 0, 0];
@@ -80,7 +80,7 @@ impl Site {
             table: publisher.table.subscribe(),
             forward: Forward::new(Nameservers::new(path, port, Vec::new())),
             metrics: publisher.metrics.clone(),
-            told: Throttle::default(),
+            log_limit: Throttle::default(),
         });
         let (udp, tcp) = (sockets.udp.remove(0), sockets.tcp.remove(0));
         let again = resolver.clone();
@@ -189,7 +189,7 @@ async fn if_nobody_answers_the_client_is_told_to_try_again() {
     assert_eq!(site.counted(Answered::BY_NOBODY), 1);
 }
 
-/// As with redirection that includes this process's own traffic.
+/// Simulates a redirection that includes this process's own traffic.
 #[tokio::test]
 async fn a_query_of_ours_that_comes_back_is_not_passed_on_again() {
     let site = Site::start(&["127.0.0.1"], 0).await;
@@ -238,6 +238,6 @@ async fn a_connection_without_a_nameserver_is_told_to_try_again() {
 async fn a_taken_port_is_explained() {
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let error = Sockets::bind(taken.local_addr().unwrap().port(), false).await.err().unwrap();
-    let told = ursa_runtime::error::Chain(&error).to_string();
-    assert!(told.contains("--dns-proxy-port") && told.contains("another process"), "{told}");
+    let message = ursa_runtime::error::Chain(&error).to_string();
+    assert!(message.contains("--dns-proxy-port") && message.contains("another process"), "{message}");
 }

@@ -25,7 +25,7 @@ pub const MAX_RECIPIENTS: usize = 64;
 /// Errors, distinguished by what the caller can do about them.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{given:?} is no age recipient ({reason}): one looks like age1..., `global-cp backup keys` makes one")]
+    #[error("{given:?} is not an age recipient ({reason}): one looks like age1..., `global-cp backup keys` makes one")]
     NoRecipient { given: String, reason: String },
     /// The text is not shown: it may be a key with a mistake in it.
     #[error("there is no age identity in it ({reason}): a line of it looks like AGE-SECRET-KEY-1...")]
@@ -42,7 +42,7 @@ pub enum Error {
     Damaged(&'static str),
     #[error("it ends too early: it was cut short, or its end was changed")]
     CutShort,
-    #[error("random bytes, or a key that the library refuses")]
+    #[error("the crypto library cannot generate random bytes, or rejects a key")]
     Crypto,
     #[error(transparent)]
     Io(#[from] io::Error),

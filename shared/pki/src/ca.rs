@@ -207,7 +207,7 @@ impl CertificateAuthority {
     fn from_parts(given: &[TrustedCa], key: KeyPair) -> Result<Self, String> {
         let own = given.iter().find(|ca| public_key(ca).is_some_and(|own| own == key.der_bytes()));
         let own = own.ok_or("it does not belong to the key")?;
-        let (_, parsed) = X509Certificate::from_der(own.der()).map_err(|_| "it is no X.509 certificate")?;
+        let (_, parsed) = X509Certificate::from_der(own.der()).map_err(|_| "it is not an X.509 certificate")?;
         if !parsed.is_ca() {
             return Err("it is not a CA (basic constraints)".to_owned());
         }
@@ -218,7 +218,7 @@ impl CertificateAuthority {
         }
         let way = path::up(own, given);
         if let Some(above) = path::too_long(&way) {
-            return Err(format!("{} allows no CA so far below it (path length)", name(above)));
+            return Err(format!("{} does not allow that many CAs below it (path length)", name(above)));
         }
         let served = way.iter().filter(|ca| !ca.is_root());
         Ok(Self {

@@ -6,7 +6,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::trust::TrustedCa;
 
 /// Maximum number of certificates to search. A company's chain has two or three levels, and some CAs are cross-signed.
-const MAX_LOOKED_AT: usize = 32;
+const MAX_SEARCHED: usize = 32;
 
 /// Whether `issuer` signed `issued`. Compares the names and checks the signature, as a verifier does: a CA that was renewed has the same
 /// name and often another key.
@@ -38,7 +38,7 @@ pub(crate) fn up(from: &TrustedCa, among: &[TrustedCa]) -> Vec<TrustedCa> {
     {
         for &next in &among {
             let is_new = found.iter().all(|(known, _)| known.fingerprint() != next.fingerprint());
-            if is_new && found.len() < MAX_LOOKED_AT && signed(next, ca) {
+            if is_new && found.len() < MAX_SEARCHED && signed(next, ca) {
                 found.push((next, Some(at)));
             }
         }

@@ -294,7 +294,7 @@ struct RawHeader {
 fn key_id(token: &str) -> Result<String, Error> {
     let mut parts = token.split('.');
     let (Some(header), Some(_), Some(_), None) = (parts.next(), parts.next(), parts.next(), parts.next()) else {
-        return Err(Error::Malformed("it has not three parts"));
+        return Err(Error::Malformed("it does not have three parts"));
     };
     let header = URL_SAFE_NO_PAD
         .decode(header)

@@ -40,7 +40,7 @@ pub enum Error {
     TooMany,
     /// The bundle has only intermediate CAs. See [`TrustedCa::is_root`].
     #[error(
-        "none of the certificates is self-signed: Envoy believes nobody by a CA that is below others; add the certificate of their root"
+        "none of the certificates is self-signed: Envoy does not trust an intermediate CA alone; add the certificate of their root"
     )]
     NoRoot,
 }
@@ -102,7 +102,7 @@ pub struct TrustedCa {
 
 impl TrustedCa {
     pub(crate) fn from_der(der: &[u8]) -> Result<Self, String> {
-        let (rest, parsed) = X509Certificate::from_der(der).map_err(|_| "it is no X.509 certificate".to_owned())?;
+        let (rest, parsed) = X509Certificate::from_der(der).map_err(|_| "it is not an X.509 certificate".to_owned())?;
         if !rest.is_empty() {
             return Err("bytes after the certificate".to_owned());
         }
@@ -197,7 +197,7 @@ impl Bundle {
         let mut bundle = Self(Vec::with_capacity(sections.len().min(MAX_CERTIFICATES)));
         for (index, section) in sections.iter().enumerate() {
             if section.tag() != text::CERTIFICATE {
-                let reason = format!("{:?} is no certificate", section.tag());
+                let reason = format!("{:?} is not a certificate", section.tag());
                 return Err(Error::Certificate { index, reason });
             }
             let ca = TrustedCa::from_der(section.contents());

@@ -37,7 +37,7 @@ fn decoded(path: &str) -> Vec<u8> {
     percent_decode_str(path).collect()
 }
 /// Timeout of a probe. The kubelet usually gives up first: `timeoutSeconds` defaults to 1.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum response size. The kubelet reads only 10 KiB.
 const MAX_ANSWER: usize = 64 * 1024;
 
@@ -80,7 +80,7 @@ async fn answer(State(probes): State<Arc<Probes>>, uri: Uri, headers: HeaderMap)
     let Some(probe) = Probe::parse(path).filter(|_| probes.allowed.contains(&decoded(path))) else {
         return (StatusCode::NOT_FOUND, "this port is for the probes of the Pod's containers\n").into_response();
     };
-    match within(PATIENCE, ask(probes.application, &probe, headers)).await {
+    match within(PROBE_TIMEOUT, ask(probes.application, &probe, headers)).await {
         Ok(Ok(status)) => status.into_response(),
         Ok(Err(why)) => (StatusCode::SERVICE_UNAVAILABLE, why).into_response(),
         Err(late) => (StatusCode::GATEWAY_TIMEOUT, late.to_string()).into_response(),

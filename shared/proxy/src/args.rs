@@ -183,7 +183,7 @@ impl ProxyArgs {
         let config = config::load::<C>(given_path(&self.config).map(PathBuf::as_path), overrides)?;
         let mut problems = Problems::new();
         problems.check(self.skip_verify != Some(true), || {
-            "skipping the check of the control plane's certificate is not supported, for the request carries the token: \
+            "skipping the check of the control plane's certificate is not supported, because the request carries the token: \
              give its CA with --ca-cert-file"
                 .to_owned()
         });

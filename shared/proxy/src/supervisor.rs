@@ -38,7 +38,7 @@ const LIVE_PERIOD: Duration = Duration::from_secs(5);
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
 /// Maximum drain time when no other proxy can take this one's calls. New calls keep arriving, and fail from its exit until the next run serves. So
 /// the drain only lets running requests finish.
-const LAST: Duration = Duration::from_secs(5);
+const LAST_PROXY_DRAIN: Duration = Duration::from_secs(5);
 /// Interval at which the withdrawal is repeated during a drain.
 const WITHDRAW_PERIOD: Duration = Duration::from_secs(2);
 /// Time after which a slow start is logged. With a reachable control plane, Envoy has its configuration by then.
@@ -71,12 +71,12 @@ pub enum Error {
     #[error(transparent)]
     Start(#[from] envoy::StartError),
     /// Envoy ended unexpectedly.
-    #[error("Envoy ended by itself ({}) {}; its last words: {log}", exit_text(*exit), if *was_live { "after it was live" } else { "before it was live" })]
+    #[error("Envoy ended by itself ({}) {}; its last log lines: {log}", exit_text(*exit), if *was_live { "after it was live" } else { "before it was live" })]
     Died { exit: Option<Exit>, was_live: bool, log: String },
 }
 
 fn exit_text(exit: Option<Exit>) -> String {
-    exit.map_or_else(|| "how is unknown".to_owned(), |exit| exit.to_string())
+    exit.map_or_else(|| "unknown exit status".to_owned(), |exit| exit.to_string())
 }
 
 /// Everything that the supervisor needs.
@@ -137,7 +137,7 @@ impl Supervisor {
                 warned: began,
                 refusals: Refusals::new(log.path()),
                 refused: None,
-                told: Throttle::default(),
+                log_limit: Throttle::default(),
             };
             let was_live = watch.until(&mut process, &cancel).await?;
             drop(watch);
@@ -248,7 +248,7 @@ impl Supervisor {
             biased;
             exit = process.ended() => return warn!(exit = exit_text(exit), "Envoy ended while draining"),
             outcome = self.withdraw(limit) => if outcome == Withdrawn::Last {
-                (limit, quiet) = (limit.min(began.elapsed() + LAST), Duration::ZERO);
+                (limit, quiet) = (limit.min(began.elapsed() + LAST_PROXY_DRAIN), Duration::ZERO);
             }
         }
         info!(?limit, ?quiet, "draining: waiting for connections to end");
@@ -360,7 +360,7 @@ struct Watch<'a> {
     /// Why the control plane last refused this proxy.
     refused: Option<String>,
     /// Limits how often a refusal is logged: Envoy repeats its request every other second.
-    told: Throttle,
+    log_limit: Throttle,
 }
 
 impl Watch<'_> {
@@ -389,7 +389,7 @@ impl Watch<'_> {
 
     fn tell_refusal(&mut self) {
         let Some(reason) = self.refusals.newest() else { return };
-        if let Some(repeated) = self.told.pass(&reason) {
+        if let Some(repeated) = self.log_limit.pass(&reason) {
             warn!(reason, repeated, "the control plane refuses this proxy");
         }
         self.refused = Some(reason);
@@ -441,7 +441,7 @@ impl Watch<'_> {
         }
         match self.admin.reopen_logs().await {
             Ok(()) => info!(log = %self.log.path().display(), "rotated Envoy's log"),
-            Err(error) => warn!(error = %Chain(&error), "Envoy did not take up its new log file"),
+            Err(error) => warn!(error = %Chain(&error), "Envoy did not reopen its log file"),
         }
     }
 }

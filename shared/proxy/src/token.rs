@@ -82,12 +82,12 @@ impl Token {
         let new = match read_file(file) {
             Ok((new, _)) if self.get().as_deref() != Some(new.as_str()) => new,
             Ok(_) => return,
-            Err(why) => return warn!(file = %file.display(), %why, "the dataplane token stays the one that was read before"),
+            Err(why) => return warn!(file = %file.display(), %why, "cannot read the dataplane token: keeping the previous one"),
         };
         *self.0.write() = Some(Secret::new(new));
         match self.write(work_dir) {
-            Ok(()) => info!(file = %file.display(), "has a new dataplane token"),
-            Err(error) => warn!(%error, "Envoy cannot be given the new dataplane token: it counts from the next start on"),
+            Ok(()) => info!(file = %file.display(), "loaded a new dataplane token"),
+            Err(error) => warn!(%error, "cannot pass the new dataplane token to Envoy: it applies from the next start"),
         }
     }
 }

@@ -205,7 +205,7 @@ impl Report {
         };
         writeln!(f, "  outbound   TCP to {outbound} -> {}", port(self.outbound_port))?;
         for (user, sidecar) in &self.outbound_port_of_users {
-            writeln!(f, "  outbound   the same of user {user} -> {sidecar}")?;
+            writeln!(f, "  outbound   TCP of user {user} to these destinations -> {sidecar}")?;
         }
         match (self.dns.is_empty(), self.dns_wanted) {
             (false, _) => writeln!(f, "  DNS        to {} -> {}", self.dns.join(", "), port(self.dns_port))?,

@@ -25,17 +25,17 @@ pub enum Error {
     Run { program: String, source: std::io::Error },
     #[error("this needs the right to change the network: run it as root (sudo), or give the container the capability NET_ADMIN")]
     NotAllowed,
-    #[error("the loopback interface is down, over which virtual IPs are reached: `ip link set lo up`")]
+    #[error("the loopback interface is down, and virtual IPs need it: run `ip link set lo up`")]
     LoopbackDown,
     #[error(
         "the kernel refuses the rules: it lacks a module. Load them with `modprobe -a {MODULES}`, for a container on its host; or the kernel was \
-         built without them, then install the distribution's full one. nft said: {said}"
+         built without them, then install the distribution's full one. nft said: {stderr}"
     )]
-    Kernel { said: String },
-    #[error("nft {version} does not understand the rules: nftables 0.9.8 or newer is needed. It said: {said}")]
-    TooOld { version: String, said: String },
-    #[error("{command} failed: {said}")]
-    Failed { command: String, said: String },
+    Kernel { stderr: String },
+    #[error("nft {version} does not understand the rules: nftables 0.9.8 or newer is needed. It said: {stderr}")]
+    TooOld { version: String, stderr: String },
+    #[error("{command} failed: {stderr}")]
+    Failed { command: String, stderr: String },
     #[error("nft gave an answer that is not understood; nftables 0.9.8 or newer with JSON is needed")]
     Answer,
 }
@@ -93,17 +93,17 @@ impl Call {
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        let said = if said.is_empty() { output.status.to_string() } else { said };
-        if said.contains("Operation not permitted") || said.contains("you must be root") {
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        let stderr = if stderr.is_empty() { output.status.to_string() } else { stderr };
+        if stderr.contains("Operation not permitted") || stderr.contains("you must be root") {
             return Err(Error::NotAllowed);
         }
-        if ["Network is down", "nexthop is not up"].iter().any(|text| said.contains(text)) {
+        if ["Network is down", "nexthop is not up"].iter().any(|text| stderr.contains(text)) {
             return Err(Error::LoopbackDown);
         }
         Err(Error::Failed {
             command: self.shown(),
-            said,
+            stderr,
         })
     }
 
@@ -173,14 +173,14 @@ impl Tools {
 
     /// Converts a failure of nft to a more specific error.
     pub(crate) fn explain(&self, error: Error) -> Error {
-        let Error::Failed { command, said } = error else { return error };
+        let Error::Failed { command, stderr } = error else { return error };
         // One line of many is enough: they repeat for each rule.
-        let first = said.lines().next().unwrap_or_default().to_owned();
-        let is = |texts: &[&str]| texts.iter().any(|text| said.contains(text));
+        let first = stderr.lines().next().unwrap_or_default().to_owned();
+        let is = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
         if is(&["syntax error", "unexpected", "unknown datatype", "Could not parse"]) {
             let version = Call::new(&self.nft, &["--version"]).run().unwrap_or_default();
             let version = version.split_whitespace().nth(1).unwrap_or("of unknown version").to_owned();
-            return Error::TooOld { version, said: first };
+            return Error::TooOld { version, stderr: first };
         }
         if is(&[
             "Could not process rule",
@@ -188,9 +188,9 @@ impl Tools {
             "Unable to initialize Netlink",
         ]) && is(&["No such file or directory", "not supported", "Invalid argument"])
         {
-            return Error::Kernel { said: first };
+            return Error::Kernel { stderr: first };
         }
-        Error::Failed { command, said }
+        Error::Failed { command, stderr }
     }
 
     /// What `nft -j list ...` prints, as a list of objects. `None`: there is no such table.
@@ -200,7 +200,7 @@ impl Tools {
     pub(crate) fn list(&self, what: &[&str]) -> Result<Option<Vec<Value>>, Error> {
         let listed = Call::new(&self.nft, &[&["-j", "list"], what].concat()).run();
         let text = match listed {
-            Err(Error::Failed { said, .. }) if said.contains("No such file or directory") => return Ok(None),
+            Err(Error::Failed { stderr, .. }) if stderr.contains("No such file or directory") => return Ok(None),
             listed => listed?,
         };
         let mut answer: Value = serde_json::from_str(&text).map_err(|_| Error::Answer)?;

@@ -11,17 +11,17 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// Why a value is invalid. Each message is written to follow the value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    #[error("is no port or range of ports, such as 8080 or 3000-3010")]
+    #[error("is not a port or range of ports, such as 8080 or 3000-3010")]
     Ports,
-    #[error("is no user id or range of them, such as 1000 or 1000-1010")]
+    #[error("is not a user id or range of ids, such as 1000 or 1000-1010")]
     Users,
-    #[error("is no user, by name or id")]
+    #[error("is not a user name or id")]
     User,
-    #[error("is no address or network, such as 10.0.0.1, 192.168.0.0/24 or fd00::/8")]
+    #[error("is not an address or network, such as 10.0.0.1, 192.168.0.0/24 or fd00::/8")]
     Network,
-    #[error("is no rule PROTOCOL:PORTS:USER, such as tcp:3000-5000:106-108, 53:106 or 106")]
+    #[error("is not a rule PROTOCOL:PORTS:USER, such as tcp:3000-5000:106-108, 53:106 or 106")]
     Exclusion,
-    #[error("is no name of a network interface, such as eth0 (15 characters at most, and no wildcard)")]
+    #[error("is not the name of a network interface, such as eth0 (15 characters at most, and no wildcard)")]
     Interface,
 }
 

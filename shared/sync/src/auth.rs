@@ -83,7 +83,7 @@ impl ZoneAuth for TokenAuth {
             });
         }
         if !valid.claims.scope.is_empty() && !valid.claims.scope.iter().any(|s| s == SCOPE) {
-            return Err(Denied::Invalid("its scope does not hold \"cp\"".into()));
+            return Err(Denied::Invalid("its scope does not include \"cp\"".into()));
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The events that zones report to the global: problems that need attention and that the global cannot detect itself.
 //!
-//! Invariant: a zone can report only its own events, and only with the reasons in [`TOLD`].
+//! Invariant: a zone can report only its own events, and only with the reasons in [`REPORTED_REASONS`].
 
 use futures::future::BoxFuture;
 use ursa_model::{Kind, Timestamp};
@@ -11,7 +11,7 @@ use ursa_state::events::{Event, Reason, Report, Subject};
 pub const MAX_REPORTS: usize = 100;
 
 /// The reasons whose warnings zones report. The global detects by itself when a proxy connects or rejects its configuration.
-pub const TOLD: [Reason; 14] = [
+pub const REPORTED_REASONS: [Reason; 14] = [
     Reason::CaAging,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
@@ -36,7 +36,7 @@ pub trait Listener: Send + Sync + 'static {
 
 /// Converts an event to a report for the global, where its subject is called `name`. `None` if zones do not report its reason.
 pub fn to_global(event: &Event, name: String) -> Option<EventReport> {
-    let reason = TOLD.iter().find(|reason| reason.name() == event.reason)?;
+    let reason = REPORTED_REASONS.iter().find(|reason| reason.name() == event.reason)?;
     Some(EventReport {
         at: event.time.0,
         reason: reason.name().into(),
@@ -50,7 +50,7 @@ pub fn to_global(event: &Event, name: String) -> Option<EventReport> {
 /// Converts a zone's reports to the form in which the global stores them.
 pub fn of_zone(told: &EventReports) -> impl Iterator<Item = Report> {
     told.reports.iter().take(MAX_REPORTS).filter_map(|report| {
-        let reason = TOLD.into_iter().find(|reason| reason.name() == report.reason)?;
+        let reason = REPORTED_REASONS.into_iter().find(|reason| reason.name() == report.reason)?;
         let subject = Subject::named(report.kind.parse::<Kind>().ok()?, &report.mesh, &report.name);
         let kept = Report::new(reason, subject, &report.message).warning().in_zone(&told.zone);
         // Clamp the time, because the zone's clock may be ahead.

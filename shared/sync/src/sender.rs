@@ -410,12 +410,12 @@ impl Sender {
         for kind in kinds {
             while let Some(state) = self.types.get_mut(&kind) {
                 if !pipelined && !state.in_flight.is_empty() {
-                    complete &= state.is_told(&content);
+                    complete &= state.is_fully_sent(&content);
                     break;
                 }
                 match state.next(&self.config.recipient, kind, &content, limit) {
                     Next::Nothing => {
-                        complete &= state.is_told(&content);
+                        complete &= state.is_fully_sent(&content);
                         break;
                     }
                     Next::TooLarge(bytes) => {

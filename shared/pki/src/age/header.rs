@@ -83,7 +83,7 @@ fn line(input: &mut impl BufRead, whole: &mut Vec<u8>) -> Result<String, Error> 
         whole.extend_from_slice(piece.get(..taken).unwrap_or_default());
         input.consume(taken);
         if whole.len() > MAX_HEADER {
-            return Err(Error::Format("its header has no end".to_owned()));
+            return Err(Error::Format("its header is too long".to_owned()));
         }
         if end.is_some() {
             break;
@@ -105,7 +105,7 @@ pub(super) fn read(input: &mut impl BufRead, identities: &[Identity]) -> Result<
     let mut whole = Vec::new();
     let first = line(input, &mut whole)?;
     if first != VERSION {
-        return Err(Error::Format("it begins otherwise".to_owned()));
+        return Err(Error::Format("its first line is not the version line".to_owned()));
     }
     let (mut key, mut stanzas) = (None, 0);
     let mut next = line(input, &mut whole)?;
@@ -120,7 +120,7 @@ pub(super) fn read(input: &mut impl BufRead, identities: &[Identity]) -> Result<
             };
         }
         let Some(words) = next.strip_prefix("-> ") else {
-            return Err(Error::Format("its header has an odd line".to_owned()));
+            return Err(Error::Format("its header has an invalid line".to_owned()));
         };
         let words: Vec<&str> = words.split(' ').collect();
         stanzas += 1;

@@ -11,7 +11,7 @@ use super::{Error, random};
 const PUBLIC: &str = "age";
 const SECRET: &str = "age-secret-key-";
 /// Maximum number of characters of the input that an error quotes.
-const SHOWN: usize = 80;
+const MAX_QUOTED: usize = 80;
 
 /// Recipient of a file: the public key to which it is encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +46,7 @@ impl FromStr for Recipient {
             given: match text.to_ascii_lowercase().starts_with(SECRET) {
                 // A secret key that was given by mistake is not repeated in the error.
                 true => "AGE-SECRET-KEY-1...".to_owned(),
-                false => text.chars().take(SHOWN).collect(),
+                false => text.chars().take(MAX_QUOTED).collect(),
             },
             reason,
         };

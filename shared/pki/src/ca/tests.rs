@@ -43,7 +43,7 @@ fn der(pem: &str) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
 }
 
-/// A company's CAs: a root with an RSA key, below it an issuing one that ends in twenty days, and below that the one of a mesh.
+/// A company's CAs: a root with an RSA key, an issuing CA below it that expires in twenty days, and a mesh's CA below that.
 pub(crate) struct Company {
     pub(crate) root: String,
     pub(crate) issuing: String,

@@ -81,7 +81,7 @@ impl SigningKey {
             let items = info.as_sequence().ok()?;
             Some(items.get(2)?.as_slice().ok()?.to_vec())
         });
-        Self::from_pkcs1(&parsed.ok_or_else(|| form("private", "it is no PKCS#8".to_owned()))?)
+        Self::from_pkcs1(&parsed.ok_or_else(|| form("private", "it is not PKCS#8".to_owned()))?)
     }
 
     fn from_pkcs1(der: &[u8]) -> Result<Self, KeyError> {
@@ -151,7 +151,7 @@ impl VerifyingKey {
             let [modulus, exponent] = [items.get(1)?.as_slice().ok()?, items.get(2)?.as_slice().ok()?];
             Some(der_value(0x30, &[der_value(0x02, modulus), der_value(0x02, exponent)].concat()))
         });
-        Self::from_pkcs1(&parsed.ok_or_else(|| form("private", "it is no PKCS#1".to_owned()))?)
+        Self::from_pkcs1(&parsed.ok_or_else(|| form("private", "it is not PKCS#1".to_owned()))?)
     }
 
     fn from_pkcs1(der: &[u8]) -> Result<Self, KeyError> {

@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 use super::{Claims, Error, Known, Validated, validate};
 
 /// Maximum number of cached tokens per verifier: two each for 10,000 proxies. A full cache is cleared.
-const REMEMBERED: usize = 20_000;
+const MAX_CACHED: usize = 20_000;
 
 /// Keys and revocations, and the tokens that were accepted with them.
 pub struct Verifier<C> {
@@ -37,7 +37,7 @@ impl<C: Claims + Clone> Verifier<C> {
         }
         let valid = validate::<C>(token, &self.known.keys, &self.known.revoked, now)?;
         let mut accepted = self.accepted.lock();
-        if accepted.len() >= REMEMBERED {
+        if accepted.len() >= MAX_CACHED {
             accepted.clear();
         }
         accepted.insert(digest, valid.clone());

@@ -62,7 +62,7 @@ pub enum InvalidAddress {
     #[error("is not a URL such as https://zone-cp:5678")]
     Url,
     /// The token would travel in the clear.
-    #[error("must begin with https://, for the request carries the token")]
+    #[error("must begin with https://, because the request carries the token")]
     Scheme,
     /// The path is fixed.
     #[error("must have no path or user")]

@@ -53,7 +53,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 /// Minimum and maximum backoff after a refusal, which is seldom temporary.
 const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
 /// Failures cause a warning only after this long. A proxy's start, a control plane's restart and a failover all take less.
-const SILENCE: Duration = Duration::from_secs(10);
+const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Maximum response size. A name takes less than 100 bytes.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
 
@@ -104,7 +104,7 @@ struct Answer<T> {
 enum Interruption {
     #[error(transparent)]
     Failure(#[from] Failure),
-    #[error("it does not know this proxy yet, or is of a version that gives none")]
+    #[error("it does not know this proxy yet, or its version does not have this route")]
     Unknown,
     #[error("it refuses this proxy ({0}): {1}")]
     Refused(StatusCode, String),
@@ -253,7 +253,7 @@ struct Pauses {
     /// When to start warning. Set at the first failure after a success.
     silence: Option<Deadline>,
     /// The last logged error of each control plane.
-    told: BTreeMap<String, String>,
+    logged: BTreeMap<String, String>,
 }
 
 impl Pauses {
@@ -263,7 +263,7 @@ impl Pauses {
             soon: Backoff::new(PAUSE.0, PAUSE.1),
             late: Backoff::new(PAUSE_REFUSED.0, PAUSE_REFUSED.1),
             silence: None,
-            told: BTreeMap::new(),
+            logged: BTreeMap::new(),
         }
     }
 
@@ -272,7 +272,7 @@ impl Pauses {
         self.soon.reset();
         self.late.reset();
         self.silence = None;
-        if !std::mem::take(&mut self.told).is_empty() {
+        if !std::mem::take(&mut self.logged).is_empty() {
             info!(%control_plane, "the {} are up to date again", self.topic.what);
         }
     }
@@ -281,12 +281,12 @@ impl Pauses {
     fn tell(&mut self, control_plane: &ControlPlane, interruption: &Interruption) {
         let error = Chain(interruption).to_string();
         debug!(%control_plane, error, "no {}", self.topic.what);
-        self.silence.get_or_insert_with(|| Deadline::after(SILENCE));
+        self.silence.get_or_insert_with(|| Deadline::after(WARN_AFTER));
         let lasts = self.lasts() || matches!(interruption, Interruption::Refused(..));
         let asked = control_plane.to_string();
-        if lasts && self.told.get(&asked) != Some(&error) {
-            warn!(%control_plane, error, "no {}; those that are known stay as they are", self.topic.what);
-            self.told.insert(asked, error);
+        if lasts && self.logged.get(&asked) != Some(&error) {
+            warn!(%control_plane, error, "no {}; the last known ones stay in use", self.topic.what);
+            self.logged.insert(asked, error);
         }
     }
 

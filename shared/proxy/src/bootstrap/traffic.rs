@@ -24,12 +24,12 @@ const PATH: &str = "/traffic";
 /// Interval between reports, unless the control plane asks for a longer one.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Seconds after which a proxy reports its open connections again, even if nothing changed.
-const REMIND: u64 = 10;
+const REPEAT_SECONDS: u64 = 10;
 /// Maximum interval between reports.
-const LONGEST: Duration = Duration::from_secs(30);
+const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval is at least this multiple of the time that reading the counters took. Nearly all of that time is work of Envoy's main thread: 0.08 ms
 /// for each cluster. A larger factor saves CPU time and delays reports: see "Counting calls" in `docs/reference/benchmarks.md`.
-const SHARE: u32 = 180;
+const READ_TIME_FACTOR: u32 = 180;
 /// Timeout of a report request.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum response size.
@@ -72,7 +72,7 @@ impl State {
     fn next(&mut self, now: Totals, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
         // The control plane counts connections as open only while reports confirm them.
-        let mut is_due = seconds >= REMIND;
+        let mut is_due = seconds >= REPEAT_SECONDS;
         let clusters = now.iter().filter_map(|(name, total)| {
             let before = self.known.get(name);
             let counts = total.since(before.unwrap_or(&Total::default()));
@@ -183,7 +183,7 @@ impl Exchange for Traffic {
                     Err(why) => return why,
                 },
             };
-            let next = next.clamp(INTERVAL, LONGEST).max(read.saturating_mul(SHARE).min(LONGEST));
+            let next = next.clamp(INTERVAL, MAX_INTERVAL).max(read.saturating_mul(READ_TIME_FACTOR).min(MAX_INTERVAL));
             // Sleeps for `next`: the future never completes, so the timeout always fires.
             let _time_is_over = within(next, std::future::pending::<()>()).await.is_err();
         }

@@ -59,9 +59,9 @@ impl fmt::Display for Withdrawn {
         match self {
             Self::Applied { proxies } => write!(f, "applied by {proxies} proxies"),
             Self::Last => f.write_str("not withdrawn, since nobody else can take its calls"),
-            Self::Behind { proxies } => write!(f, "not taken by {}", proxies.join(", ")),
-            Self::Unconfirmed(reason) => write!(f, "not confirmed of the other zones: {reason}"),
-            Self::Unknown => f.write_str("the control plane does not know how"),
+            Self::Behind { proxies } => write!(f, "not applied by {}", proxies.join(", ")),
+            Self::Unconfirmed(reason) => write!(f, "not confirmed by the other zones: {reason}"),
+            Self::Unknown => f.write_str("the control plane does not support withdrawal or does not know this proxy"),
             Self::Refused(reason) => write!(f, "refused: {reason}"),
             Self::Failed(failure) => write!(f, "no answer: {failure}"),
         }
@@ -95,7 +95,7 @@ struct OtherZones {
 
 impl OtherZones {
     fn why(self) -> String {
-        let behind = (!self.behind.is_empty()).then(|| format!("behind are {}", self.behind.join(", ")));
+        let behind = (!self.behind.is_empty()).then(|| format!("zones that are behind: {}", self.behind.join(", ")));
         let all: Vec<String> = behind.into_iter().chain(self.reason).collect();
         all.join("; ")
     }
@@ -182,7 +182,7 @@ mod tests {
         let confirmed = r#"{"revision": 9, "applied": true, "proxies": 3, "behind": [], "elsewhere": {"confirmed": true}}"#;
         assert_eq!(ok(confirmed), Withdrawn::Applied { proxies: 3 });
         let not = r#"{"applied": true, "proxies": 3, "elsewhere": {"confirmed": false, "behind": ["east"], "reason": "late"}}"#;
-        assert_eq!(ok(not), Withdrawn::Unconfirmed("behind are east; late".into()));
+        assert_eq!(ok(not), Withdrawn::Unconfirmed("zones that are behind: east; late".into()));
         assert_eq!(
             ok(r#"{"revision": 9, "applied": true, "proxies": 0, "behind": [], "last": true}"#),
             Withdrawn::Last

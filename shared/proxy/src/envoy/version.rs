@@ -25,8 +25,8 @@ pub enum VersionError {
     #[error("{} --version did not end within {DEADLINE:?}", path.display())]
     Timeout { path: PathBuf },
     /// It is not an Envoy.
-    #[error("{} --version does not say revision/version/status/type/ssl but {said:?}", path.display())]
-    Format { path: PathBuf, said: String },
+    #[error("{} --version does not say revision/version/status/type/ssl but {printed:?}", path.display())]
+    Format { path: PathBuf, printed: String },
 }
 
 /// The Envoy to run: the configured one, else `from_environment` (`$ENVOY_BIN`), else the one beside our own binary, else the one on PATH.
@@ -51,10 +51,10 @@ pub async fn version(path: &Path) -> Result<EnvoyVersion, VersionError> {
             path: path.to_owned(),
             source,
         })?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    parse(&said).ok_or_else(|| VersionError::Format {
+    let printed = String::from_utf8_lossy(&output.stdout);
+    parse(&printed).ok_or_else(|| VersionError::Format {
         path: path.to_owned(),
-        said: said.trim().chars().take(200).collect(),
+        printed: printed.trim().chars().take(200).collect(),
     })
 }
 
@@ -64,8 +64,8 @@ pub fn counts_its_cpus(version: &EnvoyVersion) -> bool {
     (numbers.next(), numbers.next()) >= (Some(1), Some(40))
 }
 
-fn parse(said: &str) -> Option<EnvoyVersion> {
-    let build = said.lines().find_map(|line| line.split_once("version:"))?.1.trim();
+fn parse(printed: &str) -> Option<EnvoyVersion> {
+    let build = printed.lines().find_map(|line| line.split_once("version:"))?.1.trim();
     let [_, version, _, _, _] = build.split('/').collect::<Vec<_>>()[..] else {
         return None;
     };
@@ -83,8 +83,8 @@ mod tests {
 
     #[test]
     fn the_build_has_five_parts() {
-        let said = "\n/x/envoy  version: 9e5580933739775e8bce696a57a2e1bc99368f23/1.40.0/Clean/RELEASE/BoringSSL\n\n";
-        let version = parse(said).unwrap();
+        let printed = "\n/x/envoy  version: 9e5580933739775e8bce696a57a2e1bc99368f23/1.40.0/Clean/RELEASE/BoringSSL\n\n";
+        let version = parse(printed).unwrap();
         assert_eq!((version.version.as_str(), version.kuma_dp_compatible), ("1.40.0", true));
         assert_eq!(
             version.build,

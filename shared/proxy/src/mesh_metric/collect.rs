@@ -57,7 +57,7 @@ pub struct Collector {
     /// Start times of this program and of the last Envoy that responded, in nanoseconds since 1970.
     began: u64,
     envoy_began: Mutex<u64>,
-    told: Throttle,
+    log_limit: Throttle,
 }
 
 /// What one source answered.
@@ -84,7 +84,7 @@ impl Collector {
             admin: Mutex::default(),
             began: now(),
             envoy_began: Mutex::default(),
-            told: Throttle::default(),
+            log_limit: Throttle::default(),
         }
     }
 
@@ -104,9 +104,9 @@ impl Collector {
         let mut own = String::new();
         // Writing to a text cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut own, &self.registry.lock());
-        let (told, began) = (self.told.clone(), self.began);
+        let (log_limit, began) = (self.log_limit.clone(), self.began);
         let made = tokio::task::spawn_blocking(move || {
-            let (parts, up) = parts(&answers, &settings, &told, envoy_began);
+            let (parts, up) = parts(&answers, &settings, &log_limit, envoy_began);
             let labels = labels(&settings, None);
             let own = [own.as_str(), up.as_str()].map(|text| Part {
                 families: exposition::parse(text).unwrap_or_default(),
@@ -213,7 +213,7 @@ async fn ask(patience: Duration, answer: impl Future<Output = Result<Bytes, Stri
     let bytes = within(patience, answer)
         .await
         .unwrap_or_else(|_| Err("it does not answer in time".to_owned()))?;
-    String::from_utf8(bytes.into()).map_err(|_| "its answer is no text".to_owned())
+    String::from_utf8(bytes.into()).map_err(|_| "its response is not UTF-8".to_owned())
 }
 
 async fn get<S>(stream: std::io::Result<S>, host: &str, path: &str, limit: usize) -> Result<Bytes, String>
@@ -230,7 +230,7 @@ where
     match http1::exchange(stream, request, limit).await {
         Ok((StatusCode::OK, body)) => Ok(body),
         Ok((status, _)) => Err(format!("it answers {status}")),
-        Err(error) => Err(format!("{} (it may have {limit} bytes)", Chain(&error))),
+        Err(error) => Err(format!("{} (the limit is {limit} bytes)", Chain(&error))),
     }
 }
 
@@ -246,7 +246,7 @@ fn labels(settings: &Metrics, application: Option<&str>) -> Vec<(String, String)
 }
 
 /// Parses the responses. Returns the valid ones, and the text of the [`UP`] series.
-fn parts<'a>(answers: &'a [Answer], settings: &Metrics, told: &Throttle, envoy_began: u64) -> (Vec<Part<'a>>, String) {
+fn parts<'a>(answers: &'a [Answer], settings: &Metrics, log_limit: &Throttle, envoy_began: u64) -> (Vec<Part<'a>>, String) {
     let profile = Profile::new(settings.sidecar.as_ref());
     let (mut parts, mut up) = (
         Vec::new(),
@@ -271,7 +271,7 @@ fn parts<'a>(answers: &'a [Answer], settings: &Metrics, told: &Throttle, envoy_b
                 });
             }
             Err(reason) => {
-                if let Some(repeated) = told.pass(&format!("{source}\n{reason}")) {
+                if let Some(repeated) = log_limit.pass(&format!("{source}\n{reason}")) {
                     warn!(source, reason, repeated, "its metrics are left out");
                 }
             }

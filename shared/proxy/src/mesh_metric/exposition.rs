@@ -98,7 +98,7 @@ pub struct Invalid {
 /// Maximum number of labels of a series.
 const MAX_LABELS: usize = 128;
 /// Maximum number of characters of an invalid line that an error quotes.
-const TOLD: usize = 80;
+const MAX_QUOTED: usize = 80;
 
 /// Parses a text into metric families.
 ///
@@ -115,7 +115,7 @@ pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
         if reader.read(line.trim()).is_none() {
             return Err(Invalid {
                 line: index + 1,
-                text: line.chars().take(TOLD).collect(),
+                text: line.chars().take(MAX_QUOTED).collect(),
             });
         }
     }

@@ -147,10 +147,10 @@ impl Context<'_> {
     }
 
     fn time(&self, sample: &Sample<'_>) -> u64 {
-        let said = sample
+        let reported = sample
             .timestamp
             .and_then(|millis| u64::try_from(millis).ok()?.checked_mul(1_000_000));
-        said.unwrap_or(self.now)
+        reported.unwrap_or(self.now)
     }
 
     fn attributes(&self, sample: &Sample<'_>, but: Option<&str>) -> Vec<KeyValue> {

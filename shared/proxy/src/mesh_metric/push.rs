@@ -30,12 +30,12 @@ use crate::http1;
 use crate::readiness::Phase;
 
 /// Timeout for scraping a source, and for each request to a collector.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Default interval between pushes. Source: Kuma.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Bounds of the interval. A policy may ask for a shorter or a much longer one.
-const SHORTEST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Longest answer of a collector.
 const MAX_ANSWER: usize = 64 * 1024;
 
@@ -66,7 +66,7 @@ impl Target {
                 name: backend.name.clone().unwrap_or_default(),
                 socket: otel.endpoint.clone().into(),
                 http_path: otel.http_path.clone(),
-                interval: interval.clamp(SHORTEST, LONGEST),
+                interval: interval.clamp(MIN_INTERVAL, MAX_INTERVAL),
             })
         });
         of_otel.collect()
@@ -76,14 +76,14 @@ impl Target {
 /// Sends to all collectors that the settings name, until `cancel`.
 pub async fn run(collector: Arc<Collector>, service: String, pushes: Pushes, cancel: CancellationToken) {
     let mut settings = collector.settings.clone();
-    let told = Throttle::default();
+    let log_limit = Throttle::default();
     let mut targets = Target::all(&settings.borrow_and_update());
     loop {
         let pusher = |target| Pusher {
             collector: &collector,
             service: &service,
             pushes: &pushes,
-            told: &told,
+            log_limit: &log_limit,
             target,
         };
         let all = join_all(targets.iter().map(|target| pusher(target).follow(&cancel)));
@@ -95,7 +95,7 @@ pub async fn run(collector: Arc<Collector>, service: String, pushes: Pushes, can
         };
         // Stop when the settings channel is closed or Envoy is shutting down.
         let Some(next) = next else { return };
-        info!(collectors = ?next.iter().map(|target| &target.name).collect::<Vec<_>>(), "metrics are sent to other collectors now");
+        info!(collectors = ?next.iter().map(|target| &target.name).collect::<Vec<_>>(), "the list of metrics collectors changed");
         targets = next;
     }
 }
@@ -115,7 +115,7 @@ struct Pusher<'a> {
     collector: &'a Collector,
     service: &'a str,
     pushes: &'a Pushes,
-    told: &'a Throttle,
+    log_limit: &'a Throttle,
     target: &'a Target,
 }
 
@@ -137,10 +137,10 @@ impl Pusher<'_> {
                 Err(reason) => {
                     self.pushes.failed.inc();
                     let name = &self.target.name;
-                    if let Some(repeated) = self.told.pass(&format!("{name}\n{reason}")) {
+                    if let Some(repeated) = self.log_limit.pass(&format!("{name}\n{reason}")) {
                         warn!(
                             collector = name,
-                            reason, repeated, "metrics did not arrive; the next ones come as usual"
+                            reason, repeated, "metrics did not arrive; the next push is at the usual time"
                         );
                     }
                 }
@@ -157,10 +157,10 @@ impl Pusher<'_> {
         let now = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
         let requests = self
             .collector
-            .collect(PATIENCE, move |parts| otlp::requests(parts, now, &service))
+            .collect(TIMEOUT, move |parts| otlp::requests(parts, now, &service))
             .await;
         for request in requests.unwrap_or_default() {
-            let sent = within(PATIENCE, self.send(request)).await;
+            let sent = within(TIMEOUT, self.send(request)).await;
             let answer = sent.unwrap_or_else(|_| Err("it does not answer in time".to_owned()))?;
             if let Some(refused) = answer.partial_success.filter(|refused| refused.rejected_data_points > 0) {
                 return Err(format!("it refused some: {}", refused.error_message));

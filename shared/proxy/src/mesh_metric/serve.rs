@@ -27,7 +27,7 @@ const USUAL_TIMEOUT: f64 = 10.0;
 /// Fraction of the scrape timeout that the sources get. The rest is for merging their responses.
 const SHARE: f64 = 0.7;
 /// Minimum and maximum timeout for the sources, in seconds.
-const PATIENCE: (f64, f64) = (0.1, 60.0);
+const SOURCE_TIMEOUT_BOUNDS: (f64, f64) = (0.1, 60.0);
 /// Maximum number of connections. Envoy uses one for each concurrent request.
 const MAX_CONNECTIONS: usize = 64;
 /// Maximum length of the socket path without `.sock`. Source: Kuma, `pkg/core/xds/sockets.go`.
@@ -97,12 +97,12 @@ async fn answer(stream: UnixStream, collector: Arc<Collector>) {
 }
 
 async fn metrics(request: &Request<Incoming>, collector: &Collector) -> Response<Full<Bytes>> {
-    let said = request
+    let requested = request
         .headers()
         .get(TIMEOUT)
         .and_then(|value| value.to_str().ok()?.parse::<f64>().ok());
-    let seconds = said.filter(|seconds| seconds.is_finite()).unwrap_or(USUAL_TIMEOUT) * SHARE;
-    let patience = Duration::from_secs_f64(seconds.clamp(PATIENCE.0, PATIENCE.1));
+    let seconds = requested.filter(|seconds| seconds.is_finite()).unwrap_or(USUAL_TIMEOUT) * SHARE;
+    let patience = Duration::from_secs_f64(seconds.clamp(SOURCE_TIMEOUT_BOUNDS.0, SOURCE_TIMEOUT_BOUNDS.1));
     let text = collector.collect(patience, exposition::write).await;
     let mut response = Response::new(Full::default());
     match text {

@@ -140,7 +140,7 @@ async fn another_control_plane_is_asked_when_one_refuses() {
     fixture.until(&["241.0.0.1"]).await;
 }
 
-/// Envoy connects to that one alone, so another one would not know of it.
+/// Envoy connects only to the control plane that gave its bootstrap, so no other one knows the proxy.
 #[tokio::test]
 async fn the_control_plane_that_gave_the_bootstrap_is_asked() {
     let fixture = Fixture::new();

@@ -88,10 +88,10 @@ fn what_cannot_be_is_refused() {
             "{inbound_ports: [80], redirect_dns: true, redirect_all_dns_traffic: true}",
             "only one",
         ),
-        ("inbound_ports: [80;]", "no port or range"),
+        ("inbound_ports: [80;]", "not a port or range"),
         ("inbound_port: [80]", "did you mean `inbound_ports`"),
-        ("exclude_outbound_ports_for_uids: a:1:2", "no rule PROTOCOL:PORTS:USER"),
-        ("exclude_outbound_ips: [10.0.0.0/33]", "no address or network"),
+        ("exclude_outbound_ports_for_uids: a:1:2", "not a rule PROTOCOL:PORTS:USER"),
+        ("exclude_outbound_ips: [10.0.0.0/33]", "not an address or network"),
     ] {
         let error = resolve(yaml).unwrap_err();
         assert!(error.contains(wanted), "{yaml}: {error}");

@@ -1,4 +1,4 @@
-//! What other processes of a test do: this program again, in a network namespace and as some user.
+//! The helper processes of a test: this binary, run again in a network namespace as a given user.
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::ExitCode;
@@ -11,9 +11,9 @@ use ursa_redirect::Command;
 pub const TASK: &str = "URSA_REDIRECT_TASK";
 /// The whole name of the test that does it.
 pub const NAME: &str = "agent::agent";
-/// Long enough for a busy machine. What is refused is known at once.
+/// Timeout that is long enough for a busy machine. A refused connection fails at once.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// For calls that nobody answers.
+/// Timeout for calls that are expected to get no response.
 const SHORT: Duration = Duration::from_millis(300);
 
 #[derive(Parser)]
@@ -41,7 +41,7 @@ fn agent() {
     std::process::exit(i32::from(failed));
 }
 
-/// The port of queries that must come from the same one.
+/// Fixed source port, for queries that must all come from one port.
 const ONE_PORT: u16 = 40053;
 
 /// The line after which the output of a task begins.

@@ -36,7 +36,7 @@ const SERVERS: [(&str, &str, u32, &str); 4] = [
     ("behind", "behind", 0, "53 80 8080"),
 ];
 
-/// The machines. They end with it.
+/// The test's machines. Dropping it removes them.
 pub struct Lab {
     name: String,
     dir: tempfile::TempDir,

@@ -1,4 +1,4 @@
-//! Begin, change, end: what happens to open connections, and what is left.
+//! Install, change and uninstall: what happens to open connections, and what remains.
 use crate::lab::{APP, OpenConnection, Lab};
 
 const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";

@@ -23,7 +23,7 @@ use crate::MAX_MESSAGE_BYTES;
 /// Capacity of the queue of outgoing answers.
 const ANSWERS: usize = 4;
 /// Bytes reserved for the fields of a message other than the answer.
-const REST: usize = 1024;
+const MESSAGE_OVERHEAD: usize = 1024;
 
 type Outcome = Result<Bytes, String>;
 
@@ -176,7 +176,7 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
         let dataplane = dataplane.ok_or_else(|| format!("the zone has no Dataplane {name:?} in mesh {mesh:?}"))?;
         let answer = respondent.ask(&dataplane, question).await.map_err(|why| why.to_string())?;
         // A stock global ends the connection over a message that is too large for it.
-        let limit = if session.is_ours() { MAX_ANSWER } else { MAX_MESSAGE_BYTES - REST };
+        let limit = if session.is_ours() { MAX_ANSWER } else { MAX_MESSAGE_BYTES - MESSAGE_OVERHEAD };
         match answer.len() <= limit {
             true => Ok(answer),
             false => Err(format!(

@@ -111,7 +111,7 @@ pub struct ClientParts {
 pub enum ConfigError {
     #[error("no address of a global control plane is given")]
     NoAddress,
-    #[error("{0:?} is no address of a global control plane: want host:port, grpcs://host:port or grpc://host:port")]
+    #[error("{0:?} is not an address of a global control plane: use host:port, grpcs://host:port or grpc://host:port")]
     Address(String),
     #[error("{0:?} needs the CA of the global's certificate")]
     NoCa(String),

@@ -380,7 +380,7 @@ async fn up(session: &Session<'_>) -> String {
         }
         sender::Report::Acked { .. } | sender::Report::SentUpTo(_) => {}
         sender::Report::AskedAgain { kind } => {
-            warn!(zone, type_url = %kind, "the global's content of this type is not as it should be: it gets the complete set");
+            warn!(zone, type_url = %kind, "the global's content of this type differs: sending the complete set");
             metrics.differences.get_or_create(&Metrics::kind(zone, kind)).inc();
         }
         sender::Report::Unknown { type_url } => tracing::debug!(type_url, "the global asks for a type that is not synced here"),

@@ -101,7 +101,7 @@ impl TypeState {
     }
 
     /// The peer was sent all of this content, counting responses in flight.
-    pub(super) fn is_told(&self, content: &Distribution) -> bool {
+    pub(super) fn is_fully_sent(&self, content: &Distribution) -> bool {
         self.rest.is_empty() && self.sent.as_ref().is_some_and(|s| s.sequence() == content.sequence())
     }
 

@@ -47,7 +47,7 @@ impl Caller {
         auth.check(&zone, token).map_err(|denied| {
             let zone = zone.as_str();
             let command = format!("kumactl generate zone-token --zone {zone} --valid-for 720h");
-            let text = format!("zone {zone:?}: {denied}; `{command}`, asked of this global control plane, makes a token for it");
+            let text = format!("zone {zone:?}: {denied}; to make a token for it, run `{command}` against this global control plane");
             match denied {
                 Denied::Missing | Denied::Invalid(_) => Status::unauthenticated(text),
                 Denied::OtherZone { .. } => Status::permission_denied(text),

@@ -194,7 +194,7 @@ impl<'a> Connected<'a> {
             }
             Report::StoredUpTo(at) => self.inner.update_progress(zone, |p| p.stored = Some(at)),
             Report::AskedAgain { kind } => {
-                warn!(type_url = %kind, "the zone's content of this type is not as it should be: it gets the complete set");
+                warn!(type_url = %kind, "the zone's content of this type differs: sending the complete set");
                 metrics.differences.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
             }
             Report::Unknown { type_url } => tracing::debug!(type_url, "asked for a type that is not synced here"),

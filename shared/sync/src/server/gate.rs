@@ -18,7 +18,7 @@ pub(super) const REFUSE_AFTER: Duration = Duration::from_secs(10);
 /// Without a quorum for this long, streams are ended, so that their zones can look for a better node.
 pub(super) const END_AFTER: Duration = Duration::from_secs(30);
 /// Interval of the check. No change waits for it.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why streams end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl Gate {
                 self.state.send_modify(|(ends, _)| *ends += 1);
             }
             ended = silence >= END_AFTER;
-            let look = Deadline::after(LOOK);
+            let look = Deadline::after(CHECK_INTERVAL);
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return self.drain(),
@@ -127,17 +127,17 @@ mod tests {
             async move { gate.run(cancel).await }
         });
         let mut stream = gate.admit().unwrap();
-        tokio::time::sleep(REFUSE_AFTER - LOOK).await;
+        tokio::time::sleep(REFUSE_AFTER - CHECK_INTERVAL).await;
         assert!(gate.admit().is_ok(), "an election disturbs nobody");
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         assert_eq!(gate.admit().err(), Some(Closing::NoQuorum));
         let begin = Instant::now();
         assert_eq!(within(END_AFTER * 2, stream.ended()).await, Ok(Closing::NoQuorum));
-        assert!(begin.elapsed() >= END_AFTER - REFUSE_AFTER && begin.elapsed() <= END_AFTER - REFUSE_AFTER + LOOK);
+        assert!(begin.elapsed() >= END_AFTER - REFUSE_AFTER && begin.elapsed() <= END_AFTER - REFUSE_AFTER + CHECK_INTERVAL);
         // When the quorum is back, new streams are served, and the earlier loss does not end them.
         *quorum.0.lock() = Instant::now();
         let mut stream = gate.admit().unwrap();
-        assert!(within(LOOK * 5, stream.ended()).await.is_err());
+        assert!(within(CHECK_INTERVAL * 5, stream.ended()).await.is_err());
         // The next loss ends streams again; after that the node drains.
         assert_eq!(within(END_AFTER * 2, stream.ended()).await, Ok(Closing::NoQuorum));
         *quorum.0.lock() = Instant::now();

@@ -26,7 +26,7 @@ const COALESCE: Duration = Duration::from_millis(250);
 /// Write interval per zone, if that exceeds `COALESCE`. Writing one insight takes less than a tenth of it.
 const COALESCE_EACH: Duration = Duration::from_millis(1);
 /// Maximum number of insights in one write. Streams that begin or end wait for the write.
-const TOGETHER: usize = 32;
+const WRITE_BATCH: usize = 32;
 /// How often the time of the last health check is updated: as often as Kuma's zones call.
 const HEALTH: Duration = Duration::from_secs(300);
 
@@ -252,7 +252,7 @@ impl Insights {
         let (now, zones) = (Timestamp::now(), self.zones.read());
         let later = zones.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
         let (mut last, mut batch) = (None, Vec::new());
-        for (name, zone) in later.filter(|(_, zone)| zone.lock().dirty).take(TOGETHER) {
+        for (name, zone) in later.filter(|(_, zone)| zone.lock().dirty).take(WRITE_BATCH) {
             batch.extend(zone.lock().observation(name, now));
             last = Some(name.clone());
         }
@@ -361,7 +361,7 @@ mod tests {
     #[tokio::test]
     async fn the_counters_of_all_zones_are_written() {
         let insights = Insights::new(Observed::default(), "a".into());
-        let zones: Vec<ZoneName> = (0..=2 * TOGETHER).map(|n| format!("zone-{n}").parse().unwrap()).collect();
+        let zones: Vec<ZoneName> = (0..=2 * WRITE_BATCH).map(|n| format!("zone-{n}").parse().unwrap()).collect();
         for zone in &zones {
             insights.opened(zone, &peer(Features::PROGRESS), false);
             insights.count(zone, Kind::Mesh, Count::Sent);

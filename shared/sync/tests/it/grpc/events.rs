@@ -6,7 +6,7 @@ use ursa_sync::events::Listener;
 
 use super::*;
 
-/// Notes who told what.
+/// Records which zone reported which events.
 #[derive(Default)]
 struct Kept(Mutex<Vec<(String, String)>>);
 

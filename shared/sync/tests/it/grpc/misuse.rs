@@ -73,7 +73,7 @@ async fn who_is_not_the_zone_is_told_so() {
     assert_eq!(global.tasks.panics(), 0);
 }
 
-/// What gRPC and TLS say of it does not lead to the setting.
+/// The errors of gRPC and TLS alone would not point to the wrong setting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_zone_names_the_setting_that_leads_to_another_server() {
     let global = Global::start().await;
