@@ -27,23 +27,22 @@ use crate::config::Config;
 
 /// Largest file with a token.
 const MAX_FILE: u64 = 1024 * 1024;
-/// Where to get a token that is accepted.
-const WAY_OUT: &str = "an administrator's is in the file admin-user-token in the data folder of its nodes";
+/// Advice on where to find a valid token.
+const TOKEN_ADVICE: &str = "an administrator's is in the file admin-user-token in the data folder of its nodes";
 
-/// Which control plane to ask, and as whom. What is not given is taken from its configuration file, so that on its machine nothing needs
-/// to be.
+/// Flags that choose the control plane and the credentials. Missing ones come from its configuration file, so on its own machine none are needed.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Access {
     /// The control plane's configuration file.
     #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
     pub config: Option<PathBuf>,
-    /// Its REST API, also as a URL; a zone control plane's works too.
+    /// Address or URL of the REST API; a zone control plane works too.
     #[arg(long, value_name = "HOST:PORT")]
     pub address: Option<String>,
-    /// The CA of its certificate, PEM.
+    /// PEM file with the control plane's CA.
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
-    /// An administrator's token.
+    /// File with an administrator's token.
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }
@@ -73,13 +72,13 @@ impl Access {
         Ok(Admin {
             address,
             tls: tls::client_config(ca.as_bytes(), &["http/1.1"]).with_context(|| format!("{}", ca_file.display()))?,
-            token: text::jwt(&token).map_err(|why| anyhow::anyhow!("token file {}: {why}; {WAY_OUT}", token_file.display()))?,
+            token: text::jwt(&token).map_err(|why| anyhow::anyhow!("token file {}: {why}; {TOKEN_ADVICE}", token_file.display()))?,
             token_file,
         })
     }
 }
 
-/// The CA of the certificate that a control plane with this configuration shows.
+/// The CA file for the server certificate of a control plane with this configuration.
 pub fn ca_file(config: &Config) -> PathBuf {
     match (&config.tls.ca_file, &config.tls.cert_file, &config.cluster) {
         (Some(ca), ..) => ca.clone(),
@@ -99,7 +98,7 @@ fn reachable(config: &Config) -> String {
 }
 
 impl Admin {
-    /// One request and its answer. One that is no JSON, such as a token, is a text.
+    /// Sends one request. A response that is not JSON, such as a token, is returned as a string.
     ///
     /// # Errors
     /// There is no answer, or the control plane refuses; the error contains its message.
@@ -121,10 +120,10 @@ impl Admin {
         self.call(method, &path, body.as_ref()).await
     }
 
-    /// A request whose answer may be large: `take` gets it in pieces, after the headers of a success were handed to `begin`.
+    /// Streams a large response. On success it passes the headers to `begin`, and then each chunk to `take`.
     ///
     /// # Errors
-    /// As [`Admin::call`]; those of `take`; the answer breaks off, or stalls.
+    /// As [`Admin::call`]. Also if `take` fails, or the response is cut off or stalls.
     pub async fn download(
         &self,
         path: &str,
@@ -150,7 +149,7 @@ impl Admin {
         Connection::open(&self.address, self.tls.clone(), CONNECT).await
     }
 
-    /// Whether the control plane did what it was asked for; otherwise, why not.
+    /// Turns an unsuccessful response into an error.
     fn check(&self, head: &Parts, body: &[u8]) -> Result<()> {
         let value: Value = serde_json::from_slice(body).unwrap_or_default();
         let text = |field: &str| value.get(field).and_then(Value::as_str).unwrap_or_default();
@@ -164,7 +163,7 @@ impl Admin {
                     |fault| fault.to_string(),
                 );
                 bail!(
-                    "{} does not accept the token in {} (401): {why}; {WAY_OUT}",
+                    "{} does not accept the token in {} (401): {why}; {TOKEN_ADVICE}",
                     self.address,
                     self.token_file.display()
                 )

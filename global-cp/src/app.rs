@@ -46,7 +46,7 @@ pub fn run(config: Config, gui: GuiFiles) -> BoxFuture<'static, Result<ExitStatu
     })
 }
 
-/// The start after the store is open: default resources, then the servers.
+/// Continues the start once the store is open: creates the default resources, then starts the servers.
 async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGuard) -> Result<()> {
     host.keep_history(&config.history);
     host.ensure_defaults(&Site::Global).await?;

@@ -23,9 +23,9 @@ use ursa_store::backup::{Backup, Head};
 
 use crate::admin::Access;
 
-/// Largest file of recipients: some hundred keys.
+/// Maximum size of a key file: a few hundred keys.
 const MAX_KEYS: u64 = 64 * 1024;
-/// Progress is printed after so many bytes.
+/// Bytes between progress messages.
 const STEP: u64 = 16 * 1024 * 1024;
 
 /// Flags of `global-cp backup`.
@@ -37,32 +37,32 @@ pub struct Args {
     take: Take,
 }
 
-/// What else there is to do.
+/// Subcommands of `global-cp backup`.
 #[derive(Subcommand)]
 enum Command {
-    /// Make a key pair: an identity file (mode 0600) that opens backups, and the recipient to encrypt them to, on stdout.
+    /// Create a key pair: write the identity file (mode 0600) that decrypts backups, and print the recipient that encrypts them.
     ///
-    /// Keep the file away from the control plane: whoever has it can read every Secret in every backup that is encrypted to it.
+    /// Do not keep the file on the control plane: anyone who has it can read every Secret in these backups.
     Keys(Keys),
-    /// Show what a backup holds, and whether it is whole.
+    /// Show what a backup contains, and check that it is complete.
     Inspect(Inspect),
 }
 
 #[derive(clap::Args)]
 struct Take {
-    /// To whom it is encrypted: an age recipient, as `backup keys` prints one. May be given several times: each of them can open it.
+    /// Encrypt to this age recipient, as `backup keys` prints it. May be repeated; each recipient can decrypt the backup.
     #[arg(long = "recipient", value_name = "AGE1...")]
     recipients: Vec<String>,
     /// File with recipients, one on each line.
     #[arg(long, value_name = "FILE")]
     recipient_file: Option<PathBuf>,
-    /// The file to write; `-` for stdout. Nothing has this name before it is whole, and nothing that exists is overwritten.
+    /// The file to write, or `-` for stdout. The file appears only when it is complete, and an existing file is never overwritten.
     #[arg(long, value_name = "FILE", conflicts_with = "out_dir")]
     out: Option<PathBuf>,
     /// Write a new file into this folder, named by the time: ursa-2026-12-20T23-14-18Z.age
     #[arg(long, value_name = "DIR")]
     out_dir: Option<PathBuf>,
-    /// How many backups stay in the folder, this one included; older ones are removed once it is whole. Without it all stay.
+    /// Number of backups to keep in the folder, including this one; older ones are removed when it is complete [default: all]
     #[arg(long, value_name = "N", requires = "out_dir", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     #[command(flatten)]
@@ -78,10 +78,10 @@ struct Keys {
 
 #[derive(clap::Args)]
 struct Inspect {
-    /// The backup.
+    /// The backup file.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Identity file that opens it.
+    /// Identity file that decrypts the backup.
     #[arg(long, value_name = "FILE")]
     identity: PathBuf,
 }
@@ -206,13 +206,13 @@ impl Take {
                 bail!("a backup is binary: name a file with --out, or redirect stdout");
             }
             let mut stdout = BufWriter::with_capacity(1 << 20, io::stdout().lock());
-            let mut told = Told::default();
+            let mut told = DownloadProgress::default();
             let take = |piece: &[u8]| told.count(piece).and_then(|()| Ok(stdout.write_all(piece)?));
             admin.download("/cluster/backup", &body, begun, take).await?;
             return stdout.flush().context("cannot write to stdout");
         }
         let mut file = Aside::create(&out)?;
-        let (mut told, mut sum) = (Told::default(), Sha256::new());
+        let (mut told, mut sum) = (DownloadProgress::default(), Sha256::new());
         let take = |piece: &[u8]| {
             told.count(piece)?;
             sum.update(piece);
@@ -243,14 +243,14 @@ fn begun(headers: &HeaderMap) {
     );
 }
 
-/// The progress that was printed last.
+/// Counts the downloaded bytes and prints the progress.
 #[derive(Default)]
-struct Told {
+struct DownloadProgress {
     bytes: u64,
     told: u64,
 }
 
-impl Told {
+impl DownloadProgress {
     fn count(&mut self, piece: &[u8]) -> Result<()> {
         self.bytes += piece.len() as u64;
         if self.bytes - self.told >= STEP {

@@ -17,44 +17,44 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Run the control plane until it is told to stop (SIGTERM or Ctrl-C).
+    /// Run the control plane until SIGTERM or Ctrl-C.
     Run {
         /// Configuration file (YAML). Every setting can also be given as URSA_<SECTION>__<KEY>.
         #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
         config: Option<PathBuf>,
-        /// Only say whether the configuration can be used, and what is wrong with it.
+        /// Only validate the configuration.
         #[arg(long)]
         check: bool,
         #[command(flatten)]
         overrides: Overrides,
     },
-    /// Make the CA and the node certificates of a control plane of several nodes.
+    /// Create the CA and node certificates for a control plane with several nodes.
     #[command(subcommand)]
     Pki(pki::Command),
-    /// Removals that are held back because a zone came back with less than it had.
+    /// Manage pending deletions: resources that were missing when a zone reconnected.
     #[command(subcommand)]
     HeldRemovals(pending_deletions::Command),
-    /// The nodes of a control plane: add, promote, remove, move, hand over the lead.
+    /// List, add, promote, remove or move nodes, or transfer leadership.
     #[command(subcommand)]
     Member(member::Command),
-    /// What the Pods of a control plane on Kubernetes run beside it; the chart calls these.
+    /// Helper commands for Pods on Kubernetes; the chart calls them.
     #[command(subcommand)]
     Kubernetes(kubernetes::Command),
-    /// How the data of a node is encrypted on its disk; a new data key.
+    /// Show a node's encryption at rest, or rotate its data key.
     #[command(subcommand)]
     Encryption(encryption::Command),
-    /// Write everything that a running control plane holds into a file that is encrypted to recipients.
+    /// Write an encrypted backup of a running control plane.
     Backup(backup::Args),
-    /// Make the data folder of the first node of a new control plane from a backup.
+    /// Restore a backup into the data folder of a new control plane's first node.
     Restore(restore::Args),
-    /// When the majority of the nodes is lost for good: go on alone with what this node has, after showing what may be lost.
+    /// Continue with this node alone after most nodes are permanently lost; first shows what data may be lost.
     Recover(recover::Args),
 }
 
 /// Runs a short command. Warnings that are logged meanwhile, such as those of damaged files, are printed for the user.
 ///
 /// # Errors
-/// Those of the command.
+/// Returns the command's error.
 pub fn wait<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     telemetry::init(&telemetry::Config {
         level: "warn".to_owned(),

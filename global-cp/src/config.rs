@@ -9,7 +9,7 @@ use ursa_runtime::{config, telemetry};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Folder of everything this node keeps. Default `/var/lib/ursa/global-cp`.
+    /// The folder for all data of this node. Default `/var/lib/ursa/global-cp`.
     pub data_dir: PathBuf,
     pub node: Node,
     /// The other nodes of this control plane. Default: there are none.
@@ -35,7 +35,7 @@ pub struct Config {
 /// Settings that can be given as flags.
 #[derive(clap::Args, Serialize)]
 pub struct Overrides {
-    /// Folder of everything this node keeps.
+    /// The folder for all data of this node.
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     data_dir: Option<PathBuf>,

@@ -1,5 +1,4 @@
-//! The command `global-cp encryption`: shows how the data of one node is encrypted on its disk, and makes a new data key for it, by the
-//! node's API. Only ids of keys are printed.
+//! `global-cp encryption`: shows a node's encryption at rest and rotates its data key, through the node's API. It prints only key ids.
 
 use anyhow::{Result, bail};
 use clap::Subcommand;
@@ -9,7 +8,7 @@ use serde_json::Value;
 
 use crate::admin::Access;
 
-/// What `global-cp encryption` can do. It speaks of the node that it asks, and of no other.
+/// Subcommands of `global-cp encryption`. Each affects only the node that it calls.
 #[derive(Subcommand)]
 pub enum Command {
     /// Show which data key is in use, and what is still to be encrypted with it.
@@ -17,9 +16,9 @@ pub enum Command {
         #[command(flatten)]
         access: Access,
     },
-    /// Make a new data key for the node that is asked, encrypt with it everything on its disk, and drop the old one.
+    /// Create a new data key for the called node, re-encrypt its data, and drop the old key.
     ///
-    /// The node goes on serving. Interrupted, it goes on at its next start. Do it at one node after the other.
+    /// The node keeps serving. An interrupted rotation continues at the next start. Rotate one node at a time.
     Rotate {
         /// Do not wait until the old key is dropped.
         #[arg(long)]

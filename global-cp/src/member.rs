@@ -11,23 +11,23 @@ use ursa_runtime::address;
 
 use crate::admin::Access;
 
-/// What `global-cp member` can do. Every step may be repeated; the control plane refuses, with the reason, what would lose its quorum.
+/// Subcommands of `global-cp member`. Each is safe to repeat. The control plane refuses a change that would lose its quorum, and says why.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Show the members: where they are, what they are, whether they answer.
+    /// List the members with their addresses, roles and health.
     List {
         #[command(flatten)]
         access: Access,
     },
-    /// Let a new node join; prints its token.
+    /// Add a node, and print the token that it joins with.
     ///
     /// Make its certificate with `pki node`, give it `cluster.first_start: join` and the token in `cluster.join_token_file`, and start it.
     /// It copies everything, and has no vote until `promote`.
     Add {
-        /// An id that was never used; without it the control plane chooses one, and says which.
+        /// Node id; it must never have been used [default: the control plane chooses one and prints it]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         id: Option<u64>,
-        /// Where the others will reach it: the address of its `cluster.listen`.
+        /// Address at which the other nodes will reach the new node's `cluster.listen`.
         #[arg(long = "member-address", value_name = "HOST:PORT", value_parser = address)]
         at: String,
         /// How long the token is valid, such as 30m.
@@ -36,33 +36,33 @@ pub enum Command {
         #[command(flatten)]
         access: Access,
     },
-    /// Give a node that has joined a vote, once it has caught up.
+    /// Make a new node a voting member, once it has caught up.
     Promote {
         id: u64,
-        /// This member leaves in the same step: to replace a node that is dead.
+        /// Remove this member in the same step; use it to replace a dead node.
         #[arg(long, value_name = "N")]
         instead_of: Option<u64>,
         #[command(flatten)]
         access: Access,
     },
-    /// Remove a member for good. Its id is never used again.
+    /// Remove a member permanently. Its id is never used again.
     Remove {
         id: u64,
         #[command(flatten)]
         access: Access,
     },
-    /// A member is reached at another address from now on.
+    /// Change the address of a member.
     Move {
         id: u64,
-        /// Where the others will reach it.
+        /// New address at which the other nodes will reach the member.
         #[arg(long = "member-address", value_name = "HOST:PORT", value_parser = address)]
         at: String,
         #[command(flatten)]
         access: Access,
     },
-    /// Give the lead to another member.
+    /// Transfer leadership to another member.
     Transfer {
-        /// The one that is to lead; without it, the one whose log is furthest.
+        /// The new leader [default: the most up-to-date member]
         #[arg(long, value_name = "N")]
         to: Option<u64>,
         #[command(flatten)]

@@ -10,27 +10,27 @@ use ursa_client::Change;
 
 use crate::admin::Access;
 
-/// What `global-cp held-removals` can do.
+/// Subcommands of `global-cp held-removals`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Show what is held, of which zone and kind, since when, and when it goes.
+    /// List pending deletions by zone and kind, with when they began and when they are due.
     ///
-    /// A zone that comes back with less than it had may have lost its store: what its first set lacks is not removed at once.
+    /// A zone that reconnects with fewer resources may have lost its store, so the missing resources are not deleted at once.
     List {
         #[command(flatten)]
         access: Access,
     },
-    /// Remove now what is held for a zone: it is really gone there.
+    /// Carry out a zone's pending deletions now, because the zone has really deleted the resources.
     Confirm {
         /// Name of the zone; `global` at a zone control plane.
         zone: String,
-        /// Only what is held of this kind, such as MeshService.
+        /// Only resources of this kind, such as MeshService.
         #[arg(long, value_name = "KIND")]
         kind: Option<String>,
         #[command(flatten)]
         access: Access,
     },
-    /// Keep what is held for a zone, now and later, until `confirm` or until the label ursa.io/held-removals of its Zone is removed.
+    /// Hold a zone's current and future pending deletions until `confirm`, or until the label ursa.io/held-removals is removed from its Zone.
     Keep {
         /// Name of the zone; `global` at a zone control plane.
         zone: String,

@@ -19,7 +19,7 @@ const NODE_KEY: &str = "node.key";
 /// Names by which a node is reached from its own machine.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// What `global-cp pki` can do.
+/// Subcommands of `global-cp pki`.
 #[derive(Subcommand)]
 pub enum Command {
     /// Make the cluster's CA: DIR/ca.crt and DIR/ca.key.
@@ -30,7 +30,7 @@ pub enum Command {
     /// Make one node's certificate: OUT/node.crt, OUT/node.key and a copy of ca.crt.
     ///
     /// The node presents it to the other nodes, and serves the REST API and zone sync with it unless `tls` is configured.
-    /// Give it to that node alone: whoever has it is that node.
+    /// Give it only to that node: anyone who has it can act as that node.
     Node(Node),
 }
 
@@ -61,7 +61,7 @@ pub struct Node {
     /// Folder for node.crt, node.key and ca.crt; made if it does not exist.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Days until the certificate ends.
+    /// Days until the certificate expires.
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }

@@ -1,5 +1,5 @@
-//! The command `global-cp recover`: continues with one node when the majority of a control plane is lost for good. It compares the data
-//! folders of stopped nodes, shows what may be lost, and after consent turns one of them into a cluster of one node.
+//! `global-cp recover`: continues with one node after most nodes of a control plane are permanently lost. It compares the data folders of stopped
+//! nodes, shows what may be lost, and after consent turns one of them into a single-node cluster.
 //!
 //! Without consent nothing is changed. It is also refused while a majority could still be brought together.
 
@@ -35,18 +35,18 @@ pub enum Outcome {
 /// Flags of `global-cp recover`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Configuration of this node, the one to go on with.
+    /// Configuration file of this node, which will continue alone.
     #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
     config: Option<PathBuf>,
     #[command(flatten)]
     overrides: Overrides,
-    /// Data folder of another node that is left, or a copy of it: to find out which of them has most. May be given several times.
+    /// Data folder of another surviving node, or a copy of it, to find out which has the most data. May be given several times.
     #[arg(long, value_name = "DIR")]
     compare: Vec<PathBuf>,
-    /// What was shown may be lost: do it.
+    /// Accept the possible data loss that was shown, and recover.
     #[arg(long)]
     accept_data_loss: bool,
-    /// Do it although other members answer, or another folder has more.
+    /// Recover even if other members respond, or another folder has more data.
     #[arg(long)]
     force: bool,
 }

@@ -22,13 +22,13 @@ use crate::{
 /// Flags of `global-cp restore`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// The backup.
+    /// The backup file.
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
-    /// Identity file that opens it.
+    /// Identity file that decrypts the backup.
     #[arg(long, value_name = "FILE")]
     identity: PathBuf,
-    /// Configuration of the node that is to be made: its `data_dir`, `node.id` and `cluster` count.
+    /// Configuration file of the new node; its `data_dir`, `node.id` and `cluster` are used.
     #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
     config: Option<PathBuf>,
     #[command(flatten)]

@@ -32,7 +32,7 @@ pub struct Config {
     pub port: u16,
     /// Host name or IP address at which other zones reach it, through NAT or a load balancer for instance. Unset: `address`.
     pub advertised_address: Option<String>,
-    /// The port that belongs to it. Unset: `port`.
+    /// Port at which other zones reach the ingress. Unset: `port`.
     pub advertised_port: Option<u16>,
     /// Port of a zone egress in the same Envoy, through which this zone's proxies reach external services. Unset: none.
     pub egress_port: Option<u16>,
@@ -110,15 +110,15 @@ pub struct RunArgs {
     #[arg(long, help_heading = "Zone ingress")]
     port: Option<u16>,
 
-    /// Host name or IP address at which other zones reach it [default: --address]
+    /// Host name or IP address at which other zones reach the ingress [default: --address]
     #[arg(long, value_name = "HOST", help_heading = "Zone ingress")]
     advertised_address: Option<String>,
 
-    /// The port that belongs to it [default: --port]
+    /// Port at which other zones reach the ingress [default: --port]
     #[arg(long, value_name = "PORT", help_heading = "Zone ingress")]
     advertised_port: Option<u16>,
 
-    /// Also be the zone's egress, on this port; its token needs the tag kuma.io/listener-zoneegress=enabled
+    /// Also act as the zone's egress, on this port; the token needs the tag kuma.io/listener-zoneegress=enabled
     #[arg(long, value_name = "PORT", help_heading = "Zone ingress")]
     egress_port: Option<u16>,
 
@@ -140,10 +140,10 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
-    /// Flags over environment over file over defaults, checked.
+    /// Loads and validates the settings. Flags override the environment, which overrides the file.
     ///
     /// # Errors
-    /// Everything that is wrong.
+    /// The settings are invalid; the error lists every problem.
     pub fn load(&self) -> Result<Config, Error> {
         self.proxy.load(&self.overrides(), |config: &Config| &config.proxy, Config::check)
     }

@@ -30,15 +30,15 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// What to do.
+/// Subcommands of `zone-ingress`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run the proxy until it is told to stop (SIGTERM or Ctrl-C), then drain it
+    /// Run the proxy until SIGTERM or Ctrl-C, then drain it
     #[command(after_help = AFTER_RUN, after_long_help = AFTER_RUN)]
     Run(Box<RunArgs>),
     /// Print the version
     Version,
-    /// Become Envoy, tied to the life of the process that asked for it
+    /// Run Envoy so that it exits when its parent process does
     #[command(hide = true, name = GUARD_COMMAND)]
     EnvoyGuard(Guarded),
 }

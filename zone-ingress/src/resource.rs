@@ -11,7 +11,7 @@ use crate::Config;
 /// Key in the dynamic metadata: host name or IP address at which other zones reach this ingress. The zone control plane makes the
 /// zone's MeshZoneAddress from it as long as this proxy is connected.
 pub const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
-/// The port that belongs to it, as decimal text.
+/// Key in the dynamic metadata: the port at which other zones reach this ingress, as decimal text.
 pub const ADVERTISED_PORT: &str = "ursa.io/advertised-port";
 /// Label that a workload's identity is made from.
 const WORKLOAD: &str = "kuma.io/workload";

@@ -1,5 +1,5 @@
-//! A folder of backups, one for each time that somebody took one: `ursa-2026-12-20T23-14-18Z.age`, in UTC and without colons, which not every file
-//! system takes. Whatever has another name is left alone.
+//! Names and prunes the backups in a folder. A name has the UTC time without colons, which some file systems reject: `ursa-2026-12-20T23-14-18Z.age`.
+//! Files with other names are left alone.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,12 +12,12 @@ use ursa_runtime::fs;
 
 const PREFIX: &str = "ursa-";
 const SUFFIX: &str = ".age";
-/// What the name of a backup looks like between the two; 0 is any digit.
+/// The pattern between prefix and suffix; 0 is any digit.
 const TIME: &str = "0000-00-00T00-00-00Z";
-/// A file that is being written is written to all the time; one that was not for so long was left by a process that was killed.
+/// A partial file that has not changed for this long was left by a killed process.
 const ABANDONED: Duration = Duration::from_secs(3600);
 
-/// The file of a backup that is taken now. The folder is made if it is missing, but not what it lies in.
+/// Returns the path for a new backup. Creates the folder if it is missing, but not its parent.
 pub(super) fn new_file(dir: &Path) -> Result<PathBuf> {
     if !dir.is_dir() {
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -42,7 +42,7 @@ fn is_backup(name: &str) -> bool {
     time.len() == TIME.len() && time.bytes().zip(TIME.bytes()).all(fits)
 }
 
-/// Removes the oldest backups until `keep` are left, `newest` always among them, and what killed processes have left of others. Returns the names.
+/// Removes abandoned partial files, and the oldest backups until `keep` are left. Never removes `newest`. Returns the removed names.
 pub(super) fn prune(dir: &Path, newest: &Path, keep: usize) -> Result<Vec<String>> {
     let cannot_read = || format!("cannot read {}", dir.display());
     let (mut backups, mut gone) = (Vec::new(), Vec::new());
@@ -65,7 +65,7 @@ pub(super) fn prune(dir: &Path, newest: &Path, keep: usize) -> Result<Vec<String
             gone.push(name);
         }
     }
-    // By name, which is by age: on a copied disk every file is new.
+    // Sort by the time in the name: file times change when a disk is copied.
     backups.sort_unstable();
     backups.truncate((backups.len() + 1).saturating_sub(keep.max(1)));
     gone.extend(backups);

@@ -13,15 +13,15 @@ use k8s_openapi::{
 };
 use kube::{Api, Client, Config, Error, api::PostParams, core::ObjectMeta};
 
-use super::place::Place;
+use super::place::PodIdentity;
 
-/// An API server that takes longer does not answer.
+/// Timeout for a response from the API server.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The texts of a Secret.
+/// The values of a Secret, as text.
 pub(super) type Texts = BTreeMap<String, String>;
 
-/// The namespace of the installation.
+/// A Kubernetes client for the installation's namespace.
 pub(super) struct Kubernetes {
     installation: String,
     secrets: Api<Secret>,
@@ -30,11 +30,11 @@ pub(super) struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Takes address and account from the Pod.
+    /// Connects with the Pod's service account.
     ///
     /// # Errors
-    /// This is no Pod, or it has no token.
-    pub(super) fn connect(place: &Place) -> Result<Self> {
+    /// The program is not in a Pod, or the Pod has no token.
+    pub(super) fn connect(place: &PodIdentity) -> Result<Self> {
         let mut config = Config::incluster().context("this command runs in a Pod that has a token of a ServiceAccount")?;
         config.read_timeout = Some(PATIENCE);
         // The time counts from the request, not from when the connection was used last.
@@ -56,7 +56,7 @@ impl Kubernetes {
             .with_context(|| format!("cannot read Secret {name}"))
     }
 
-    /// Stores a Secret in the place of the one that was read `before`. `false`: somebody else has changed or made it meanwhile.
+    /// Creates a Secret, or replaces the version `before`. Returns `false` if someone else wrote it in the meantime.
     pub(super) async fn store(&self, name: &str, before: Option<Secret>, texts: Texts) -> Result<bool> {
         let data = texts.into_iter().map(|(key, text)| (key, ByteString(text.into_bytes())));
         let is_new = before.is_none();
@@ -97,12 +97,12 @@ impl Kubernetes {
             .await
             .with_context(|| format!("cannot read StatefulSet {set}"))?;
         let stays = found.filter(|set| set.metadata.deletion_timestamp.is_none());
-        // Without a number there is one.
+        // Kubernetes defaults to one replica.
         let replicas = |set: StatefulSet| set.spec.and_then(|spec| spec.replicas).unwrap_or(1);
         Ok(stays.map(|set| u64::try_from(replicas(set)).unwrap_or_default()))
     }
 
-    /// Names and addresses at which a Service is reached from outside the cluster, the best first; none while the cloud has not given any.
+    /// A Service's external host names and addresses, best first. Empty until the cloud assigns one.
     pub(super) async fn outside(&self, service: &str) -> Result<Vec<String>> {
         let found = self.services.get_opt(service).await;
         let found = found.with_context(|| format!("cannot read Service {service}"))?;
@@ -111,7 +111,7 @@ impl Kubernetes {
     }
 }
 
-/// Whether Kubernetes no longer allows a request. Helm takes away the account and its rights while the Pods still end.
+/// Whether Kubernetes denied a request. Helm removes the service account and its permissions while the Pods are still terminating.
 pub(super) fn is_refused(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(Error::Api(status)) if matches!(status.code, 401 | 403))
 }

@@ -1,5 +1,5 @@
-//! The certificate of this Pod's node, in the folder that the containers share. It is made anew when the node gets another name, such as the address
-//! of a load balancer, long before it ends, and when the CA was replaced. The node takes up new files within a minute.
+//! The certificate of this Pod's node, in the folder that the containers share. It is reissued long before it expires, when the CA changes, and when
+//! the node gets another name, such as a load balancer's address. The node reloads the files within a minute.
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -7,16 +7,16 @@ use time::{Duration, OffsetDateTime};
 use ursa_pki::{CaMaterial, node::ClusterCa};
 use ursa_runtime::fs;
 
-use super::place::Place;
+use super::place::PodIdentity;
 
-/// It is renewed without anybody's help, so it need not live long.
+/// Certificate lifetime. Renewal is automatic, so it can be short.
 const LIFE: Duration = Duration::days(90);
 const RENEWED_BEFORE: Duration = Duration::days(30);
 
 pub(super) const CA: &str = "ca.crt";
 pub(super) const CERTIFICATE: &str = "node.crt";
 pub(super) const KEY: &str = "node.key";
-/// What the certificate was made for.
+/// The file that records the certificate's inputs and expiry.
 const MADE_FOR: &str = "certificate.json";
 
 /// What a certificate was made for.
@@ -29,17 +29,17 @@ struct MadeFor {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Made {
+struct IssuedCertificate {
     made_for: MadeFor,
-    /// Seconds since 1970.
+    /// Expiry time, in seconds since 1970.
     ends: i64,
 }
 
-/// Makes the certificate if there is none that serves. `true`: there is a new one.
+/// Issues a certificate unless the current one is still suitable. Returns whether it issued one.
 ///
 /// # Errors
-/// A name is none, the CA cannot be used, or the files cannot be written.
-pub(super) fn keep(place: &Place, id: u64, mut names: Vec<String>, ca: &CaMaterial, now: OffsetDateTime) -> Result<bool> {
+/// A name is invalid, the CA cannot be used, or the files cannot be written.
+pub(super) fn keep(place: &PodIdentity, id: u64, mut names: Vec<String>, ca: &CaMaterial, now: OffsetDateTime) -> Result<bool> {
     names.sort();
     names.dedup();
     let made_for = MadeFor {
@@ -48,16 +48,16 @@ pub(super) fn keep(place: &Place, id: u64, mut names: Vec<String>, ca: &CaMateri
         ca: ca.cert_pem.clone(),
     };
     let file = place.file(MADE_FOR);
-    // Whatever is wrong with the file, a new certificate helps.
+    // If the file is unreadable for any reason, issue a new certificate.
     let made = std::fs::read(&file)
         .ok()
-        .and_then(|text| serde_json::from_slice::<Made>(&text).ok());
-    let serves = |made: &Made| made.made_for == made_for && made.ends > (now + RENEWED_BEFORE).unix_timestamp();
+        .and_then(|text| serde_json::from_slice::<IssuedCertificate>(&text).ok());
+    let serves = |made: &IssuedCertificate| made.made_for == made_for && made.ends > (now + RENEWED_BEFORE).unix_timestamp();
     if made.as_ref().is_some_and(serves) {
         return Ok(false);
     }
     let certificate = ClusterCa::load(ca)?.issue(id, &made_for.names, LIFE, now)?;
-    let made = Made {
+    let made = IssuedCertificate {
         made_for,
         ends: certificate.not_after.unix_timestamp(),
     };
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn it_is_made_anew_when_it_no_longer_serves() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place {
+        let place = PodIdentity {
             run_dir: dir.path().to_owned(),
             ..pod(0)
         };

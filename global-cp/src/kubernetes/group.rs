@@ -1,5 +1,5 @@
-//! The Secret `NAME-cluster`: what all Pods agree on. The first Pod of an installation makes it, and it outlives the installation together with the
-//! volumes.
+//! The Secret `NAME-cluster`, with the CA and the founding state that all Pods share. The first Pod creates it. Like the volumes, it outlives the
+//! installation.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use ursa_pki::{CaMaterial, node::ClusterCa};
 
 use super::{
     api::{Kubernetes, Texts, text},
-    place::Place,
+    place::PodIdentity,
     plan::Founding,
 };
 
@@ -32,13 +32,13 @@ impl Group {
     ///
     /// # Errors
     /// Kubernetes refuses, or somebody has damaged the Secret.
-    pub(super) async fn load(kubernetes: &Kubernetes, place: &Place) -> Result<Self> {
+    pub(super) async fn load(kubernetes: &Kubernetes, place: &PodIdentity) -> Result<Self> {
         let name = place.group_secret();
         loop {
             if let Some(secret) = kubernetes.secret(&name).await? {
                 return Self::read(secret).with_context(|| format!("Secret {name} is damaged; put back what it was"));
             }
-            // Whoever installs with three replicas gets three founders, whatever the number is later.
+            // The number of founders is the number of replicas at installation, and never changes.
             let founders = kubernetes.replicas(&place.set()).await?.unwrap_or(1).max(1);
             let ca = ClusterCa::generate(&place.name.parse()?, OffsetDateTime::now_utc())?;
             let founding = Founding {
@@ -70,8 +70,8 @@ impl Group {
         Ok(Self { ca, founding, secret })
     }
 
-    /// Notes that the node of a Pod is part of the group, so that it never founds another one. `false`: try again.
-    pub(super) async fn note(&mut self, kubernetes: &Kubernetes, place: &Place, ordinal: u64) -> Result<bool> {
+    /// Records that a Pod's node has joined the group, so that it never founds another one. Returns `false` if the caller must retry.
+    pub(super) async fn note(&mut self, kubernetes: &Kubernetes, place: &PodIdentity, ordinal: u64) -> Result<bool> {
         if !self.founding.done.insert(ordinal) {
             return Ok(true);
         }

@@ -1,9 +1,9 @@
-//! `kubernetes keep`: looks after the node of its Pod for as long as that runs. It compares what is with what should be, and does what is missing:
+//! `kubernetes keep`: a reconcile loop beside the Pod's node. It maintains:
 //! - the node's certificate, with the address of the load balancer once there is one;
 //! - a vote for a node that has joined;
-//! - at the leader: the Secrets for administrators and zones, and members whose Pods are gone for good.
+//! - on the leader: the Secrets for administrators and zones, and the removal of members whose Pods are permanently gone.
 //!
-//! Every step may be repeated, and a failed one is tried again at the next look.
+//! Every step is idempotent, and a failed one is retried in the next pass.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,9 +32,9 @@ use super::{
 };
 use crate::{admin, config::Config};
 
-/// How often the node is asked what it is.
-const LOOK: Duration = Duration::from_secs(2);
-/// When nothing is missing, Kubernetes is asked only every so many looks.
+/// Interval at which the node's status is polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of polls to skip before Kubernetes is queried again, when there is nothing to do.
 const QUIET: u32 = 15;
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 const GRACE: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ const GRACE: Duration = Duration::from_secs(5);
 pub(super) const TOKEN: &str = "token";
 const CA: &str = "ca.crt";
 const ADDRESS: &str = "address";
-/// A zone's token is replaced this long before it ends. A zone reads its Secret when it starts.
+/// Lifetime of a zone's token. It is replaced [`RENEWED_BEFORE`] its expiry. A zone reads its Secret when it starts.
 const ZONE_TOKEN_LIFE: &str = "87600h";
 const RENEWED_BEFORE: time::Duration = time::Duration::days(365);
 
@@ -63,7 +63,7 @@ pub(super) async fn run(args: &Keep) -> Result<()> {
         args: args.clone(),
     });
     let socket = socket(&place.run_dir);
-    // It is left from before, if this container was started again.
+    // Remove the socket that is left after a container restart.
     let _ = std::fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let tasks = Tasks::new();
@@ -79,7 +79,7 @@ pub(super) async fn run(args: &Keep) -> Result<()> {
 
 impl Keeper {
     async fn look_after(&self, cancel: CancellationToken) {
-        let mut ticker = heartbeat::every(LOOK, &cancel);
+        let mut ticker = heartbeat::every(POLL_INTERVAL, &cancel);
         let (mut before, mut quiet, mut told) = (None, 0, String::new());
         while ticker.tick().await {
             let Ok(status) = Status::of_this_node(self.config.diagnostics.address.port()).await else {
@@ -91,7 +91,7 @@ impl Keeper {
                 continue;
             }
             before = Some(now);
-            let why = match self.set_right(status).await {
+            let why = match self.reconcile(status).await {
                 Ok(true) => {
                     quiet = QUIET;
                     String::new()
@@ -106,8 +106,8 @@ impl Keeper {
         }
     }
 
-    /// Does what is missing. `true`: nothing is.
-    async fn set_right(&self, status: Status) -> Result<bool> {
+    /// Runs one reconcile pass. Returns `true` if nothing is left to do.
+    async fn reconcile(&self, status: Status) -> Result<bool> {
         let place = &self.args.place;
         let mut group = Group::load(&self.kubernetes, place).await?;
         let outside = self.kubernetes.outside(&place.zone_sync_service()).await?;
@@ -153,7 +153,7 @@ impl Keeper {
             false => format!("{host}:{ZONE_SYNC}"),
         });
         let Some(address) = self.args.zone_sync.clone().or(given) else {
-            // The Secrets come when zones can reach something.
+            // The zones' Secrets are created once there is an address for zones to reach.
             return Ok(done && self.args.zones.is_empty());
         };
         for zone in &self.args.zones {
@@ -194,11 +194,11 @@ impl Keeper {
             warn!(node = id, "the Pod of this node is gone for good: removing it from the group");
             self.admin()?.change(&Change::RemoveNode(id)).await?;
         }
-        // One that is away may be left behind before long.
+        // Keep checking while a member is unreachable: it may need to be removed soon.
         Ok(members.iter().all(|member| member.healthy))
     }
 
-    /// Answers `leave`, one caller after the other: there is one.
+    /// Serves `leave` requests one at a time, because there is only one caller.
     async fn serve(&self, listener: UnixListener, cancel: CancellationToken) {
         loop {
             tokio::select! {
@@ -226,7 +226,7 @@ impl Keeper {
         let _ = caller.write_all(answer.as_bytes()).await;
     }
 
-    /// Takes the node out of the group if its StatefulSet has no place for it any more.
+    /// Removes the node from the group if the StatefulSet has been scaled down below this Pod.
     async fn leave(&self) -> Result<&'static str> {
         let place = &self.args.place;
         if !plan::leaves(self.ordinal, self.kubernetes.replicas(&place.set()).await?) {
@@ -237,7 +237,7 @@ impl Keeper {
     }
 }
 
-/// Whether a zone may go on with its token.
+/// Whether a zone's token is valid for long enough to keep it.
 fn serves(token: &str) -> bool {
     visible_fault::<ZoneClaims>(token, OffsetDateTime::now_utc() + RENEWED_BEFORE).is_none()
 }

@@ -1,9 +1,9 @@
 //! The commands by which a global control plane runs in a StatefulSet of Kubernetes: `global-cp kubernetes`. The chart `deploy/charts/ursa-global`
 //! calls them; `docs/start/install-kubernetes.md` is for users.
 //!
-//! Every Pod finds out by itself whether its node founds the group, joins it, or goes on ([`plan`]), so nothing outside the Pods has to know: no hooks
-//! of Helm, no operator. [`prepare`] decides before the node starts, [`keep`] looks after it while it runs, and [`leave`] takes it out of the group
-//! when the StatefulSet shrinks. What all Pods must agree on is in one Secret ([`group`]).
+//! Each Pod decides by itself whether its node founds the group, joins it or resumes ([`plan`]), so no Helm hooks or operator are needed. [`prepare`]
+//! decides before the node starts, [`keep`] maintains it while it runs, and [`leave`] removes it from the group when the StatefulSet shrinks. The
+//! state that all Pods share is in one Secret ([`group`]).
 //!
 //! Only this module talks to Kubernetes. The node itself gets neither the CA's key nor a token for the API server.
 
@@ -23,18 +23,18 @@ use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use futures::future::BoxFuture;
 
-use place::Place;
+use place::PodIdentity;
 
-/// What `global-cp kubernetes` can do.
+/// Subcommands of `global-cp kubernetes`.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Before a node starts, in an init container: find out which node it is, and write its configuration and certificate.
+    /// Init container: determine the node's id, and write its configuration and certificate.
     Prepare(Prepare),
-    /// Beside a node, in a sidecar: renew its certificate, get it its vote, and keep the Secrets for administrators and zones.
+    /// Sidecar: renew the node's certificate, promote the node to a voter, and maintain the Secrets for administrators and zones.
     Keep(Keep),
-    /// Before a node stops, as `preStop`: take it out of the group if the StatefulSet no longer has a place for it.
+    /// `preStop` hook: remove the node from the group if the StatefulSet was scaled down.
     Leave(Leave),
-    /// Give a folder to a user, as root: for volumes that belong to root whatever `fsGroup` says, such as hostPath.
+    /// Change a folder's owner, as root; for volumes that ignore `fsGroup`, such as hostPath.
     Own(Own),
 }
 
@@ -42,8 +42,8 @@ pub enum Command {
 #[derive(Args)]
 pub struct Prepare {
     #[command(flatten)]
-    place: Place,
-    /// The settings that are the same for all nodes, YAML.
+    place: PodIdentity,
+    /// YAML file with the settings that all nodes share.
     #[arg(long, value_name = "FILE", default_value = "/etc/ursa/config.yaml")]
     settings: PathBuf,
     /// Another name or address for the certificate. May be given several times.
@@ -55,11 +55,11 @@ pub struct Prepare {
 #[derive(Args, Clone)]
 pub struct Keep {
     #[command(flatten)]
-    place: Place,
-    /// A zone that gets a Secret with all it needs to join. May be given several times.
+    place: PodIdentity,
+    /// Create a join Secret for this zone. May be given several times.
     #[arg(long = "zone", value_name = "NAME")]
     zones: Vec<String>,
-    /// Where zones reach zone sync, if not at the load balancer of its Service.
+    /// Address at which zones reach zone sync [default: the load balancer of its Service]
     #[arg(long, value_name = "HOST:PORT")]
     zone_sync: Option<String>,
     /// Another name or address for the certificate. May be given several times.
@@ -78,7 +78,7 @@ pub struct Leave {
 #[derive(Args)]
 pub struct Own {
     dir: PathBuf,
-    /// The user, and the group of the same number.
+    /// The user id, which is also used as the group id.
     #[arg(long, value_name = "UID")]
     user: u32,
 }
@@ -86,7 +86,7 @@ pub struct Own {
 /// Runs the command.
 ///
 /// # Errors
-/// What went wrong, and what to do.
+/// The command failed; the message says what to do.
 pub fn run(command: &Command) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         match command {

@@ -1,4 +1,4 @@
-//! Which Pod this is, and what everything around it is called. The chart gives the objects these names; a test compares them.
+//! The identity of this Pod, and the names of the installation's objects. The chart uses the same names; a test compares them.
 
 use std::path::{Path, PathBuf};
 
@@ -13,27 +13,27 @@ const API: u16 = 5682;
 /// Port of zone sync.
 pub(super) const ZONE_SYNC: u16 = 5685;
 
-/// One Pod of one installation.
+/// One Pod of an installation: its name, namespace and folders.
 #[derive(Args, Clone, Debug)]
-pub(super) struct Place {
-    /// Name of the installation, which the names of its objects begin with.
+pub(super) struct PodIdentity {
+    /// Name of the installation; the prefix of its objects' names.
     #[arg(long)]
     pub(super) name: String,
     /// Name of this Pod.
     #[arg(long, env = "POD_NAME")]
     pub(super) pod: String,
-    /// Its namespace.
+    /// Namespace of this Pod.
     #[arg(long, env = "POD_NAMESPACE")]
     pub(super) namespace: String,
     /// The volume of this node.
     #[arg(long, value_name = "DIR", default_value = "/data")]
     pub(super) volume: PathBuf,
-    /// Where the containers of this Pod leave files for each other.
+    /// Folder that the containers of this Pod share.
     #[arg(long, value_name = "DIR", default_value = RUN_DIR)]
     pub(super) run_dir: PathBuf,
 }
 
-impl Place {
+impl PodIdentity {
     /// The StatefulSet, and the Service of the REST API.
     pub(super) fn set(&self) -> String {
         format!("{}-global", self.name)
@@ -59,7 +59,7 @@ impl Place {
         format!("{}-join-{zone}", self.name)
     }
 
-    /// The number of this Pod in its StatefulSet, from 0. `None`: it is none of this StatefulSet.
+    /// This Pod's ordinal in the StatefulSet, from 0. `None` if the Pod does not belong to it.
     pub(super) fn ordinal(&self) -> Option<u64> {
         self.pod.strip_prefix(&self.set())?.strip_prefix('-')?.parse().ok()
     }
@@ -76,7 +76,7 @@ impl Place {
         format!("{set}-{ordinal}.{set}-nodes.{}.svc", self.namespace)
     }
 
-    /// The number of the Pod that has this address. `None`: it is none of this StatefulSet.
+    /// The ordinal of the Pod with this address. `None` if the Pod does not belong to the StatefulSet.
     pub(super) fn ordinal_at(&self, address: &str) -> Option<u64> {
         let (host, _) = address.split_once('.')?;
         let ordinal = host.strip_prefix(&self.set())?.strip_prefix('-')?.parse().ok()?;
@@ -105,7 +105,7 @@ impl Place {
         self.volume.join("node")
     }
 
-    /// Where a data folder is kept that belonged to a node which is no member any more.
+    /// The folder that keeps the data of a removed node.
     pub(super) fn former_dir(&self) -> PathBuf {
         self.volume.join("former-node")
     }
@@ -127,8 +127,8 @@ pub(super) fn socket(run_dir: &Path) -> PathBuf {
 }
 
 #[cfg(test)]
-pub(super) fn pod(ordinal: u64) -> Place {
-    Place {
+pub(super) fn pod(ordinal: u64) -> PodIdentity {
+    PodIdentity {
         name: "ursa".into(),
         pod: format!("ursa-global-{ordinal}"),
         namespace: "system".into(),
@@ -157,7 +157,7 @@ mod tests {
         ] {
             assert_eq!(place.ordinal_at(other), None, "{other}");
         }
-        let stranger = Place {
+        let stranger = PodIdentity {
             pod: "web-0".into(),
             ..place
         };

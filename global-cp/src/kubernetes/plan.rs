@@ -1,20 +1,20 @@
-//! What a Pod does, as pure functions of what it finds: whether its node founds the group, goes on, joins it or leaves it.
+//! Pure functions that decide whether a Pod's node founds the group, resumes, joins or leaves.
 //!
 //! - A node that the group knows is never replaced while its data is there.
 //! - Only the Pods that were there when the control plane was installed found the group, each once. A Pod that finds its volume empty after that
 //!   has lost it, and joins as a new node.
-//! - A StatefulSet that is scaled to nothing is paused: no node leaves.
+//! - A StatefulSet that is scaled to zero is paused: no node leaves.
 
 use std::collections::BTreeSet;
 
-use super::place::Place;
+use super::place::PodIdentity;
 
-/// Who founds the group, as all Pods know it.
+/// The founding state of the group, which all Pods share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Founding {
     /// The Pods with a smaller ordinal found the group.
     pub(super) founders: u64,
-    /// Ordinals of those whose node was part of the group since.
+    /// Ordinals of the Pods whose node has been a member of the group.
     pub(super) done: BTreeSet<u64>,
 }
 
@@ -39,17 +39,17 @@ pub(super) struct Member {
 pub(super) enum Start {
     /// It founds the group together with the other founders.
     Founder { id: u64 },
-    /// It goes on with its data.
+    /// It resumes with its existing data.
     Resume { id: u64 },
-    /// It joins under an id that was never used. These members had its address, and their data is lost: they are removed first. While a voter is
-    /// dead, the group can do without as many others as after its removal, so this costs no safety.
+    /// It joins with a new id. `lost` are earlier members at its address whose data is gone; they are removed first. That is safe: removing a dead
+    /// voter does not reduce the number of further failures that the group survives.
     Join { lost: Vec<u64> },
     /// It must join, and no member answers yet.
     Wait,
 }
 
 /// How the node of this Pod starts. `members` is `None` while the group does not answer.
-pub(super) fn start(place: &Place, ordinal: u64, founding: &Founding, folder: Option<Found>, members: Option<&[Member]>) -> Start {
+pub(super) fn start(place: &PodIdentity, ordinal: u64, founding: &Founding, folder: Option<Found>, members: Option<&[Member]>) -> Start {
     let may_be = |id: u64| members.is_none_or(|members| members.iter().any(|member| member.id == id));
     if let Some(Found { id, formed: true }) = folder
         && may_be(id)
@@ -69,13 +69,13 @@ pub(super) fn start(place: &Place, ordinal: u64, founding: &Founding, folder: Op
     }
 }
 
-/// Whether the node of a Pod that ends leaves the group. `replicas` is `None` if the StatefulSet is being deleted.
+/// Whether the node of a terminating Pod leaves the group. `replicas` is `None` if the StatefulSet is being deleted.
 pub(super) fn leaves(ordinal: u64, replicas: Option<u64>) -> bool {
     replicas.is_some_and(|replicas| replicas > 0 && ordinal >= replicas)
 }
 
-/// The members whose Pods are gone for good and had no time to leave.
-pub(super) fn left_behind(place: &Place, replicas: Option<u64>, members: &[Member]) -> Vec<u64> {
+/// The members whose Pods were removed permanently before they could leave the group.
+pub(super) fn left_behind(place: &PodIdentity, replicas: Option<u64>, members: &[Member]) -> Vec<u64> {
     let is_gone = |member: &&Member| !member.healthy && place.ordinal_at(&member.address).is_some_and(|ordinal| leaves(ordinal, replicas));
     members.iter().filter(is_gone).map(|member| member.id).collect()
 }

@@ -1,5 +1,5 @@
-//! `kubernetes prepare`: which node this Pod runs, and everything that node needs to start. It may be repeated at any time; what was decided before
-//! is found again in the volume and in the group.
+//! `kubernetes prepare`: determines which node this Pod runs, and writes what the node needs to start. It is idempotent: it finds earlier decisions
+//! in the volume and in the group.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -20,7 +20,7 @@ use super::{
     certificate,
     group::Group,
     keep::TOKEN,
-    place::Place,
+    place::PodIdentity,
     plan::{self, Found, Member, Start},
     status::Status,
 };
@@ -31,7 +31,7 @@ use crate::{
 
 /// Pause before the group is asked again.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// How long a new node may take to start: its image is here already.
+/// Lifetime of a join token. The node starts soon, because its image is already pulled.
 const TOKEN_LIFE: &str = "1h";
 const ADMIN_TOKEN: &str = "admin-token";
 const JOIN_TOKEN: &str = "join-token";
@@ -46,7 +46,7 @@ struct Node {
 }
 
 pub(super) async fn run(args: &Prepare) -> Result<()> {
-    // The first process of a container gets only the signals that it asks for.
+    // PID 1 in a container receives only the signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
     tokio::select! {
         biased;
@@ -95,7 +95,7 @@ async fn prepare(args: &Prepare) -> Result<()> {
     Ok(())
 }
 
-/// Ends at once where the node could not write, so that Kubernetes tells why: nothing here would change that.
+/// Fails at once if the volume is not writable, so that Kubernetes shows the error. Retrying would not help.
 fn check_volume(volume: &Path) -> Result<()> {
     let file = volume.join(".written");
     let written = fs::write(&file, "").and_then(|()| fs::remove_file(&file));
@@ -108,12 +108,12 @@ fn check_volume(volume: &Path) -> Result<()> {
 }
 
 /// Finds out which node this is. `None`: it must join a group that is not there yet.
-async fn find(place: &Place, ordinal: u64, group: &Group, kubernetes: &Kubernetes, settings: (&Path, &Config)) -> Result<Option<Node>> {
+async fn find(place: &PodIdentity, ordinal: u64, group: &Group, kubernetes: &Kubernetes, settings: (&Path, &Config)) -> Result<Option<Node>> {
     let data_dir = place.data_dir();
     let folder = ursa_store::node_in(&data_dir).with_context(|| format!("the data folder {}", data_dir.display()))?;
     let folder = folder.map(|(id, formed)| Found { id, formed });
     let admin = admin(place, kubernetes, settings).await?;
-    // The node may well start while the others are away: all of them may have been stopped.
+    // The node must be able to start while the others are down, because all of them may have been stopped.
     let (members, silence) = match &admin {
         Some(admin) => match Status::of_group(admin).await {
             Ok(status) => (Some(status.members()), None),
@@ -146,7 +146,7 @@ async fn find(place: &Place, ordinal: u64, group: &Group, kubernetes: &Kubernete
 }
 
 /// A client of the group; `None` while there is no administrator's token, because there is no group.
-async fn admin(place: &Place, kubernetes: &Kubernetes, (settings, checked): (&Path, &Config)) -> Result<Option<Admin>> {
+async fn admin(place: &PodIdentity, kubernetes: &Kubernetes, (settings, checked): (&Path, &Config)) -> Result<Option<Admin>> {
     let secret = kubernetes.secret(&place.admin_secret()).await?;
     let Some(token) = secret.and_then(|secret| text(&secret, TOKEN)) else {
         return Ok(None);
@@ -162,7 +162,7 @@ async fn admin(place: &Place, kubernetes: &Kubernetes, (settings, checked): (&Pa
     access.open().map(Some)
 }
 
-/// Has a new node invited, in the place of those that are lost: its id, and the token with which it joins.
+/// Removes the `lost` members and invites a new node. Returns its id and join token.
 async fn join(admin: &Admin, address: &str, lost: &[u64]) -> Result<(u64, String)> {
     for id in lost {
         warn!(
@@ -178,8 +178,8 @@ async fn join(admin: &Admin, address: &str, lost: &[u64]) -> Result<(u64, String
     id.zip(token.map(str::to_owned)).context("the group has given no token")
 }
 
-/// Keeps the data of the node that was here before, and no older ones.
-fn put_aside(place: &Place) -> Result<()> {
+/// Moves the previous node's data aside, replacing any older copy.
+fn put_aside(place: &PodIdentity) -> Result<()> {
     let (now, former) = (place.data_dir(), place.former_dir());
     if !now.exists() {
         return Ok(());
@@ -191,8 +191,8 @@ fn put_aside(place: &Place) -> Result<()> {
     fs::rename(&now, &former).with_context(|| format!("cannot move {}", now.display()))
 }
 
-/// Where the members are. While nobody can be asked, the founders are taken to be where they were: a node that has data knows better.
-fn known(place: &Place, (ordinal, id): (u64, u64), founders: u64, members: Option<&[Member]>, lost: &[u64]) -> BTreeMap<u64, String> {
+/// Returns the members' addresses. If the group is unreachable, it assumes the founders' addresses; a node with data uses its stored ones.
+fn known(place: &PodIdentity, (ordinal, id): (u64, u64), founders: u64, members: Option<&[Member]>, lost: &[u64]) -> BTreeMap<u64, String> {
     let mut known: BTreeMap<u64, String> = match members {
         Some(members) => {
             let stays = members.iter().filter(|member| !lost.contains(&member.id));
@@ -206,8 +206,8 @@ fn known(place: &Place, (ordinal, id): (u64, u64), founders: u64, members: Optio
     known
 }
 
-/// The settings of all nodes with what concerns this one.
-fn configuration(place: &Place, node: &Node, mut settings: Value) -> Value {
+/// Adds this node's own settings to the shared settings.
+fn configuration(place: &PodIdentity, node: &Node, mut settings: Value) -> Value {
     if !settings.is_object() {
         settings = json!({});
     }
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn the_node_gets_the_common_settings_and_its_own() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place {
+        let place = PodIdentity {
             run_dir: dir.path().to_owned(),
             ..pod(3)
         };
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn the_data_of_one_former_node_is_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let place = Place {
+        let place = PodIdentity {
             volume: dir.path().to_owned(),
             ..pod(3)
         };

@@ -1,4 +1,4 @@
-//! What `GET /cluster` says, as far as it matters here: on the REST API of any node, and on the diagnostics port of the own one.
+//! Reads the needed fields of `GET /cluster`, from any node's REST API or from this node's diagnostics port.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use ursa_runtime::lease::within;
 use super::plan::Member;
 use crate::admin::Admin;
 
-/// A node answers this at once, whatever state the group is in.
+/// Request timeout. A node responds at once, whatever state the group is in.
 const PATIENCE: Duration = Duration::from_secs(5);
 const MAX_ANSWER: usize = 4 * 1024 * 1024;
 

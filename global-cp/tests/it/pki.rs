@@ -92,5 +92,5 @@ fn misuse_is_explained() {
     assert!(!out.exists(), "a refusal leaves nothing behind");
     let help = pki(&["node", "--help"]);
     made(&help);
-    assert!(text(&help.stdout).contains("whoever has it is that node"));
+    assert!(text(&help.stdout).contains("anyone who has it can act as that node"));
 }

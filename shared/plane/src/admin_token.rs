@@ -1,5 +1,5 @@
-//! Keeps the administrator's token in a file beside the data, so that whoever may read that gets in. It can change: `kumactl apply` of what another control
-//! plane exported replaces it, together with the key that signed it.
+//! Keeps the administrator's token in a file in the data folder, so that anyone who may read that folder can authenticate. The token can change:
+//! applying another control plane's export with `kumactl apply` replaces it, together with its signing key.
 
 use std::path::{Path, PathBuf};
 
@@ -10,11 +10,11 @@ use ursa_rest::bootstrap;
 use ursa_runtime::{CancellationToken, error::Chain, fs};
 use ursa_state::View;
 
-/// See the module's text.
+/// The file `admin-user-token`, which is rewritten when the stored token changes.
 #[derive(Debug)]
 pub(crate) struct TokenFile {
     path: PathBuf,
-    /// What is in it.
+    /// The token that was written last.
     written: Option<String>,
 }
 
@@ -40,7 +40,7 @@ impl TokenFile {
         Ok(())
     }
 
-    /// Writes every later one.
+    /// Rewrites the file whenever the token changes, until cancelled.
     pub(crate) async fn follow(mut self, mut views: watch::Receiver<View>, cancel: CancellationToken) {
         loop {
             let view = views.borrow_and_update().clone();

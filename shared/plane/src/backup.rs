@@ -34,7 +34,7 @@ const MAX_BODY: usize = 64 * 1024;
 /// Bytes per piece of the answer, and how many pieces may wait for the client.
 const PIECE: usize = 256 * 1024;
 const PIECES: usize = 4;
-/// A client that reads nothing for so long is considered gone.
+/// A client that reads nothing for this long is considered gone.
 const STALLED: Duration = Duration::from_secs(60);
 
 const HISTORY: &str = "ursa-backup-history";
@@ -43,7 +43,7 @@ const RESOURCES: &str = "ursa-backup-resources";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
+struct BackupRequest {
     recipients: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn router(store: Store) -> Router {
 }
 
 fn recipients(body: &Bytes) -> Result<Vec<Recipient>, Error> {
-    let wanted: Wanted = config::from_json(body).map_err(|error| Error::bad_request(format_args!("the body: {error}")))?;
+    let wanted: BackupRequest = config::from_json(body).map_err(|error| Error::bad_request(format_args!("the body: {error}")))?;
     let count = wanted.recipients.len();
     if count == 0 || count > MAX_RECIPIENTS {
         return Err(Error::bad_request(format_args!(
@@ -131,7 +131,7 @@ fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) {
     }
 }
 
-/// Breaks the answer off when dropped, whatever ended the writing, unless it was disarmed. Has no effect if the client is gone.
+/// Aborts the response when dropped, unless it was disarmed. Has no effect if the client is gone.
 struct BrokenOff(Option<Pieces>);
 
 impl Drop for BrokenOff {
@@ -142,7 +142,7 @@ impl Drop for BrokenOff {
     }
 }
 
-/// The answer's body, to be written to by a thread.
+/// The response body, as a blocking writer.
 #[derive(Clone)]
 struct Pieces {
     sender: mpsc::Sender<io::Result<Bytes>>,

@@ -22,13 +22,13 @@ use ursa_sync::Quorum;
 
 use crate::config::{Cluster, FirstStart, Timing};
 
-/// A token has some hundred bytes.
+/// Maximum size of the join token file. A token has a few hundred bytes.
 const MAX_TOKEN: u64 = 64 * 1024;
 /// How often the certificate's files are checked for changes.
 const RENEWAL: Duration = Duration::from_secs(60);
 /// How often readiness is checked, besides every change of leader.
 const READINESS: Duration = Duration::from_millis(500);
-/// After so long without contact to a majority, or after two election timeouts if that is longer, reads are not answered in time.
+/// A node is not ready after this long without contact with a majority, or after two election timeouts if that is longer.
 const CONTACT: Duration = Duration::from_secs(2);
 
 /// Reasons for which a node is not ready, as `notReady` names them: it has no contact with a majority, has not yet applied entries that

@@ -40,7 +40,7 @@ impl Listen {
     }
 }
 
-/// Every address of the machine, so that `localhost` works whatever it stands for.
+/// The wildcard address with `port`. It accepts `localhost` over both IPv4 and IPv6.
 pub fn everywhere(port: u16) -> SocketAddr {
     (Ipv4Addr::UNSPECIFIED, port).into()
 }
@@ -93,7 +93,7 @@ pub struct Cluster {
     /// All members, this node included, as the others reach them. It founds the group on the first start; an odd number of three or
     /// more survives the loss of any minority.
     pub members: Vec<Member>,
-    /// Where this node, unlike the others, reaches a member: through a forwarder, say. Default empty.
+    /// Addresses at which only this node reaches some members, for example through a forwarder. Default empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dial: Vec<Member>,
     /// Interval of the leader's heartbeats. It must be the same on all nodes, like the two timeouts below, and more than twice the longest
@@ -115,8 +115,8 @@ pub struct Cluster {
     /// deleted once the node has joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join_token_file: Option<PathBuf>,
-    /// Whether this node is ready only while it has a vote. For what replaces nodes one after the other and goes by `/ready`, as Kubernetes does:
-    /// until a new node has its vote, no other may be stopped. Default false.
+    /// Whether this node reports ready only while it has a vote. Set it when nodes are replaced one by one based on `/ready`, as in Kubernetes: no
+    /// other node may stop until the new one can vote. Default false.
     pub ready_with_vote_only: bool,
     /// This node's certificate, PEM; `global-cp pki node` makes it. It also serves the REST API and zone sync unless `tls` is configured.
     pub cert_file: PathBuf,

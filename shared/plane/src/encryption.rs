@@ -20,7 +20,7 @@ const ACCESS: &str = "the encryption of the control plane's data";
 /// Longest wait of a request. The client can repeat the request after that.
 const PATIENCE: Duration = Duration::from_secs(50);
 
-/// The answer.
+/// The response of `GET /encryption`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct EncryptionView {
@@ -66,8 +66,8 @@ pub(crate) fn router(store: Store) -> Router {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wanted {
-    /// Wait for so long, but no longer than 50 s, until everything is encrypted with one key.
+struct StatusQuery {
+    /// How long to wait until everything is encrypted with one key; at most 50 s.
     #[serde(default, with = "humantime_serde")]
     wait: Duration,
 }
@@ -83,7 +83,7 @@ async fn show(
     State(store): State<Store>,
     Extension(caller): Extension<Caller>,
     Extension(Ending(ending)): Extension<Ending>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<StatusQuery>,
 ) -> Result<Json<EncryptionView>, Error> {
     allowed(&caller)?;
     let mut status = store.watch_encryption();

@@ -18,9 +18,9 @@ use ursa_store::Store;
 
 /// Longest wait for another node to take over the lead; it takes some 10 ms.
 const HAND_OVER: Duration = Duration::from_secs(3);
-/// For the streams between the nodes and the checkpoint.
+/// Shutdown time limit for the streams between the nodes and the checkpoint.
 const LAST: Duration = Duration::from_secs(3);
-/// For the store: its log is flushed and its threads end.
+/// Time limit for closing the store: flushing its log and ending its threads.
 const CLOSE: Duration = Duration::from_secs(5);
 
 type Hook = Box<dyn FnOnce() + Send>;

@@ -40,7 +40,7 @@ use crate::{
     quotas::LeadersQuotas,
     requests::Requests,
     retention,
-    status::{self, Shown},
+    status::{self, StatusSource},
 };
 
 mod nodes;
@@ -85,7 +85,7 @@ pub struct Host {
     login: config::Login,
     phases: ShutdownPhases,
     group: Option<Group>,
-    shown: Shown,
+    shown: StatusSource,
     pending_deletions: PendingDeletions,
     quotas: LeadersQuotas,
     listeners: Listeners,
@@ -151,7 +151,7 @@ async fn open_store(config: &HostConfig, cluster: Option<&Cluster>, back: &Tasks
     Ok(Opened { tls, store, timing, peers })
 }
 
-/// From now on shows what the process does, also while it starts.
+/// Starts the diagnostics server, which is available while the process is still starting.
 async fn serve_diagnostics(address: SocketAddr, router: Router, tasks: &Tasks) -> Result<()> {
     let listener = bind(address, "diagnostics").await?;
     let serving = tasks.clone();
@@ -172,7 +172,7 @@ fn register_product(registry: &SharedRegistry, instance_id: &str) {
     registry.lock().register("cp", "What this control plane is", about);
 }
 
-/// From now on keeps up to date what is shown of the observed state, and records the events that are seen in it.
+/// Spawns the tasks that update the readers' view of the observed state and derive events from it.
 fn follow_observed(plane: &Plane, events: &Recorder, tasks: &Tasks) {
     let showing = plane.clone();
     tasks.spawn("observed-shown", OnExit::Shutdown, |cancel| showing.run_shown(cancel));
@@ -190,7 +190,7 @@ impl Host {
     /// A control plane of one node. See [`Host::open_in`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`Host::open_in`].
     pub fn open(config: HostConfig, diagnostics_address: SocketAddr) -> BoxFuture<'static, Result<(Self, ReadinessGuard)>> {
         Box::pin(async move { Self::open_in(config, None, diagnostics_address).await })
     }
@@ -216,7 +216,7 @@ impl Host {
             let listeners = Listeners::new(&mut registry.lock());
             let (starting, serving_guard) = (readiness.guard("store"), readiness.guard("servers"));
             let mut failing = Failing(Some(readiness.clone()));
-            let shown = Shown::default();
+            let shown = StatusSource::default();
             let router = diagnostics::router(readiness.clone(), registry.clone(), stages.clone()).merge(shown.router());
             serve_diagnostics(diagnostics_address, router, &tasks).await?;
 
@@ -289,7 +289,7 @@ impl Host {
         })
     }
 
-    /// From now on compacts history that is older than configured.
+    /// Spawns the task that compacts history beyond the configured retention.
     pub fn keep_history(&self, history: &History) {
         let (store, keep) = (self.plane.store.clone(), history.retention());
         self.tasks
@@ -331,7 +331,7 @@ impl Host {
         })
     }
 
-    /// From now on meshes that are made without the REST API get what others have from the start.
+    /// Spawns the task that gives meshes created outside the REST API their token key and default policies.
     pub fn complete_meshes(&self, site: Site) {
         let plane = self.plane.clone();
         self.tasks.spawn("meshes", OnExit::Ignore, |cancel| async move {
@@ -446,7 +446,7 @@ impl Host {
     /// can stop it too; everything then ends in the same order.
     ///
     /// # Errors
-    /// The start's, unless it was told to stop; what it had begun has ended in order by then.
+    /// Returns the error of `start`, after an orderly shutdown. A start that was stopped by a signal is not an error.
     pub async fn run_from(&self, start: impl Future<Output = Result<()>>, grace: Duration) -> Result<ExitStatus> {
         let mut running = pin!(self.phases.run(self.plane.store.clone(), grace));
         let started = tokio::select! {

@@ -10,12 +10,12 @@ use prometheus_client::{
     registry::Unit,
 };
 
-use crate::status::{ClusterView, Shown};
+use crate::status::{ClusterView, StatusSource};
 
 const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "stopped"];
 
 /// Collector for the metrics of the cluster.
-pub(crate) struct ClusterMetrics(pub(crate) Shown);
+pub(crate) struct ClusterMetrics(pub(crate) StatusSource);
 
 impl fmt::Debug for ClusterMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -246,7 +246,7 @@ impl PendingDeletions {
     }
 }
 
-/// `None`: there is no such kind. The empty text means all kinds.
+/// Parses a kind filter. Returns `Some(None)` for an empty text, which means all kinds, and `None` for an unknown kind.
 fn parse_kind(text: &str) -> Option<Option<Kind>> {
     match text {
         "" => Some(None),

@@ -19,9 +19,9 @@ use ursa_sync::{Sink, SinkError, Source};
 /// Works out the status of a resource.
 type Status = dyn Fn(&Resource) -> Option<Value> + Send + Sync;
 
-/// Where the resources are kept besides the store: in a cluster, the Kubernetes API.
+/// A second storage for resources besides the store: in Kubernetes, the API server.
 pub trait Copies: Send + Sync + 'static {
-    /// Returns once the resources with these keys are there as they are in this revision of the store.
+    /// Returns once this storage has the resources with these keys, as of `revision`.
     fn hold(&self, keys: Vec<ResourceKey>, revision: Revision) -> BoxFuture<'_, Result<(), String>>;
 }
 
@@ -58,18 +58,18 @@ impl Plane {
         }
     }
 
-    /// Has the status of resources worked out by this when somebody asks for it, instead of showing what is stored. Only the first call counts.
+    /// Sets a function that computes a resource's status on request, instead of the stored status. Only the first call counts.
     pub fn show_status(&self, status: impl Fn(&Resource) -> Option<Value> + Send + Sync + 'static) {
         let _is_first = self.status.set(Box::new(status)).is_ok();
     }
 
-    /// From now on what clients write is answered once the copies have it, too. What the global sends is not: it is sent again if a copy lacks it.
+    /// Makes client writes wait until `copies` has them too. Writes from the global do not wait, because they are sent again if a copy lacks them.
     /// Only the first call counts.
     pub fn keep_copies(&self, copies: impl Copies) {
         let _is_first = self.copies.set(Box::new(copies)).is_ok();
     }
 
-    /// Has questions about running proxies answered by this. Only the first call counts.
+    /// Sets the respondent for questions about running proxies. Only the first call counts.
     pub fn answer_questions(&self, respondent: Arc<dyn Respondent>) {
         let _is_first = self.respondent.set(respondent).is_ok();
     }
@@ -116,15 +116,15 @@ impl Plane {
     /// Proposes a changeset. A broken precondition is no error, but a result: see [`Applied::rejected`].
     ///
     /// # Errors
-    /// The store's, but never [`Error::Rejected`].
+    /// Any store error except [`Error::Rejected`].
     pub fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, Error>> {
         Box::pin(async move { self.store.propose(set).await.or_else(rejected) })
     }
 
-    /// The same, answered once the copies have it, if there are any.
+    /// Proposes a changeset, and waits until the [`Copies`] have it too, if there are any.
     ///
     /// # Errors
-    /// As [`Plane::propose`]; [`Error::Unknown`] if the copies do not take it, though it is in force here.
+    /// As [`Plane::propose`]. [`Error::Unknown`] if the copies fail, although the change is in effect here.
     pub fn propose_everywhere(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, Error>> {
         Box::pin(async move {
             let Some(copies) = self.copies.get() else {

@@ -1,6 +1,5 @@
-//! Passes questions about proxies from a global control plane to their zones. A zone's streams end at one node of the global: if that is another one,
-//! it is asked to pass the question on.
-//! In: a Dataplane as the global has it, and a question. Out: the zone's answer, or at once why there is none.
+//! Forwards questions about proxies from a global control plane to their zones. A zone is connected to one node of the global; any other node
+//! forwards through that one. The caller gets the zone's answer, or an immediate error that says why there is none.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,28 +27,28 @@ use ursa_traffic::{Query, Window, picture::Missing};
 /// Bytes of a message besides the answer in it.
 const REST: usize = 1024;
 
-/// How long a zone may take to tell its traffic. It has the answer at hand; a page that is open waits for it again and again.
+/// Timeout for a zone's recent traffic. It is short, because the zone has the data in memory and an open GUI page polls for it.
 const TRAFFIC_PATIENCE: Duration = Duration::from_secs(2);
-/// The same for an answer from its disk.
+/// Timeout for traffic history, which a zone reads from its disk.
 const HISTORY_PATIENCE: Duration = Duration::from_secs(10);
-/// Whoever asks for the same traffic within this time gets the same answer: many people may have the page open.
-const SAME: Duration = Duration::from_secs(1);
+/// Identical traffic queries within this time share one answer, because many people may have the page open.
+const SHARED_FOR: Duration = Duration::from_secs(1);
 
-/// A zone that told no traffic is asked again after this time: one of Kuma would write each question into its log.
-const AGAIN: Duration = Duration::from_secs(10);
+/// A zone that returned no traffic is asked again after this time. A Kuma zone would log every question.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// Zones that are asked at once in a survey: a question may have 2 MiB.
+/// Number of zones that a survey asks concurrently. A question can be 2 MiB.
 const SURVEYED: usize = 64;
 
-/// The traffic of all zones, for everybody who asked the same.
+/// A traffic request to all zones, shared by everyone with the same query.
 type Asked = Shared<question::Traffic>;
 
-/// See the module's text. Clones share the limit.
+/// Forwards questions to zones, with a limit on concurrent questions. Clones share the limit.
 #[derive(Clone)]
 pub(crate) struct ZoneQuestions {
     /// The newest questions for traffic, and when they were asked.
     traffic: Arc<Mutex<Vec<(Instant, Query, Asked)>>>,
-    /// Zones that told no traffic, when that was, and why.
+    /// Zones that returned no traffic, with the time and the reason.
     silent: Arc<Mutex<BTreeMap<String, (Instant, Missing)>>>,
     lines: ZoneLines,
     store: Store,
@@ -141,7 +140,7 @@ impl ZoneQuestions {
 /// The traffic of one zone, or why it is missing.
 async fn traffic_of(questions: ZoneQuestions, zone: String, query: Query) -> Result<Window, Missing> {
     let before = questions.silent.lock().get(&zone).cloned();
-    if let Some((_, why)) = before.filter(|(at, _)| at.elapsed() < AGAIN) {
+    if let Some((_, why)) = before.filter(|(at, _)| at.elapsed() < RETRY_AFTER) {
         return Err(why);
     }
     let (silent, needs_history) = (questions.silent.clone(), query.needs_history());
@@ -155,7 +154,7 @@ async fn traffic_of(questions: ZoneQuestions, zone: String, query: Query) -> Res
     told
 }
 
-/// In a question that is about no single proxy.
+/// The empty proxy name, for questions about a whole zone.
 const NOBODY: NameInZone = NameInZone {
     mesh: String::new(),
     name: String::new(),
@@ -214,7 +213,7 @@ impl Respondent for ZoneQuestions {
 
     fn traffic(&self, query: Query) -> question::Traffic {
         let mut recent = self.traffic.lock();
-        recent.retain(|(at, ..)| at.elapsed() < SAME);
+        recent.retain(|(at, ..)| at.elapsed() < SHARED_FOR);
         if let Some((.., asked)) = recent.iter().find(|(_, other, _)| *other == query) {
             return Box::pin(asked.clone());
         }

@@ -1,5 +1,5 @@
-//! The quotas that zones share, at a global: its leader counts, and other nodes pass on what they are asked.
-//! In: questions of zones and of other nodes. Out: what is granted, or at once that there is no leader.
+//! The quotas that zones share. The global's leader counts them, and the other nodes forward requests to it. Without a leader, a request fails at
+//! once.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use ursa_sync::quotas::{Ledger, Quotas};
 
 use crate::group::NodeOf;
 
-/// See the module's text. Clones share the ledger.
+/// Grants shared quotas on the leader, and forwards requests to the leader on other nodes. Clones share the ledger.
 #[derive(Clone)]
 pub(crate) struct LeadersQuotas {
     store: Store,
@@ -39,7 +39,7 @@ impl LeadersQuotas {
             quotas: self.clone(),
             node_of,
         });
-        // Other routes are beside it, which have an answer to what nobody knows.
+        // Drop the fallback, because this router is merged with one that has its own.
         tonic::service::Routes::new(service).into_axum_router().reset_fallback()
     }
 

@@ -60,7 +60,7 @@ impl Requests {
         requests
     }
 
-    /// The same routes, measured.
+    /// Wraps a router so that its requests are measured.
     pub(crate) fn measure(self, router: Router) -> Router {
         router.layer(middleware::from_fn_with_state(self, answer))
     }

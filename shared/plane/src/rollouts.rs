@@ -1,6 +1,6 @@
-//! Moves rollouts and CA rotations on: while this node leads, it looks at each one every second, and commits the step that is due.
+//! Advances rollouts and CA rotations: the leader checks each one every second, and commits the step that is due.
 //!
-//! A step is committed only in the term in which it was decided. One that is not committed is decided again at the next look, or by the next leader.
+//! A step is committed only in the term in which it was decided. Otherwise it is decided again at the next check, or by the next leader.
 //! Without an active rollout or rotation there is no timer.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -15,13 +15,13 @@ use ursa_state::{Catalog, Changeset, Op, RequestId, View, question::Question, su
 
 use crate::Plane;
 
-/// The global control plane has new numbers once a second.
-const LOOK: Duration = Duration::from_secs(1);
+/// Interval between checks. The global control plane has new numbers once a second.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that the leader decides on, and its term.
 type Lead = (Catalog, u64);
 
-/// Waits until there is work, the next look is due, and this node leads. `None`: the process ends.
+/// Waits until there is work, the next check is due, and this node is the leader. Returns `None` at shutdown.
 async fn next_look(plane: &Plane, ticker: &mut heartbeat::Ticker, has_work: fn(&View) -> bool) -> Option<Lead> {
     let mut views = plane.store.subscribe();
     while views.wait_for(has_work).await.is_ok() && ticker.tick().await {
@@ -35,7 +35,7 @@ async fn next_look(plane: &Plane, ticker: &mut heartbeat::Ticker, has_work: fn(&
 /// Runs until cancelled.
 pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     let rollouts = async {
-        let (mut ticker, mut term, mut supervisors) = (heartbeat::every(LOOK, &cancel), 0, BTreeMap::new());
+        let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
         while let Some(lead) = next_look(&plane, &mut ticker, |view| Active::all(view).next().is_some()).await {
             // A new leader watches each wave again.
             if std::mem::replace(&mut term, lead.1) != lead.1 {
@@ -50,7 +50,7 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
         }
     };
     let rotations = async {
-        let mut ticker = heartbeat::every(LOOK, &cancel);
+        let mut ticker = heartbeat::every(POLL_INTERVAL, &cancel);
         while let Some(lead) = next_look(&plane, &mut ticker, |view| ca::active(view).next().is_some()).await {
             let looks: Vec<_> = ca::active(&lead.0.durable)
                 .map(|(stored, rotation)| rotate(&plane, &lead, stored, rotation))

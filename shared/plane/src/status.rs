@@ -36,11 +36,11 @@ pub(crate) struct Parts {
     pub(crate) timing: Timing,
 }
 
-/// [`Parts`], set once the store is open.
+/// The source of `GET /cluster` and its metrics. It is empty until the store is open.
 #[derive(Clone, Default)]
-pub(crate) struct Shown(Arc<OnceLock<Parts>>);
+pub(crate) struct StatusSource(Arc<OnceLock<Parts>>);
 
-impl Shown {
+impl StatusSource {
     pub(crate) fn set(&self, parts: Parts) {
         let _ = self.0.set(parts);
     }
@@ -60,7 +60,7 @@ impl Shown {
     }
 }
 
-async fn show(State(shown): State<Shown>) -> Response {
+async fn show(State(shown): State<StatusSource>) -> Response {
     match shown.view() {
         Some(view) => Json(view).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the store is not open yet\n").into_response(),
@@ -113,7 +113,7 @@ pub(crate) struct ClusterView {
     pub(crate) disk_free_bytes: Option<u64>,
     /// Reasons why this node is not ready.
     pub(crate) not_ready: Vec<String>,
-    /// When the certificate of this node ends, in seconds since 1970. Only for a node of a cluster.
+    /// When the certificate of this node expires, in seconds since 1970. Only for a node of a cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) certificate_ends: Option<i64>,
     heartbeat_ms: u64,

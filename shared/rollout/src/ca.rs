@@ -1,7 +1,7 @@
 //! Decides the steps of a CA rotation from what the zones report. No step depends on time.
 //!
-//! Invariants: a zone issues with a new CA only after every proxy of every zone has accepted its root. Old roots go only after every proxy has
-//! accepted a certificate of a new CA. A zone that does not answer stops the rotation, unless a person has excluded it.
+//! Invariants: a zone issues with a new CA only after every proxy of every zone has accepted its root. Old roots are removed only after every proxy
+//! has accepted a certificate of a new CA. A zone that does not respond blocks the rotation, unless a user has excluded it.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &View) -> Op {
     })
 }
 
-/// Zones and proxies that would miss a step, and that a rotation therefore waits for. Each text names the way out.
+/// Lists the zones and proxies that would miss a step, and so block the rotation. Each message names the flag that overrides it.
 pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Vec<String> {
     let missing = survey.missing.iter().filter(|missing| !rotation.without.contains(&missing.zone));
     let zones = missing.map(|missing| {
@@ -59,7 +59,7 @@ fn taking_part<'a>(rotation: &CaRotation, survey: &'a Survey<ZoneAuthorities>) -
 /// The rotation after its next step.
 ///
 /// # Errors
-/// What it waits for.
+/// The rotation must wait; the message says for what.
 pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Result<CaRotation, String> {
     if let Some(obstacle) = obstacles(rotation, survey).into_iter().next() {
         return Err(obstacle);
@@ -90,7 +90,7 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
         next.step = if rotation.step == Step::Retire { Step::Done } else { Step::Retire };
         return Ok(next);
     }
-    // One zone first, then as many as there are already.
+    // Start with one zone, then double the number of zones at each step.
     waiting.truncate(rotation.issuing.len().max(1));
     for (name, ca) in waiting {
         if let Some(zone) = taking_part(rotation, survey).find(|zone| !zone.trusted.contains(&ca.fingerprint)) {
@@ -102,7 +102,7 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
     Ok(next)
 }
 
-/// The new CA of a zone that does not issue with it yet. `None`: the zone has done its part of this step. `Err`: what it lacks.
+/// Returns a zone's new CA if the zone does not issue with it yet, or `None` if the zone has finished this step. `Err` says what it still has to do.
 fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Option<&'a Authority>, String> {
     let is_new = |ca: &&Authority| ca.rotation.as_ref() == Some(&rotation.id);
     if let Some(problem) = &facts.problem {
@@ -115,7 +115,7 @@ fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Opt
         )),
         Some(_) if rotation.step == Step::Retire && facts.has_old_roots => Err("has not removed its old root yet".to_owned()),
         Some(_) => Ok(None),
-        // It has joined after all other zones had changed over.
+        // The zone joined after all other zones had switched.
         None if rotation.step == Step::Retire => Ok(None),
         None => facts
             .next

@@ -15,11 +15,11 @@ use crate::{Sample, Scope};
 
 /// Natural logarithm of the likelihood ratio that one test needs. Independent calls reach it by chance in fewer than 1 of 100,000 tests.
 const EVIDENCE: f64 = 10.0;
-/// Fewer bad calls are never a reason.
+/// Minimum number of bad calls for a finding.
 const LEAST_BAD: f64 = 5.0;
 /// Calls that a baseline needs.
 const LEAST_BASELINE: u64 = 10;
-/// Without a baseline, calls are compared with so many good ones.
+/// Without a baseline, calls are compared with this many assumed good calls.
 const ASSUMED_CALLS: f64 = 100.0;
 /// A call is slow if it takes this many times the earlier 95th percentile, and this many milliseconds longer.
 const SLOW: (f64, f64) = (1.5, 10.0);
@@ -31,7 +31,7 @@ const UNREPORTED: u64 = 4;
 pub enum Group {
     Edge(Box<Edge>),
     From(Caller),
-    /// By its name, in all zones.
+    /// Calls to the service of this name, in all zones.
     To(String),
     All,
 }
@@ -69,7 +69,7 @@ struct Tally {
     baseline: f64,
     /// Bad calls of edges without a baseline.
     unexplained: f64,
-    /// Milliseconds from which a call is slow. Only of a single edge.
+    /// Latency in milliseconds from which a call is slow. Set only for a single edge.
     limit: Option<f64>,
 }
 
@@ -134,7 +134,7 @@ impl Tally {
     /// The evidence that the calls are worse; zero if the difference is too small to matter.
     fn evidence(&self, gate: Gate) -> f64 {
         let (now, before) = self.shares();
-        // Clients cause refusals themselves, and one call in twenty is near the limit by definition.
+        // Use higher thresholds for refusals, which clients can cause themselves, and for slow calls: by definition, 5 % are above the p95.
         let least_rise = match gate {
             Gate::Refused => 0.05,
             Gate::Slow => 0.10,
@@ -180,9 +180,9 @@ pub struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// What got worse by these gates. The first finding blames the rollout if any does, and has the most evidence of its kind of group.
+    /// Returns what got worse according to `gates`. Findings that blame the rollout come first, then single edges, then those with the most evidence.
     pub fn findings(&self, gates: &BTreeSet<Gate>) -> Vec<Finding> {
-        // A route may send calls to a service that had none. They are compared with those that it took them from.
+        // A route may send calls to a service that had none. Compare those with all earlier calls of the same caller.
         let mut by_caller: BTreeMap<&Caller, Counts> = BTreeMap::new();
         for (edge, counts) in self
             .before
@@ -241,14 +241,14 @@ impl Comparison<'_> {
                 evidence: tally.evidence(gate),
             });
         }
-        // A sum contains the edges that another cause explains.
+        // Prefer findings of single edges, because a sum also includes edges with another cause.
         if findings.iter().any(|finding| matches!(finding.group, Group::Edge(_))) {
             findings.retain(|finding| matches!(finding.group, Group::Edge(_)));
         }
         findings
     }
 
-    /// Callers that make less than half of their calls. Envoy answers a call whose route leads nowhere by itself, and counts it for no service.
+    /// Finds callers whose call count fell below half. Envoy itself answers a call whose route leads nowhere, and counts it for no service.
     fn lost_calls(&self) -> Vec<Finding> {
         // By caller: calls now, calls that the baseline predicts, calls of the baseline.
         let mut callers: BTreeMap<(&Caller, bool), [f64; 3]> = BTreeMap::new();
@@ -276,7 +276,7 @@ impl Comparison<'_> {
         };
         let needed = EVIDENCE + float(callers.len() as u64).ln();
         let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&Caller, bool), &[f64; 3])| {
-            // Of all calls in both times, the share that fell into the second one.
+            // Test which share of the calls of both periods fell into the second one.
             let evidence = (calls + baseline) * divergence(calls / (calls + baseline), expected / (expected + baseline));
             let group = Group::From(caller.clone());
             (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| Finding {

@@ -1,5 +1,5 @@
-//! Rollouts: a change goes to some zones first, their calls are watched, and it goes on or is taken back.
-//! No clock and no I/O of its own: callers give the time, and somebody who asks the zones for their traffic.
+//! Rollouts: a change goes to some zones first, their calls are watched, and then it continues or is rolled back. The crate has no clock and no I/O:
+//! callers pass the time, and a respondent that asks the zones for their traffic.
 //!
 //! ```text
 //! request ── [`start`] ──> Rollout in the store ──> zone sync sends its changes to the zones of the waves that have begun
@@ -7,9 +7,9 @@
 //!                        [`Step`]        v
 //!                     [`Supervisor`] <── [`gates`] <── traffic before and since the wave began, of the edges in its [`Scope`]
 //! ```
-//! All state is in the stored Rollout, so any node can show the [`Progress`], and a new leader can go on.
+//! All state is in the stored Rollout, so any node can show the [`Progress`], and a new leader can continue.
 //!
-//! A CA is replaced in steps too, which wait for facts instead of calls: [`ca`].
+//! CA rotations also proceed in steps, which wait for the zones' reports instead of calls: [`ca`].
 
 pub mod ca;
 pub mod gates;

@@ -1,4 +1,4 @@
-//! What people see of a rollout: its waves, and the calls with its changes beside those before and those without.
+//! The progress report of a rollout: its waves, and its calls compared with earlier calls and with calls without the changes.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ use crate::{
     waves::{describe, some_of},
 };
 
-/// Most findings that are shown.
+/// Maximum number of findings to show.
 const FINDINGS: usize = 5;
 
-/// See the module's text.
+/// A rollout's state for display: its phase, its waves and its call statistics.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
@@ -44,7 +44,7 @@ pub struct Progress {
     /// Zones of the wave that do not have the changes yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub waiting_for: Vec<String>,
-    /// Only until it ends.
+    /// Call statistics. Present only while the rollout is active.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub calls: Option<Calls>,
 }
@@ -53,11 +53,11 @@ pub struct Progress {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Calls {
-    /// Through proxies that have the changes: since the wave began, at most in the last two minutes.
+    /// Calls through proxies that have the changes, since the wave began but at most in the last two minutes.
     pub with: Figures,
-    /// The same edges before the wave began.
+    /// Calls on the edges of `with`, before the wave began.
     pub before: Figures,
-    /// In the same time as `with`, through proxies that get the changes later.
+    /// Calls in the same period as `with`, through proxies that get the changes later.
     pub without: Figures,
     /// What looks worse, and has not stopped the rollout so far.
     pub findings: Vec<String>,
@@ -66,7 +66,7 @@ pub struct Calls {
 }
 
 impl Progress {
-    /// Without `zones`, or after its end, it has no numbers.
+    /// Builds the report. It has no call statistics without `zones`, or after the rollout has ended.
     pub async fn of(stored: &Arc<Resource>, catalog: &Catalog, zones: Option<&dyn Respondent>, now: Timestamp) -> Self {
         let (spec, status): (Rollout, RolloutStatus) = (stored.spec().unwrap_or_default(), stored.status().unwrap_or_default());
         let mut progress = Self {
@@ -143,7 +143,7 @@ impl Calls {
             now: &sample,
         };
         let findings = comparison.findings(&gates(rollout, &sample, now));
-        // Edges differ in their usual failures, so only those that have calls now are shown beside each other.
+        // Edges have different normal failure rates, so compare only the edges that have calls now.
         before.edges.retain(|edge, _| sample.edges.contains_key(edge));
         Self {
             with: figures(&sample, Exposure::has_changes),

@@ -1,4 +1,4 @@
-//! The calls of a mesh in some time, as its zones report them.
+//! The calls of a mesh during one period, as its zones report them.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,12 @@ use ursa_traffic::{Counts, Edge, Query, Window, ledger::RECENT, picture::Missing
 
 use crate::Active;
 
-/// Seconds before a wave that its calls are compared with, while the zones still have them in memory.
+/// Length of the baseline before a wave in seconds, while the zones still have it in memory.
 const BASELINE: u64 = 90;
-/// The same from their history, which has whole minutes.
+/// Length of the baseline in seconds when it comes from the zones' history, which has whole minutes.
 const SAVED_BASELINE: u64 = 300;
 
-/// See the module's text.
+/// Call counts per edge for one period, merged from the zones' reports.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     pub(crate) edges: BTreeMap<Edge, Counts>,

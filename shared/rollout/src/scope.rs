@@ -28,7 +28,7 @@ use ursa_traffic::{Callee, Caller, Edge};
 
 use crate::Active;
 
-/// Whether a proxy, or a proxy at one end of an edge, has the changes.
+/// Whether a proxy, or a proxy at one end of an edge, has the changes, and since which wave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exposure {
     /// The changes do not apply to it.
@@ -48,14 +48,14 @@ impl Exposure {
     }
 }
 
-/// See the module's text.
+/// The proxies and calls that a rollout affects, and which of them have its changes so far.
 #[derive(Debug, Default)]
 pub struct Scope {
     /// Workloads whose calls change.
     callers: BTreeMap<Caller, Exposure>,
     /// Names of the services that these calls go to. `None`: all.
     called: Option<BTreeSet<String>>,
-    /// Services that take calls in another way, without a port.
+    /// Services whose inbound handling changes. The keys have no port.
     services: BTreeMap<Callee, Exposure>,
     /// Zones whose ingress or egress changes, each with the label of that listener.
     zone_proxies: BTreeMap<(String, &'static str), Exposure>,
@@ -69,7 +69,7 @@ pub(crate) struct Proxies {
     pub(crate) connected: u64,
     /// Configurations that their Envoys have refused.
     pub(crate) rejections: u64,
-    /// Those that have refused one.
+    /// The proxies whose Envoy has refused a configuration, each as `NAME in ZONE`.
     pub(crate) refusing: Vec<String>,
 }
 
@@ -122,7 +122,7 @@ impl Targets {
     }
 }
 
-/// A proxy that takes calls in another way.
+/// A proxy whose inbound handling changes.
 type Serving = (Arc<Resource>, Exposure);
 
 fn raise<K: Ord>(map: &mut BTreeMap<K, Exposure>, key: K, exposure: Exposure) {

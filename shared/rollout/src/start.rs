@@ -15,15 +15,15 @@ use ursa_state::{Catalog, Expect, Op};
 
 use crate::{Active, waves};
 
-/// Most rollouts that run at once.
+/// Maximum number of active rollouts.
 pub const MAX_ACTIVE: usize = 8;
-/// Most bytes of the changes, as JSON. A zone stores up to 2 MiB in one entry, and may get two forms of each resource.
+/// Maximum size of the changes, as JSON. A zone stores up to 2 MiB in one entry, and may get two versions of each resource.
 pub const MAX_BYTES: usize = 512 * 1024;
 /// Ended rollouts that are kept in each mesh.
 pub const KEPT: usize = 20;
-/// Sidecars report their calls every 2 s at best.
+/// Minimum bake time. Sidecars report their calls every 2 s at best.
 const SHORTEST_BAKE: Duration = Duration::from_secs(5);
-/// Zones keep the minutes before a wave for a day.
+/// Maximum bake time. Zones keep per-minute data, which the baseline needs, for one day.
 const LONGEST_BAKE: Duration = Duration::from_secs(12 * 3600);
 
 /// What a user asks for.
@@ -53,7 +53,8 @@ pub enum Error {
     Conflict(String),
 }
 
-/// The new Rollout in its first wave, and the ops that store it. `writes`: valid puts and deletes, which are not carried out.
+/// Returns the new Rollout in its first wave, and the ops that store it. `writes` are the validated puts and deletes to roll out; they are not
+/// applied here.
 ///
 /// # Errors
 /// [`Error`].

@@ -24,7 +24,7 @@ pub struct Active {
     pub status: RolloutStatus,
 }
 
-/// What happens next. A text says why.
+/// The next step of a rollout. The string in a variant is the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// The zones of the wave have the changes: the bake time begins.
@@ -41,7 +41,7 @@ pub enum Step {
 }
 
 impl Active {
-    /// `None`: it has ended.
+    /// Reads a stored Rollout. Returns `None` if it has ended.
     pub fn of(resource: &Arc<Resource>) -> Option<Self> {
         let (spec, status) = rollout::active(resource)?;
         let resource = resource.clone();
@@ -62,7 +62,7 @@ impl Active {
         key.mesh() == self.resource.mesh() && changes.any(|change| change.kind == key.kind() && change.name == key.name())
     }
 
-    /// The refusal of a write of one of its resources.
+    /// The error message for a write to a resource that this rollout is changing.
     pub fn in_the_way_of(&self, key: &ResourceKey) -> String {
         let (mesh, name) = (self.resource.mesh(), self.resource.name());
         format!("rollout {name} is changing {key}: wait for its end, or end it with `ursactl rollout abort {name} --mesh {mesh}`")
@@ -78,7 +78,7 @@ impl Active {
         percent_in(self.spec.first_waves(wave), zone) > percent_in(self.spec.first_waves(wave.saturating_sub(1)), zone)
     }
 
-    /// Why it must not go on, if a write got past it: both were decided at the same moment.
+    /// Returns why the rollout must stop, if a concurrent write or an older rollout changes one of its resources.
     pub fn overtaken(&self, view: &View) -> Option<String> {
         let changed = self.spec.changes.iter().find_map(|change| {
             let key = change.key(self.resource.mesh())?;
@@ -91,7 +91,7 @@ impl Active {
         older.find_map(|other| Some(other.in_the_way_of(&self.keys().find(|key| other.changes(key))?)))
     }
 
-    /// Zones of the wave that do not have the changes yet. Nobody waits for an offline zone that the wave does not name.
+    /// Zones of the wave that do not have the changes yet. An offline zone counts only if the wave names it.
     pub(crate) fn waiting_for(&self, catalog: &Catalog) -> Vec<String> {
         let named = self.wave().map(|wave| wave.zones.clone()).unwrap_or_default();
         let history = catalog.durable.history_id().to_string();

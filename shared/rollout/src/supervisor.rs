@@ -24,16 +24,16 @@ use crate::{
 const DELIVERY: u64 = 60;
 /// Seconds after which zones without a baseline are asked again.
 const BASELINE_AGAIN: u64 = 30;
-/// The longest pause between two looks, and between a first finding and the calls that must confirm it, in seconds.
+/// Maximum pause in seconds between two checks, and between a first finding and the calls that must confirm it.
 const LONGEST_PAUSE: u64 = 5;
-/// A sidecar with many services reports every 30 s at worst. Fewer calls say nothing before that, in seconds.
+/// Seconds before the volume gate applies. A sidecar with many services may report only every 30 s.
 const VOLUME_AFTER: u64 = 45;
-/// A change takes calls away at once. Later, the time of day does, in seconds.
+/// Seconds after which the volume gate stops. A bad change cuts calls at once; later drops come from the time of day.
 const VOLUME_UNTIL: u64 = 600;
-/// Seconds of the bake time that the last look covers at most.
+/// Maximum seconds of the bake time that the final check covers.
 const LONGEST_SAMPLE: u64 = 3600;
 
-/// Seconds between looks: a sixtieth of the bake time. Zero below one minute.
+/// Seconds between checks: a sixtieth of the bake time, or zero if that is below one minute.
 fn pause(rollout: &Active) -> u64 {
     (rollout.spec.bake.0.as_secs() / 60).min(LONGEST_PAUSE)
 }
@@ -50,7 +50,7 @@ pub(crate) fn gates(rollout: &Active, sample: &Sample, now: Timestamp) -> BTreeS
     all.filter(|gate| !rollout.spec.ignore.contains(gate)).collect()
 }
 
-/// See the module's text. It keeps only what a new leader can get again.
+/// Watches one rollout on the leader and decides its next step. It holds only state that a new leader can rebuild.
 #[derive(Debug, Default)]
 pub struct Supervisor {
     /// The rollout, by the revision that created it, and its wave.
@@ -59,14 +59,14 @@ pub struct Supervisor {
     last_look: Timestamp,
     baseline: Sample,
     baseline_asked: Option<Timestamp>,
-    /// The begin of the bake time, if this supervisor has set it.
+    /// The start of the bake time, if this supervisor has set it.
     watched_since: Option<Timestamp>,
     /// When calls were first seen to be worse, plus a pause. Calls after that time must confirm it.
     confirm_from: Option<Timestamp>,
 }
 
 impl Supervisor {
-    /// Looks at a rollout. Call it about once a second.
+    /// Checks a rollout, and returns the step that is due. Call it about once a second.
     pub async fn look(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
         let wave = (rollout.resource.create_revision, rollout.status.wave);
         if self.wave != wave {
@@ -135,7 +135,7 @@ impl Supervisor {
         if !is_baked {
             return None;
         }
-        // The history has whole minutes: a minute less keeps out the calls before the wave.
+        // The history has whole minutes, so subtract one minute to exclude calls from before the wave.
         let whole = rollout.spec.bake.0.as_secs().saturating_sub(60).min(LONGEST_SAMPLE);
         if whole > RECENT && findings.is_empty() {
             sample = Sample::last(whole, rollout, zones).await;
@@ -168,8 +168,8 @@ impl Supervisor {
         Comparison { scope, before, now }.findings(gates)
     }
 
-    /// The finding for which the rollout is taken back. A restart of one instance fails calls for a moment, so later calls must be worse too. With
-    /// a bake time below one minute there is no time for that.
+    /// Returns the finding that causes a rollback. A restart of one instance fails calls briefly, so later calls must confirm the finding. A bake
+    /// time below one minute leaves no time for that.
     async fn confirm<'a>(
         &mut self,
         rollout: &Active,
@@ -183,7 +183,7 @@ impl Supervisor {
             self.confirm_from = None;
             return None;
         };
-        // Too few calls are counted over 45 s at least, which is no moment.
+        // The volume gate already covers a long period (45 s, or the bake time), so it needs no confirmation.
         if pause(rollout) == 0 || first.gate == Gate::Volume {
             return Some(first);
         }
@@ -206,7 +206,7 @@ impl Supervisor {
     }
 }
 
-/// Why the calls of a wave prove nothing.
+/// Returns why a wave has too little data to pass, if so.
 fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<String> {
     let needed = rollout.spec.min_calls;
     let is_named = |zone: &str| rollout.wave().is_some_and(|wave| wave.zones.contains(zone));

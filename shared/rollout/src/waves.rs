@@ -1,4 +1,4 @@
-//! Waves as people write them: `east 10%; east; west,north; env=prod; rest`.
+//! Parses and formats waves: `east 10%; east; west,north; env=prod; rest`.
 //!
 //! A wave is a list of zones, each by its name or by a label, or the word `rest`. A percentage at its end limits it to a share of the proxies.
 
@@ -12,12 +12,12 @@ use ursa_model::{
 };
 use ursa_state::View;
 
-/// All zones.
+/// The keyword for all remaining zones.
 const REST: &str = "rest";
-/// Zones that a text names.
+/// Maximum number of names that a message lists.
 const NAMED: usize = 5;
 
-/// Why a text is no list of waves.
+/// Why a list of waves is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     #[error("name at least one wave, such as \"east; west,north; rest\"")]
@@ -111,7 +111,7 @@ fn zones_of(item: &str, view: &View) -> Result<Vec<String>, Error> {
     }
 }
 
-/// A wave in few words.
+/// Formats a wave for messages, such as `east 10%`.
 pub fn describe(wave: &Wave) -> String {
     let zones = match wave.zones.is_empty() {
         true => REST.to_owned(),

@@ -10,7 +10,7 @@ use ursa_runtime::{
 };
 use ursa_store::Kek;
 
-/// A key, with room for comments or white space around it.
+/// Maximum size of a key file, with room for comments and white space.
 const MAX_FILE: u64 = 4096;
 
 /// Encryption of everything that this node stores (log, snapshots, its own database). The data keys are wrapped by a key-encryption key: 32
@@ -18,7 +18,7 @@ const MAX_FILE: u64 = 4096;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Encryption {
-    /// Whether to encrypt. It cannot be switched off for a folder that is encrypted; a folder that is not is encrypted once it is on.
+    /// Whether to encrypt. Turning it on encrypts an existing folder. It cannot be turned off for an encrypted folder.
     /// Default true.
     pub enabled: bool,
     /// File with the key-encryption key, such as a mounted Kubernetes Secret. Default: `encryption.key` in the data folder, made at the

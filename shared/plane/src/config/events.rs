@@ -13,11 +13,11 @@ const LEAST: u64 = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Events {
-    /// Older ones are forgotten. `0s`: they are forgotten only by size. Default 7days.
+    /// Older events are dropped. With `0s`, events are dropped only by size. Default 7days.
     #[serde(with = "humantime_serde")]
     pub max_age: Duration,
-    /// Bytes of all events together: the oldest are forgotten when there are more; on the disk they take a few times as much. At least
-    /// 1 MiB, or 0: no events are kept. Default 64 MiB.
+    /// Maximum total size of the events in bytes; the oldest are dropped first. On disk they take a few times as much. At least 1 MiB, or 0: no
+    /// events are kept. Default 64 MiB.
     pub max_bytes: u64,
 }
 

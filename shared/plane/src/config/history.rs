@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::config::Problems;
 use ursa_state::{MAX_REVISIONS, Retention};
 
-/// How much of the past can be read and rolled back to. The leader's configuration counts; give all nodes the same.
+/// How much history can be read and rolled back to. The leader's configuration applies, so give all nodes the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct History {

@@ -1,16 +1,16 @@
-//! Configuration of who is let in by the REST API.
+//! Configuration of authentication for the REST API.
 
 use serde::{Deserialize, Serialize};
 use ursa_rest::provider::Settings;
 use ursa_runtime::config::Problems;
 
-/// How users show who they are.
+/// How users authenticate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Login {
-    /// Without a token most things can be read, as with Kuma. `false`: only who shows a valid one may read. Default true.
+    /// Whether most things can be read without a token, as with Kuma. With `false`, reading needs a valid token. Default true.
     pub anonymous_reads: bool,
-    /// The identity provider whose tokens are taken beside those of this control plane. Default: none.
+    /// The OIDC provider whose tokens are accepted in addition to this control plane's own. Default: none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oidc: Option<Settings>,
 }

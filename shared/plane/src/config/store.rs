@@ -15,13 +15,13 @@ const LEAST_SEGMENT: u64 = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Store {
-    /// Bytes of all resources together, as JSON and without their history: a write that would make it more is refused with 507, deletes
-    /// and writes that make it less are not. At least 1 MiB. Default 2 GiB; memory holds a few times as much.
+    /// Maximum total size of the resources in bytes, as JSON and without history. A write that would exceed it is refused with 507; deletes and
+    /// writes that shrink the store are allowed. At least 1 MiB. Default 2 GiB; memory holds a few times as much.
     pub max_bytes: u64,
-    /// Changes after which the state is written whole, and the log before the last such state removed: fewer make a start shorter and a
-    /// node that was away cheaper to help, and cost more writing. At least 100. Default 20,000.
+    /// Number of changes between snapshots. The log before the last snapshot is removed. A lower value speeds up a start and a lagging node's
+    /// catch-up, but writes more. At least 100. Default 20,000.
     pub snapshot_every: u64,
-    /// Length from which on a new file of the log is begun, bytes: space is given back file by file. At least 64 KiB. Default 8 MiB.
+    /// Size in bytes at which a new log file is started. Disk space is freed file by file. At least 64 KiB. Default 8 MiB.
     pub segment_bytes: u64,
 }
 

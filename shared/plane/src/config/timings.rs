@@ -10,13 +10,13 @@ use ursa_store::StoreConfig;
 
 use super::Cluster;
 
-/// Shorter ones are shorter than the delays on a busy machine; longer ones would make every loss of a leader an outage.
+/// Allowed range of the heartbeat interval. Less is below the delays on a busy machine; more makes every loss of a leader an outage.
 const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
-/// One heartbeat may be lost and one late without an election.
+/// Minimum election timeout, in heartbeats. One heartbeat may be lost and one late without an election.
 const HEARTBEATS: u32 = 3;
-/// A fail-over takes up to twice as long, and clients wait for it.
+/// Maximum election timeout. A fail-over takes up to twice as long, and clients wait for it.
 const LONGEST: Duration = Duration::from_secs(10);
-/// Requests are held during a fail-over (two election timeouts, a vote, an entry) and somewhat longer, measured in election timeouts.
+/// How many election timeouts a request is held: somewhat longer than a fail-over, which takes two timeouts, a vote and an entry.
 const HELD: u32 = 4;
 
 /// The periods of a node, as it reports them to the others.
@@ -40,18 +40,18 @@ impl Timing {
 
     /// How the periods of this node and those of a peer differ; `None` if they agree.
     pub(crate) fn differs(&self, theirs: &Self) -> Option<String> {
-        let said = |t: &Self| format!("{:?}, {:?}, {:?}", t.heartbeat, t.election_min, t.election_max);
+        let describe = |t: &Self| format!("{:?}, {:?}, {:?}", t.heartbeat, t.election_min, t.election_max);
         (self != theirs).then(|| {
             format!(
                 "cluster.heartbeat, election_timeout_min and election_timeout_max are {} there and {} here: give all nodes the same",
-                said(theirs),
-                said(self)
+                describe(theirs),
+                describe(self)
             )
         })
     }
 }
 
-/// Every problem, each with what to do.
+/// Validates the heartbeat and election timeouts, and adds each problem with advice.
 pub(super) fn check(cluster: &Cluster, problems: &mut Problems) {
     let Cluster {
         heartbeat,

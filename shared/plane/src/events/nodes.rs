@@ -10,8 +10,8 @@ use ursa_runtime::{
 use ursa_state::events::{Reason, Recorder, Report, Subject};
 use ursa_store::{Peers, Store};
 
-/// After so long without a leader an event is reported. A normal change of leader takes less than a second.
-const WITHOUT: Duration = Duration::from_secs(3);
+/// An event is reported after this long without a leader. A normal change of leader takes less than a second.
+const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// Runs until cancelled.
 pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
@@ -19,7 +19,7 @@ pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: Canc
         let (mut leader, mut others) = (store.leader(), peers.watch_others());
         let mut members = others.borrow_and_update().clone();
         let mut leads = None;
-        let mut missing = Some(Deadline::after(WITHOUT));
+        let mut missing = Some(Deadline::after(LEADERLESS_LIMIT));
         leader.mark_changed();
         loop {
             tokio::select! {
@@ -36,7 +36,7 @@ pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: Canc
                     }
                     let now = *leader.borrow_and_update();
                     match now {
-                        None => missing = missing.or(Some(Deadline::after(WITHOUT))),
+                        None => missing = missing.or(Some(Deadline::after(LEADERLESS_LIMIT))),
                         Some(node) => {
                             missing = None;
                             if leads.replace(node) != Some(node) {

@@ -1,5 +1,5 @@
-//! Events that a zone tells the global, so that one control plane shows the problems of all zones.
-//! At a zone: follows its own events, and tells those that the global cannot notice itself. At a global: keeps what a zone tells, on every node.
+//! Forwards a zone's events to the global control plane, so that one control plane shows the problems of all zones. A zone sends the warnings that
+//! the global cannot detect itself. The global records them on every node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,10 +26,10 @@ use ursa_sync::{
 
 use crate::group::NodeOf;
 
-/// A node that does not take events in this time does without them.
+/// Timeout for forwarding events to another node. After it, that node misses them.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// At a zone: tells the global until cancelled. It begins with what happens from now on, since the process before told the rest.
+/// At a zone: forwards new warnings to the global until cancelled. Earlier ones were sent by the previous process.
 pub(crate) fn tell(
     events: Arc<dyn ursa_rest::Events>,
     mut global: EventsToGlobal,
@@ -73,7 +73,7 @@ pub(crate) fn tell(
     })
 }
 
-/// The name under which the global knows something of this zone. What does not exist, such as a proxy that was refused, would have been made here.
+/// Returns the global's name for a zone's resource. A subject that does not exist, such as a refused proxy, is treated as originating in this zone.
 fn name_at_global(view: &View, zone: &ZoneName, subject: &Subject) -> String {
     let Subject { kind, mesh, name } = subject;
     let Some(kind) = kind.parse::<Kind>().ok().filter(|kind| kind.descriptor().hashed) else {
@@ -89,7 +89,7 @@ fn name_at_global(view: &View, zone: &ZoneName, subject: &Subject) -> String {
     hashed(mesh, made_as, &extra)
 }
 
-/// At a global: keeps what zones tell. The node that a zone is connected to passes it on to the others.
+/// At a global: records the events that zones send. The receiving node forwards them to the other nodes.
 #[derive(Clone)]
 pub(crate) struct FromZones {
     pub(crate) recorder: Recorder,
@@ -120,7 +120,7 @@ impl Listener for FromZones {
             let pass_on = |node| {
                 let (channel, reports) = (peers.channel(node), reports.clone());
                 async move {
-                    // One that is away, or of an earlier version, does without them.
+                    // A node that is unreachable, or runs an earlier version, misses these events.
                     let _told = within(PATIENCE, EventsClient::new(channel).tell(reports)).await;
                 }
             };

@@ -30,10 +30,10 @@ use ursa_sync::{ClientStatus, Deletions, Denied, ZoneAuth, deletions::GLOBAL, re
 const PERIOD: Duration = Duration::from_secs(1);
 /// Interval at which connected proxies are checked for expired certificates.
 const CERTIFICATES: Duration = Duration::from_secs(60);
-/// A proxy that appears for the first time is reported only if it connected within this time: it may have been connected for long.
+/// A proxy that appears for the first time is reported only if it connected within this time. Otherwise its connection is not news.
 const NEW: Duration = Duration::from_secs(60);
 
-/// What is told of a zone with Kuma's control plane. Its proxies' calls to others would fail without a word.
+/// The event message for a zone with Kuma's control plane. Without the advice, its proxies' calls to other zones would fail silently.
 const KUMA_ZONE: &str = "its control plane is connected. It is Kuma's, whose proxies offer TLS 1.2 where Ursa's ask for 1.3: for calls from there, a \
     MeshTLS has to say tlsVersion: {min: TLS12, max: TLS13}";
 

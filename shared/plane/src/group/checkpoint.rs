@@ -1,4 +1,4 @@
-//! Saves the observed state in the node's own database, so that a node that restarts can show it with the time from which it dates.
+//! Saves the observed state in the node's own database, so that a restarted node can show it, marked with its age.
 //!
 //! Writing happens apart from the path of any change and at a bounded rate; only what changed is written. The copy of a zone counts only if
 //! it is complete. Rows that cannot be read are dropped with a warning, since the zone sends its state again. Earlier versions kept one
@@ -68,7 +68,7 @@ struct Written {
     round: u64,
 }
 
-/// Saves the observed state and loads it again. See the module's text.
+/// Saves the observed state to the node's database periodically, and loads it at start.
 pub(crate) struct Checkpoint {
     local: Local,
     written: BTreeMap<String, Written>,
@@ -109,7 +109,7 @@ impl Checkpoint {
             (
                 zone.to_owned(),
                 Written {
-                    // What is doubtful is written again, and says so at the next start.
+                    // If rows may be missing, write everything again, so that the next start also sees the copy as outdated.
                     view: if emptied > 0 { ObservedView::default() } else { view.clone() },
                     round: 0,
                 },
@@ -304,7 +304,7 @@ fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> 
 async fn read(local: &Local, observed: &Observed) -> Result<(), local::Error> {
     let mut heads: BTreeMap<String, (Head, Vec<Arc<Resource>>)> = BTreeMap::new();
     let copies = local.all(Table::Copies).await?;
-    // Rows may be missing then: any other copy, and what the zone sends, is newer.
+    // If the database was reset, rows may be missing. Mark the copy as older than any other.
     let is_doubtful = local.emptied() > 0;
     for (_, content) in copies {
         if let Ok(mut head) = serde_json::from_slice::<Head>(&content) {

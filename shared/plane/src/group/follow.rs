@@ -1,8 +1,8 @@
 //! The receiving side of the streams between nodes: one task per other node, which puts the observed state that the node sends, and its
 //! claims, into this process.
 //!
-//! A node that was silent or away for [`GRACE`] no longer vouches for its zones. When a node restarts, nothing that its earlier process
-//! sent counts as confirmed.
+//! When a node has sent nothing or been disconnected for [`GRACE`], the state of its zones becomes unconfirmed. When a node restarts, nothing that
+//! its earlier process sent counts as confirmed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ enum End {
     Gap,
 }
 
-/// A process of the peer that was connected and is not any more.
+/// A peer's process that has disconnected.
 struct Away {
     instance: Arc<str>,
     heard: Timestamp,
@@ -195,7 +195,7 @@ impl Group {
         }
     }
 
-    /// Ends the grace period of a node that is away, unless it is received through another node.
+    /// Ends the grace period of a disconnected node, unless another node relays its state.
     fn over(&self, node: u64, away: &mut Option<Away>) {
         let through = self.inner.peers.lock().get(&node).is_some_and(|peer| peer.through.is_some());
         match away {

@@ -48,11 +48,11 @@ pub(crate) use authority::ByClaims;
 pub(crate) use checkpoint::Checkpoint;
 pub use serve::NodeOf;
 
-/// How long a node may be away before its zones count as unseen. A zone whose node died has connected to another one by then.
+/// How long a node may be disconnected before its zones count as unobserved. By then, a zone whose node died has connected to another one.
 pub const GRACE: Duration = Duration::from_secs(3);
 /// Interval of keep-alive frames on a stream without other frames.
 const ALIVE: Duration = Duration::from_secs(1);
-/// A peer that is silent for so long counts as gone, even if its connection is open.
+/// A peer that sends nothing for this long counts as gone, even if its connection is open.
 const SILENCE: Duration = Duration::from_secs(4);
 /// How often copies of deleted Zones are searched for. Deletions are followed at once; the sweep covers copies that arrive while a Zone is
 /// being deleted.
@@ -89,7 +89,7 @@ pub struct PeerState {
     pub through: Option<u64>,
 }
 
-/// The streams between the nodes. See the module's text. Clones share one state.
+/// The streams over which the nodes of a global exchange observed state. Clones share one state.
 #[derive(Clone)]
 pub struct Group {
     inner: Arc<Inner>,
@@ -103,7 +103,7 @@ struct Inner {
     about: About,
     /// Set by the host once zone sync runs.
     pending_deletions: OnceLock<PendingDeletions>,
-    /// As above.
+    /// Set by the host once zone sync runs.
     questions: OnceLock<ZoneQuestions>,
     peers: Mutex<BTreeMap<u64, PeerState>>,
     metrics: Metrics,

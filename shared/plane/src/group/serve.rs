@@ -24,7 +24,7 @@ use super::{
 /// Frames that the transport has not written yet. Each has at most half a MiB, except for single large resources.
 const QUEUE: usize = 4;
 /// Time for sending the last updates when this process ends.
-const LAST_WORDS: std::time::Duration = std::time::Duration::from_millis(500);
+const FINAL_UPDATES_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Finds the id of the calling node from what the listener knows of the connection.
 pub type NodeOf = fn(&Extensions) -> Option<u64>;
@@ -161,12 +161,12 @@ async fn tell(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel
             tokio::select! {
                 biased;
                 sent = tx.send(Ok(frame)) => if sent.is_err() { return "the peer is gone" },
-                () = cancel.cancelled() => return last_words(group, readable, tx, &mut follower).await,
+                () = cancel.cancelled() => return send_final_updates(group, readable, tx, &mut follower).await,
             }
         }
         tokio::select! {
             biased;
-            () = cancel.cancelled() => return last_words(group, readable, tx, &mut follower).await,
+            () = cancel.cancelled() => return send_final_updates(group, readable, tx, &mut follower).await,
             () = tx.closed() => return "the peer is gone",
             changed = views.changed() => if changed.is_err() { return "the tier is gone" },
             changed = claims.changed() => match changed {
@@ -180,7 +180,7 @@ async fn tell(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel
 }
 
 /// Sends the changes that come from the end of the zones' streams.
-async fn last_words(group: &Group, readable: &Readable, tx: &Sender, follower: &mut Follower) -> &'static str {
+async fn send_final_updates(group: &Group, readable: &Readable, tx: &Sender, follower: &mut Follower) -> &'static str {
     let updates = follower.updates(&group.inner.observed.view(), Timestamp::now());
     let send = async {
         for frame in updates.into_iter().map(|update| readable.only(update)).flat_map(wire::frames) {
@@ -189,6 +189,6 @@ async fn last_words(group: &Group, readable: &Readable, tx: &Sender, follower: &
             }
         }
     };
-    let _ = within(LAST_WORDS, send).await;
+    let _ = within(FINAL_UPDATES_TIMEOUT, send).await;
     "the control plane is shutting down"
 }

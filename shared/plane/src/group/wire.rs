@@ -48,23 +48,23 @@ pub(super) enum DecodeError {
     TooLarge,
 }
 
-/// The observed kinds that a node can read. It refuses a frame with any other, so it is sent none.
+/// The observed kinds that a node can read. It would refuse a frame with another kind, so those are filtered out.
 #[derive(Clone, Debug)]
 pub(super) struct Readable(Vec<Kind>);
 
 impl Readable {
-    /// What this program says of itself.
+    /// The names of the kinds that this version can read.
     pub(super) fn ours() -> Vec<String> {
         let observed = ALL.iter().filter(|kind| Role::Global.tier(**kind) == Tier::Observed);
         observed.map(|kind| kind.name().to_owned()).collect()
     }
 
-    /// What a node said. One that says nothing is of a version before there were others than these.
-    pub(super) fn of(said: &[String]) -> Self {
-        if said.is_empty() {
+    /// Parses the kinds that a node announced. An empty list comes from an older version, which reads only three kinds.
+    pub(super) fn of(announced: &[String]) -> Self {
+        if announced.is_empty() {
             return Self(vec![Kind::Dataplane, Kind::DataplaneInsight, Kind::ZoneInsight]);
         }
-        Self(said.iter().filter_map(|name| name.parse().ok()).collect())
+        Self(announced.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
     /// An update without what the node cannot read.
@@ -421,7 +421,7 @@ mod tests {
             deletes: vec![workload.key.clone()],
             puts: vec![workload.into(), dataplane("east", "a", 1)],
         };
-        let left = |said: &[String]| match Readable::of(said).only(update.clone()) {
+        let left = |announced: &[String]| match Readable::of(announced).only(update.clone()) {
             Update::Delta { puts, deletes, .. } => (puts.len(), deletes.len()),
             other => panic!("{other:?}"),
         };

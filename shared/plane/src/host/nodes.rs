@@ -21,7 +21,7 @@ use crate::{
     quotas::LeadersQuotas,
 };
 
-/// What the nodes of the global observe together, and the group by which they tell each other.
+/// Creates the observed state of a global, and the [`Group`] through which its nodes exchange it.
 pub(super) async fn group_of(
     config: &HostConfig,
     instance_id: &str,

@@ -1,4 +1,4 @@
-//! What zone sync asks of the host, at both ends: the server of a global, the client of a zone.
+//! The host's services for zone sync: for the server at a global, and for the client at a zone.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Host {
         self.pending_deletions.set(deletions);
     }
 
-    /// Has questions about proxies passed on to their zones, on whichever node their streams end.
+    /// Enables forwarding questions about proxies to their zones, whichever node a zone is connected to.
     pub fn ask_zones(&self, lines: ursa_sync::server::ZoneLines) {
         let questions = ZoneQuestions::new(lines, self.plane.store.clone());
         if let Some(group) = &self.group {
@@ -47,7 +47,7 @@ impl Host {
         self.plane.answer_questions(Arc::new(questions));
     }
 
-    /// Moves rollouts and CA rotations on, whenever this node leads.
+    /// Advances rollouts and CA rotations whenever this node is the leader.
     pub fn supervise_rollouts(&self) {
         let plane = self.plane.clone();
         self.tasks
@@ -59,7 +59,7 @@ impl Host {
         Arc::new(self.quotas.clone())
     }
 
-    /// Keeps what zones tell of their problems, on every node of this global.
+    /// Returns the listener that records the zones' events on every node of this global.
     pub fn events_of_zones(&self) -> Arc<dyn Listener> {
         Arc::new(FromZones {
             recorder: self.events.clone(),
@@ -67,7 +67,7 @@ impl Host {
         })
     }
 
-    /// Tells the global of this zone's problems.
+    /// Forwards this zone's warnings to the global.
     pub fn tell_global(&self, zone: &ZoneName, global: EventsToGlobal) {
         let Some(events) = self.plane.events() else { return };
         let (zone, store) = (zone.clone(), self.plane.store.clone());

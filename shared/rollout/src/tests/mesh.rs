@@ -46,7 +46,7 @@ pub(super) struct Mesh {
     /// The counts of each second so far.
     seconds: Vec<Vec<(Edge, Counts)>>,
     pub(super) supervisor: Supervisor,
-    /// Of calls without the changes, and of those to `payments` with them.
+    /// The behaviour of calls without the changes. `changed` is that of calls to `payments` with them.
     pub(super) usual: Calls,
     pub(super) changed: Calls,
     pub(super) offline: BTreeSet<&'static str>,
