@@ -1,5 +1,5 @@
-//! Explains requests for kinds of Kuma 2, and for subresources that a kind does not have, instead of a plain 404. Pure. Of Kuma 3.0 all kinds are
-//! here.
+//! Explains requests for Kuma 2 kinds, and for subresources that a kind does not have, instead of returning a plain 404. Pure. Ursa has all kinds of
+//! Kuma 3.0.
 
 use ursa_model::Violations;
 

@@ -38,10 +38,10 @@ pub(crate) fn token_refused(peer: Option<SocketAddr>, method: &Method, path: &st
     info!(target: TARGET, event = "token_refused", peer = %Address(peer), %method, path, %reason);
 }
 
-/// The caller lacks permission. Also an event.
+/// Logs that the caller lacks permission, and records an event.
 pub(crate) fn denied(caller: &Caller, method: &Method, path: &str, what: &dyn fmt::Display, events: &Recorder) {
     info!(target: TARGET, event = "denied", user = %caller.user.name, peer = %Address(caller.peer), %method, path, %what);
-    // Without the path: whoever tries many would fill the events with them.
+    // Omit the path: a client that tries many paths would otherwise flood the events.
     let message = format!("cannot access {what}");
     events.record(Report::new(Reason::AccessDenied, Subject::user(&caller.user.name), message));
 }
@@ -69,7 +69,7 @@ pub(crate) fn write_failed(caller: &Caller, method: &Method, subject: &str, reas
     );
 }
 
-/// A token was issued. Also an event.
+/// Logs that a token was issued, and records an event.
 pub(crate) fn token_issued(
     caller: &Caller,
     kind: &dyn fmt::Display,

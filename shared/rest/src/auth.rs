@@ -18,7 +18,7 @@ use crate::keys;
 
 /// Name and group of the administrator that is created at the first start.
 pub const ADMIN: &str = "mesh-system:admin";
-/// Names and groups that begin so are given by this control plane alone.
+/// Prefix of the user and group names that only this control plane may assign.
 pub(crate) const OWN: &str = "mesh-system:";
 pub(crate) const AUTHENTICATED: &str = "mesh-system:authenticated";
 const ANONYMOUS: &str = "mesh-system:anonymous";
@@ -64,7 +64,7 @@ pub struct Caller {
 pub struct Access {
     pub admin_users: BTreeSet<String>,
     pub admin_groups: BTreeSet<String>,
-    /// Without a token most things can be read.
+    /// Whether requests without a token may read. Some things need a token regardless.
     pub anonymous_reads: bool,
 }
 

@@ -28,14 +28,13 @@ pub enum Freshness {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the store is not available: {reason}")]
 pub struct Unavailable {
-    /// Shown to the client: a fixed text, such as `there is no leader`.
+    /// A fixed text for the client, such as `there is no leader`.
     pub reason: &'static str,
     /// Address or id of the leader, if another node is known to be it.
     pub leader: Option<String>,
 }
 
-/// Why a changeset was not, or may not have been, committed. A changeset that breaks a precondition is no such error: see
-/// [`Applied::rejected`].
+/// Why a changeset was not committed, or may not have been. A failed precondition is not an error here: see [`Applied::rejected`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     #[error(transparent)]
@@ -50,28 +49,28 @@ pub enum ProposeError {
     NoSpace(String),
 }
 
-/// Why a changeset that was decided on a provisional view was not, or not certainly, committed.
+/// Why a changeset that was decided on a provisional view was not committed, or may not have been.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotEarly {
-    /// The view may not have been the newest. Nothing was changed.
+    /// This node lost the leadership, so the view may have been outdated. Nothing was changed.
     #[error("this node does not lead any more")]
     Deposed,
-    /// The same, but the changeset may still be committed.
+    /// This node lost the leadership, and the changeset may still be committed.
     #[error("this node does not lead any more, and the outcome of the proposal is unknown")]
     Doubt,
     #[error(transparent)]
     Failed(#[from] ProposeError),
 }
 
-/// The recorded events, to be read. Every read returns within a deadline of its own.
+/// Read access to the recorded events. Every read has its own deadline.
 pub trait Events: Send + Sync + 'static {
-    /// At most `limit` with smaller ids than `than`, newest first.
+    /// Up to `limit` events with ids below `than`, newest first.
     fn older(&self, filter: Filter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<Event>, Unavailable>>;
 
-    /// At most `limit` with larger ids than `than`, oldest first, and the id up to which there are no others.
+    /// Up to `limit` events with ids above `than`, oldest first. Also returns the id up to which the result is complete.
     fn newer(&self, filter: Filter, than: u64, limit: usize) -> BoxFuture<'_, Result<(Vec<Event>, u64), Unavailable>>;
 
-    /// Changes whenever there are new ones to read.
+    /// A receiver that changes whenever new events can be read.
     fn newest(&self) -> watch::Receiver<u64>;
 
     /// Owns the tasks of clients that follow the events.
@@ -102,17 +101,17 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// The status of a resource, where it is worked out when somebody asks. `None`: it is what is stored.
+    /// The status of a resource, if it is computed on read. `None` means that the stored status applies.
     fn status(&self, _resource: &Resource) -> Option<Value> {
         None
     }
 
-    /// The observed tier, and a wake-up for each change of it.
+    /// A receiver for the observed tier that wakes on each change.
     fn observed(&self) -> watch::Receiver<ObservedView> {
         watch::channel(ObservedView::default()).1
     }
 
-    /// The newest view of the store, with a wake-up for each newer one, and the owner of the tasks of clients that watch it. `None`: nobody can.
+    /// A receiver for the store's newest view, and the owner of the tasks of watching clients. `None` if watching is not supported.
     fn views(&self) -> Option<(watch::Receiver<View>, Tasks)> {
         None
     }
@@ -122,7 +121,7 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Who answers questions about running proxies; `None` if nobody does.
+    /// The service that queries running proxies, if there is one.
     fn respondent(&self) -> Option<Arc<dyn Respondent>> {
         None
     }

@@ -1,5 +1,5 @@
-//! Reads request bodies, with limits on bytes, time and nesting. JSON or YAML according to the Content-Type, in UTF-8 or UTF-16. What is wrong with a
-//! document is found and worded in [`ursa_runtime::document`].
+//! Reads request bodies, with limits on size, time and nesting. The Content-Type selects JSON or YAML, in UTF-8 or UTF-16. [`ursa_runtime::document`]
+//! parses the text and words the errors.
 
 use axum::body::Body;
 use http::{HeaderMap, header};
@@ -56,7 +56,7 @@ pub(crate) async fn parse(format: Format, bytes: Vec<u8>) -> Result<Value, Strin
     parse_with(parse_now, format, bytes).await
 }
 
-/// Parses a body that may have several documents, as a stream of YAML has. JSON has one.
+/// Parses a body that may contain several YAML documents. A JSON body has one.
 pub(crate) async fn parse_all(format: Format, bytes: Vec<u8>) -> Result<Vec<Value>, String> {
     parse_with(parse_all_now, format, bytes).await
 }

@@ -32,7 +32,7 @@ use crate::{
     keys,
 };
 
-/// Life of the first administrator's token.
+/// Lifetime of the first administrator's token.
 const ADMIN_TOKEN_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Number of attempts if another node writes the same resources at the same time. The next attempt sees what the other node wrote.
 const ATTEMPTS: usize = 5;
@@ -40,9 +40,9 @@ const ATTEMPTS: usize = 5;
 /// Options for the resources to create.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The Mesh `default`, unless a federated zone: there the global owns the meshes. Default true.
+    /// Create the Mesh `default`. Ignored in a federated zone, where the global owns the meshes. Default true.
     pub default_mesh: bool,
-    /// The administrator's token. Default true.
+    /// Create the administrator's token. Default true.
     pub admin_token: bool,
 }
 
@@ -55,10 +55,10 @@ impl Default for Options {
     }
 }
 
-/// The result.
+/// The result of [`ensure_defaults`].
 #[derive(Clone)]
 pub struct Bootstrapped {
-    /// Revision at which all of it exists.
+    /// A revision at which all default resources exist.
     pub revision: Revision,
     /// How many resources were created.
     pub created: usize,
@@ -117,8 +117,8 @@ pub fn ensure_defaults<'a>(backend: &'a dyn Backend, site: &'a Site, options: &'
     })
 }
 
-/// Gives every Mesh without a key for dataplane tokens this key and the policies that a Mesh has from the start. Such a Mesh was not made by this API but
-/// by `kubectl`. Returns how many resources were created.
+/// Adds the dataplane token signing key and the default policies to every Mesh that lacks the key. Such a Mesh was created by `kubectl`, not through
+/// this API. Returns the number of resources created.
 ///
 /// # Errors
 /// As [`ensure_defaults`].
@@ -126,7 +126,7 @@ pub fn complete_meshes<'a>(backend: &'a dyn Backend, site: &'a Site) -> BoxFutur
     Box::pin(create_missing(backend, site, None))
 }
 
-/// Creates what a control plane lacks, or without options what its meshes lack, and returns how many resources that were.
+/// Creates the control plane's missing defaults or, without `options`, those of its meshes. Returns the number of resources created.
 async fn create_missing(backend: &dyn Backend, site: &Site, options: Option<&Options>) -> Result<usize, Error> {
     for _ in 0..ATTEMPTS {
         let catalog = backend.catalog(Freshness::Linearizable).await?;
@@ -214,7 +214,8 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
             ops.push(create(site, key, serde_json::json!({}), None));
         }
     }
-    // One that exists may have nodes of an earlier version, which do not know this kind. It uses the default ones all the same.
+    // Only for a new control plane: an existing one may have nodes that do not know this kind. It applies the default generators without storing
+    // them.
     if is_new {
         for (name, spec) in hostname_generator::defaults(site.is_global()) {
             ops.push(create(site, ResourceKey::new(Kind::HostnameGenerator, "", name)?, spec, None));

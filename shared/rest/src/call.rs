@@ -63,7 +63,7 @@ pub(crate) struct Context {
     pub(crate) https: bool,
 }
 
-/// A call whose view may be provisional. For writes that are decided again if they are not committed in its term.
+/// A call whose view may be provisional. Use it for writes that are decided again if they are not committed in that view's term.
 pub(crate) struct Early(pub(crate) Call);
 
 /// One request as the handlers see it.
@@ -82,7 +82,7 @@ pub(crate) struct Call {
     pub(crate) ending: Ending,
     https: bool,
     params: BTreeMap<String, String>,
-    /// Read when they are needed, from `catalog`.
+    /// The caller's roles, read from `catalog` on first use.
     roles: OnceLock<Roles>,
 }
 
@@ -181,7 +181,7 @@ impl Call {
         self.permit(&self.shared.watchers)
     }
 
-    /// Administrators have permits of their own.
+    /// Takes a permit from the caller's pool. Administrators have a separate pool.
     fn permit(&self, [anybody, admins]: &[Arc<Semaphore>; 2]) -> Option<OwnedSemaphorePermit> {
         let is_admin = self.api().access.is_admin(&self.caller.user);
         let places = if is_admin { admins } else { anybody };
@@ -207,7 +207,7 @@ impl Call {
         }
     }
 
-    /// Refuses a caller who is no administrator; `what` completes "cannot access".
+    /// Requires the caller to be an administrator. `what` completes the message "cannot access …".
     pub(crate) fn require_admin(&self, what: impl std::fmt::Display) -> Result<(), Error> {
         if self.api().access.is_admin(&self.caller.user) {
             return Ok(());
@@ -216,7 +216,7 @@ impl Call {
         Err(Error::denied(&self.caller.user, what))
     }
 
-    /// Refuses a caller who is no administrator and has no role that allows one of the actions.
+    /// Requires the caller to be an administrator, or to have a role that allows one of the actions.
     pub(crate) fn require(&self, actions: &[Action<'_>], what: impl std::fmt::Display) -> Result<(), Error> {
         let roles = self.roles();
         if actions.iter().any(|action| roles.allow(action)) {
@@ -225,7 +225,7 @@ impl Call {
         self.require_admin(what)
     }
 
-    /// None for an administrator, who needs none.
+    /// The caller's roles. Empty for an administrator, who needs none.
     pub(crate) fn roles(&self) -> &Roles {
         self.roles.get_or_init(|| match self.api().access.is_admin(&self.caller.user) {
             true => Roles::default(),
@@ -233,7 +233,7 @@ impl Call {
         })
     }
 
-    /// Refuses a caller who is no administrator and has no role at all.
+    /// Requires the caller to be an administrator, or to have at least one role.
     pub(crate) fn require_role(&self, what: impl std::fmt::Display) -> Result<(), Error> {
         if self.roles().0.is_empty() {
             self.require_admin(what)
@@ -242,7 +242,7 @@ impl Call {
         }
     }
 
-    /// The permission of this caller to follow something, which may end before the stream does. `kind`: what is read, if not everybody may read it.
+    /// The caller's credentials for a stream, which may expire before the stream ends. `kind` is the kind that the stream reads, if any.
     pub(crate) fn permission(&self, kind: Option<Kind>) -> Permission {
         let token = self.headers.get(header::AUTHORIZATION).cloned();
         Permission {
@@ -254,7 +254,7 @@ impl Call {
         }
     }
 
-    /// Refuses a read of a kind that not everybody may read.
+    /// Requires read access to a kind. Only admin-only kinds are restricted.
     pub(crate) fn require_read(&self, kind: Kind) -> Result<(), Error> {
         match kind.descriptor().admin_only {
             true => self.require(&[self.on_path(Access::Read, kind)], of_kind(kind)),
@@ -269,7 +269,7 @@ impl Call {
             || self.roles().allow(&Action::on(Access::Read, key, &[]))
     }
 
-    /// Refuses a write by somebody whom it would be refused whatever the resource says.
+    /// Rejects a write early if the caller may not write this resource with any content.
     pub(crate) fn require_write(&self, kind: Kind) -> Result<(), Error> {
         let writes = match self.method {
             Method::DELETE => &[Access::Delete][..],
@@ -279,7 +279,7 @@ impl Call {
         self.require(&actions, of_kind(kind))
     }
 
-    /// Refuses a change of a resource. `spec`: what it will say; absent if it is to be deleted.
+    /// Requires permission for this change. `spec` is the new spec, or `None` for a deletion.
     pub(crate) fn require_change(&self, key: &ResourceKey, spec: Option<&Value>) -> Result<(), Error> {
         let existing = self.catalog.get(key);
         let access = match (&existing, spec) {
@@ -386,7 +386,7 @@ pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
 }
 
 impl Api {
-    /// A resource of the newest view with its status, where that is worked out now.
+    /// Returns the resource with its computed status, if the backend computes one.
     pub(crate) fn with_status<'a>(&self, resource: &'a Resource) -> Cow<'a, Resource> {
         match self.backend.status(resource) {
             Some(status) => Cow::Owned(Resource {
@@ -419,7 +419,7 @@ pub(crate) fn tag(resource: &Resource) -> String {
     format!("\"{}\"", resource.mod_revision)
 }
 
-/// Names the revision of an answer.
+/// Sets the revision and history headers of a response.
 pub(crate) fn set_revision(headers: &mut HeaderMap, catalog: &Catalog, revision: Revision) {
     headers.insert(REVISION_HEADER, HeaderValue::from(revision));
     if let Ok(history) = HeaderValue::from_str(&catalog.durable.history_id().to_string()) {

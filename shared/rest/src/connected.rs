@@ -1,5 +1,5 @@
-//! The number of connected proxies in the status of a MeshService. It is counted when the service is read: it changes with every connection, and to store
-//! it would cost an entry of the log each time.
+//! The number of connected proxies in a MeshService's status. It is counted on read, because storing it would cost a Raft log entry for every
+//! connection.
 
 use std::{
     borrow::Cow,
@@ -20,10 +20,10 @@ use ursa_state::Catalog;
 
 use crate::Site;
 
-/// A mesh, and a label with its value, by which a service selects its proxies.
+/// The index key of a service's proxies: mesh, label and value.
 type Selected = (String, String, String);
 
-/// The Dataplanes behind some services. Made once for a whole list, so that its cost grows with the Dataplanes, not with their product with the services.
+/// An index of the Dataplanes behind a set of services. Build it once per list, so that the cost is linear in the Dataplanes.
 pub(crate) struct Connections<'a> {
     catalog: &'a Catalog,
     site: &'a Site,
@@ -54,7 +54,7 @@ impl<'a> Connections<'a> {
         Self { catalog, site, dataplanes }
     }
 
-    /// How many proxies behind a service are connected. `None`: it is no MeshService, or of another zone, whose proxies are not known here.
+    /// The number of connected proxies behind a service. `None` if it is not a MeshService, or is in another zone, whose proxies are unknown here.
     pub(crate) fn count(&self, service: &Resource) -> Option<u32> {
         if let Site::Zone { name, .. } = self.site
             && service.zone().is_some_and(|zone| zone != name.as_str())
@@ -79,7 +79,7 @@ impl<'a> Connections<'a> {
         insight.is_some_and(|insight| insight.is_online())
     }
 
-    /// The service with this number in its status. Other resources stay as they are.
+    /// Adds the number of connected proxies to a service's status. Returns other resources unchanged.
     pub(crate) fn added<'b>(&self, shown: Cow<'b, Resource>) -> Cow<'b, Resource> {
         let Some(count) = self.count(&shown) else { return shown };
         let mut shown = shown.into_owned();

@@ -11,7 +11,7 @@ use ursa_model::{
     sni::sni,
 };
 
-/// A resource alone.
+/// Serializes a resource in the API's JSON form.
 pub(crate) struct Envelope<'a>(pub(crate) &'a Resource);
 
 /// A Dataplane or Zone together with its insight.
@@ -157,8 +157,7 @@ fn snis(resource: &Resource) -> Vec<Sni> {
     snis
 }
 
-/// Adds the fields that Kuma's OpenAPI requires in a status: every condition has a message, which may be empty. Earlier versions stored
-/// conditions without it.
+/// Adds the fields that Kuma's OpenAPI requires in a status: every condition has a message, which may be empty. Stored conditions may lack it.
 fn whole(status: &Value) -> Cow<'_, Value> {
     let lacks = |condition: &Value| condition.get("message").is_none();
     if !status["conditions"].as_array().is_some_and(|all| all.iter().any(lacks)) {

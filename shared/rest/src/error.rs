@@ -15,7 +15,7 @@ use crate::{auth::User, backend::Unavailable};
 
 /// Longest text that is quoted from a request.
 const MAX_TEXT: usize = 512;
-/// Most violations in one answer. If there are more, the client sees them after it has corrected these.
+/// Maximum number of violations in one answer. If there are more, the client sees them after it has corrected these.
 pub(crate) const MAX_VIOLATIONS: usize = 100;
 /// Seconds after which a leader is likely to be elected.
 const RETRY_AFTER: u32 = 1;
@@ -94,7 +94,7 @@ impl Error {
         Self::new(StatusCode::BAD_REQUEST, "Bad Request", format!("bad request: {detail}"))
     }
 
-    /// The body is no resource of the kind.
+    /// The body is not a resource of the kind.
     pub fn unparsable(kind: impl fmt::Display, reason: impl AsRef<str>) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
@@ -103,7 +103,7 @@ impl Error {
         )
     }
 
-    /// The body is no resource of the kind: these fields cannot be read.
+    /// The body is not a resource of the kind, because these fields cannot be parsed.
     pub fn unreadable(kind: impl fmt::Display, violations: Violations) -> Self {
         Self::unparsable(kind, violations.to_string()).with(violations)
     }
@@ -167,7 +167,7 @@ impl Error {
         Self::new(StatusCode::PRECONDITION_FAILED, "Precondition failed", detail)
     }
 
-    /// What is wrong, for an answer about several resources. `of` names the one that this is about.
+    /// Converts the error into violations for a response about several resources. `of` names the resource that failed.
     pub(crate) fn into_violations(self, of: &str) -> Violations {
         let Problem { detail, violations, .. } = *self.0;
         if violations.is_empty() {
@@ -200,7 +200,7 @@ impl Error {
         )
     }
 
-    /// A machine gets no credential.
+    /// A machine's enrolment is refused.
     pub(crate) fn not_enrolled(detail: impl Into<Text>) -> Self {
         Self::new(StatusCode::FORBIDDEN, "Not enrolled", detail)
     }

@@ -1,9 +1,9 @@
-//! What changes in the resources of one kind, for all clients that watch lists of it.
+//! The stream of changes of one kind, shared by all clients that watch its lists.
 //!
-//! In: the views of both tiers. Out: [`Batch`]es in their order, each change written as text once, however many clients get it. A client keeps only its
-//! position. One that is behind the newest batches gets older ones from the history of the store, as far as that is at hand.
+//! Input: the views of both tiers. Output: ordered [`Batch`]es. Each change is serialized once, however many clients receive it. A client keeps only
+//! its position. If it falls behind the buffered batches, it is served from the store's history while that is available.
 //!
-//! A feed exists while somebody watches its kind, and so does its task.
+//! A feed and its task exist only while a client watches the kind.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -20,7 +20,7 @@ use ursa_state::{Catalog, Change, HistoryId, ObservedView, Revision, RevisionCha
 
 use crate::{Api, envelope::Envelope, position::Position};
 
-/// Batches that a feed keeps at the most, beyond the newest one, and what their resources count.
+/// Limits of a feed's buffer: number of batches, and total size of their resources. The newest batch is always kept.
 const MAX_BATCHES: usize = 4096;
 const MAX_BYTES: u64 = 32 << 20;
 
@@ -34,7 +34,7 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    /// A message. `id` is where a client goes on that has got it.
+    /// Formats a message. `id` is the position from which a client can resume after it.
     pub(crate) fn message(self, id: Option<&str>, body: &impl Serialize) -> Bytes {
         // A JSON text has no line breaks.
         let mut text = serde_json::to_string(body).unwrap_or_default();
@@ -56,7 +56,7 @@ impl Form {
     }
 }
 
-/// A message about a resource that is there.
+/// The message for an existing, created or updated resource.
 #[derive(Serialize)]
 pub(crate) struct Put<'a> {
     pub(crate) event: &'static str,
@@ -67,7 +67,7 @@ pub(crate) struct Put<'a> {
     pub(crate) resource: Envelope<'a>,
 }
 
-/// A message about a resource that is gone.
+/// The message for a deleted resource.
 #[derive(Serialize)]
 struct Delete<'a> {
     event: &'static str,
@@ -87,16 +87,16 @@ struct Named<'a> {
     name: &'a str,
 }
 
-/// One change, and its texts as soon as somebody needs them.
-pub(crate) struct Told {
+/// One change, with its messages serialized on first use.
+pub(crate) struct FeedEntry {
     change: Change,
-    /// `None`: of the observed tier, where nobody can go on from it.
+    /// The revision and the id to resume from. `None` for the observed tier, which cannot be resumed.
     at: Option<(Revision, String)>,
     put: [OnceLock<Bytes>; 2],
     delete: [OnceLock<Bytes>; 2],
 }
 
-impl Told {
+impl FeedEntry {
     fn new(change: Change, at: Option<(Revision, String)>) -> Self {
         Self {
             change,
@@ -106,8 +106,8 @@ impl Told {
         }
     }
 
-    /// The message for a client that wants the resources that `wants` accepts; `None` if it concerns none of them. What is changed so that it is no longer
-    /// wanted is gone for the client.
+    /// The message for a client whose filter is `wants`, or `None` if the change does not concern it. A resource that stops matching the filter is
+    /// reported as deleted.
     pub(crate) fn message(&self, api: &Api, form: Form, wants: impl Fn(&Resource) -> bool) -> Option<Bytes> {
         let (id, revision) = self.at.as_ref().map(|(revision, id)| (id.as_str(), *revision)).unzip();
         if let Some(after) = self.change.after.as_deref().filter(|after| wants(after)) {
@@ -148,11 +148,11 @@ impl Told {
     }
 }
 
-/// What changed at once in one kind; never empty.
+/// The changes to one kind that happened together. Never empty.
 pub(crate) struct Batch {
     /// A revision of the store, or the number of a view of the observed tier.
     pub(crate) position: u64,
-    pub(crate) changes: Vec<Told>,
+    pub(crate) changes: Vec<FeedEntry>,
 }
 
 impl Batch {
@@ -165,20 +165,20 @@ impl Batch {
             revision: revision.revision,
             part: Some(index + 1).filter(|part| *part < count),
         };
-        let told = of_kind().enumerate().map(|(index, change)| {
+        let entries = of_kind().enumerate().map(|(index, change)| {
             let id = at(index).to_string();
-            Told::new(change.clone(), Some((revision.revision, id)))
+            FeedEntry::new(change.clone(), Some((revision.revision, id)))
         });
         (count > 0).then(|| {
             Arc::new(Self {
                 position: revision.revision,
-                changes: told.collect(),
+                changes: entries.collect(),
             })
         })
     }
 
     fn weight(&self) -> u64 {
-        let after = self.changes.iter().filter_map(|told| told.change.after.as_deref());
+        let after = self.changes.iter().filter_map(|entry| entry.change.after.as_deref());
         after.map(weight::of).sum()
     }
 }
@@ -186,26 +186,26 @@ impl Batch {
 /// What comes after a position.
 pub(crate) enum Next {
     Changed(Arc<Batch>),
-    /// Up to this position there is nothing.
+    /// There are no changes up to this position.
     NothingUpTo(u64),
 }
 
-/// The changes after a position are not at hand.
+/// The changes after a position are not available any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gone;
 
-/// See the module's text.
+/// Buffers the recent changes of one kind for all clients that watch it.
 pub(crate) struct Feed {
     kind: Kind,
     tier: Tier,
     log: Mutex<Log>,
-    /// Counts what was taken in. Closed when the task has ended.
+    /// Counts the updates of the log. Closed when the feed's task has ended.
     newest: watch::Receiver<u64>,
 }
 
 struct Log {
     state: Catalog,
-    /// What came after this position is in `batches`.
+    /// `batches` holds all changes after this position.
     floor: u64,
     batches: VecDeque<(u64, Arc<Batch>)>,
     bytes: u64,
@@ -224,7 +224,7 @@ impl Log {
         }
     }
 
-    /// Takes in a newer view of the store. Returns whether there is news.
+    /// Adds the changes of a newer view of the store. Returns whether clients must be woken.
     fn take_durable(&mut self, kind: Kind, view: View) -> bool {
         let older = std::mem::replace(&mut self.state.durable, view.clone());
         let history = view.history_id();
@@ -242,7 +242,7 @@ impl Log {
         news
     }
 
-    /// The same for the observed tier.
+    /// Adds the changes of a newer view of the observed tier. Returns whether there were any.
     fn take_observed(&mut self, kind: Kind, view: ObservedView) -> bool {
         let older = std::mem::replace(&mut self.state.observed, view);
         let changes = self.state.observed.changes(&older, kind);
@@ -250,7 +250,7 @@ impl Log {
         if news {
             self.push(Arc::new(Batch {
                 position: self.state.observed.sequence(),
-                changes: changes.into_iter().map(|change| Told::new(change, None)).collect(),
+                changes: changes.into_iter().map(|change| FeedEntry::new(change, None)).collect(),
             }));
         }
         news
@@ -262,8 +262,8 @@ impl Feed {
         self.tier
     }
 
-    /// Where a client begins that has read a view of the store, and the view that it is shown. The observed tier has no history, so there it is the view
-    /// that the next changes follow on.
+    /// The start position and the view to list for a new client that has read `read`. The observed tier has no history, so it uses the feed's own
+    /// view.
     pub(crate) fn begin(&self, read: &Catalog) -> (u64, Catalog) {
         match self.tier {
             Tier::Durable => (read.durable.revision(), read.clone()),
@@ -304,7 +304,7 @@ impl Feed {
         Ok(next.map_or(Next::NothingUpTo(view.revision()), Next::Changed))
     }
 
-    /// Whether what follows on a position is still at hand.
+    /// Whether the changes after a position are still available.
     pub(crate) fn keeps(&self, position: u64) -> bool {
         let log = self.log.lock();
         position >= log.floor || (self.tier == Tier::Durable && position >= log.state.durable.floor())
@@ -316,7 +316,7 @@ impl Feed {
 pub(crate) struct Feeds(Mutex<HashMap<Kind, Weak<Feed>>>);
 
 impl Feeds {
-    /// The feed of a kind; `None` if this control plane cannot tell changes.
+    /// Returns the feed of a kind, and starts it if needed. `None` if the backend does not support watching.
     pub(crate) fn join(&self, kind: Kind, api: &Api, read: &Catalog) -> Option<Arc<Feed>> {
         let mut all = self.0.lock();
         let running = all.get(&kind).and_then(Weak::upgrade);

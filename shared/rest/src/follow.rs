@@ -1,8 +1,11 @@
-//! Streams to clients that follow something: the recorded events, or a list.
+//! Streaming responses, for clients that follow the events or watch a list.
 //!
-//! A [`Source`] says what is new. Here is what all streams have in common: a client gets a message only once there is room for it, so that nothing waits
-//! for a slow one; a silent stream is kept alive; a client that does not read is cut off, and so is one whose token or role has ended; and the last
-//! message says why the stream ends.
+//! A [`Source`] supplies the messages. This module does what all streams share:
+//!
+//! - It produces a message only when the client's queue has room, so a slow client blocks nothing.
+//! - It keeps an idle stream alive.
+//! - It disconnects a client that does not read, or whose token or role is no longer valid.
+//! - It sends the reason for the end as the last message.
 //!
 //! Source: <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
 
@@ -34,33 +37,33 @@ use crate::{query::Query, roles::Roles, shared::Shared};
 /// Header with the id of the last event that a client has received, as browsers send it.
 pub(crate) const LAST_EVENT_ID: &str = "last-event-id";
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
-/// Lines of JSON, the other form of a list that is watched.
+/// The media type for a watched list as JSON lines, the alternative to server-sent events.
 pub(crate) const LINES: &str = "application/x-ndjson";
-/// Most messages that wait for one client.
+/// Maximum number of messages that wait for one client.
 const QUEUE: usize = 8;
 /// A client that does not read a message within this time is disconnected.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The reason for the end of a client that does not read.
+/// The end reason for a client that does not read.
 pub(crate) const SLOW: &str = "the messages were not read in time";
 const STOPPING: &str = "the control plane is stopping: ask another node, or again";
 
-/// What a client was let in by. It is looked at again while the client follows.
+/// The client's credentials, checked again during the stream.
 pub(crate) struct Permission {
     pub(crate) shared: Arc<Shared>,
     pub(crate) role: Role,
-    /// With the token, if there is one.
+    /// The request's Authorization header, if it had one.
     pub(crate) headers: HeaderMap,
-    /// What is read, if not everybody may read it.
+    /// The kind that the stream reads, if it is admin-only.
     pub(crate) secret: Option<Kind>,
-    /// Of `secret`; empty for all.
+    /// The mesh in which `secret` is read. Empty for all meshes.
     pub(crate) mesh: String,
 }
 
 impl Permission {
     fn check(&self) -> Result<(), WhyEnded> {
         let api = &self.shared.api;
-        // Without views the lists of keys and roles cannot change either.
+        // Without views, keys and roles cannot change, so there is nothing to check.
         let Some((views, _)) = api.backend.views() else { return Ok(()) };
         let catalog = Catalog {
             role: self.role,
@@ -87,7 +90,7 @@ impl Permission {
 /// Why a stream ends, in words for the client.
 pub(crate) type WhyEnded = Cow<'static, str>;
 
-/// What one client is sent.
+/// Produces the messages of one client's stream.
 pub(crate) trait Source: Send + 'static {
     /// Names the task.
     const NAME: &'static str;
@@ -100,7 +103,7 @@ pub(crate) trait Source: Send + 'static {
     /// Returns when there may be something new since the last call of [`Source::next`]. Cancel-safe.
     fn changed(&mut self) -> impl Future<Output = Result<(), WhyEnded>> + Send;
 
-    /// A message for a client that has got none for a while.
+    /// A keep-alive message for an idle stream.
     fn alive(&mut self) -> Bytes;
 
     /// The last message.
@@ -110,7 +113,7 @@ pub(crate) trait Source: Send + 'static {
 /// What a stream needs besides its source.
 pub(crate) struct Follower {
     pub(crate) permission: Permission,
-    /// Held until the stream ends.
+    /// The concurrency permit, held until the stream ends.
     pub(crate) place: OwnedSemaphorePermit,
     pub(crate) tasks: Tasks,
     pub(crate) ending: Ending,
@@ -118,7 +121,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Answers with everything that the source has, until the client goes, is too slow, or the control plane ends.
+    /// Streams the source's messages until the client disconnects or is too slow, or the control plane stops.
     pub(crate) fn respond<S: Source>(self, mut source: S) -> Response {
         let Self {
             permission,
@@ -130,7 +133,7 @@ impl Follower {
         let (messages, queue) = mpsc::channel(QUEUE);
         let failed = source.end("the control plane has failed: see its log");
         let end = Arc::new(OnceLock::new());
-        let said = end.clone();
+        let last_message = end.clone();
         tasks.spawn(S::NAME, OnExit::Contain, move |cancel| async move {
             let _place = place;
             let reason = tokio::select! {
@@ -138,7 +141,7 @@ impl Follower {
                 () = ending.0.cancelled() => STOPPING.into(),
                 reason = send(&mut source, &permission, &messages, &cancel) => reason,
             };
-            let _ = said.set(source.end(&reason));
+            let _ = last_message.set(source.end(&reason));
         });
         // After the last message the stream sends the reason for its end.
         let body = stream::unfold(Some((queue, end, failed)), |state| async move {
@@ -159,8 +162,8 @@ async fn send<S: Source>(source: &mut S, permission: &Permission, messages: &mps
     let mut ticker = heartbeat::every(S::ALIVE, cancel);
     let mut silent = false;
     loop {
-        // First the room, then the message: what is not sent need not be made, and the source knows exactly what has been sent.
-        let room = match within(PATIENCE, messages.reserve()).await {
+        // Reserve room before producing the message. This avoids wasted work, and the source knows exactly what was sent.
+        let room = match within(SEND_TIMEOUT, messages.reserve()).await {
             Ok(Ok(room)) => room,
             Ok(Err(_)) => return GONE.into(),
             Err(_) => return SLOW.into(),

@@ -50,7 +50,7 @@ pub(crate) async fn gate(State(shared): State<Arc<Shared>>, request: Request, ne
         Ok(catalog) => catalog,
         Err(unavailable) => {
             let mut response = Error::unavailable(&unavailable).into_response();
-            // The revision tells the client whether another node is further.
+            // The revision tells the client whether another node is more up to date.
             if let Ok(stale) = shared.api.backend.catalog(Freshness::Stale).await {
                 set_revision(response.headers_mut(), &stale, stale.durable.revision());
             }
@@ -108,7 +108,7 @@ fn with_revision(mut response: Response, catalog: &Catalog) -> Response {
     response
 }
 
-/// Whether who calls this path shows another secret than a user's token.
+/// Whether this path authenticates its callers by a secret in the body instead of a user token.
 fn shows_secret(path: &str) -> bool {
     path == "/tokens/renew" || (path.starts_with("/enrolments/") && path.ends_with("/redeem"))
 }
@@ -120,7 +120,7 @@ enum NotAdmitted {
         peer: Option<SocketAddr>,
         reason: token::Error,
     },
-    /// Only who shows a token may read here.
+    /// The request has no token, and anonymous reads are disabled.
     Anonymous,
 }
 

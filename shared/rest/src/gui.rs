@@ -1,5 +1,5 @@
-//! The GUI: pages for a browser at `/gui/`. They are files of this program without any secret, so everybody gets them. What they show comes from the API, which
-//! asks the reader for a token as always.
+//! Serves the GUI at `/gui/`. Its static files contain no secrets, so they need no authentication. The pages get their data from the API, which
+//! checks tokens as usual.
 
 use std::path::Path;
 
@@ -11,10 +11,10 @@ use axum::{
 };
 use http::{HeaderMap, StatusCode, header};
 
-/// Where a browser finds it. Kuma's is there too.
+/// The GUI's path, which is the same as in Kuma.
 pub(crate) const PATH: &str = "/gui";
 
-/// A page may load nothing but these files, and ask nobody but this control plane. No other site may show it within its own.
+/// The Content-Security-Policy: pages may load only these files and call only this control plane. No other site may frame them.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
@@ -31,7 +31,7 @@ pub(crate) fn router(files: GuiFiles) -> Router {
         )
 }
 
-/// Whether a browser shows the answer to a person.
+/// Whether the request comes from a browser that wants an HTML page.
 pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
     let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     accepted.is_some_and(|accepted| accepted.starts_with("text/html"))
@@ -52,7 +52,7 @@ fn file(files: GuiFiles, name: &str) -> Response {
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
-        // An upgraded control plane has other files, which belong together.
+        // Revalidate every time, so that a browser does not mix the files of two versions after an upgrade.
         (header::CACHE_CONTROL, "no-cache"),
     ];
     (headers, *content).into_response()

@@ -313,7 +313,7 @@ pub(crate) fn of_all(catalog: &Catalog, site: &Site) -> GlobalInsight {
     found
 }
 
-/// Proxies online and in total, of each service that is a gateway: by tag, else by workload, else each for itself.
+/// The online and total proxies of each gateway service. Proxies are grouped by service tag, else by workload, else by their own name.
 fn gateway_services(catalog: &Catalog) -> BTreeMap<(String, u8, String), (u32, u32)> {
     let mut services: BTreeMap<(String, u8, String), (u32, u32)> = BTreeMap::new();
     for resource in catalog.list(Kind::Dataplane) {

@@ -169,11 +169,11 @@ pub struct Api {
     pub limits: Limits,
     /// No kind may be written over REST (`apiServer.readOnly` of Kuma).
     pub read_only: bool,
-    /// `None`: no machine can enrol here.
+    /// Connection details for enrolled machines. `None` disables enrolment.
     pub entrance: Option<Entrance>,
-    /// Is told who was denied access, and who got tokens made.
+    /// Records events for denied access and issued tokens.
     pub events: Recorder,
-    /// By which people log in. `None`: only by tokens of this control plane.
+    /// The OpenID Connect provider for user authentication. With `None`, only this control plane's own tokens are accepted.
     pub provider: Option<provider::Provider>,
     /// The files that are served at `/gui/`. Default: none.
     pub gui: GuiFiles,
@@ -184,7 +184,7 @@ pub struct Api {
 pub struct Entrance {
     /// The CA of its servers' certificates.
     pub ca_pem: Arc<str>,
-    /// Where zones connect at a global, and proxies at a zone.
+    /// The port for zones (at a global control plane) or for proxies (at a zone).
     pub port: u16,
 }
 

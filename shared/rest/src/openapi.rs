@@ -72,12 +72,12 @@ fn body(schema: Value, example: Option<Value>) -> Value {
     json!({"application/json": content})
 }
 
-/// With the answers that every operation may give.
+/// Builds an operation, including the error response that all operations share.
 fn operation(id: String, tag: &str, about: String, path: &str, query: &[&str], ok: (&str, Value)) -> Value {
     let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = names.map(|name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}}));
     let in_query = query.iter().map(|name| parameter(name));
-    let mut answers = json!({"default": {"description": "It did not work; `detail` says why", "content": body(reference("Error"), None)}});
+    let mut answers = json!({"default": {"description": "The request failed; `detail` says why", "content": body(reference("Error"), None)}});
     answers[ok.0] = ok.1;
     json!({
         "operationId": id,
@@ -112,7 +112,7 @@ fn of_kind(kind: Kind, is_read_only: bool) -> Vec<(String, &'static str, Value)>
     let item = format!("{collection}/{{name}}");
     let page = json!({"type": "object", "required": ["total", "items"], "properties": {
         "total": {"type": "integer"}, "next": {"type": ["string", "null"]}, "items": {"type": "array", "items": reference(about.name)}}});
-    let ok = |schema: Value| ("200", json!({"description": "As asked for", "content": body(schema, None)}));
+    let ok = |schema: Value| ("200", json!({"description": "Success", "content": body(schema, None)}));
     let id = |verb: &str| format!("{verb}{}", about.name);
     let list =
         |id: String, path: &str, where_: &str| operation(id, about.name, format!("{several}{where_}"), path, &OF_LISTS, ok(page.clone()));
@@ -126,8 +126,8 @@ fn of_kind(kind: Kind, is_read_only: bool) -> Vec<(String, &'static str, Value)>
     ];
     if insight_of(kind).is_some() {
         let (lists, items) = (format!("{collection}/_overview"), format!("{item}/_overview"));
-        let with_insight = format!("{one} and how it is");
-        out.push((lists.clone(), "get", list(id("overviewAll"), &lists, " and how they are")));
+        let with_insight = format!("{one} with its insight");
+        out.push((lists.clone(), "get", list(id("overviewAll"), &lists, " with their insights")));
         out.push((
             items.clone(),
             "get",
@@ -217,7 +217,7 @@ fn described(about: &Operation) -> Value {
         Content::Text => json!({"text/plain": {"schema": {"type": "string"}}}),
         Content::Bytes => json!({"application/octet-stream": {}}),
     };
-    let ok = ("200", json!({"description": "As asked for", "content": content}));
+    let ok = ("200", json!({"description": "Success", "content": content}));
     let query = parameters::of_own_route(about.path).unwrap_or(about.query);
     let mut operation = operation(id, about.tag, about.about.to_owned(), about.path, query, ok);
     if let Some(example) = about.body {
@@ -230,7 +230,7 @@ fn described(about: &Operation) -> Value {
     operation
 }
 
-/// The schema that a value has.
+/// Infers a schema from an example value.
 fn schema_of(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {

@@ -1,5 +1,5 @@
-//! Refuses query parameters that are probably misspelt. Without its `wait` a write does not wait, and without their `subject` the events are
-//! those of everybody.
+//! Rejects query parameters that are probably misspelt. Ignoring them would mislead: a write with a misspelt `wait` would not wait, and a misspelt
+//! `subject` would return all events.
 //!
 //! Kuma ignores parameters that it does not know, and its clients may send some that are not known here. So on Kuma's routes a parameter is
 //! refused only if its name resembles a known one; on the routes that only Ursa has, every unknown one is.

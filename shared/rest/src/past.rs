@@ -12,7 +12,7 @@ use ursa_state::{PastError, Revision, View};
 
 use crate::{call::Call, error::Error};
 
-/// Most concurrent requests that read history, for users and for administrators: each may keep a CPU busy for seconds.
+/// Maximum number of concurrent requests that read history, for users and for administrators: each may keep a CPU busy for seconds.
 pub(crate) const MAX_HISTORY_READERS: usize = 2;
 const TITLE: &str = "Could not read the history";
 
@@ -39,7 +39,7 @@ impl Point {
         }
     }
 
-    /// The revision that is meant. May block: not for async threads.
+    /// Resolves the point to a revision. May block, so do not call it on an async thread.
     pub(crate) fn resolve(self, view: &View, field: &str) -> Result<Revision, Error> {
         let time = match self {
             Self::Revision(revision) => return Ok(revision),

@@ -1,4 +1,4 @@
-//! Plans: what a change would do to the proxies of each zone, and the hash by which a write says that it wants exactly this.
+//! Plans: the effect that a change would have on the proxies of each zone. A write can pass the plan's hash to require exactly this effect.
 //!
 //! The hash covers the resources before and after the change, and each zone's differences. It is checked just before the write. The store guards
 //! the resources themselves; a zone may still change in between.
@@ -71,7 +71,7 @@ impl Plan {
         Ok(Self { hash, survey })
     }
 
-    /// Why a write that names the plan `wanted` must not be done. `None`: the plan is still true.
+    /// Why a write that requires the plan hash `wanted` must be rejected. `None` if the plan is still current.
     pub(crate) async fn differs(call: &Call, changes: &[Change], wanted: &str) -> Result<Option<String>, Error> {
         let now = Self::of(call, changes).await?;
         Ok((!now.hash.eq_ignore_ascii_case(wanted.trim())).then(|| {

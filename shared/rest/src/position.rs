@@ -1,5 +1,5 @@
-//! A place in the changes of a store, from which a client goes on: `HISTORY/REVISION`, or `HISTORY/REVISION.PART` in the middle of a revision. Clients may
-//! leave out the history.
+//! A position in a store's changes, from which a client resumes: `HISTORY/REVISION`, or `HISTORY/REVISION.PART` within a revision. Clients may omit
+//! the history.
 
 use std::{fmt, str::FromStr};
 
@@ -7,7 +7,7 @@ use ursa_state::{HistoryId, Revision};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The default one stands for that of the control plane.
+    /// The default value means the control plane's current history.
     pub(crate) history: HistoryId,
     pub(crate) revision: Revision,
     /// How many changes of the revision the client has; `None`: all.

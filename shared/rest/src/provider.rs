@@ -1,9 +1,9 @@
-//! People who log in by an identity provider (OpenID Connect) show its ID token. In: the token, and the provider's keys, which are fetched when the first
-//! one comes, when one names an unknown key, and from time to time. Out: the user.
+//! Authenticates users by the ID token of an OpenID Connect provider. The provider's keys are fetched on the first token, when a token names an
+//! unknown key, and periodically.
 //!
-//! What a provider says makes nobody an administrator: that takes one of the groups that are configured for it. Names and groups that begin with
-//! `mesh-system:` are this control plane's own, and are not taken from elsewhere. An address that the provider does not call verified may be one that
-//! its owner has typed, so it has another name here than a verified one, and no role of that.
+//! A user becomes an administrator only through one of the configured admin groups. Names and groups that begin with `mesh-system:` are reserved for
+//! this control plane, and are not accepted from a provider. An email address that the provider has not verified may be one that the user typed. It
+//! therefore gets a prefix, so that it does not get the roles of the verified address.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -25,29 +25,29 @@ use ursa_runtime::{
 
 use crate::auth::{ADMIN, AUTHENTICATED, OWN, User, bearer};
 
-/// How long keys are used without asking for newer ones.
+/// How long keys are used before they are fetched again.
 const REFRESH: Duration = Duration::from_secs(10 * 60);
-/// How often the provider is asked at most, whatever tokens name.
+/// Minimum interval between requests to the provider, even if tokens name unknown keys.
 const PAUSE: Duration = Duration::from_secs(10);
-/// Most users whose missing groups are remembered as told.
-const MAX_TOLD: usize = 1024;
-/// Stands before an address that the provider does not call verified.
+/// Maximum number of users for whom missing groups are logged between two key fetches.
+const MAX_LOGGED_USERS: usize = 1024;
+/// Prefix for an email address that the provider has not verified.
 const UNVERIFIED: &str = "unverified:";
 
-/// An identity provider, and what its tokens mean here. The names are those of kube-apiserver's flags.
+/// The settings of an OpenID Connect provider. The names follow kube-apiserver's flags.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// Its address, as it stands in its tokens, such as `https://login.example.com`; a slash at the end makes no difference. Its keys are found by
+    /// The issuer URL, as in the provider's tokens, such as `https://login.example.com`. A trailing slash is ignored. The keys are discovered through
     /// `/.well-known/openid-configuration` below it.
     pub issuer_url: String,
     /// The client for which tokens have to be issued.
     pub client_id: String,
     /// The claim with the user's name. Default `sub`. An `email` that the provider does not call verified gets `unverified:` before it.
     pub username_claim: String,
-    /// The claim with the user's groups, such as `realm_access.roles` for one within another. Default `groups`.
+    /// The claim with the user's groups. Use dots for a nested claim, such as `realm_access.roles`. Default `groups`.
     pub groups_claim: String,
-    /// Whoever is in one of these groups is an administrator. Default: nobody.
+    /// Members of these groups are administrators. Default: none.
     pub admin_groups: Vec<String>,
     /// The CA of the provider's certificate, PEM. Default: those that this machine trusts.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,21 +80,21 @@ enum NoKeys {
     Set(String, #[source] serde_json::Error),
 }
 
-/// See the module's text.
+/// Verifies the ID tokens of one OpenID Connect provider, and caches its keys.
 #[derive(Debug)]
 pub struct Provider {
     settings: Settings,
     web: Web,
     keys: RwLock<Keys>,
-    /// Held by whoever asks for newer keys; when that may be done again.
+    /// When the keys may be fetched again. The lock is held during a fetch.
     next: Mutex<Next>,
-    /// Users of whom the log says why they have no groups, since the keys were read.
-    told: Lock<BTreeSet<String>>,
+    /// Users whose missing groups have been logged since the last key fetch.
+    logged: Lock<BTreeSet<String>>,
 }
 
 #[derive(Debug)]
 struct Next {
-    /// Because a token names an unknown key.
+    /// The earliest time for a fetch caused by an unknown key.
     early: Deadline,
     regular: Deadline,
 }
@@ -113,11 +113,11 @@ impl Provider {
                 early: Deadline::after(Duration::ZERO),
                 regular: Deadline::after(Duration::ZERO),
             }),
-            told: Lock::default(),
+            logged: Lock::default(),
         })
     }
 
-    /// One whose keys are known, so that nobody is asked for them.
+    /// A provider with preloaded keys, so that tests fetch nothing.
     #[cfg(test)]
     pub(crate) fn knowing(settings: Settings, keys: &Value) -> Self {
         let provider = Self::new(settings).expect("it needs no file");
@@ -130,12 +130,12 @@ impl Provider {
         token::provider::issuer(token).is_some_and(|issuer| self.is_called(&issuer))
     }
 
-    /// Whether this is the provider's address. Many end it in a slash, which is easily left out of the configuration.
+    /// Whether `issuer` is this provider. Ignores a trailing slash, which many providers use and configurations often omit.
     fn is_called(&self, issuer: &str) -> bool {
         issuer.trim_end_matches('/') == self.settings.issuer_url.trim_end_matches('/')
     }
 
-    /// Why a token that nobody here has signed may have been sent; `None` if it names no other issuer.
+    /// Explains a rejected token that comes from another issuer than the configured one. `None` for any other token.
     pub(crate) fn explain(&self, token: &str) -> Option<String> {
         let issuer = token::provider::issuer(token).filter(|issuer| !self.is_called(issuer))?;
         let known = &self.settings.issuer_url;
@@ -144,7 +144,7 @@ impl Provider {
         ))
     }
 
-    /// Gets the keys that a request's token needs, if they are missing or old. Others go on meanwhile with those that are known.
+    /// Fetches the keys if the request's token needs an unknown one, or if they are old. Meanwhile other requests use the known keys.
     pub(crate) async fn prepare(&self, headers: &HeaderMap) {
         let Some(token) = bearer(headers).filter(|token| self.issued(token)) else {
             return;
@@ -157,7 +157,7 @@ impl Provider {
         let Some(mut next) = next else { return };
         let is_due = match is_known {
             true => next.regular.has_passed(),
-            // Whoever had the lock before may have brought it.
+            // The previous holder of the lock may have fetched the key.
             false => next.early.has_passed() && !self.keys.read().know(token),
         };
         if !is_due {
@@ -168,7 +168,7 @@ impl Provider {
             Ok(keys) => {
                 info!(issuer = self.settings.issuer_url, "has the keys of the identity provider");
                 *self.keys.write() = keys;
-                self.told.lock().clear();
+                self.logged.lock().clear();
                 next.regular = Deadline::after(REFRESH);
             }
             Err(error) => {
@@ -197,27 +197,27 @@ impl Provider {
     /// The user that a token of the provider names.
     pub(crate) fn user(&self, token: &str, now: OffsetDateTime) -> Result<User, token::Error> {
         let settings = &self.settings;
-        // Only called where it is the configured one, but for a slash.
+        // The caller has checked that this is the configured issuer, apart from a trailing slash.
         let issuer = token::provider::issuer(token).unwrap_or_default();
         let (claims, _) = token::provider::verify(token, &self.keys.read(), &issuer, &settings.client_id, now)?;
         let user = user(settings, &claims)?;
         if let Some(reason) = without_groups(settings, &claims) {
-            let mut told = self.told.lock();
-            if told.len() < MAX_TOLD && told.insert(user.name.clone()) {
+            let mut logged = self.logged.lock();
+            if logged.len() < MAX_LOGGED_USERS && logged.insert(user.name.clone()) {
                 info!(user = user.name, reason, "somebody has logged in without groups");
             }
         }
         Ok(user)
     }
 
-    /// What keeps the groups from a user whose token was accepted.
+    /// Explains why an accepted token has no groups, if it lacks the claim.
     pub(crate) fn missing_groups(&self, token: &str) -> Option<String> {
         let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
         without_groups(&self.settings, &serde_json::from_slice(&payload).ok()?)
     }
 }
 
-/// A claim by its name, or by the names that lead to it, joined by dots. Names may have dots of their own, as URLs do.
+/// Looks up a claim by name, or by a dotted path into nested claims. Names may contain dots themselves, as URLs do.
 fn claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
     let within = || {
         let mut dots = path.match_indices('.');
@@ -235,7 +235,7 @@ fn without_groups(settings: &Settings, claims: &Map<String, Value>) -> Option<St
     if claim(claims, name).is_some() {
         return None;
     }
-    // Entra ID writes this in place of more than 200 groups: where they can be asked for, or that there are some.
+    // For a user in more than 200 groups, Entra ID sends one of these claims instead of the groups.
     let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(name).is_some());
     Some(if is_elsewhere || claims.get("hasgroups").is_some() {
         "the user is in more groups than the token has room for: let the provider send only those that are assigned to this application"

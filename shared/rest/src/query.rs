@@ -12,11 +12,11 @@ use crate::error::Error;
 
 /// Title of errors in a list's parameters.
 const TITLE: &str = "Could not retrieve resources";
-/// The same for a list that is watched.
+/// Title of errors in the parameters of a watch request.
 pub(crate) const WATCH_TITLE: &str = "Could not watch the list";
 const DEFAULT_SIZE: usize = 100;
 const MAX_SIZE: usize = 1000;
-/// Parameters of one request; each filter costs a comparison per resource.
+/// Maximum number of parameters per request. Each filter costs a comparison per resource.
 const MAX_PARAMETERS: usize = 64;
 
 /// Decoded parameters, in their order.
@@ -113,12 +113,12 @@ impl Query {
     }
 }
 
-/// Which resources of a list are wanted.
+/// Selects the resources of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Filter {
-    /// Part of the stored name.
+    /// A substring of the stored name.
     name: String,
-    /// What belongs to the zone, and the zone.
+    /// Matches the resources of this zone, and the Zone itself.
     zone: String,
     labels: Labels,
     dataplane: Option<DataplaneFilter>,
@@ -127,7 +127,7 @@ pub(crate) struct Filter {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct DataplaneFilter {
     gateway: Gateway,
-    /// Parts of values, by key.
+    /// Substrings that tag values must contain, by key.
     tags: Labels,
 }
 
@@ -168,7 +168,7 @@ impl Filter {
         Ok(filter)
     }
 
-    /// A filter for things that are no resources, which have only a name.
+    /// A filter by name only, for lists of items that are not resources.
     pub(crate) fn by_name(query: &Query) -> Self {
         Self {
             name: query.first("name").to_owned(),

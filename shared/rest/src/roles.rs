@@ -1,4 +1,4 @@
-//! What AccessRoles allow to a user who is no administrator. They are read from the same state as everything else that a request is decided on.
+//! The AccessRoles of a user who is not an administrator. They are read from the same view of the state as the rest of the request.
 
 use ursa_model::{
     Kind,

@@ -53,7 +53,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
     } in differences
     {
         let its_mesh_returns = now.is_none() && returning.contains(key.mesh());
-        if let Some(reason) = hands_off(api, &key, then.as_deref(), now.as_deref(), named || its_mesh_returns) {
+        if let Some(reason) = skip_reason(api, &key, then.as_deref(), now.as_deref(), named || its_mesh_returns) {
             // Resources that are deleted with their mesh need no op of their own.
             match (named, leaving.contains(key.mesh())) {
                 (_, true) => plan.changes.push(Change {
@@ -130,7 +130,7 @@ impl Plan {
 }
 
 /// Why a resource is skipped.
-fn hands_off(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Option<&Resource>, credentials_too: bool) -> Option<String> {
+fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Option<&Resource>, credentials_too: bool) -> Option<String> {
     if matches!(key.kind(), Kind::Rollout | Kind::CaRotation) {
         return Some("it is not rolled back: end a running one with `ursactl rollout abort` or `ursactl ca abort`".to_owned());
     }

@@ -1,4 +1,4 @@
-//! Who may steer a rollout, and which writes it keeps away from its resources.
+//! Checks who may control a rollout, and protects the resources of a running rollout from conflicting writes.
 //!
 //! While a rollout runs, the store has the old resources and zones have the new ones. So a write that changes nothing in the store still contradicts
 //! the rollout. Every write path must keep an op for each resource of a rollout that the request names, even if that op changes nothing.
@@ -112,7 +112,7 @@ impl Aborts {
     }
 }
 
-/// The 409 for an op on a resource of a rollout, with the ways out.
+/// The 409 error for an op on a resource of a rollout. It tells the user how to proceed.
 fn refusal(rollout: &Active, op: &Op) -> Error {
     let (mesh, name) = (rollout.resource.mesh(), rollout.resource.name());
     let mut changes = rollout.spec.changes.iter();

@@ -26,7 +26,7 @@ use crate::{
     kubernetes,
 };
 
-/// Title of what is wrong with a request itself.
+/// Title of errors in the request itself.
 pub(crate) const PROCESS: &str = "Could not process a resource";
 /// Mesh of a spec kind whose document names none: the default in Kuma's schemas.
 const DEFAULT_MESH: &str = "default";
@@ -144,7 +144,7 @@ impl Document {
     }
 }
 
-/// A path within the spec as one within the document that has the spec `at` some field.
+/// Prefixes a path within the spec with `at`, the spec's field in the document.
 fn below(at: &str, path: &str) -> String {
     match (at, path) {
         ("", path) => path.to_owned(),

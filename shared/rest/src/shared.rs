@@ -1,4 +1,4 @@
-//! What all handlers of one API have in common: who its callers are, how many may wait or follow at a time, and what need not be made for each of them.
+//! The state that all handlers of one API share: authentication, concurrency limits and caches.
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,11 +25,11 @@ pub(crate) struct Shared {
     pub(crate) followers: Arc<Semaphore>,
     /// Permits for clients that watch lists: one set for users, one for administrators.
     pub(crate) watchers: [Arc<Semaphore>; 2],
-    /// What those clients are sent.
+    /// The change feeds for watched lists.
     pub(crate) feeds: Feeds,
-    /// How long lists are.
+    /// The cached sizes of lists.
     pub(crate) totals: Totals,
-    /// The description of this API, once somebody has asked for it.
+    /// The OpenAPI document, built on first request.
     pub(crate) openapi: OnceLock<serde_json::Value>,
     /// Permits for requests that read history: one set for users, one for administrators.
     pub(crate) history_readers: [Arc<Semaphore>; 2],
@@ -56,7 +56,7 @@ impl Shared {
         }
     }
 
-    /// Why somebody is not let in, for the log.
+    /// Why a token was rejected, for the audit log.
     pub(crate) fn why_refused(&self, headers: &HeaderMap, reason: &token::Error) -> String {
         let provider = self.api.provider.as_ref().zip(bearer(headers));
         let explained = provider.and_then(|(provider, token)| provider.explain(token));

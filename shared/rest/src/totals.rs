@@ -1,5 +1,5 @@
-//! How many resources a list has, which every page of it says. They are counted once; afterwards the count follows the changes of the store, so that a page
-//! deep in a long list costs no more than the first one.
+//! The total that every page of a list reports. It is counted once and then updated from the store's changes, so a late page costs no more than the
+//! first.
 //!
 //! Property test: whatever is written, the count is that of the resources (`tests/pages.rs`).
 
@@ -11,10 +11,10 @@ use ursa_state::{Catalog, HistoryId, Revision, View};
 
 use crate::query::Filter;
 
-/// Lists whose count is remembered. A client that reads a list needs one.
+/// Maximum number of cached totals. Each client that reads a list needs one.
 const REMEMBERED: usize = 256;
 
-/// A list: what it has, in the mesh, or in all if that is empty.
+/// Identifies a list by kind, mesh and filter. An empty mesh means all meshes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Listed {
     pub(crate) kind: Kind,
@@ -39,7 +39,7 @@ impl Listed {
         resource.kind() == self.kind && (self.mesh.is_empty() || resource.mesh() == self.mesh) && self.filter.matches(resource)
     }
 
-    /// The number of its resources now, from that at an earlier revision.
+    /// Updates an earlier count to `view`. Returns `None` if the changes in between are not available.
     fn moved(&self, from: Counted, view: &View) -> Option<usize> {
         if from.history != view.history_id() || from.revision > view.revision() {
             return None;
@@ -60,7 +60,7 @@ struct Counted {
     total: usize,
 }
 
-/// See the module's text.
+/// Caches the number of resources in each list, and updates it from the store's changes.
 #[derive(Debug, Default)]
 pub(crate) struct Totals(Mutex<HashMap<Listed, Counted>>);
 

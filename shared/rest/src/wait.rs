@@ -25,7 +25,7 @@ pub const WAIT_HEADER: &str = "ursa-wait";
 pub const APPLIED_HEADER: &str = "ursa-applied";
 /// Longest wait: proxies in between close a silent request after a minute.
 const MAX_WAIT: Duration = Duration::from_secs(55);
-/// Most requests that may wait at the same time: each checks every zone whenever one reports.
+/// Maximum number of requests that may wait at the same time: each checks every zone whenever one reports.
 pub(crate) const MAX_WAITERS: usize = 64;
 
 /// A wait that was admitted.
@@ -155,8 +155,8 @@ fn is_same(some: &[Option<Arc<Resource>>], others: &[Option<Arc<Resource>>]) -> 
     some.len() == others.len() && some.iter().zip(others).all(same)
 }
 
-/// Adds the state of the zones to the answer of a write: a header, and a warning for each zone that is behind.
-pub(crate) fn told(zones: &[ZoneState], revision: u64) -> (HeaderValue, Vec<String>) {
+/// The `ursa-applied` header value for a write, and a warning for each zone that is behind.
+pub(crate) fn report(zones: &[ZoneState], revision: u64) -> (HeaderValue, Vec<String>) {
     let behind: Vec<String> = zones
         .iter()
         .filter(|z| z.is_pending())

@@ -37,7 +37,7 @@ pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     found
 }
 
-/// Destinations of a policy that do not exist, so that nothing that is said of them has an effect.
+/// Warns about each destination of a policy that does not exist, so that its configuration has no effect.
 fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     if !resource.kind().descriptor().policy.is_some_and(|policy| policy.to) {
         return Vec::new();
@@ -56,14 +56,13 @@ fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     items.enumerate().take(MAX_VIOLATIONS).filter_map(about).collect()
 }
 
-/// The resource as it is shown alone. What a write of it would be warned of now is a condition of its status, so that it is not forgotten, and goes when
-/// the reason does.
+/// Adds the warnings that a write of this resource would get as a status condition. They stay visible on reads, and disappear when their cause does.
 pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) -> Cow<'a, Resource> {
     let kind = shown.kind();
     if kind.descriptor().policy.is_none() && !matches!(kind, Kind::HostnameGenerator | Kind::MeshIdentity) {
         return shown;
     }
-    // A resource of a peer may break rules for writers, and work.
+    // A resource from a peer may break the rules for user writes and still work.
     let written = kind.written(&shown.spec).ok();
     let of_spec = written.into_iter().flat_map(|Written { warnings, harmful, .. }| {
         let harmful = harmful

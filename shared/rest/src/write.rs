@@ -1,5 +1,5 @@
-//! Proposes a change and answers with its outcome. The status of the answer is derived from what was applied, not from what was expected, so a
-//! retried request gets the answer of the first one.
+//! Proposes a change and responds with its outcome. The status comes from what was applied, not from what was expected, so a retried request gets the
+//! same response as the first one.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -42,8 +42,8 @@ pub(crate) struct Write {
     pub(crate) wait: Option<Wait>,
 }
 
-/// No resource has this version. A repeated request expects it when the first one may have changed what it was read from: the store knows the answer to
-/// the first one, and refuses this one if there was none.
+/// A version that no resource has. A retried request expects it if the first attempt may have changed the state that it read. The store then returns
+/// the first attempt's result, or rejects the write if there was no first attempt.
 pub(crate) const NO_VERSION: u64 = u64::MAX;
 
 /// Nanoseconds since 1970.
@@ -83,7 +83,7 @@ impl WriteId {
     }
 }
 
-/// The decision about one resource: the ops, of which the first is its own, and the status of a successful answer.
+/// The write planned for one resource. The first op changes that resource; `title` is used in error responses.
 pub(crate) struct Decision {
     pub(crate) write: Write,
     pub(crate) subject: ResourceKey,
@@ -98,7 +98,7 @@ pub(crate) trait Decide: Sync {
 
 /// The decision was based on a state that may have been outdated, and has to be made again.
 pub(crate) struct Again {
-    /// The first decision may still be committed.
+    /// Whether the first decision may still be committed.
     doubt: bool,
 }
 
@@ -138,7 +138,7 @@ pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl
     Err(Error::outcome_unknown(id.client))
 }
 
-/// The outcome is unknown. Also written to the audit log.
+/// Writes the unknown outcome to the audit log and returns the error for it.
 fn unknown(call: &Call, subject: &str, id: WriteId) -> Error {
     audit::write_failed(&call.caller, &call.method, subject, &ProposeError::Unknown, &id.client);
     Error::outcome_unknown(id.client)
@@ -164,7 +164,7 @@ pub(crate) async fn commit_with(
     done.unwrap_or_else(|_| Error::outcome_unknown(id).into_response())
 }
 
-/// `doubt`: the same was proposed before and may still be committed. An error of this proposal says nothing about the first one.
+/// `doubt` means that an earlier proposal of this write may still be committed. A failure of this proposal then says nothing about the earlier one.
 async fn try_commit(
     call: &Call,
     write: Write,
@@ -213,8 +213,8 @@ async fn try_commit(
                 _ => None,
             };
             let mut response = answer(&applied, after.as_ref(), warnings);
-            if let Some(told) = zones {
-                response.headers_mut().insert(APPLIED_HEADER, told);
+            if let Some(all_applied) = zones {
+                response.headers_mut().insert(APPLIED_HEADER, all_applied);
             }
             set_revision(response.headers_mut(), &call.catalog, applied.revision);
             response
@@ -231,16 +231,16 @@ async fn try_commit(
     Ok(response)
 }
 
-/// Waits until the zones have stored what was committed, and warns of those that have not.
+/// Waits until the zones have stored the committed revision, and adds a warning for zones that have not.
 async fn wait_for_zones(call: &Call, applied: &Applied, wait: Wait, warnings: &mut Vec<String>) -> HeaderValue {
     let wanted = GlobalRevision {
         history: call.catalog.durable.history_id(),
         revision: applied.revision,
     };
     let zones = wait.until_applied(call, wanted).await;
-    let (told, behind) = wait::told(&zones, wanted.revision);
+    let (all_applied, behind) = wait::report(&zones, wanted.revision);
     warnings.extend(behind);
-    told
+    all_applied
 }
 
 /// The answer to the client when a proposal fails.
@@ -253,7 +253,7 @@ pub(crate) fn propose_error(reason: &ProposeError, id: RequestId) -> Error {
     }
 }
 
-/// Only a change has a revision of its own.
+/// Records the timing stages of a write. Skips writes that changed nothing, because they have no revision of their own.
 fn record_stages(call: &Call, applied: &Applied, subject: &str, received_ns: u64, committed_ns: u64) {
     let changed = applied.rejected.is_none() && applied.results.iter().any(|r| *r != OpResult::Unchanged);
     if !call.api().site.is_global() || !changed {

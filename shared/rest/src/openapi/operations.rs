@@ -1,8 +1,8 @@
-//! All operations of the API that are not made from the table of kinds, and the parameters of queries in words.
+//! The API operations that are not generated from the table of kinds, and the descriptions of query parameters.
 
 use serde_json::{Value, json};
 
-/// What an answer is.
+/// The content type of a response.
 #[derive(Clone, Copy)]
 pub(super) enum Content {
     Json,
@@ -17,12 +17,12 @@ pub(super) struct Operation {
     pub(super) about: &'static str,
     /// Parameters of the query, besides those that [`crate::parameters`] knows of the route.
     pub(super) query: &'static [&'static str],
-    /// An example of what is sent.
+    /// An example request body.
     pub(super) body: Option<fn() -> Value>,
     pub(super) answer: Content,
-    /// Only at a global control plane, or only in a zone.
+    /// `Some(true)` if only a global control plane has it, `Some(false)` if only a zone does.
     pub(super) site: Option<bool>,
-    /// There is a better one.
+    /// Whether the operation is deprecated.
     pub(super) is_old: bool,
 }
 
@@ -48,7 +48,7 @@ const fn send(method: &'static str, path: &'static str, tag: &'static str, about
     }
 }
 
-/// One without a body.
+/// An operation without a request body.
 const fn plain(method: &'static str, path: &'static str, tag: &'static str, about: &'static str) -> Operation {
     Operation {
         method,
@@ -65,9 +65,9 @@ const INSIGHTS: &str = "Insights";
 const PAGE: &[&str] = &["size", "offset", "name"];
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    get("/", ABOUT, "Which control plane this is"),
-    get("/openapi.json", ABOUT, "This description"),
-    get("/config", ABOUT, "Its configuration, without secrets"),
+    get("/", ABOUT, "Identify this control plane"),
+    get("/openapi.json", ABOUT, "This OpenAPI document"),
+    get("/config", ABOUT, "The control plane's configuration, without secrets"),
     get("/_resources", ABOUT, "All types of resources"),
     get("/policies", ABOUT, "All types of policies"),
     get("/who-am-i", ACCESS, "Who the caller is"),
@@ -78,7 +78,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "post",
             "/tokens/user",
             ACCESS,
-            "A token for somebody who uses this API",
+            "Issue a token for a user of this API",
             || json!({"name": "jane", "groups": ["shop"], "validFor": "24h"}),
         )
     },
@@ -88,7 +88,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "post",
             "/tokens/zone",
             ACCESS,
-            "A token for the control plane of a zone",
+            "Issue a token for a zone control plane",
             || json!({"zone": "east", "scope": ["cp"], "validFor": "720h"}),
         )
     },
@@ -98,7 +98,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "post",
             "/tokens/dataplane",
             ACCESS,
-            "A token for a proxy",
+            "Issue a token for a proxy",
             || json!({"mesh": "default", "name": "web-1", "workload": "web", "tags": {}, "validFor": "720h"}),
         )
     },
@@ -108,7 +108,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "post",
             "/tokens/renew",
             ACCESS,
-            "A new token for a zone or proxy that shows its present one",
+            "Exchange a valid zone or proxy token for a new one",
             || json!({"token": "eyJ…"}),
         )
     },
@@ -116,14 +116,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "post",
         "/enrolments",
         ACCESS,
-        "A token that lets one machine in",
+        "Create an enrolment token for one machine",
         || json!({"name": "east", "validFor": "1h", "replace": false, "addresses": ["https://global.example.com:5682"]}),
     ),
     send(
         "post",
         "/enrolments/{name}/redeem",
         ACCESS,
-        "The machine shows the token's secret, and gets its credential",
+        "Exchange the secret of an enrolment token for a credential",
         || json!({"secret": "…", "installation": "an-id-that-it-keeps"}),
     ),
     send(
@@ -139,7 +139,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "post",
         "/_rollback",
         CHANGES,
-        "Bring resources back to how they were",
+        "Roll resources back to an earlier revision",
         || json!({"to": 41, "type": "MeshTimeout", "mesh": "default", "name": "slow", "history": "", "dryRun": true}),
     ),
     Operation {
@@ -149,7 +149,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "post",
             "/meshes/{mesh}/rollouts",
             CHANGES,
-            "Send changes to the zones in waves, and take them back if calls get worse",
+            "Send changes to the zones in waves, and roll them back if calls get worse",
             || {
                 let timeout = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "5s"}}}]});
                 let put = json!([{"type": "MeshTimeout", "name": "slow", "spec": timeout}]);
@@ -162,12 +162,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         CHANGES,
         "The state of a rollout, with the numbers of its calls",
     ),
-    plain("post", "/meshes/{mesh}/rollouts/{name}/_pause", CHANGES, "Begin no further wave"),
+    plain("post", "/meshes/{mesh}/rollouts/{name}/_pause", CHANGES, "Pause a rollout: start no further wave"),
     plain(
         "post",
         "/meshes/{mesh}/rollouts/{name}/_resume",
         CHANGES,
-        "Watch the wave again, then go on",
+        "Resume a rollout: watch the current wave again, then continue",
     ),
     plain(
         "post",
@@ -179,7 +179,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "post",
         "/meshes/{mesh}/rollouts/{name}/_abort",
         CHANGES,
-        "Take the changes back in all zones",
+        "Abort a rollout and roll its changes back in all zones",
     ),
     get(
         "/meshes/{mesh}/_authorities",
@@ -202,12 +202,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get(
         "/traffic",
         INSPECT,
-        "Who calls whom, how often, how that ends and how long it takes",
+        "Call rates, results and latency between workloads and services",
     ),
     get(
         "/traffic/alarms",
         INSPECT,
-        "Calls that got worse, since when, and which change did it",
+        "Calls that got worse, since when, and the change that probably caused it",
     ),
     get("/traffic/history", INSPECT, "Calls over time, step by step"),
     get(
@@ -222,7 +222,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     ),
     get("/dataplanes/_lost", INSPECT, "Proxies of all meshes that died in the last day"),
     get("/meshes/{mesh}/dataplanes/_lost", INSPECT, "Proxies that died in the last day"),
-    get("/events", CHANGES, "What happened, or with `follow` what happens"),
+    get("/events", CHANGES, "Recorded events, or with `follow` a stream of new ones"),
     Operation {
         site: Some(true),
         ..get("/zones/_applied", CHANGES, "Which zones have a revision")
@@ -234,18 +234,18 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get(
         "/meshes/{mesh}/_why/{caller}/{service}",
         INSPECT,
-        "Whether a call works, and if not, where it ends and what to do",
+        "Whether a call works, and if not, at which step it fails and what to do",
     ),
-    get("/global-insight", INSIGHTS, "How much of everything there is, and how it is"),
+    get("/global-insight", INSIGHTS, "Counts and health of all meshes, zones, services and proxies"),
     Operation {
         is_old: true,
-        ..get("/global-insights", INSIGHTS, "As Kuma 2 shows it")
+        ..get("/global-insights", INSIGHTS, "Resource counts in the format of Kuma 2")
     },
     Operation {
         query: PAGE,
-        ..get("/mesh-insights", INSIGHTS, "How the meshes are")
+        ..get("/mesh-insights", INSIGHTS, "Statistics of all meshes")
     },
-    get("/mesh-insights/{name}", INSIGHTS, "How a mesh is"),
+    get("/mesh-insights/{name}", INSIGHTS, "Statistics of one mesh"),
     Operation {
         is_old: true,
         ..get("/service-insights", INSIGHTS, "Empty: services are MeshServices")
@@ -273,17 +273,17 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get(
         "/meshes/{mesh}/meshservices/{name}/_hostnames",
         INSPECT,
-        "What applications call a service by",
+        "The host names of a service",
     ),
     get(
         "/meshes/{mesh}/meshexternalservices/{name}/_hostnames",
         INSPECT,
-        "What applications call a service outside of the mesh by",
+        "The host names of an external service",
     ),
     get(
         "/meshes/{mesh}/meshmultizoneservices/{name}/_hostnames",
         INSPECT,
-        "What applications call a service of several zones by",
+        "The host names of a multi-zone service",
     ),
     get(
         "/meshes/{mesh}/dataplanes/{name}/policies",
@@ -293,12 +293,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get(
         "/meshes/{mesh}/dataplanes/{name}/_policies",
         INSPECT,
-        "What policies say of a proxy as a whole",
+        "The merged policies for a proxy as a whole",
     ),
     get(
         "/meshes/{mesh}/dataplanes/{name}/_rules",
         INSPECT,
-        "What policies say of a proxy, merged, and which one said it",
+        "The merged rules for a proxy, with the policies that they come from",
     ),
     get(
         "/meshes/{mesh}/dataplanes/{name}/_layout",
@@ -308,12 +308,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get(
         "/meshes/{mesh}/dataplanes/{name}/_inbounds/{kri}/_policies",
         INSPECT,
-        "What policies say of an inbound",
+        "The policies that apply to an inbound",
     ),
     get(
         "/meshes/{mesh}/dataplanes/{name}/_outbounds/{kri}/_policies",
         INSPECT,
-        "What policies say of an outbound",
+        "The policies that apply to an outbound",
     ),
     get(
         "/meshes/{mesh}/dataplanes/{name}/_outbounds/{kri}/_routes",
@@ -323,7 +323,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     get(
         "/meshes/{mesh}/dataplanes/{name}/_outbounds/{kri}/_routes/{route}/_policies",
         INSPECT,
-        "What policies say of a route",
+        "The policies that apply to a route",
     ),
     get("/meshes/{mesh}/dataplanes/{name}/logging", INSPECT, "The levels of an Envoy's log"),
     send(
@@ -338,7 +338,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         ..get(
             "/meshes/{mesh}/dataplanes/{name}/{question}",
             INSPECT,
-            "What an Envoy knows: `xds`, `stats`, `clusters`, `certs`, or `_config`, what it is configured with",
+            "Query an Envoy (`xds`, `stats`, `clusters`, `certs`), or get the configuration generated for it (`_config`)",
         )
     },
     get("/cluster", NODES, "The nodes of this control plane"),
@@ -346,22 +346,22 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "post",
         "/cluster/members",
         NODES,
-        "Let a node join",
+        "Allow a new node to join",
         || json!({"address": "global-4.example.com:5683", "validFor": "1h"}),
     ),
     send(
         "put",
         "/cluster/members/{id}",
         NODES,
-        "Say where a node is",
+        "Set the address of a node",
         || json!({"address": "global-4.example.com:5683"}),
     ),
-    plain("delete", "/cluster/members/{id}", NODES, "Take a node out"),
+    plain("delete", "/cluster/members/{id}", NODES, "Remove a node"),
     send(
         "post",
         "/cluster/members/{id}/promote",
         NODES,
-        "Give a node a vote",
+        "Make a node a voter",
         || json!({"insteadOf": 2}),
     ),
     send("post", "/cluster/leader", NODES, "Choose the leader", || json!({"id": 1})),
@@ -372,57 +372,57 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "post",
             "/cluster/backup",
             NODES,
-            "Everything that is stored, encrypted",
+            "Download an encrypted backup of all stored data",
             || json!({"recipients": ["age1…"]}),
         )
     },
-    get("/encryption", NODES, "How what is stored is encrypted"),
-    plain("post", "/encryption/rotate", NODES, "Use a new key from now on"),
+    get("/encryption", NODES, "The state of encryption at rest"),
+    plain("post", "/encryption/rotate", NODES, "Rotate the encryption key"),
     get(
         "/held-removals",
         CHANGES,
-        "What a peer no longer had when it came back, and was not deleted yet",
+        "Held removals: resources that a peer lacked when it reconnected, and that are not deleted yet",
     ),
-    plain("post", "/held-removals/{peer}/confirm", CHANGES, "Delete it"),
-    plain("post", "/held-removals/{peer}/keep", CHANGES, "Keep it"),
+    plain("post", "/held-removals/{peer}/confirm", CHANGES, "Confirm a peer's held removals: delete the resources"),
+    plain("post", "/held-removals/{peer}/keep", CHANGES, "Reject a peer's held removals: keep the resources"),
 ];
 
 /// Parameters of queries: name, type, what they do.
 pub(super) const PARAMETERS: &[(&str, &str, &str)] = &[
-    ("size", "integer", "Items of a page, 1 to 1000"),
-    ("offset", "integer", "How many to pass over"),
+    ("size", "integer", "Items per page, 1 to 1000"),
+    ("offset", "integer", "Number of items to skip"),
     (
         "after",
         "string",
-        "The resource after which the page begins; `next` of the page before has it",
+        "The resource after which the page begins, as in `next` of the previous page",
     ),
-    ("name", "string", "With this in the name"),
-    ("filter", "object", "With these labels: `filter[labels.team]=a`"),
-    ("zone", "string", "Of this zone"),
-    ("watch", "boolean", "First all, then every change"),
+    ("name", "string", "Only names that contain this text"),
+    ("filter", "object", "Only resources with these labels: `filter[labels.team]=a`"),
+    ("zone", "string", "Only items of this zone"),
+    ("watch", "boolean", "Stream the whole list, then every change"),
     (
         "revision",
         "string",
-        "As it was at this revision, or at a time such as 2026-01-31T10:00:00Z",
+        "Read the state at this revision, or at a time such as 2026-01-31T10:00:00Z",
     ),
     ("history", "string", "The history that the revision belongs to"),
-    ("stale", "boolean", "What this node has, without asking the leader"),
+    ("stale", "boolean", "Read this node's own state, without asking the leader"),
     (
         "format",
         "string",
-        "Another form: `k8s` of a resource, `json` of what an Envoy says",
+        "Output format: `k8s` for a resource, `json` for an Envoy's response",
     ),
-    ("namespace", "string", "For `format=k8s`"),
+    ("namespace", "string", "The namespace for `format=k8s`"),
     (
         "wait",
         "string",
-        "Answer once all zones have it, at most after this time, such as 5s",
+        "Wait until all zones have the revision, for at most this time, such as 5s",
     ),
     ("force", "boolean", "Abort a rollout that is changing the resource"),
     (
         "plan",
         "string",
-        "`true`: only show what would change at the proxies. The hash of that answer: write if it is still true",
+        "`true`: only show what would change at the proxies. A plan's hash: write only if that plan is still current",
     ),
     ("all", "boolean", "Skip all remaining waves"),
     ("dryRun", "boolean", "Only show what would change"),
@@ -431,31 +431,31 @@ pub(super) const PARAMETERS: &[(&str, &str, &str)] = &[
         "string",
         "Change nothing if one of the resources has changed after this revision",
     ),
-    ("from", "string", "After this revision or time. Of traffic: calls of this workload"),
+    ("from", "string", "After this revision or time. For traffic: calls from this workload"),
     (
         "to",
         "string",
-        "Up to this revision or time. Of traffic: calls to the service with this name or KRI",
+        "Up to this revision or time. For traffic: calls to the service with this name or KRI",
     ),
-    ("type", "string", "Of this type"),
+    ("type", "string", "Only items of this type"),
     ("mesh", "string", "In this mesh"),
-    ("subject", "string", "About this, such as `Dataplane/web-1`"),
-    ("reason", "string", "Of this kind"),
+    ("subject", "string", "Only events about this subject, such as `Dataplane/web-1`"),
+    ("reason", "string", "Only events with this reason"),
     ("since", "string", "Not before this time, or this long ago"),
     ("until", "string", "Not after this time"),
     ("service", "string", "To or from this service"),
-    ("window", "string", "Of the last time, such as 5m; at most 7d"),
+    ("window", "string", "Length of the time window, such as 5m; at most 7d"),
     ("step", "string", "Length of one step, in whole minutes, such as 10m"),
-    ("sort", "string", "What comes first: `worst`, `calls` or `slowest`"),
-    ("follow", "boolean", "Stay, and get what happens next"),
-    ("access", "string", "Whether this is allowed, such as `CREATE`"),
-    ("include_eds", "boolean", "With endpoints"),
-    ("usedonly", "boolean", "Only statistics that have changed once"),
+    ("sort", "string", "Sort order: `worst`, `calls` or `slowest`"),
+    ("follow", "boolean", "Keep the connection open, and stream new events"),
+    ("access", "string", "The access to check, such as `CREATE`"),
+    ("include_eds", "boolean", "Include endpoints"),
+    ("usedonly", "boolean", "Only statistics that have changed at least once"),
     (
         "shadow",
         "boolean",
         "As if policies with the label `kuma.io/effect: shadow` were in force",
     ),
-    ("include", "string", "`diff`: also what they change"),
-    ("statistics", "boolean", "`false`: do not ask the Envoys what they have counted"),
+    ("include", "string", "`diff`: also show what the shadow policies change"),
+    ("statistics", "boolean", "`false`: do not query the Envoys for their statistics"),
 ];

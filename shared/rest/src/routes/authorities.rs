@@ -1,8 +1,8 @@
 //! The CAs of a mesh, and their rotation.
 //!
-//! - `GET /meshes/{mesh}/_authorities`: each zone's CAs with their ends and their certificates; each rotation, and what it waits for.
+//! - `GET /meshes/{mesh}/_authorities`: each zone's CAs with their expiry and certificates, and each rotation with what it waits for.
 //! - `POST /meshes/{mesh}/meshidentities/{name}/_rotation`: `{"without": [zones], "ignoreOfflineProxies", "dryRun"}`. Starts a rotation at the global
-//!   control plane, or changes whom the running one waits for. `DELETE` aborts it. Whoever may change the MeshIdentity may do both.
+//!   control plane, or changes what the running one waits for. `DELETE` aborts it. Both need permission to change the MeshIdentity.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +57,7 @@ pub(super) async fn get(call: Call) -> Answer {
     let rotations: Vec<Value> = shown.collect();
     let mut warnings = Vec::new();
     for zone in &mut survey.zones {
-        // It has a root for every zone, and only rotations need it.
+        // Omit the trusted roots: there is one per zone, and only rotations need them.
         zone.trusted.clear();
         for facts in &zone.identities {
             let aging = facts.ca.iter().filter(|ca| ca.is_aging(Timestamp::now()));

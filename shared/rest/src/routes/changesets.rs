@@ -1,8 +1,8 @@
 //! `POST /changesets`: several resources are written and deleted in one step, all or nothing, or only shown (`?dryRun=true`).
 //!
 //! The body is a stream of YAML documents or a JSON list, each a resource as for a PUT; or `{"put": [resources], "delete": [{"type", "mesh", "name"}]}`.
-//! The order does not matter: a Mesh is written before what lives in it. Everything that is wrong is told at once. `?unchangedSince=<revision>` lets it
-//! pass only if none of the resources has changed since then.
+//! The order does not matter: a Mesh is written before its resources. All violations are reported at once. With `?unchangedSince=<revision>`, the
+//! write succeeds only if none of the resources has changed since that revision.
 //!
 //! `?plan=true` is a dry run that also shows what would change at the proxies of each zone. `?plan=<hash>` writes only if that is still true.
 
@@ -42,7 +42,7 @@ const MAX_RESOURCES: usize = 5_000;
 const MAX_MESHES: usize = 20;
 const DEFAULT_MESH: &str = "default";
 
-/// What is asked for.
+/// The resources to write and to delete.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Request {
@@ -108,7 +108,7 @@ impl Request {
         Ok(Self { put, delete })
     }
 
-    /// The ops, and warnings about them. `mesh`: of resources that name none.
+    /// Returns the ops and their warnings. `mesh` is the default for resources that name none.
     pub(super) async fn plan(self, call: &Call, mesh: &str, title: &'static str) -> Result<(Vec<Op>, Vec<String>), Error> {
         let mut plan = Plan::default();
         plan.put(call, self.put, mesh).await?;
@@ -120,7 +120,7 @@ impl Request {
     }
 }
 
-/// What is to be done.
+/// The ops of a changeset, with the warnings and violations found so far.
 #[derive(Default)]
 struct Plan {
     ops: Vec<Op>,
@@ -129,7 +129,7 @@ struct Plan {
 }
 
 impl Plan {
-    /// Plans what is written, each resource on the state that those before it leave.
+    /// Plans the puts. Each resource is checked against the state after the previous ones.
     async fn put(&mut self, call: &Call, documents: Vec<Value>, default_mesh: &str) -> Result<(), Error> {
         let mut all = Vec::with_capacity(documents.len());
         for (n, document) in documents.into_iter().enumerate() {
@@ -182,13 +182,13 @@ impl Plan {
                 Err((_, why)) => self.found.add(of, why.to_string()),
             }
             self.ops.extend(plan.ops);
-            // A large set leaves room for others.
+            // Yield, so that a large changeset does not starve other tasks.
             tokio::task::yield_now().await;
         }
         Ok(())
     }
 
-    /// Plans what is deleted: what lives in a Mesh before it.
+    /// Plans the deletes. The resources of a Mesh are deleted before the Mesh.
     fn delete(&mut self, call: &Call, references: Vec<Reference>, default_mesh: &str) -> Result<(), Error> {
         let mut all = BTreeSet::new();
         for Reference { kind, mesh, name } in references {
@@ -269,7 +269,7 @@ fn writable(call: &Call, name: &str) -> Result<Kind, Error> {
 /// Reads one resource. The error has its name, if it has one.
 fn read(call: &Call, document: Value, default_mesh: &str) -> Result<(Kind, Document), (String, Error)> {
     let text = |key: &str| document.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
-    // An object for Kubernetes says `kind`: how to write it here is told when it is read.
+    // A Kubernetes object has `kind` instead of `type`. Accept it here, so that `Document::read` can explain the right format.
     let kind = Some(text("type")).filter(|kind| !kind.is_empty()).unwrap_or_else(|| text("kind"));
     let of = match text("name") {
         name if name.is_empty() => String::new(),
@@ -324,7 +324,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
             false => None,
         };
         let shown = changes.iter().filter(|change| !change.key.kind().descriptor().internal);
-        // Whoever may delete a mesh, or replace a secret, may not always read it.
+        // A caller who may delete a mesh or replace a secret may lack permission to read the secret.
         let shown = shown.map(|change| match call.may_read(&change.key) {
             true => Valued::of(change),
             false => Valued::of(change).without_values(),

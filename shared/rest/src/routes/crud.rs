@@ -77,7 +77,7 @@ fn get_now(kind: Kind, overview: bool, call: &Call) -> Answer {
     ))
 }
 
-/// A resource of the newest view, with all that is worked out when it is read.
+/// Responds with one resource of the newest view, including the status fields that are computed on read.
 pub(super) fn alone(call: &Call, resource: &Resource) -> Answer {
     let connections = Connections::of([resource], &call.catalog, &call.api().site);
     let resource = connections.added(call.api().with_status(resource));
@@ -171,7 +171,8 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
     })
 }
 
-/// What `If-Match` and `If-None-Match` ask of the present resource; `None`: nothing, or it is so. Source: RFC 9110, section 13.1.
+/// Checks `If-Match` and `If-None-Match`. Returns `None` if they are absent or met, and a failing precondition for a retry. Source: RFC 9110, section
+/// 13.1.
 fn asked_for(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
     let present = call.catalog.get(subject).map(|resource| tag(resource));
     let names = |header: HeaderName| {
@@ -194,12 +195,12 @@ fn asked_for(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<
     }))
 }
 
-/// What it takes to write one resource.
+/// The ops and warnings for writing one resource.
 pub(super) struct Plan {
     pub(super) subject: ResourceKey,
-    /// Of errors.
+    /// The title for error responses.
     pub(super) title: &'static str,
-    /// The first one is its own.
+    /// The first op writes the resource itself.
     pub(super) ops: Vec<Op>,
     pub(super) warnings: Vec<String>,
 }
@@ -207,7 +208,7 @@ pub(super) struct Plan {
 /// Plans to create or replace a resource of a mesh that exists.
 pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Plan, Error> {
     let existing = key(kind, mesh, name).and_then(|k| catalog.get(&k).cloned());
-    if let Some(stored) = existing.as_ref().filter(|stored| is_export_of_zone_s(&api.site, stored, document)) {
+    if let Some(stored) = existing.as_ref().filter(|stored| is_zone_export(&api.site, stored, document)) {
         return Ok(unchanged(catalog, stored));
     }
     let title = if existing.is_some() { check::UPDATE } else { check::CREATE };
@@ -248,8 +249,8 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     })
 }
 
-/// What a zone made, just as it sends it here. `kumactl export` leaves out the label `kuma.io/origin`.
-fn is_export_of_zone_s(site: &Site, stored: &Resource, document: &Document) -> bool {
+/// Whether the document is an unchanged export of a resource that a zone owns. `kumactl export` omits the label `kuma.io/origin`.
+fn is_zone_export(site: &Site, stored: &Resource, document: &Document) -> bool {
     let zone = document.labels.get(labels::ZONE).map(String::as_str);
     site.is_global()
         && stored.origin() == Some(Origin::Zone)
@@ -259,7 +260,7 @@ fn is_export_of_zone_s(site: &Site, stored: &Resource, document: &Document) -> b
         && document.spec == stored.spec
 }
 
-/// Changes nothing. `kumactl apply` would stop at a refusal, in the middle of a file.
+/// A plan that changes nothing and warns. An error would stop `kumactl apply` in the middle of a file.
 fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
     let zone = stored.zone().unwrap_or_default();
     Plan {

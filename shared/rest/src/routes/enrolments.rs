@@ -1,8 +1,7 @@
-//! Lets machines in: an administrator, or whoever may generate such credentials, has a token made, and the machine that shows it gets the credential to
-//! connect with, once.
+//! Enrols machines. A user who may generate zone or dataplane tokens creates an enrolment token. One machine can exchange it for its credential.
 //!
-//! A global control plane lets in zones, a zone control plane workloads. The token has all that a machine needs to find the control plane and to know
-//! that it is the right one: addresses, and the CA of its certificate.
+//! A global control plane enrols zones; a zone control plane enrols workloads. The token contains what the machine needs to find and verify the
+//! control plane: its addresses, and the CA of its certificate.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,11 +38,11 @@ use crate::{
 const CREATE: &str = "Could not make an enrolment";
 const ACCESS: &str = "make an enrolment";
 const HOUR: Duration = Duration::from_secs(3600);
-/// Longest life of a token: machines that are baked and started later need days.
+/// Maximum lifetime of a token. A machine image may be started days after it was built.
 const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Milliseconds after its end in which an enrolment is still shown; then the next new one takes it away.
+/// How long an expired enrolment is kept, in milliseconds. After that, creating any enrolment removes it.
 const KEPT: u64 = 7 * 24 * 3600 * 1000;
-/// So many are taken away at once.
+/// Maximum number of expired enrolments removed by one write.
 const MAX_REMOVED: usize = 100;
 const MAX_ADDRESSES: usize = 16;
 const MAX_INSTALLATION: usize = 64;
@@ -84,8 +83,8 @@ fn entrance(call: &Call) -> Result<&Entrance, Error> {
     entrance.ok_or_else(|| Error::bad_request("machines cannot enrol at this address"))
 }
 
-/// The enrolment that is asked for, checked.
-struct Wanted {
+/// A validated request to create an enrolment.
+struct EnrolmentRequest {
     purpose: Purpose,
     name: String,
     /// `None` for a zone.
@@ -96,7 +95,7 @@ struct Wanted {
     replace: bool,
 }
 
-impl Wanted {
+impl EnrolmentRequest {
     /// Reads the request, if the caller may make it.
     async fn read(call: &Call, body: Body) -> Result<Self, Error> {
         let mut fields = Fields::read(call, body).await?;
@@ -147,7 +146,7 @@ impl Wanted {
     }
 }
 
-/// The mesh of the workload, which exists.
+/// The workload's mesh, or `None` for a zone. Adds a violation if the mesh does not exist.
 fn mesh_of(call: &Call, purpose: Purpose, given: &str, found: &mut Violations) -> Option<String> {
     let mesh = match (purpose, given) {
         (Purpose::Zone, "") => return None,
@@ -182,7 +181,7 @@ fn addresses_of(call: &Call, mut addresses: Vec<String>, found: &mut Violations)
     addresses
 }
 
-/// Removes enrolments that ended long before `now`.
+/// Removes enrolments that expired more than [`KEPT`] before `now`.
 fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
     let is_over = |resource: &&Arc<Resource>| {
         let stored = resource.spec::<Enrolment>();
@@ -200,14 +199,14 @@ fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
 pub(super) async fn post(call: Call, body: Body) -> Answer {
     call.require_role(ACCESS)?;
     let entrance = entrance(&call)?;
-    let Wanted {
+    let EnrolmentRequest {
         purpose,
         name,
         mesh,
         life,
         addresses,
         replace,
-    } = Wanted::read(&call, body).await?;
+    } = EnrolmentRequest::read(&call, body).await?;
     // 244 random bits.
     let secret = format!("{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple());
     let id = Uuid::new_v4().simple().to_string();
@@ -247,7 +246,7 @@ fn host(url: &str) -> Option<String> {
     (url.scheme_str() == Some("https")).then(|| url.host().map(str::to_owned))?
 }
 
-/// `POST /enrolments/{id}/redeem`: the machine shows its token's secret. No other token is needed.
+/// `POST /enrolments/{id}/redeem`: exchanges the secret of an enrolment token for a credential. No other token is needed.
 pub(super) async fn redeem(call: Call, body: Body) -> Answer {
     let entrance = entrance(&call)?;
     let mut fields = Fields::read(&call, body).await?;
@@ -331,7 +330,7 @@ pub(super) async fn redeem(call: Call, body: Body) -> Answer {
         }),
         ..enrolment
     };
-    // Of two machines that show it at the same time one is first.
+    // The version check lets only one of two concurrent machines succeed.
     let op = put(stored.key.clone(), stored.labels.clone(), &used, Expect::Version(stored.version))?;
     let write = write(stored.key.to_string(), vec![op], WriteId::of(&call, installation.as_bytes())?);
     Ok(commit_with(&call, write, |applied, _, _| match &applied.rejected {

@@ -25,15 +25,15 @@ use crate::{
 };
 
 const TITLE: &str = "Could not read the events";
-/// Most clients that may follow at the same time.
+/// Maximum number of clients that may follow at the same time.
 pub(crate) const MAX_FOLLOWERS: usize = 64;
-/// Most events that are read at once for a client that follows.
+/// Maximum number of events that are read at once for a client that follows.
 const AT_ONCE: usize = 100;
 
-/// An event, as it is shown.
+/// The JSON form of an event.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Shown<'a> {
+struct EventBody<'a> {
     id: u64,
     time: String,
     first_time: String,
@@ -50,7 +50,7 @@ struct Shown<'a> {
     message: &'a str,
 }
 
-impl<'a> From<&'a Event> for Shown<'a> {
+impl<'a> From<&'a Event> for EventBody<'a> {
     fn from(event: &'a Event) -> Self {
         Self {
             id: event.id,
@@ -70,7 +70,7 @@ impl<'a> From<&'a Event> for Shown<'a> {
 
 #[derive(Serialize)]
 struct Page<'a> {
-    items: Vec<Shown<'a>>,
+    items: Vec<EventBody<'a>>,
     next: Option<String>,
 }
 
@@ -99,7 +99,7 @@ pub(super) async fn get(call: Call) -> Answer {
     found.truncate(size);
     let last = found.last().map(|event| event.id).filter(|_| more);
     let page = Page {
-        items: found.iter().map(Shown::from).collect(),
+        items: found.iter().map(EventBody::from).collect(),
         next: last.map(|last| call.link_with(&[("offset", &last.to_string())])),
     };
     Ok(json(StatusCode::OK, &page))
@@ -265,7 +265,7 @@ struct Recorded {
 
 impl Source for Recorded {
     const NAME: &'static str = "events-follower";
-    /// By its silence a browser page notices that a node hangs. There are at most [`MAX_FOLLOWERS`].
+    /// Short, so that the GUI quickly notices a node that hangs. This is cheap, because there are at most [`MAX_FOLLOWERS`] streams.
     const ALIVE: Duration = Duration::from_secs(1);
 
     async fn next(&mut self) -> Result<Option<Bytes>, WhyEnded> {
@@ -281,7 +281,7 @@ impl Source for Recorded {
         let mut message = String::new();
         for event in &found {
             // The JSON of an event has no line breaks.
-            let shown = serde_json::to_string(&Shown::from(event)).unwrap_or_default();
+            let shown = serde_json::to_string(&EventBody::from(event)).unwrap_or_default();
             message += &format!("id: {}\ndata: {shown}\n\n", event.id);
         }
         Ok(Some(message).filter(|message| !message.is_empty()).map(Bytes::from))

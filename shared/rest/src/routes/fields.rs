@@ -1,4 +1,4 @@
-//! Reads the bodies of requests that are no resources: an object with few fields, where an unknown one is an error.
+//! Reads request bodies that are not resources: small objects in which an unknown field is an error.
 
 use std::collections::BTreeMap;
 

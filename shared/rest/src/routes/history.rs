@@ -74,7 +74,7 @@ impl<'a> Valued<'a> {
         }
     }
 
-    /// The same for somebody who may know that it changes, and not what it says.
+    /// Removes the values, for a caller who may see that the resource changes but not its content.
     pub(super) fn without_values(self) -> Self {
         Self {
             before: None,

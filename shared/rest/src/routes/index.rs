@@ -35,7 +35,7 @@ struct Index<'a> {
     based_on_kuma: Option<&'a str>,
 }
 
-/// `GET /`. Whoever comes with a browser gets the GUI.
+/// `GET /`. Redirects browsers to the GUI.
 pub(super) async fn index(call: Call) -> Answer {
     if gui::is_browser(&call.headers) {
         return Ok(Redirect::to("gui/").into_response());
@@ -71,7 +71,7 @@ pub(super) async fn openapi(call: Call) -> Answer {
 struct WhoAmI<'a> {
     name: &'a str,
     groups: &'a [String],
-    /// What of the token is missing.
+    /// Explains why the token has no groups, if it lacks the claim.
     #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<[String; 1]>,
 }
@@ -95,17 +95,17 @@ pub(super) async fn who_am_i(call: Call) -> Answer {
 
 #[derive(Serialize)]
 struct MyAccess<'a> {
-    /// May do everything.
+    /// Whether the caller is an administrator, who may do everything.
     admin: bool,
-    /// Of all roles of the caller.
+    /// The rules of all the caller's roles.
     rules: Vec<&'a Rule>,
-    /// Whether what the parameters name is allowed.
+    /// Whether the action in the query parameters is allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     allowed: Option<bool>,
 }
 
-/// `GET /who-am-i/access`: what the caller may do besides reading what everybody may read. With `access`, `type`, `mesh` and `name` also whether that is
-/// allowed; what a rule asks of a resource's content is not looked at.
+/// `GET /who-am-i/access`: the caller's permissions beyond public reads. With `access`, `type`, `mesh` and `name`, it also checks that action.
+/// Conditions on a resource's content are ignored.
 pub(super) async fn my_access(call: Call) -> Answer {
     let admin = call.api().access.is_admin(&call.caller.user);
     let rules = call.roles().0.iter().flat_map(|role| &role.rules).collect();
@@ -113,7 +113,7 @@ pub(super) async fn my_access(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &MyAccess { admin, rules, allowed }))
 }
 
-/// What everybody may do.
+/// Whether everyone may perform the action.
 fn is_open(action: &Action<'_>) -> bool {
     matches!(action, Action::Resource { access: Access::Read, kind, .. } if !kind.descriptor().admin_only)
 }

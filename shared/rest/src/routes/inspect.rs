@@ -51,7 +51,7 @@ pub(super) fn routes(mut router: Routes) -> Routes {
             );
         }
     }
-    // Those of other kinds are handled by [`crate::absent::explain`].
+    // [`crate::absent::explain`] handles `_hostnames` requests for other kinds.
     for kind in hostnames::KINDS {
         let path = format!("/meshes/{{mesh}}/{}/{{name}}/_hostnames", kind.descriptor().path);
         router = router.route(&path, get(async move |call: Call| hostnames::get(kind, &call)));

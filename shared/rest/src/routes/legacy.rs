@@ -1,4 +1,4 @@
-//! Paths of Kuma 2.14 that have nothing to show any more: older clients get an empty list instead of an error.
+//! Paths of Kuma 2.14 for kinds that do not exist here. Older clients get an empty list instead of an error.
 //! Source: Kuma 2.14, `pkg/api-server`.
 
 use axum::routing::get;

@@ -43,7 +43,7 @@ impl<T> Page<T> {
         })
     }
 
-    /// The same page with converted items.
+    /// Converts each item with `show`, keeping the total and the link to the next page.
     pub(super) fn borrowed<'a, U>(&'a self, show: impl FnMut(&'a T) -> U) -> Page<U> {
         Page {
             total: self.total,
@@ -53,7 +53,8 @@ impl<T> Page<T> {
     }
 }
 
-/// A page of a kind, in the mesh of the path or in all meshes; at an earlier revision if one is given. With `watch` all of it, and what changes.
+/// Lists a page of a kind, in the path's mesh or in all meshes, optionally at an earlier revision. With `watch`, streams the whole list and its
+/// changes.
 pub(super) async fn get(kind: Kind, overview: bool, call: Call) -> Answer {
     if call.query.watch()? {
         return watch::start(kind, overview, &call);
@@ -99,7 +100,7 @@ fn list(kind: Kind, overview: bool, call: &Call) -> Answer {
     let mesh = call.mesh()?.to_owned();
     call.require_read(kind)?;
     let listed = Listed { kind, mesh, filter };
-    // A link to a later page names the resource before it, which is found at once. Its offset is what kumactl shows.
+    // A link to a later page names the preceding resource, for a direct lookup. It also has an offset, because kumactl shows that.
     let (begin, skipped) = match call.query.first("after") {
         "" => (listed.first(), offset),
         text => (after(&listed, text)?, 0),

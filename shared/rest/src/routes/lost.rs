@@ -1,5 +1,5 @@
-//! `GET /dataplanes/_lost`, and the same for one mesh: proxies that died in the last day and did not come back. Their Dataplanes are gone, so no list
-//! has them; the events of this node do.
+//! `GET /dataplanes/_lost`, for all meshes or one: proxies that died in the last day and did not return. Their Dataplanes are deleted, so the list
+//! comes from this node's events.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -17,9 +17,9 @@ use crate::{
 
 /// How long a lost proxy is listed, in milliseconds.
 const LISTED: u64 = 24 * 3600 * 1000;
-/// Most proxies of an answer: the newest.
+/// Maximum number of proxies in a response. The newest are kept.
 const MAX_LOST: usize = 1000;
-/// Connections that are looked at: the newest. Enough for ten restarts of a zone with 10,000 proxies.
+/// Maximum number of connection events examined, newest first. Enough for ten restarts of a zone with 10,000 proxies.
 const MAX_CONNECTIONS: usize = 100_000;
 
 pub(super) async fn get(call: Call) -> Answer {
@@ -33,7 +33,7 @@ pub(super) async fn get(call: Call) -> Answer {
             let is_back = ResourceKey::new(Kind::Dataplane, &subject.mesh, &subject.name).is_ok_and(|key| call.catalog.get(&key).is_some());
             !is_back && seen.insert((subject.mesh.clone(), subject.name.clone()))
         });
-        // One that came back and then left in order is gone too, and is not lost.
+        // A proxy that reconnected and then shut down cleanly has no Dataplane either, but is not lost.
         if let Some(first) = lost.iter().map(|event| event.time).min() {
             let connections = read(&*events, mesh, Reason::ProxyConnected, first, MAX_CONNECTIONS).await?;
             let newest: HashMap<_, _> = connections.iter().rev().map(|event| (&event.subject, event.id)).collect();

@@ -65,7 +65,7 @@ pub(super) fn routes(router: Routes) -> Routes {
         )
 }
 
-/// Unknown fields are refused: a misspelt `bake` must not shorten the watch.
+/// The request to start a rollout. Unknown fields are rejected, so that a misspelt `bake` cannot shorten the bake time.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Request {
@@ -80,7 +80,7 @@ struct Request {
     put: Vec<Value>,
     #[serde(default)]
     delete: Vec<Reference>,
-    /// The hash of a plan that must still be true.
+    /// The hash of a plan that must still be current.
     plan: Option<String>,
 }
 
@@ -169,7 +169,7 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
         let status: RolloutStatus = stored.status().unwrap_or_default();
         return Ok(Err(format!("rollout {} has ended: {}", stored.name(), status.message)));
     };
-    // Everybody may read the status, and only administrators may see who made a change: the history has the name.
+    // Omit the user's name: everyone may read the status, but only administrators may see who made a change. The history has the name.
     let why = |did: &str| format!("a person {did} it");
     let step = match action {
         Action::Pause if rollout.status.phase == Phase::Paused => Err(format!("rollout {} is paused already", stored.name())),
@@ -186,8 +186,8 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
     Ok(step.map(|step| (rollout, step)))
 }
 
-/// Commits ops, and answers with the rollout's name and status. `Err` in `ops`: a conflict, which the first try of this request may have caused.
-/// Only the store knows that, so it gets an op that it refuses unless it knows the request.
+/// Commits `ops`, and responds with the rollout's name and status. An `Err` in `ops` is a conflict that an earlier attempt of this request may have
+/// caused. Only the store knows, so it gets an op that fails unless it recognizes the request id.
 async fn commit(
     call: &Call,
     id: WriteId,

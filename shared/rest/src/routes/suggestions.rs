@@ -15,7 +15,7 @@ use crate::{
 };
 
 #[derive(Serialize)]
-struct Shown {
+struct SuggestionsBody {
     /// The shortest time that the numbers of a zone cover.
     seconds: u64,
     #[serde(flatten)]
@@ -53,7 +53,7 @@ async fn answer(call: Call, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions)
     let suggestions = work.await.map_err(|_| Error::internal("Could not make the suggestions"))?;
     Ok(json(
         StatusCode::OK,
-        &Shown {
+        &SuggestionsBody {
             seconds,
             suggestions,
             missing,

@@ -1,4 +1,4 @@
-//! Issues tokens for proxies, zones and users, with the newest signing key in the store, and new ones for those that end.
+//! Issues and renews tokens for proxies, zones and users, with the newest signing key in the store.
 //!
 //! Source: Kuma, `pkg/tokens/builtin/server/webservice.go` and `pkg/plugins/authn/api-server/tokens/ws/server`. Unlike there, the caller's permission
 //! is checked first, and a body that is not JSON gets an error that says so.
@@ -23,9 +23,9 @@ use crate::{audit, auth::User, call::Call, error::Error, keys};
 
 const INVALID: &str = "Invalid request";
 const ISSUE: &str = "Could not issue a token";
-/// Ten years, for dataplane and zone tokens whose request says nothing.
+/// Default lifetime of dataplane and zone tokens: ten years.
 pub(super) const DEFAULT_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Of a machine that was let in: it renews its credentials by itself.
+/// Lifetime of an enrolled machine's token. The machine renews it automatically.
 pub(super) const MACHINE_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// `POST /tokens/dataplane`.
@@ -130,8 +130,7 @@ pub(super) async fn user(call: Call, body: Body) -> Answer {
     issue(&call, Family::user(), String::new(), claims, life, subject).await
 }
 
-/// `POST /tokens/renew`: a token of a zone or proxy that is still valid is exchanged for a new one of the same kind, which lives as long as it did. Whoever
-/// has it needs no other.
+/// `POST /tokens/renew`: exchanges a valid zone or proxy token for a new one with the same claims and lifetime. No other token is needed.
 pub(super) async fn renew(call: Call, body: Body) -> Answer {
     let mut fields = Fields::read(&call, body).await?;
     let shown = fields.text("token");
@@ -175,7 +174,7 @@ pub(super) fn refuse(found: Violations) -> Result<(), Error> {
     }
 }
 
-/// Life of the token. An empty text gives `default`; without a default the text is required.
+/// Parses a token's lifetime. An empty text gives `default`; without a default the text is required.
 pub(super) fn life(text: &str, default: Option<Duration>, found: &mut Violations) -> Duration {
     if text.is_empty() {
         return default.unwrap_or_else(|| {

@@ -1,12 +1,12 @@
-//! `GET /traffic`: who calls whom, how often, how that ends and how long it takes, in the last minute or another time up to a week.
+//! `GET /traffic`: call rates, results and latency between workloads and services. The window is the last minute by default, and at most a week.
 //!
 //! Filters: `mesh`, `zone`, `service`, each of either side; `from`, a workload; `to`, the name or KRI of a service.
 //! `sort`: `worst`, `calls`, `slowest`. `size`: most edges and services. A global control plane asks
 //! its zones; those that do not answer are named in `missing`.
 //!
-//! `GET /traffic/history`: the sum of the same edges, for each `step` of the time.
+//! `GET /traffic/history`: the sum of the matching edges for each `step` of the window.
 //!
-//! `GET /traffic/alarms`: the services whose calls got worse, with the change that fits best.
+//! `GET /traffic/alarms`: the services whose calls got worse, with the most likely cause.
 
 use http::StatusCode;
 use serde::de::{IntoDeserializer, value};
@@ -16,7 +16,7 @@ use ursa_traffic::{
     Callee, Picture, Query, Window,
     alarms::{self, Alarm},
     history::Tier,
-    picture::{Figures, Missing, Shown, Sort},
+    picture::{Figures, ListOptions, Missing, Sort},
     timeline,
 };
 
@@ -30,12 +30,12 @@ const TITLE: &str = "Could not read the traffic";
 
 pub(super) async fn get(call: Call) -> Answer {
     let wanted = query(&call, Query::default().window)?;
-    let shown = Shown {
+    let options = ListOptions {
         sort: sort(call.query.first("sort"))?,
         size: call.query.size()?,
     };
     let (windows, missing) = asked(&call, wanted).await?;
-    Ok(json(StatusCode::OK, &Picture::of(&windows, missing, shown)))
+    Ok(json(StatusCode::OK, &Picture::of(&windows, missing, options)))
 }
 
 #[derive(Serialize)]
@@ -95,9 +95,9 @@ fn seconds(text: &str) -> Option<u64> {
     }
 }
 
-/// An alarm with its time as all others of the API.
+/// The JSON form of an alarm, with its start time in RFC 3339.
 #[derive(Serialize)]
-struct Told {
+struct AlarmBody {
     #[serde(flatten)]
     alarm: Alarm,
     since: String,
@@ -106,8 +106,8 @@ struct Told {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Alarms {
-    alarms: Vec<Told>,
-    /// Edges of which nothing is known yet to compare them with.
+    alarms: Vec<AlarmBody>,
+    /// Number of edges that have no baseline yet.
     new_edges: usize,
     missing: Vec<Missing>,
 }
@@ -118,7 +118,7 @@ pub(super) async fn alarms(call: Call) -> Answer {
         ..query(&call, Query::default().window)?
     };
     let (windows, missing) = asked(&call, wanted).await?;
-    let alarms = alarms::of(&windows).into_iter().map(|alarm| Told {
+    let alarms = alarms::of(&windows).into_iter().map(|alarm| AlarmBody {
         since: Timestamp(alarm.since.saturating_mul(1000)).rfc3339(),
         alarm,
     });
@@ -138,7 +138,7 @@ pub(super) async fn alarms(call: Call) -> Answer {
     ))
 }
 
-/// What the zones say, and which ones say nothing.
+/// Queries the zones. Returns their windows, and the zones that did not answer.
 pub(super) async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Vec<Missing>), Error> {
     let respondent = call.api().backend.respondent();
     let respondent = respondent.ok_or_else(|| Error::no_kind("this control plane has no proxies to ask".to_owned()))?;
@@ -152,7 +152,7 @@ pub(super) async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Ve
     Ok((windows, missing))
 }
 
-/// The filters and the window of a request. `window`: the seconds that are meant if it names none.
+/// Parses the filters and the window of a request. `window` is the default, in seconds.
 pub(super) fn query(call: &Call, window: u64) -> Result<Query, Error> {
     let text = |name: &str| Some(call.query.first(name).to_owned()).filter(|text| !text.is_empty());
     let window = text("window").map_or(Some(window), |text| seconds(&text));

@@ -84,8 +84,8 @@ struct Types {
 /// `GET /_resources`. `readOnly` has Kuma's meaning, which ignores that Dataplanes cannot be written at the global (Kuma,
 /// `pkg/api-server/mappers/resource_type_description.go`).
 ///
-/// kumactl is told of no kinds that Kuma lacks. It would name them in a second comment above what it exports, and cannot apply such a file
-/// (Kuma, `app/kumactl/cmd/export/export.go`).
+/// The response to kumactl omits the kinds that Kuma lacks. kumactl would list them in a second comment above its export, and cannot apply such a
+/// file (Kuma, `app/kumactl/cmd/export/export.go`).
 pub(super) async fn resources(shared: SharedState, headers: HeaderMap) -> Answer {
     let api = &shared.api;
     let agent = headers.get(header::USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Lists with `?watch`: the resources that there are, a mark, and then every change, as server-sent events or as lines of JSON.
+//! Lists with `?watch`: the existing resources, a mark, and then every change, as server-sent events or JSON lines.
 //!
 //! What a client sees, and may see, is what the same list without `watch` shows. The changes are those of a [`Feed`], which all clients of a kind share;
 //! for each client only its position is kept.
@@ -25,11 +25,11 @@ use crate::{
 };
 
 const AGAIN: &str = "watch without revision and Last-Event-ID to begin with all that there is";
-/// Most clients that may watch at the same time; administrators have as many places of their own. Each takes some ten KiB.
+/// Maximum number of watching clients. Administrators have a separate limit of the same size. Each client takes some tens of KiB.
 pub(crate) const MAX_WATCHERS: usize = 4096;
-/// Bytes of a message about what there is, unless a single resource is larger.
+/// Target size in bytes of one chunk of the initial list. A single resource may be larger.
 const PIECE: usize = 32 * 1024;
-/// Resources that are looked at in one go: other tasks have their turn in between.
+/// Maximum number of resources examined before yielding to other tasks.
 const AT_ONCE: usize = 1000;
 
 /// Refuses `watch` where there is no list that could be watched.
@@ -40,9 +40,9 @@ pub(super) fn refuse(query: &Query, instead: &str) -> Result<(), Error> {
     }
 }
 
-/// Where the request wants to go on.
+/// The position from which the request wants to resume, if any.
 fn resumed(call: &Call, kind: Kind) -> Result<Option<Position>, Error> {
-    // A browser repeats its first URL, and says in the header how far it has come since.
+    // A reconnecting browser repeats its original URL, and sends its current position in the header.
     let (field, text) = match call.headers.get(LAST_EVENT_ID) {
         Some(id) => ("Last-Event-ID", id.to_str().unwrap_or("?")),
         None => ("revision", call.query.first("revision")),
@@ -149,19 +149,19 @@ pub(super) fn start(kind: Kind, overview: bool, call: &Call) -> Answer {
     }))
 }
 
-/// How far a client is.
+/// The phase of a client's stream.
 enum Stage {
-    /// It is sent what there is.
+    /// The client is receiving the initial list.
     Listing(Box<Listing>),
-    /// It is sent what has changed since it was last here.
+    /// The client has resumed, and is catching up on the changes that it missed.
     Behind,
-    /// It has everything, and is sent what changes.
+    /// The client is up to date, and receives changes as they happen.
     Current,
 }
 
 struct Listing {
     state: Catalog,
-    /// What was looked at last.
+    /// The key of the last resource examined.
     last: ResourceKey,
     /// How many resources the client has.
     total: usize,
@@ -176,19 +176,19 @@ struct Watcher {
     history: HistoryId,
     /// The client has everything up to this position.
     at: u64,
-    /// Where it wanted to go on, until the first change after that.
+    /// The position that the client resumed from. Cleared at the first read of the feed.
     resumed: Option<Position>,
-    /// A batch of which it has some changes, and how many.
+    /// A partly sent batch, and how many of its changes are done.
     batch: Option<Arc<Batch>>,
     done: usize,
-    /// What comes next is not at hand.
+    /// Whether the next changes are not available any more.
     is_lost: bool,
     stage: Stage,
     feed: Arc<Feed>,
     newest: watch::Receiver<u64>,
 }
 
-/// Tells that the client has everything.
+/// The message that tells a client that it is up to date.
 #[derive(Serialize)]
 struct Mark<'a> {
     event: &'static str,
@@ -214,7 +214,7 @@ fn wants(mesh: &str, filter: &Filter, resource: &Resource) -> bool {
 }
 
 impl Watcher {
-    /// Where the client can go on; `None` if it must begin anew.
+    /// The position from which the client can resume. `None` if it must start again with a full list.
     fn position(&self) -> Option<Position> {
         if self.is_lost || self.feed.tier() == Tier::Observed || matches!(self.stage, Stage::Listing(_)) {
             return None;
@@ -238,7 +238,7 @@ impl Watcher {
         self.form.message(id.as_deref(), &mark)
     }
 
-    /// The next resources of what there is; an empty message if none of those looked at is wanted, and `None` at the end.
+    /// The next chunk of the initial list. It is empty if no examined resource matches, and `None` at the end of the list.
     fn listed(&mut self) -> Option<Bytes> {
         let Stage::Listing(listing) = &mut self.stage else {
             return None;
@@ -295,10 +295,10 @@ impl Watcher {
                     }
                 }
             };
-            while let Some(told) = batch.changes.get(self.done) {
+            while let Some(entry) = batch.changes.get(self.done) {
                 self.done += 1;
                 let wants = |resource: &Resource| wants(&self.mesh, &self.filter, resource);
-                if let Some(message) = told.message(&self.shared.api, self.form, wants) {
+                if let Some(message) = entry.message(&self.shared.api, self.form, wants) {
                     if self.done < batch.changes.len() {
                         self.batch = Some(batch);
                     } else {
@@ -351,7 +351,7 @@ impl Source for Watcher {
     }
 
     fn alive(&mut self) -> Bytes {
-        // The client can go on from here, though nothing that it wants has changed.
+        // Advance the resume position, even though none of the client's resources has changed.
         if let Ok(Next::NothingUpTo(reached)) = self.feed.after(self.history, self.at) {
             self.at = reached;
         }

@@ -1,5 +1,5 @@
-//! `GET /meshes/{mesh}/_why/{caller}/{service}`: why a call works, or where it ends ([`crate::why`]). Everybody may ask. What the Envoys have counted is
-//! added for those who may see the statistics of the proxies, unless `statistics=false` says that nobody waits for it.
+//! `GET /meshes/{mesh}/_why/{caller}/{service}`: whether a call works, or at which step it fails ([`crate::why`]). Everyone may ask. Envoy's counters
+//! are added for callers who may see proxy statistics, unless the query has `statistics=false`.
 
 use futures::future::{OptionFuture, join};
 use http::StatusCode;

@@ -25,14 +25,14 @@ pub(crate) struct Suggestions {
     pub items: Vec<Suggestion>,
     /// Calls for which nothing is suggested, each with the reason.
     pub skipped: Vec<String>,
-    /// Of permissions: what the present ones allow, and no call used.
+    /// Existing allow entries that no call used. Set only for permission suggestions.
     pub unused: Vec<Unused>,
 }
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Suggestion {
     pub resource: Value,
-    /// The numbers that it is made from.
+    /// The measurements that the suggestion is based on.
     pub notes: Vec<String>,
 }
 
@@ -68,7 +68,7 @@ fn callee(kri: Kri) -> Callee {
     }
 }
 
-/// A policy about a port. Its name is the same at each run and another one for each port, so a later suggestion replaces an earlier one.
+/// Builds a suggested policy for a port. Its name is stable and unique per port, so a later suggestion replaces an earlier one.
 fn policy(state: &MeshState<'_>, kind: Kind, about: &Callee, spec: Value) -> Value {
     let Callee {
         kind: of,

@@ -29,12 +29,12 @@ use crate::{
     why::{MeshState, allows, is_about, member_port, stands_for},
 };
 
-/// Proxies of a port whose permissions are worked out. Those of one service mostly have the same.
+/// Maximum proxies per port whose permissions are evaluated. The proxies of one service usually have the same permissions.
 const MAX_PROXIES: usize = 3;
 
 /// Where calls are let in: one port of a service in one zone, or the egresses of a zone for one external service.
 struct Entrance {
-    /// Select its proxies.
+    /// The labels that select its proxies.
     labels: Labels,
     /// Its proxies, each with the inbound or listener that takes the calls.
     proxies: Vec<(Arc<Parsed<Dataplane>>, String)>,
@@ -48,7 +48,7 @@ struct Entrance {
 struct Entrances<'a> {
     state: &'a MeshState<'a>,
     behind: Connections<'a>,
-    /// By the name under which they are stored.
+    /// The proxies by their stored name.
     proxies: BTreeMap<&'a str, &'a Arc<Parsed<Dataplane>>>,
     egresses: Vec<&'a Arc<Parsed<Dataplane>>>,
     found: BTreeMap<Callee, Entrance>,

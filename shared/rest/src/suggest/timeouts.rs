@@ -1,4 +1,4 @@
-//! A MeshTimeout for each port whose HTTP requests were timed often enough: three times what the slowest thousandth of them took.
+//! Suggests a MeshTimeout for each port with enough timed HTTP requests: at least three times their 99.9th percentile.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use ursa_traffic::{Callee, Counts, ledger::Flow};
 use super::{Suggestion, Suggestions, called, policy};
 use crate::why::MeshState;
 
-/// Fewest answers: with fewer, the slowest thousandth was never seen.
+/// Minimum number of responses needed to measure the 99.9th percentile.
 const ENOUGH: u64 = 1000;
 const QUANTILE: f64 = 0.999;
 const MARGIN: f64 = 3.0;

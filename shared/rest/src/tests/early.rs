@@ -66,7 +66,7 @@ impl Backend for Leader {
     }
 }
 
-/// The same state, behind a node that is the leader or believes it is.
+/// A server with the state of `server`, on a node that is the leader or believes it is.
 fn led(server: &Server, old: Option<Catalog>, outcome: Outcome) -> (Server, Arc<Leader>) {
     led_until(server, old, outcome, None)
 }

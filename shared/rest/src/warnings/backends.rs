@@ -71,7 +71,7 @@ fn called<T: Spec>(catalog: &Catalog, kind: Kind, mesh: &str, names: Option<&BTr
 /// The services that a route may lead to.
 struct Services<'a> {
     destinations: Destinations,
-    /// Of the route.
+    /// The route's namespace.
     namespace: &'a str,
     /// The route is a gateway's, which speaks HTTP to a port of any protocol.
     at_gateway: bool,
@@ -114,7 +114,7 @@ impl Services<'_> {
 
     /// Why no request reaches a backend; `None` if it does.
     fn unreachable(&self, backend: &BackendRef) -> Option<Unreachable> {
-        // The gateway's proxies warn of one that is missing.
+        // The gateway's proxies warn about a missing GatewayBackend.
         if backend.kind == TargetKind::GatewayBackend {
             return None;
         }
@@ -152,7 +152,7 @@ impl Services<'_> {
 
 /// What keeps requests from a backend.
 struct Unreachable {
-    /// The field of the backend that is to blame, with a dot before it; empty for the whole.
+    /// The faulty field of the backend, with a leading dot. Empty for the backend as a whole.
     field: &'static str,
     reason: String,
 }

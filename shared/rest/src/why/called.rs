@@ -23,19 +23,19 @@ use super::{
 /// Where a call goes once it has left the caller's proxy.
 pub(super) struct Target<'a> {
     pub(super) backend: Backend<'a>,
-    /// In words.
+    /// The service's name in messages.
     pub(super) title: String,
     /// The zone whose proxies answer.
     pub(super) zone: String,
     pub(super) is_other_zone: bool,
-    /// The service whose proxies answer, with its port. `None`: a server outside of the mesh, or nobody.
+    /// The service whose proxies answer, with its port. `None` for a server outside the mesh, or if no service matches.
     pub(super) member: Option<(&'a Parsed<MeshService>, &'a Port)>,
-    /// Those that are known here.
+    /// The target's proxies that this control plane knows.
     pub(super) proxies: Vec<Arc<Parsed<Dataplane>>>,
 }
 
 impl Target<'_> {
-    /// It leaves the mesh, by an egress.
+    /// Whether the call leaves the mesh through an egress.
     pub(super) fn is_outside(&self) -> bool {
         self.backend.destination.outside().is_some()
     }
@@ -52,11 +52,11 @@ pub(super) struct Served {
     pub(super) proxy: Arc<Parsed<Dataplane>>,
     /// Its inbound or listener, as policies name it.
     pub(super) section: String,
-    /// The same in the statistics of its Envoy.
+    /// The name of that inbound or listener in Envoy's statistics.
     pub(super) statistics: String,
 }
 
-/// Of a service in several zones the proxies that answer first: those of the caller's zone, unless none of them is connected.
+/// Finds the proxies that receive the call. For a multi-zone service it prefers the caller's zone, unless none of its proxies is connected.
 pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, backend: &Backend<'a>) -> Target<'a> {
     let own = state.zone(&caller.resource);
     let destination = backend.destination;
@@ -99,7 +99,7 @@ pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, b
 
 /// The proxies that take the call, with what is wrong with the others.
 pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<Served>, Vec<Finding>) {
-    // Its egresses were looked at before.
+    // The gateway step has already checked the egresses.
     if target.is_outside() {
         return (egresses(state, target), Vec::new());
     }
@@ -171,7 +171,7 @@ fn connected(target: &Target<'_>, offline: &[Connected<'_>], present: &[Connecte
     }
 }
 
-/// Of a service in another zone, a zone knows what that zone says of it.
+/// The finding for a service in another zone. A zone knows only the state that the other zone reports.
 fn elsewhere(target: &Target<'_>, service: &Parsed<MeshService>) -> Finding {
     let (title, zone) = (&target.title, &target.zone);
     let advice = format!("Ask the global control plane, or that of zone {zone}, for the rest of the way");
@@ -188,7 +188,7 @@ fn elsewhere(target: &Target<'_>, service: &Parsed<MeshService>) -> Finding {
     }
 }
 
-/// The port of one service that a port of a destination leads to. One service of several has it under its own name; they are the same by number.
+/// The port of a member service that matches a destination's port. Members may name it differently, so it falls back to the number.
 pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -> Option<&'a Port> {
     let ports = &service.spec.ports;
     ports

@@ -13,7 +13,7 @@ use super::{
 
 type Proxies = Vec<Arc<Parsed<Dataplane>>>;
 
-/// The proxy that a caller's name means: a Dataplane, one of a workload, or one behind a service. One that is connected comes first.
+/// Finds the calling proxy by the name of a Dataplane, a workload or a service. Prefers a connected proxy.
 pub(super) fn find(state: &MeshState<'_>, name: &str) -> (Option<Arc<Parsed<Dataplane>>>, Finding) {
     let called = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.name() == name || proxy.resource.display_name() == name;
     let of_workload = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.label(labels::WORKLOAD) == Some(name);

@@ -1,4 +1,4 @@
-//! The last step: what the Envoys of both sides have refused or could not pass on since they started. Pure; [`crate::routes`] asks the proxies.
+//! The last step: calls that the Envoys on both sides refused or failed to forward since they started. Pure; [`crate::routes`] queries the proxies.
 //! Source of the names: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>,
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/listeners/stats> and
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac_filter>.
@@ -9,10 +9,10 @@ use serde::Deserialize;
 
 use super::{CalledEnd, Ends, Finding, Step};
 
-/// A counter, what it counts in words, and what to do about it.
+/// A counter's name, its description, and the advice for it.
 type Counter = (&'static str, &'static str, &'static str);
 
-/// Of the service's cluster at the caller.
+/// Counters of the service's cluster in the caller's Envoy.
 const AT_CALLER: [Counter; 9] = [
     (
         "upstream_cx_none_healthy",
@@ -60,7 +60,7 @@ const AT_CALLER: [Counter; 9] = [
         "Raise `requestTimeout`, or make the service faster",
     ),
 ];
-/// Of the inbound at the called side. The first is also that of connections, which has another prefix.
+/// Counters of the inbound in the called Envoy. The first also exists for connections, under another prefix.
 const AT_CALLED: [Counter; 3] = [
     (
         "rbac.denied",
@@ -103,10 +103,10 @@ fn read(answer: &[u8]) -> Result<Counted, String> {
     Ok(counted.filter(|(_, value)| *value > 0).collect())
 }
 
-/// The statistics of one side, as its Envoy answered; else why there are none.
+/// The raw statistics from one side's Envoy, or the reason why there are none.
 pub(crate) type Answered = Result<Vec<u8>, String>;
 
-/// What was counted about a call. `called`: `None` if the other side could not be asked.
+/// Turns the counters of both sides into findings. `called` is `None` if the called side could not be queried.
 pub(crate) fn refusals(ends: &Ends, caller: &Answered, called: Option<&Answered>) -> Vec<Finding> {
     let prefixes = [format!("cluster.{}.", ends.cluster)];
     let mut found = counted(ends.caller.display_name(), caller, &prefixes, &AT_CALLER);

@@ -1,4 +1,4 @@
-//! Whether the caller can prove who it is, where the called side asks for it.
+//! Checks that the caller has an identity, if the called side requires one.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +58,7 @@ fn certified(state: &MeshState<'_>, id: &str, caller: &Parsed<Dataplane>, target
     if !asks || target.is_outside() {
         return ok();
     }
-    // Proxies of the same zone are called with TLS from the moment that all of them have an identity.
+    // A service in the same zone is called with TLS only once all its proxies have an identity.
     let is_half = |(service, _): (&Parsed<_>, _)| {
         let status: MeshServiceStatus = service.resource.status().unwrap_or_default();
         status.tls.status == Some(TlsReadiness::NotReady)
@@ -102,7 +102,7 @@ fn certified(state: &MeshState<'_>, id: &str, caller: &Parsed<Dataplane>, target
     ok()
 }
 
-/// The MeshIdentity that needs the least.
+/// A minimal MeshIdentity, as an example for the user.
 fn an_identity(state: &MeshState<'_>) -> serde_json::Value {
     let mut identity = json!({
         "type": Kind::MeshIdentity.name(), "mesh": state.mesh, "name": "identity",

@@ -1,4 +1,4 @@
-//! What a control plane knows of a mesh, as the steps of a call ask for it.
+//! The control plane's view of a mesh, as the diagnosis steps need it.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::inspect::{self, MeshPicture};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Connection {
     Online,
-    /// With the time when it left, if it ever was connected.
+    /// Holds the time of the disconnect, if the proxy was ever connected.
     Offline(Option<String>),
     /// Its zone is not connected to this control plane.
     Unknown,
@@ -31,9 +31,9 @@ pub(super) enum Connection {
 /// How a proxy proves who it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Security {
-    /// No identity is meant for it: it speaks plain text.
+    /// No identity applies to the proxy: it uses plain text.
     None,
-    /// By a certificate with this SPIFFE id.
+    /// The proxy has a certificate with this SPIFFE id.
     Certificate(String),
     /// It should have a certificate and has none, for this reason.
     Missing(String),
@@ -65,7 +65,7 @@ impl<'a> MeshState<'a> {
         }
     }
 
-    /// The zone of a resource; empty if nobody says it.
+    /// The zone of a resource, or an empty string if it is unknown.
     pub(crate) fn zone<'r>(&self, resource: &'r Resource) -> &'r str
     where
         'a: 'r,
@@ -73,7 +73,7 @@ impl<'a> MeshState<'a> {
         resource.zone().or(self.here).unwrap_or_default()
     }
 
-    /// Whether the proxies of a zone are known here: a global control plane knows all, one of a zone its own.
+    /// Whether the proxies of `zone` are known here. A global control plane knows all proxies; a zone control plane knows its own.
     pub(crate) fn knows_proxies_of(&self, zone: &str) -> bool {
         self.here.is_none_or(|here| here == zone)
     }
@@ -83,15 +83,15 @@ impl<'a> MeshState<'a> {
         self.catalog.get(&key)?.spec().ok()
     }
 
-    /// Whether a zone is connected to this control plane, as far as that can be said.
-    fn is_zone_away(&self, zone: &str) -> bool {
+    /// Whether a zone is known to be disconnected from this control plane.
+    fn is_zone_offline(&self, zone: &str) -> bool {
         let key = ResourceKey::new(Kind::ZoneInsight, "", zone).ok().filter(|_| self.here.is_none());
         let insight = key.and_then(|key| self.catalog.get(&key)?.spec::<ZoneInsight>().ok());
         insight.is_some_and(|insight| !insight.is_online())
     }
 
     pub(super) fn connection(&self, proxy: &Resource) -> Connection {
-        if self.is_zone_away(self.zone(proxy)) {
+        if self.is_zone_offline(self.zone(proxy)) {
             return Connection::Unknown;
         }
         match self.insight(proxy) {
@@ -108,7 +108,8 @@ impl<'a> MeshState<'a> {
         features.into_iter().flatten().any(|feature| feature == "feature-bind-outbounds")
     }
 
-    /// Whether an identity may have issued certificates in a zone: the zone makes its MeshTrust before the first one, unless the operator makes it.
+    /// Whether an identity may have issued certificates in a zone. The zone creates the MeshTrust before the first certificate, unless the operator
+    /// provides it.
     fn may_have_issued(&self, identity: &Parsed<MeshIdentity>, zone: &str) -> bool {
         let kri = identity.kri().to_string();
         let is_its_own = |trust: &Arc<Resource>| {
@@ -132,7 +133,7 @@ impl<'a> MeshState<'a> {
             Ok(id) => Security::Certificate(id),
             Err(why) => Security::Missing(format!("MeshIdentity {} gives it no name: {why}", issuer.resource.display_name())),
         };
-        // One that has never issued is not in force, and one without a provider never will.
+        // An identity that has never issued a certificate is not active. One without a provider never issues, so it counts at once.
         let in_force = selecting
             .iter()
             .find(|i| i.spec.provider.is_none() || self.may_have_issued(i, zone));
@@ -170,7 +171,7 @@ fn reason(identity: &Resource) -> String {
     unready.map_or_else(String::new, |condition| format!(": {}", condition.message))
 }
 
-/// Up to three names, and how many there are besides.
+/// Joins up to three names, followed by the number of remaining ones.
 pub(super) fn listed<'n>(names: impl Iterator<Item = &'n str>) -> String {
     const SHOWN: usize = 3;
     let all: Vec<&str> = names.collect();
@@ -182,7 +183,7 @@ pub(super) fn listed<'n>(names: impl Iterator<Item = &'n str>) -> String {
 }
 
 impl MeshState<'_> {
-    /// Labels a resource as one that may be written to this control plane: a zone takes only its own.
+    /// Adds the origin label that this control plane requires for a write. A zone accepts only its own resources.
     pub(crate) fn label_origin(&self, resource: &mut serde_json::Value) {
         if self.here.is_some() {
             resource["labels"] = serde_json::json!({labels::ORIGIN: "zone"});

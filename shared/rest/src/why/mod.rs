@@ -1,8 +1,8 @@
 //! Explains a call from a proxy to a service: whether it should work, else where it ends and what to do.
 //!
-//! In: what this control plane knows of a mesh (resources, policies, connections of proxies), the names that the user gave. Out: an [`Explanation`],
-//! one [`Finding`] for each step of the call's way. Pure; what Envoy has counted is added by [`counters`]. Policies are matched by the same code that
-//! configures the proxies ([`ursa_policy`]), as in [`crate::inspect`].
+//! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`Explanation`]
+//! with one [`Finding`] per step of the call. Pure; [`counters`] adds Envoy's statistics. Policies are matched by the code that also configures the
+//! proxies ([`ursa_policy`]), as in [`crate::inspect`].
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) use called::{member_port, stands_for};
 pub(crate) use mesh::MeshState;
 pub(crate) use permission::{allows, is_about};
 
-/// The steps of a call, in the order of its way.
+/// The steps of a call, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Step {
@@ -46,7 +46,7 @@ pub(crate) enum Step {
     Port,
     /// The service lets the caller in.
     Permission,
-    /// What the proxies have refused or could not pass on since they started.
+    /// The calls that the proxies refused or failed to forward since they started.
     Refusals,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Finding {
     /// What to do; empty if nothing has to be done.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) advice: String,
-    /// A resource that would help, as it can be applied.
+    /// An example resource that would fix the problem, ready to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) example: Option<Value>,
 }
@@ -121,15 +121,15 @@ pub(crate) struct CalledEnd {
     pub(crate) inbound: String,
 }
 
-/// See the module's text.
+/// The diagnosis of a call: one finding per step, and the proxies whose statistics can add more.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Explanation {
     pub(crate) steps: Vec<Finding>,
-    /// `None`: the way was not found so far that an Envoy could be asked.
+    /// `None` if the diagnosis stopped before it found an Envoy to query.
     pub(crate) ends: Option<Ends>,
 }
 
-/// How an explanation is answered.
+/// The response body for an explanation.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Answer<'a> {
@@ -152,7 +152,7 @@ impl Explanation {
     }
 }
 
-/// What is asked, and of which state.
+/// The call to explain, and the state to explain it from.
 pub(crate) struct Asked<'a> {
     pub(crate) catalog: &'a Catalog,
     pub(crate) mesh: &'a str,
@@ -165,7 +165,7 @@ pub(crate) struct Asked<'a> {
     pub(crate) now: Timestamp,
 }
 
-/// Follows the call as far as it can be followed. Steps after one that has failed are examined too, so that all problems are seen at once.
+/// Traces the call as far as possible. Steps after a failed one are checked too, so that the user sees all problems at once.
 pub(crate) fn explain(asked: &Asked<'_>) -> Explanation {
     let state = MeshState::new(asked.catalog, asked.mesh, asked.here, asked.now);
     let mut steps = Vec::new();

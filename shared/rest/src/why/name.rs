@@ -1,4 +1,4 @@
-//! The second step: which port of which service a name means, as the caller's application would call it.
+//! The second step: resolves the name that the caller's application uses to a service and a port.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -27,7 +27,7 @@ pub(super) struct Found<'a> {
     pub(super) is_hostname: bool,
 }
 
-/// What the user wrote, taken apart.
+/// The parsed form of the name that the user gave.
 #[derive(Debug, PartialEq, Eq)]
 struct Written {
     kind: Option<Kind>,
@@ -68,7 +68,7 @@ fn destination_kind(word: &str) -> Option<Kind> {
     kinds.find(|kind| word.eq_ignore_ascii_case(kind.name()) || word.eq_ignore_ascii_case(kind.descriptor().path))
 }
 
-/// The service that is meant. `None`: the call ends here.
+/// Finds the service that `text` names. `None` means that the call fails at this step.
 pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, text: &str) -> (Option<Found<'a>>, Finding) {
     if let Some(backend) = text.parse::<Kri>().ok().and_then(|kri| state.picture.destinations.port(&kri)) {
         let message = format!("That is {}, port {}", title(state, backend.destination), backend.port.port);
@@ -124,7 +124,7 @@ fn numbers(destination: &Destination) -> String {
     listed(all.iter().map(String::as_str))
 }
 
-/// How people are told which service it is.
+/// The name of a service in messages.
 pub(super) fn title(state: &MeshState<'_>, destination: &Destination) -> String {
     let resource = destination.resource();
     let name = format!("{} {}", resource.kind(), resource.display_name());
@@ -134,7 +134,7 @@ pub(super) fn title(state: &MeshState<'_>, destination: &Destination) -> String 
     }
 }
 
-/// An address of the caller's machine is one of its outbounds.
+/// Resolves an IP address on the caller's machine to one of the caller's outbounds.
 fn by_address<'a>(
     state: &'a MeshState<'_>,
     caller: &Parsed<Dataplane>,
@@ -187,7 +187,7 @@ fn by_address<'a>(
     (Some(found), Finding::ok(Step::Name, message))
 }
 
-/// The generators of hostnames: those that are stored, then the default ones, which hold also where none is stored.
+/// The hostname generators: first the stored ones, then the defaults, which apply even if none is stored.
 fn generators(state: &MeshState<'_>) -> Vec<HostnameGenerator> {
     let mut stored = state.catalog.list(Kind::HostnameGenerator);
     stored.sort_by_key(|generator| (generator.zone().is_none(), generator.created));
@@ -198,7 +198,7 @@ fn generators(state: &MeshState<'_>) -> Vec<HostnameGenerator> {
         .collect()
 }
 
-/// A destination as the control plane of `zone` sees it: what another control plane made comes from the global one. Hostnames follow from that.
+/// A destination as the control plane of `zone` sees it: resources from elsewhere have the origin `global`. Hostnames depend on that.
 fn seen_in(resource: &Resource, zone: &str) -> Resource {
     let mut labels = resource.labels.clone();
     if resource.zone() != Some(zone) {
@@ -230,7 +230,8 @@ fn hostnames(state: &MeshState<'_>, caller: &Parsed<Dataplane>, destination: &De
     selecting.filter_map(|generator| generator.hostname(&seen, zone).ok()).collect()
 }
 
-/// By display name, stored name, or `name.namespace` as in a Kubernetes cluster. Of several the one that the caller calls already, then the nearest.
+/// Finds a service by display name, stored name or Kubernetes-style `name.namespace`. Prefers one that the caller has an outbound for, then the
+/// nearest.
 fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &Written) -> Option<&'a Destination> {
     let short = ["svc.cluster.local", "svc"]
         .iter()

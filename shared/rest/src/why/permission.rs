@@ -21,21 +21,21 @@ use super::{
     mesh::{MeshState, Security, listed},
 };
 
-/// Proxies of a service whose rules are worked out. Those of one service mostly have the same.
+/// Maximum proxies per service whose rules are evaluated. The proxies of one service usually have the same rules.
 pub(super) const MAX_PROXIES: usize = 20;
 
-/// What one proxy does with the caller. The policy is named as its users know it.
+/// How one proxy treats the caller. Policies are given by their display name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
     Allowed(String),
-    /// It has no identity, or takes calls without one.
+    /// The proxy has no identity, or accepts callers without one.
     Everybody,
     Denied(String),
     /// No policy allows the caller.
     Unlisted,
     /// The caller shows no certificate.
     Unproven,
-    /// It takes no calls at all, for this reason.
+    /// The proxy accepts no calls at all, for this reason.
     Closed(String),
 }
 
@@ -45,7 +45,7 @@ impl Decision {
     }
 }
 
-/// `None`: no proxy is known that could decide.
+/// Checks the permissions of the called proxies. Returns `None` if no such proxy is known.
 pub(super) fn check(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>, served: &[Served]) -> Option<Finding> {
     let asks_for = sni(target.backend.destination.resource(), &target.backend.port.section()).unwrap_or_default();
     let id = match state.security(caller) {
@@ -128,16 +128,16 @@ fn decide(state: &MeshState<'_>, served: &Served, id: Option<&str>, sni: &str) -
             false => Decision::Unproven,
         };
     };
-    said(&matched, &served.section, id, sni)
+    evaluate(&matched, &served.section, id, sni)
 }
 
 /// Whether the permissions of a proxy let a caller into one of its inbounds or listeners. `matched`: the proxy's policies.
 pub(crate) fn allows(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, matched: &Matched, section: &str, id: &str, sni: &str) -> bool {
-    said(matched, section, id, sni).lets_in() || state.security(proxy) == Security::None
+    evaluate(matched, section, id, sni).lets_in() || state.security(proxy) == Security::None
 }
 
-/// What permissions say of a caller with this SPIFFE id that asks for this SNI.
-fn said(matched: &Matched, section: &str, id: &str, sni: &str) -> Decision {
+/// Evaluates the permissions for a caller with this SPIFFE id and SNI.
+fn evaluate(matched: &Matched, section: &str, id: &str, sni: &str) -> Decision {
     let Some(rules) = matched
         .inbound
         .get(section)
@@ -157,7 +157,7 @@ fn said(matched: &Matched, section: &str, id: &str, sni: &str) -> Decision {
     allowing.map_or(Decision::Unlisted, |(policy, _)| Decision::Allowed(policy.clone()))
 }
 
-/// Whether an item of a list of callers means this one.
+/// Whether an entry of an allow or deny list matches this caller.
 pub(crate) fn is_about(matching: &Match, id: &str, sni: &str) -> bool {
     let is_caller = matching.spiffe_id.as_ref().is_none_or(|wanted| match wanted.kind {
         SpiffeIdMatchType::Exact => id == wanted.value,
@@ -173,19 +173,19 @@ fn is_permissive(matched: &Matched, section: &str) -> bool {
     conf.and_then(|conf| conf.mode) == Some(Mode::Permissive)
 }
 
-/// The same of all inbounds of a proxy.
+/// Whether a MeshTLS lets callers without a certificate into every inbound of a proxy.
 pub(super) fn takes_plain_text(state: &MeshState<'_>, proxy: &Parsed<Dataplane>) -> bool {
     let matched = state.picture.matched(proxy);
     !matched.inbound.is_empty() && matched.inbound.keys().all(|section| is_permissive(&matched, section))
 }
 
-/// A policy that lets exactly this caller call exactly this.
+/// An example policy that allows only this caller to call this target.
 fn a_permission(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>, by: &Served, id: &str) -> serde_json::Value {
     let resource = target.backend.destination.resource();
     let workload = by.proxy.resource.label(WORKLOAD).unwrap_or_default();
     let mut allowed = json!({"spiffeID": {"type": "Exact", "value": id}});
     if target.is_outside() {
-        // An egress has many ways out.
+        // An egress serves many destinations, so restrict the permission to this one.
         allowed["sni"] = json!({"type": "Exact", "value": sni(resource, &target.backend.port.section())});
     }
     let labels = target.labels().map_or_else(|| json!({WORKLOAD: workload}), |labels| json!(labels));

@@ -1,4 +1,4 @@
-//! The way from the caller to the called side: its own outbound, then the ingress of another zone or an egress.
+//! Checks the path from the caller to the called side: the caller's outbound, then another zone's ingress or an egress.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::{
     name::Found,
 };
 
-/// Whether the caller's proxy has an outbound for the service. Which routes decide about it is said with it.
+/// Checks that the caller's proxy has an outbound for the service. The finding also names the routes that apply to it.
 pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found<'_>) -> Finding {
     let finding = way_out(state, caller, found);
     let matched = state.picture.matched(caller);
@@ -141,7 +141,7 @@ fn ingress(state: &MeshState<'_>, zone: &str) -> Finding {
     }
     let is_ingress = |proxy: &&Arc<Parsed<Dataplane>>| proxy.spec.zone_listeners().0 && state.zone(&proxy.resource) == zone;
     let ingresses: Vec<_> = state.proxies.iter().filter(is_ingress).cloned().collect();
-    // Some run without a Dataplane, behind an address that an administrator gave.
+    // Some ingresses run without a Dataplane, behind an address that an administrator configured.
     if !ingresses.is_empty() && !online(state, &ingresses) {
         let names = listed(ingresses.iter().map(|proxy| proxy.resource.display_name()));
         return Finding::failed(

@@ -1,5 +1,5 @@
-//! What only a proxy's Envoy or its zone knows: `dataplanes/{name}/{xds,stats,clusters}` and `_config` of Kuma, and our `certs` and `logging`. Not for
-//! everybody. At a global control plane the zone is asked.
+//! Endpoints that query a proxy's Envoy or its zone: Kuma's `dataplanes/{name}/{xds,stats,clusters}` and `_config`, and Ursa's `certs` and `logging`.
+//! They require a permission. A global control plane forwards the query to the zone.
 //!
 //! Source: Kuma, `pkg/api-server/{inspect_envoy_admin_endpoints,resource_inspect_endpoints}.go`. Unlike there, a global control plane answers `_config`
 //! too, and a value that is neither true nor false is refused everywhere.

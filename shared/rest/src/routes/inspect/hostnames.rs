@@ -1,7 +1,7 @@
-//! `_hostnames`: what applications call a service by, and in which zones.
+//! `_hostnames`: the host names of a service, and the zones in which each is valid.
 //!
-//! A zone answers for itself. The global control plane answers for what its own HostnameGenerators make in each zone: what a zone's make is known
-//! there alone.
+//! A zone answers for itself. The global control plane reports what its own HostnameGenerators produce in each zone. It does not know a zone's local
+//! generators.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::call::{Call, json as answer};
 /// Kinds whose resources have hostnames.
 pub(super) const KINDS: [Kind; 3] = [Kind::MeshService, Kind::MeshExternalService, Kind::MeshMultiZoneService];
 
-/// The zones in which there is a name, by name.
+/// Maps each host name to the zones that have it.
 type Names = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) fn get(kind: Kind, call: &Call) -> Answer {
@@ -45,7 +45,7 @@ fn in_zone(service: &Resource, zone: &str) -> Names {
 fn in_other_zones(call: &Call, service: &Resource) -> Names {
     let generators = call.catalog.list(Kind::HostnameGenerator);
     let generators: Vec<HostnameGenerator> = generators.iter().filter_map(|generator| generator.spec().ok()).collect();
-    // What comes from the global control plane says so to a zone, wherever it was made.
+    // In a zone, every resource synced from the global control plane has the origin `global`, wherever it was created.
     let mut there = service.clone();
     there.labels.insert(labels::ORIGIN.into(), "global".into());
     let mut names = Names::new();

@@ -58,19 +58,19 @@ pub(super) async fn get(call: Call) -> Answer {
         let origin: Vec<Value> = rule.origins.iter().map(|origin| meta_of(&picture, &origin.policy)).collect();
         kinds.entry(kind.name()).or_default().proxy = Some(json!({"conf": rule.conf, "origin": origin}));
     }
-    for place in places(&dataplane.spec) {
-        for (kind, rules) in matched.inbound.get(&place.section).into_iter().flatten() {
+    for section in sections(&dataplane.spec) {
+        for (kind, rules) in matched.inbound.get(&section.section).into_iter().flatten() {
             if !rules.is_empty() {
-                let entry = json!({"inbound": place.shown(), "rules": from_callers(rules, &picture)});
+                let entry = json!({"inbound": section.shown(), "rules": from_callers(rules, &picture)});
                 kinds.entry(kind.name()).or_default().inbound.push(entry);
             }
         }
     }
     let rules: Vec<Value> = kinds
         .into_iter()
-        .map(|(kind, said)| (kind, said, warnings_of(kind, &matched.warnings)))
-        .filter(|(_, said, warnings)| !(said.is_empty() && warnings.is_empty()))
-        .map(|(kind, said, warnings)| said.shown(kind, &warnings))
+        .map(|(kind, of_kind)| (kind, of_kind, warnings_of(kind, &matched.warnings)))
+        .filter(|(_, of_kind, warnings)| !(of_kind.is_empty() && warnings.is_empty()))
+        .map(|(kind, of_kind, warnings)| of_kind.shown(kind, &warnings))
         .collect();
     let body = json!({
         "resource": Meta::of(&dataplane.resource), "rules": rules, "httpMatches": http_matches(matched.outbound.get(&Kind::MeshHTTPRoute).map(|rules| rules.as_ref())),
@@ -142,14 +142,14 @@ fn from_callers(rules: &InboundRules, picture: &MeshPicture) -> Vec<Value> {
 }
 
 /// An inbound or a listener.
-struct Place {
+struct Section {
     section: String,
     /// Empty if it has none.
     name: String,
     port: u32,
 }
 
-impl Place {
+impl Section {
     fn shown(&self) -> Value {
         let mut shown = json!({"port": self.port, "tags": {}});
         if !self.name.is_empty() {
@@ -160,18 +160,18 @@ impl Place {
 }
 
 /// The inbounds and listeners of a proxy, by port.
-fn places(dataplane: &Dataplane) -> Vec<Place> {
+fn sections(dataplane: &Dataplane) -> Vec<Section> {
     let net = &dataplane.networking;
     let inbounds = net.inbound.iter().map(|i| (i.section(), &i.name, i.port));
     let listeners = net.listeners.iter().map(|l| (l.section(), &l.name, l.port));
-    let mut places: Vec<Place> = inbounds
+    let mut sections: Vec<Section> = inbounds
         .chain(listeners)
-        .map(|(section, name, port)| Place {
+        .map(|(section, name, port)| Section {
             section,
             name: name.clone(),
             port,
         })
         .collect();
-    places.sort_by_key(|place| place.port);
-    places
+    sections.sort_by_key(|section| section.port);
+    sections
 }

@@ -39,7 +39,7 @@ async fn each_path_is_a_question_with_its_parameters() {
     }
 }
 
-/// The same Dataplane at a global.
+/// A global control plane with the Dataplanes `frontend` and `offline` of zone west.
 async fn at_global() -> Server {
     let server = Server::global().await;
     let labels = [("kuma.io/origin", "zone"), ("kuma.io/zone", "west")];
