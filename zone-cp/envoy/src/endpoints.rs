@@ -40,33 +40,33 @@ pub(super) const LOCAL_PRIORITY: u32 = 0;
 const REMOTE_PRIORITY: u32 = 1;
 /// Ingresses of other zones that do not answer, as long as others do.
 pub(super) const SILENT_PRIORITY: u32 = 2;
-/// Endpoints of destinations that are gone are forgotten once there are more than twice so many.
+/// Endpoints of deleted destinations are pruned only when the cache has more than twice this many entries.
 const LEFT_OVER: usize = 64;
 
-/// Which services behind a destination are meant.
+/// Selects which services behind a destination contribute endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Reach {
     /// None of them.
     Nobody,
-    /// Those of this zone.
+    /// The services of this zone.
     Zone,
-    /// All that take TLS.
+    /// All services that accept TLS.
     Tls,
 }
 
-/// Endpoints that were worked out for one proxy: every other that calls the same port has the same, encoded once.
+/// A cache of endpoints. All proxies that call the same port share one encoded copy.
 #[derive(Debug, Default)]
-pub struct SharedEndpoints(Mutex<HashMap<(Kri, Reach), Arc<Made>>>);
+pub struct SharedEndpoints(Mutex<HashMap<(Kri, Reach), Arc<CachedEndpoints>>>);
 
-/// Endpoints, and what they were made from.
+/// Cached endpoints with their inputs.
 #[derive(Debug)]
-pub(super) struct Made {
+pub(super) struct CachedEndpoints {
     basis: Basis,
     pub(super) endpoints: Shared<Endpoints>,
     pub(super) warnings: Vec<String>,
 }
 
-/// Compared by identity: never the same for different content.
+/// The inputs of cached endpoints. Compared by pointer, so different content is never equal.
 #[derive(Debug)]
 struct Basis {
     destination: Arc<Resource>,
@@ -75,10 +75,10 @@ struct Basis {
     members: Vec<Arc<Parsed<MeshService>>>,
     proxies: Vec<Option<List<Dataplane>>>,
     addresses: List<MeshZoneAddress>,
-    /// Of a service that other zones have.
+    /// Unreachable ingresses. Set for a service in other zones.
     silent: Option<Arc<Silent>>,
     offline: OfflineZones,
-    /// Of an external service.
+    /// This zone's egresses. Set for an external service.
     egresses: Option<Arc<Egresses>>,
     names: Arc<Names>,
 }
@@ -154,17 +154,17 @@ impl SharedEndpoints {
         made.endpoints.clone()
     }
 
-    pub(super) fn get(&self, mesh: &MeshWorld, to: &Backend<'_>, reach: Reach) -> Arc<Made> {
+    pub(super) fn get(&self, mesh: &MeshWorld, to: &Backend<'_>, reach: Reach) -> Arc<CachedEndpoints> {
         let basis = Basis::of(mesh, to);
         let key = (to.kri(), reach);
         if let Some(known) = self.0.lock().get(&key).filter(|known| known.basis.same(&basis)) {
             return known.clone();
         }
-        // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
-        let made = Arc::new(Made::of(mesh, to, reach, basis));
+        // Build outside the lock. Two proxies may build the same value at once, which only wastes a little work.
+        let made = Arc::new(CachedEndpoints::of(mesh, to, reach, basis));
         let mut all = self.0.lock();
         all.insert(key, made.clone());
-        // Of destinations that are gone.
+        // Prune the entries of deleted destinations.
         if all.len() > 2 * LEFT_OVER && all.len() > 4 * mesh.services.size() {
             all.retain(|(kri, _), _| mesh.destinations.get(kri).is_some());
         }
@@ -175,7 +175,7 @@ impl SharedEndpoints {
 /// Hosts by priority and zone, and there by address, so that each appears once and the order is stable.
 type Groups = BTreeMap<(u32, String), BTreeMap<Socket, Endpoint>>;
 
-impl Made {
+impl CachedEndpoints {
     fn of(mesh: &MeshWorld, to: &Backend<'_>, reach: Reach, basis: Basis) -> Self {
         let (mut groups, mut warnings) = (Groups::new(), Vec::new());
         if let Some(service) = to.destination.outside() {
@@ -185,7 +185,7 @@ impl Made {
             }
         }
         for service in to.destination.members() {
-            // One service of several has the port under its own name; they are the same by number.
+            // The services behind one destination may name the port differently, so fall back to its number.
             let ports = &service.spec.ports;
             let own = ports
                 .iter()
@@ -247,7 +247,7 @@ fn local(mesh: &MeshWorld, service: &Parsed<MeshService>, port: &Port, groups: &
     }
 }
 
-/// The ingresses that do not answer take the place of those that do, where there are none of these: to call them last would gain nothing.
+/// If no ingress responds, gives the unreachable ones the normal priority. A lower priority would gain nothing.
 fn call_silent_ones_too(groups: &mut Groups) {
     if !groups
         .iter()
@@ -301,7 +301,7 @@ fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, groups: &mut Grou
     }
 }
 
-/// This zone's egresses, apart from those that have no listeners yet or wish to leave.
+/// Adds this zone's egresses, except those that are starting or draining.
 fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
     let serving = mesh.egresses.proxies.iter().filter(|d| Phase::of(&d.resource) == Phase::Serving);
     let mut found = false;

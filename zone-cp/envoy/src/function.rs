@@ -1,4 +1,4 @@
-//! How a zone egress proves to a cloud who calls a function: it signs requests for AWS, and adds a token for Google and Azure.
+//! Authenticates a zone egress to cloud functions: it signs requests for AWS, and adds a token for Google and Azure.
 //! Invariant: a changed key changes no listener, because calls would go by the old filter until their connections end.
 //! Source: Envoy, `extensions/filters/http/{aws_request_signing,credential_injector}/v3`.
 
@@ -43,10 +43,10 @@ const INJECTOR: &str = "envoy.filters.http.credential_injector";
 /// The signature covers the body, so Envoy holds all of it. API Gateway takes 10 MB, and Lambda 6.
 const MAX_SIGNED_BODY: u64 = 10 * 1024 * 1024;
 
-/// Adds credentials to the requests of an egress' way, if it leads to a function.
+/// Adds credentials to the requests that an egress forwards, if the external service is a function.
 ///
 /// # Errors
-/// Why there are none. Nothing may be sent then.
+/// The credentials are unavailable. The caller must then forward nothing.
 pub(super) fn authenticate(
     builder: &mut Builder<'_>,
     service: &Parsed<MeshExternalService>,

@@ -218,7 +218,7 @@ fn check_token(builder: &Builder<'_>, gateway: &Parsed<MeshGateway>) -> Result<(
     }
 }
 
-/// A listener as the `rules` of policies make it. It leads nowhere yet.
+/// Applies the `rules` of policies to a listener. The result has no routes yet.
 fn with_policies(builder: &Builder<'_>, listener: &ModelListener, name: &str) -> policy::Inbound {
     let way = Way {
         name: name.to_owned(),

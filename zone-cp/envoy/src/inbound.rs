@@ -1,5 +1,5 @@
-//! Inbounds of a sidecar: mutual TLS and policies in front of the application beside it. What can be in the routes is there: they change
-//! without closing a connection.
+//! Builds a sidecar's inbounds: mutual TLS and policies in front of the application. Settings go into routes where possible, because a route change
+//! closes no connection.
 
 use std::{
     borrow::Cow,
@@ -95,7 +95,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     builder.plan.clusters.insert(name, made.cluster);
 }
 
-/// An inbound as policies make it. Without `tls` nobody proves who they are. `application`: where the application listens.
+/// Builds an inbound with its policies. Without `tls`, callers are not authenticated. `application` is where the application listens.
 pub(super) fn made(
     matched: &Matched,
     section: &str,
@@ -116,19 +116,19 @@ pub(super) fn made(
     made_for(matched, section, way)
 }
 
-/// What callers are let through to, before policies.
+/// The upstream of an inbound or egress chain, before policies apply.
 pub(super) struct Way {
-    /// Of its cluster, routes and statistics.
+    /// Name of the cluster, the routes and the statistics.
     pub(super) name: String,
     pub(super) protocol: Option<HttpProtocol>,
-    /// Absent: nobody proves who they are.
+    /// `None`: callers are not authenticated.
     pub(super) tls: Option<DownstreamTls>,
-    /// It leads out of the mesh, and this is what all of its connections ask for. Absent: it leads to an application of the mesh.
+    /// The SNI of all connections to an external service. `None`: the upstream is an application in the mesh.
     pub(super) sni: Option<String>,
     pub(super) cluster: Cluster,
 }
 
-/// A way in or out as the policies for a section make it.
+/// Applies the policies of a section to an inbound or egress chain.
 pub(super) fn made_for(matched: &Matched, section: &str, way: Way) -> policy::Inbound {
     let Way {
         name,
@@ -171,7 +171,7 @@ pub(super) fn made_for(matched: &Matched, section: &str, way: Way) -> policy::In
     made
 }
 
-/// Beside the chain for callers of the mesh, one for all others, if they are let in. Nobody knows who these are, so nothing is forbidden to them.
+/// Returns the chain for mesh callers and, if `is_open`, a plaintext chain. Plaintext callers have no identity, so no permission applies to them.
 fn chains(chain: FilterChain, is_open: bool) -> Vec<FilterChain> {
     if !is_open {
         return vec![chain];
@@ -233,8 +233,7 @@ fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Resul
     Ok(application)
 }
 
-/// Inbounds that are left out because nothing can be behind them, with the reason, for whoever wrote the Dataplane. Addresses that are names
-/// are not looked at.
+/// Returns a warning for each inbound that is left out because no application can listen behind it. DNS names are not checked.
 pub fn without_application(dataplane: &Dataplane) -> Vec<String> {
     let networking = &dataplane.networking;
     let reason = |inbound: &Inbound| {
@@ -288,7 +287,7 @@ fn routes(name: &str, callers: &[&Match]) -> RouteConfig {
     }
 }
 
-/// What of HTTP a port speaks.
+/// The HTTP protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HttpProtocol {
     Http1,
@@ -311,7 +310,7 @@ impl HttpProtocol {
         }
     }
 
-    /// Towards the application, in its own version.
+    /// Returns the HTTP version that the application speaks.
     pub(super) fn version(self) -> HttpVersion {
         match self {
             Self::Http1 => HttpVersion::Http1,

@@ -1,4 +1,4 @@
-//! What Envoy is configured with. Builds the configuration of one proxy.
+//! Builds the Envoy configuration of one proxy.
 //! In: the [`World`] and the proxy's id. Out: a [`ProxySnapshot`]: everything its Envoy is served, encoded, with versions.
 //! Invariant: pure. No clock, no I/O, no randomness; equal worlds give equal versions, and what a proxy does not depend on
 //! leaves its versions alone. Everything that is named is contained ([`plan::check`]).
@@ -6,9 +6,8 @@
 //! ```text
 //! World ── match policies ──> Plan (our model, hashed) ── encode ──> ProxySnapshot (Envoy's messages)
 //! ```
-//! Routes and HTTP permissions travel over RDS, which Kuma inlines in the listener: a change of them then closes no connection. What a kind of
-//! policy does stands in one file of [`policy`]. Not here: how a snapshot reaches Envoy
-//! ([`ursa_zone_xds`]).
+//! Routes and HTTP permissions travel over RDS, so a change of them closes no connection. Kuma inlines them in the listener. Each policy kind has one
+//! file in [`policy`]. [`ursa_zone_xds`] delivers snapshots to Envoy.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -50,16 +49,17 @@ use policy::{collectors, trace::Tracer};
 use snapshot::{EndpointSource, ProxySnapshot};
 use transparent::Redirected;
 
-/// Of a cluster, until a policy says something else.
+/// Default connect timeout of a cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The configuration of a proxy; `None` when the world has no such proxy. `encoder` only saves work. Of the world it reads the
-/// zone's name, the proxy's mesh, its certificate and what it says of its machine, and for the record its revisions.
+/// Builds the configuration of a proxy, or `None` if the world has no such proxy. `encoder` is only a cache.
+///
+/// It reads the zone's name, the proxy's mesh, certificate and node metadata, and copies the world's revisions into the snapshot.
 pub fn build(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<ProxySnapshot> {
     build_tracked(world, proxy, encoder).map(|(snapshot, _)| snapshot)
 }
 
-/// [`build`], and what it read of the mesh.
+/// Like [`build`], and also returns the parts of the mesh that it read.
 pub fn build_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(ProxySnapshot, Reads)> {
     encoder.generate(world, proxy, None)
 }
@@ -97,7 +97,7 @@ pub fn plan(world: &World, proxy: &ProxyId) -> Option<Plan> {
     plan_tracked(world, proxy, &Encoder::default()).map(|(plan, _)| plan.whole())
 }
 
-/// [`plan`], and what it read of the mesh. `encoder` only saves work.
+/// Like [`plan`], and also returns the parts of the mesh that it read. `encoder` is only a cache.
 pub fn plan_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(Plan, Reads)> {
     plan_with(world, proxy, Shadow::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
 }
@@ -164,7 +164,7 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
     })
 }
 
-/// A plan in the making, and what it is made of.
+/// A plan under construction, with its inputs.
 struct Builder<'a> {
     mesh: &'a MeshWorld,
     for_all: &'a Arc<ForAll>,
@@ -178,25 +178,25 @@ struct Builder<'a> {
     used: BTreeMap<u16, Vec<IpAddr>>,
     /// Clusters of outbounds, and which of their destinations' services are their endpoints.
     eds_clusters: Vec<Arc<outbound::EdsCluster>>,
-    /// Makes all endpoints of the plan again. Only sidecars have one.
+    /// Rebuilds only the endpoints of the plan. Only sidecars have one.
     endpoint_source: Option<Arc<dyn EndpointSource>>,
     /// Outbounds that other proxies have too. `None`: its outbounds go into its own plan.
     ports: Option<Arc<outbound::Ports>>,
     redirected: Redirected,
-    /// Where calls to virtual IPs come from; `None`: nobody calls them.
+    /// How calls to virtual IPs reach Envoy. `None`: the proxy has no such outbounds.
     outbounds: Option<Source>,
-    /// Of its requests, if they are traced.
+    /// Tracing settings, if the proxy's requests are traced.
     tracer: Option<Tracer>,
     /// The workload that the proxy's token is bound to.
     token_workload: Option<&'a str>,
-    /// File with the authorities that the proxy's machine trusts.
+    /// Path of the system CA bundle on the proxy's machine.
     system_ca: Option<Arc<str>>,
-    /// Those that its Envoy shares with its program.
+    /// Files that Envoy shares with the sidecar process.
     files: Option<Arc<Files>>,
 }
 
 impl Builder<'_> {
-    /// What logs and traces of the proxy need besides its listeners.
+    /// Adds the clusters and settings for access logs and traces.
     fn observe(&mut self) {
         let system_ca = self.system_ca.as_deref();
         let (clusters, problems) = collectors::for_logs(self.matched, self.mesh, system_ca);

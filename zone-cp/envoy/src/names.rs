@@ -51,17 +51,17 @@ pub fn token_server(url: &HttpsUrl) -> String {
     format!("system_tokens_{}_{}", url.host.replace(['.', ':'], "_"), url.port)
 }
 
-/// The secret with the authorities by which the servers of a cluster are believed.
+/// Name of the secret with the CAs that verify the servers of a cluster.
 pub fn authorities(cluster: &str) -> String {
     format!("system_authorities_{cluster}")
 }
 
-/// The secret with the certificate that the servers of a cluster are shown.
+/// Name of the secret with the client certificate for the servers of a cluster.
 pub fn client_certificate(cluster: &str) -> String {
     format!("system_client_certificate_{cluster}")
 }
 
-/// Listener of an outbound: the destination's name, and where the same destination has a listener already, where this one listens.
+/// Name of an outbound listener: the destination's name. A `second` listener for the same destination appends its socket.
 pub fn outbound(destination: &str, second: Option<&Socket>) -> String {
     second.map_or_else(|| destination.to_owned(), |socket| format!("{destination}@{socket}"))
 }

@@ -41,7 +41,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     if networking.outbound.is_empty() && builder.outbounds.is_none() {
         return;
     }
-    // Its clusters have the names that outbounds would give them, and lead past TLS instead of into it.
+    // A zone proxy's clusters have the same names as outbound clusters, but pass TLS through instead of originating it.
     let is_zone_listener = |kind| matches!(kind, ListenerType::ZoneIngress | ListenerType::ZoneEgress);
     if networking.listeners.iter().any(|l| is_zone_listener(l.kind)) {
         builder
@@ -56,7 +56,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
             .warn("its outbounds are left out: the proxy of a MeshGateway has none".into());
         return;
     }
-    // What a MeshProxyPatch changes is no other proxy's.
+    // A proxy with a MeshProxyPatch cannot share its outbounds.
     if !builder.matched.proxy.contains_key(&Kind::MeshProxyPatch) {
         builder.ports = Some(builder.for_all.ports.of(builder));
     }
@@ -124,7 +124,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
     }
 }
 
-/// What the listener for one port of a destination does, and its routes if it speaks HTTP. The clusters go into the plan.
+/// Builds the handler for one port of a destination, and its routes if it speaks HTTP. Adds the clusters to the plan.
 fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name: &str) -> (Handler, Option<RouteConfig>) {
     let (destinations, matched) = (builder.destinations, builder.matched);
     let rules = |kind| matched.outbound.get(&kind).map(Arc::as_ref);
@@ -160,7 +160,7 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
     (handler, routes)
 }
 
-/// What passes connections on to a destination, or to where a policy splits them to. The clusters go into the plan.
+/// Builds the TCP proxy to a destination, or to the backends of a `split`. Adds the clusters to the plan.
 fn tcp_proxy(builder: &mut Builder<'_>, to: &Backend<'_>, name: &str, split: Option<Split>) -> TcpProxy {
     let Some(split) = split else {
         build_cluster(builder, to);

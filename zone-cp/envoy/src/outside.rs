@@ -1,5 +1,5 @@
 //! Clusters of a zone egress: the servers behind a MeshExternalService, and TLS towards them.
-//! Fail closed: a server whose certificate should be checked and cannot be is not spoken to.
+//! Fails closed: if a server's certificate must be verified and cannot be, the egress does not connect.
 //! Source: Kuma, `pkg/xds/topology/outbound.go` and `pkg/xds/envoy/tls/v3/tls.go`.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
@@ -24,13 +24,13 @@ use super::{
     policy::failover,
 };
 
-/// For the answer of a [`TokenServer`].
+/// Timeout of a request to a [`TokenServer`].
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The cluster of an external service, as the egress has it. Its secrets go into the plan.
 ///
 /// # Errors
-/// Why it has no server.
+/// The reason why the cluster has no usable server.
 pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, name: &str) -> Result<Cluster, String> {
     if let Some(function) = service.spec.function() {
         let url = function.map_err(|found| found.to_string())?.url;

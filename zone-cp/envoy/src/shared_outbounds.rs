@@ -1,5 +1,5 @@
-//! Outbounds to all destinations of a mesh. Applications that may call everything by name have the same ones, where the same policies and the same
-//! identity hold for their proxies: they are worked out and encoded once, and compared once with what was before.
+//! Caches the outbounds to all destinations of a mesh. Proxies that may call every service share them if they have the same policies and identity.
+//! They are built, encoded and compared with the previous version once.
 //! Invariant: a proxy gets from here what it would get if it were alone.
 
 use std::{
@@ -23,10 +23,10 @@ use super::{
 };
 use crate::snapshot::{Common, EndpointSource, Fallbacks, Resources, XdsType};
 
-/// Sets that are kept. Where proxies have more different policies, those of the others are made anew each time.
+/// Maximum number of cached sets. With more policy combinations, the other sets are rebuilt each time.
 pub(super) const KEPT: usize = 16;
 
-/// The sets of one mesh, the one that was used last at the end.
+/// The cached sets of one mesh, most recently used last.
 #[derive(Debug, Default)]
 pub struct SharedOutbounds(Mutex<Vec<Arc<Outbounds>>>);
 
@@ -57,7 +57,7 @@ struct Basis {
 pub(super) struct Caller {
     rules: BTreeMap<Kind, Arc<ResourceRules>>,
     security: Security,
-    /// Those of the proxy's labels by which it prefers endpoints.
+    /// The proxy's labels by which it prefers endpoints.
     compared: Labels,
 }
 
@@ -130,7 +130,7 @@ impl Outbounds {
         fixed.chain([(XdsType::Endpoint, &self.endpoints.encoded)])
     }
 
-    /// What makes its endpoints again.
+    /// Returns the source that rebuilds its endpoints.
     pub(super) fn endpoint_source(&self, for_all: &Arc<ForAll>) -> Arc<dyn EndpointSource> {
         Arc::new(CommonEndpoints {
             for_all: for_all.clone(),
@@ -139,7 +139,7 @@ impl Outbounds {
         })
     }
 
-    /// What takes the place of its listeners, if an Envoy refuses them.
+    /// Returns the fallbacks for listeners that an Envoy rejects.
     pub(super) fn fallbacks(&self, encoder: &Encoder) -> &Fallbacks {
         self.fixed.fallbacks.get_or_init(|| encoder.without_logs(&self.fixed.plan))
     }
@@ -201,7 +201,7 @@ pub(super) fn of(builder: &Builder<'_>) -> Arc<Outbounds> {
     let (mesh, for_all, basis) = (builder.mesh, builder.for_all, Basis::of(builder));
     match for_all.outbounds.find(|known| known.basis.same(&basis)) {
         Some(known) => up_to_date(known, mesh, for_all),
-        // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
+        // Build outside the lock. Two proxies may build the same value at once, which only wastes a little work.
         None => with_endpoints(basis, Arc::new(make(builder)), None, mesh, for_all),
     }
 }

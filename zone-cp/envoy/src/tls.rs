@@ -1,6 +1,6 @@
-//! What secures a proxy: its identity, whom it trusts, and what follows for TLS towards a destination.
-//! Fail closed: a proxy that an identity selects, but that has no certificate yet, takes nothing in; a destination whose
-//! identities are not known is not spoken to.
+//! Decides a proxy's mutual TLS: its identity, the CAs that it trusts, and TLS to each destination.
+//! Fails closed: a proxy that an identity selects accepts no traffic until it has a certificate. It does not connect to a destination whose
+//! identities are unknown.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -163,8 +163,8 @@ fn by_spire(
     Ok(id.to_string())
 }
 
-/// Without a certificate a proxy is plain only as long as none is meant for it: no identity selects it, or one that issues nothing, or
-/// a new one whose authority this zone is making at this moment, so that traffic goes on until the certificate is there.
+/// Decides the security of a proxy without a certificate. It uses plaintext only if no identity selects it, its identity issues nothing, or the zone
+/// is still generating a new identity's CA. The last case keeps traffic flowing until the certificate arrives.
 fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Security {
     let chosen = mesh.identities_of(dataplane).first().copied();
     let Some(chosen) = chosen.filter(|chosen| asks_for_tls(mesh, chosen)) else {
@@ -193,11 +193,11 @@ fn asks_for_tls(mesh: &MeshWorld, identity: &Parsed<MeshIdentity>) -> bool {
 /// How to speak to one port of a destination.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Upstream {
-    /// To those of this zone.
+    /// Plaintext, to the endpoints of this zone.
     Plain,
-    /// To those that take it.
+    /// TLS, to the endpoints that accept it.
     Tls(UpstreamTls),
-    /// Not at all, for this reason.
+    /// No connection, for this reason.
     Closed(String),
 }
 

@@ -35,9 +35,9 @@ use super::{
     tls::Security,
 };
 
-/// Of connections that go on to where they were meant to.
+/// Connect timeout for connections that pass through to their original destination.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The proxy's own address when it calls the application beside it: by it the machine tells that call from others. Source: Kuma.
+/// Source addresses of the proxy's calls to its application, by which the redirection rules recognise them. Source: Kuma.
 const TO_APPLICATION: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(127, 0, 0, 6)),
     IpAddr::V6(Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6)),
@@ -65,7 +65,7 @@ impl Redirected {
         }
     }
 
-    /// Where calls to virtual IPs come from: `binds` is said by the proxy itself, and then nothing is redirected.
+    /// Returns how calls to virtual IPs reach Envoy. With `binds`, the proxy listens on them itself and nothing is redirected.
     pub(super) fn outbounds(self, binds: bool) -> Option<Source> {
         match binds {
             true => Some(Source::OwnSocket),
@@ -116,9 +116,10 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     }
 }
 
-/// Whether nobody is let in where there is no inbound: at another address of this machine, past TLS and permissions, or at another port. Where
-/// inbounds take everybody's plain text, nothing would be protected by that, and whoever looks after the machine would be locked out: SSH is
-/// redirected too. Nor where there are none: a gateway decides for itself who may call it, and a machine that only calls has nothing to protect.
+/// Whether incoming connections without an inbound are refused. They could bypass TLS and permissions through another address or port.
+///
+/// They are allowed if the inbounds accept plaintext: refusing would protect nothing, and would lock out SSH, which is redirected too. They are also
+/// allowed if there are no inbounds: a gateway decides itself who may call it, and a pure client has nothing to protect.
 /// Source: Kuma, `useStrictInboundPorts` in `pkg/plugins/policies/meshtls/plugin`.
 fn is_closed(builder: &Builder<'_>) -> bool {
     let takes_all = match &builder.security {
@@ -194,7 +195,7 @@ fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
     }
 }
 
-/// What becomes of connections to addresses that are nobody's in the mesh.
+/// Builds the chains for connections to addresses outside of the mesh.
 fn way_out(plan: &mut Plan, said: &Conf, family: Family, name: &str) -> Chains {
     // A virtual IP without a listener, of a service that is new or gone, is closed at once. Passed on, it would hang.
     let virtual_ips = VIRTUAL.map(|ip| Prefix {
@@ -267,7 +268,7 @@ pub(super) fn outbounds(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
         .parse::<Ipv4Addr>()
         .ok()
         .filter(|own| mesh.directory.is_taken(*own));
-    // What a MeshProxyPatch changes is no other proxy's.
+    // A proxy with a MeshProxyPatch cannot share its outbounds.
     let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
     if listed.is_none() && networking.outbound.is_empty() && own.is_none() && !is_patched && source == Source::HandedOver {
         let outbounds = shared_outbounds::of(builder);

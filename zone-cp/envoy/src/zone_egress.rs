@@ -1,6 +1,6 @@
-//! Listeners of a zone egress. The sidecars' mutual TLS ends here: the SNI says which external service is meant, the certificate who calls. What a
-//! MeshTrafficPermission allows goes on to the server outside ([`super::outside`]).
-//! Invariant: who has no certificate of the mesh, and whom no policy allows, gets nowhere.
+//! Builds the listeners of a zone egress. It terminates the sidecars' mutual TLS: the SNI names the external service, and the certificate names the
+//! caller. It forwards what a MeshTrafficPermission allows to the external server ([`super::outside`]).
+//! Invariant: a caller needs both a mesh certificate and a policy that allows it.
 //! Source: Kuma, `pkg/xds/generator/zone_proxy_listener_generator.go`.
 
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use super::{
     zone_ingress,
 };
 
-/// Most tries to reach a server that bytes are passed on to.
+/// Maximum connection attempts to a server for TCP traffic.
 const MAX_CONNECT_ATTEMPTS: u32 = 5;
 
 pub(super) fn build(builder: &mut Builder<'_>) {

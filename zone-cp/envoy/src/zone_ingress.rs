@@ -1,5 +1,5 @@
-//! Listeners of a zone ingress: TLS passes through them unread, and its SNI says to which local service, or that it is for this zone's egress. There
-//! is no TLS context, so the ingress needs no identity and can read nothing.
+//! Builds the listeners of a zone ingress. It passes TLS through, and routes by SNI to a local service or to this zone's egress. It has no TLS
+//! context, so it needs no identity and cannot read the traffic.
 //!
 //! A port is known by the SNI with its name, and also by the one with its number: a Kuma 2.14 proxy with an explicit outbound writes
 //! the section as the outbound does, and an outbound can only say a number (docs/guides/migrate-from-kuma.md).

@@ -1,10 +1,10 @@
-//! Of the Pods of a zone control plane one is active, the others stand by: who it is stands in a Lease, as for the programs of Kubernetes itself
-//! (<https://kubernetes.io/docs/concepts/architecture/leases/>).
+//! Leader election among the Pods of a zone control plane. One is active and the others stand by. A Lease names the active one, as for the components
+//! of Kubernetes itself (<https://kubernetes.io/docs/concepts/architecture/leases/>).
 //!
-//! A Pod that stands by has read nothing yet and serves nobody; when its turn comes it starts as any other. The active one has label [`LABEL`], by which the
-//! Service finds it. While the API server is away nobody can take its place, so it goes on.
+//! A standby Pod has read nothing and serves nobody. When it gets the Lease, it starts normally. The active Pod has the label [`LABEL`], which the
+//! Service selects. While the API server is unreachable no Pod can take over, so the active one keeps serving.
 //!
-//! The clocks of two nodes are never compared: a Lease has run out when it did not change for its duration, as seen from here. client-go does the same
+//! Clocks of different nodes are never compared: a Lease has expired when this Pod has seen no change for its duration. client-go does the same
 //! (`tools/leaderelection/leaderelection.go`).
 
 use std::{net::SocketAddr, time::Duration};
@@ -36,38 +36,38 @@ use ursa_runtime::{
     tasks::{ExitStatus, OnExit, Tasks},
 };
 
-use super::watch::{Told, Watch};
+use super::watch::{Update, Watch};
 use crate::Config;
 
 /// Label of the active Pod; its value is the name of the Service.
 pub(super) const LABEL: &str = "ursa.io/active";
-/// Annotation: when Kubernetes takes Pods away, it takes those without it first, so that an upgrade changes the active one once.
+/// Annotation that makes Kubernetes delete standby Pods first, so that an upgrade changes the active Pod only once.
 const COST: &str = "controller.kubernetes.io/pod-deletion-cost";
-/// How long a Lease holds without being renewed: so long is nobody active when a node is lost.
+/// How long a Lease is valid without renewal. After the loss of a node, no Pod is active for this long.
 const DURATION: Duration = Duration::from_secs(10);
 const RENEW: Duration = Duration::from_secs(3);
-/// Longest wait for one answer, and for the last one when the Pod ends.
+/// Timeout of one API request, including the last one at shutdown.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The Lease, and this Pod's name in it.
+/// This Pod as a candidate for the Lease.
 #[derive(Clone)]
 pub(super) struct Candidate {
     leases: Api<Lease>,
     pods: Api<Pod>,
-    /// Of the Lease and the Service.
+    /// Name of the Lease and of the Service.
     name: String,
     pod: String,
 }
 
-/// This Pod is the active one, until somebody else is.
+/// Proof that this Pod is the active one, until another Pod takes the Lease.
 pub(super) struct Active {
     /// `None`: there is only this Pod.
     candidate: Option<Candidate>,
-    /// Until when the Lease holds.
+    /// When the Lease expires.
     until: watch::Sender<Deadline>,
 }
 
-/// What the Lease says about this Pod.
+/// Who holds the Lease.
 #[derive(Debug, PartialEq, Eq)]
 enum Holder {
     Nobody,
@@ -84,7 +84,7 @@ fn holder(lease: Option<&Lease>, pod: &str) -> Holder {
     }
 }
 
-/// The API server works, and other Pods may well renew the Lease. One that does not answer keeps it from all of them.
+/// Whether the API server denied access. Other Pods may then still get the Lease, which they cannot while the server is unreachable.
 fn is_refused(error: &Error) -> bool {
     matches!(error, Error::Api(status) if matches!(status.code, 401 | 403))
 }
@@ -146,7 +146,8 @@ impl Candidate {
         }
     }
 
-    /// Waits until the Lease is this Pod's. The Pod is ready while another one is active: of a new installation none is until it serves.
+    /// Waits until this Pod holds the Lease. A standby Pod is ready while another one is active. In a new installation, no Pod is ready until one
+    /// serves.
     async fn wait(&self, starting: ReadinessGuard, cancel: CancellationToken) -> bool {
         let mut starting = Some(starting);
         let (to, mut told) = mpsc::channel(16);
@@ -170,9 +171,9 @@ impl Candidate {
             };
             if let Some(news) = news {
                 lease = match news {
-                    Told::All(mut all, _) => all.pop(),
-                    Told::There(lease) => Some(*lease),
-                    Told::Gone(_) => None,
+                    Update::Listed(mut all, _) => all.pop(),
+                    Update::Applied(lease) => Some(*lease),
+                    Update::Deleted(_) => None,
                 };
                 let left = self.left(lease.as_ref(), &mut shown).await;
                 if !left.is_zero() {
@@ -181,7 +182,7 @@ impl Candidate {
                 free_at = Some(Deadline::after(left));
                 continue;
             }
-            // Nobody has it, or its holder has been silent for too long: if it was not the API server that was silent.
+            // The Lease is free or has expired. Read it again, in case the API server was unreachable and the watch missed a renewal.
             let asked = within(PATIENCE, self.leases.get_opt(&self.name)).await;
             let now = match asked {
                 Ok(Ok(now)) => now,
@@ -206,19 +207,19 @@ impl Candidate {
             }
             match within(PATIENCE, self.write(lease.as_ref(), &self.pod)).await {
                 Ok(Ok(Some(_))) => return true,
-                // Somebody else was quicker: the watch tells who.
+                // Another Pod was faster. The watch will name it.
                 Ok(Ok(None)) => free_at = Some(Deadline::after(DURATION)),
                 Ok(Err(_)) | Err(_) => (is_away, free_at) = (true, Some(Deadline::after(backoff.next_delay()))),
             }
         }
     }
 
-    /// How long the Lease still holds, if nothing more is heard of it.
+    /// Returns how long the Lease stays valid if it is not renewed.
     async fn left(&self, lease: Option<&Lease>, shown: &mut String) -> Duration {
         let Holder::Other(name) = holder(lease, &self.pod) else {
             return Duration::ZERO;
         };
-        // Nobody waits for one that was deleted by force.
+        // Do not wait for a holder that was force-deleted.
         if matches!(within(PATIENCE, self.pods.get_metadata_opt(&name)).await, Ok(Ok(None))) {
             return Duration::ZERO;
         }
@@ -244,7 +245,7 @@ impl Candidate {
         }
     }
 
-    /// Has the Service lead to this Pod alone.
+    /// Moves the active label to this Pod, so that the Service selects only this Pod.
     async fn show(&self) -> Result<(), Error> {
         let marked = |label: Value, cost: Value| json!({"metadata": {"labels": {LABEL: label}, "annotations": {COST: cost}}});
         let change = |pod: String, patch: Value| async move { self.pods.patch(&pod, &PatchParams::default(), &Patch::Merge(patch)).await };
@@ -262,7 +263,7 @@ impl Candidate {
     }
 }
 
-/// Waits until it is this Pod's turn, and meanwhile tells the kubelet that all is well. The error within: it was told to end.
+/// Waits until this Pod is active, and answers the kubelet's probes meanwhile. The inner error means that the process was asked to stop.
 pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: SocketAddr) -> Result<Result<Active, ExitStatus>> {
     let (until, _) = watch::channel(Deadline::after(DURATION));
     if let Some(candidate) = &candidate {
@@ -287,7 +288,7 @@ pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: 
             status = tasks.clone().run(PATIENCE) => return Ok(Err(status)),
             Ok(true) = turn => {}
         }
-        // Its port is needed.
+        // Free the diagnostics port for the real server.
         tasks.shutdown(PATIENCE).await;
         until.send_replace(Deadline::after(DURATION));
         info!("this Pod is active");
@@ -296,7 +297,7 @@ pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: 
 }
 
 impl Active {
-    /// Until when this Pod may write; it is renewed. `None`: always.
+    /// Returns the deadline until which this Pod may write. Each renewal extends it. `None`: no limit.
     pub(super) fn until(&self) -> Option<watch::Receiver<Deadline>> {
         self.candidate.as_ref().map(|_| self.until.subscribe())
     }
@@ -327,7 +328,7 @@ impl Active {
         });
     }
 
-    /// Has the Service lead here; tries until it does.
+    /// Makes the Service select this Pod. Retries until that succeeds.
     pub(super) fn show(&self, host: &Host) {
         let Some(candidate) = self.candidate.clone() else { return };
         host.tasks.spawn("kubernetes-active", OnExit::Ignore, |cancel| async move {

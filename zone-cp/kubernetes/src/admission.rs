@@ -1,8 +1,8 @@
-//! What the API server asks before it takes an object of ours: whoever writes one that cannot be used is told at once, field by field, as by the REST
-//! API. It also asks before it makes a Pod, which gets its sidecar then ([`super::inject`]).
+//! Admission webhooks. They validate Ursa's objects and report errors field by field, as the REST API does. They also inject the sidecar into new
+//! Pods ([`super::inject`]).
 //!
-//! When nobody answers it takes an object of ours: what cannot be used is not used then either, and an event says why. But it makes no Pod in a namespace
-//! of the mesh: that would be one without a sidecar.
+//! If the webhooks are unreachable, the API server accepts Ursa's objects; an invalid one is then ignored, and an event says why. But it creates no
+//! Pod in a namespace of the mesh, because that Pod would have no sidecar.
 //!
 //! Source: <https://kubernetes.io/docs/reference/access-authn-authz/extensible-admission-controllers/>.
 
@@ -22,7 +22,7 @@ use ursa_state::View;
 
 use super::{
     inject::{self, Sidecar},
-    objects::{self, Place},
+    objects::{self, Installation},
     patches::ContainerPatches,
 };
 use crate::Config;
@@ -30,16 +30,16 @@ use crate::Config;
 const VALIDATE: &str = "/validate";
 const INJECT: &str = "/inject-sidecar";
 const LABEL: &str = "/label";
-/// Labels of the Pods by which OpenShift builds and deploys. Their accounts may not make what a sidecar needs. Kuma leaves out the same
+/// Labels of OpenShift's build and deployer Pods, whose accounts lack the privileges that a sidecar needs. Kuma skips them too
 /// (`pkg/config/plugins/runtime/k8s/config.go`, `Exceptions`).
 const OF_OPENSHIFT: [&str; 2] = ["openshift.io/build.name", "openshift.io/deployer-pod-for.name"];
-/// Users of the controllers that delete what belongs to something deleted: each its own, or one for all where `kube-controller-manager` runs without
+/// User names of the controllers that delete dependent objects. Each has its own account, unless `kube-controller-manager` runs without
 /// `--use-service-account-credentials`.
 const CONTROLLERS: &str = "system:serviceaccount:kube-system:";
 const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 
 struct Webhooks {
-    place: Place,
+    place: Installation,
     /// There is a global control plane, which owns the meshes.
     is_federated: bool,
     views: watch::Receiver<View>,
@@ -52,7 +52,7 @@ struct Webhooks {
 ///
 /// # Errors
 /// The port is taken.
-pub(super) async fn serve(client: &Client, config: &Config, sidecar: Sidecar, place: Place, is_federated: bool, host: &Host) -> Result<()> {
+pub(super) async fn serve(client: &Client, config: &Config, sidecar: Sidecar, place: Installation, is_federated: bool, host: &Host) -> Result<()> {
     let webhooks = Webhooks {
         patches: ContainerPatches::new(client, &config.namespace, &config.container_patches),
         place,
@@ -77,7 +77,7 @@ pub(super) async fn serve(client: &Client, config: &Config, sidecar: Sidecar, pl
     Ok(())
 }
 
-/// What makes the API server ask: by kind.
+/// Builds the two webhook configurations, each with its kind.
 pub(super) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Value); 2] {
     let ours = format!(
         "request.userInfo.username != 'system:serviceaccount:{}:{}'",
@@ -122,12 +122,12 @@ pub(super) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Va
         })
     };
     let (mut of_namespaces, mut of_pods) = (inject("inject.ursa.io"), inject("inject-pods.ursa.io"));
-    // Never the Pods that this control plane needs, whatever labels their namespace has: nobody would answer for the first of them.
+    // Exclude the namespaces that this control plane depends on, whatever their labels: no webhook would answer for its first Pod.
     let others = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system", config.namespace]});
     of_namespaces["namespaceSelector"] = json!({"matchExpressions": [injection("In"), others]});
     of_namespaces["objectSelector"] =
         json!({"matchExpressions": OF_OPENSHIFT.map(|label| json!({"key": label, "operator": "DoesNotExist"}))});
-    // Pods that say so themselves, elsewhere.
+    // Pods that opt in by their own label, in other namespaces.
     of_pods["namespaceSelector"] = json!({"matchExpressions": [injection("NotIn"), others]});
     of_pods["objectSelector"] = json!({"matchExpressions": [injection("In")]});
     [
@@ -139,7 +139,7 @@ pub(super) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Va
     ]
 }
 
-/// The answer to a review.
+/// Builds the AdmissionReview response.
 fn reviewed(request: &Value, mut response: Value) -> Json<Value> {
     response["uid"] = request.get("uid").cloned().unwrap_or_default();
     Json(json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}))
@@ -164,8 +164,8 @@ async fn label(State(webhooks): State<Arc<Webhooks>>, Json(review): Json<Value>)
     reviewed(request, response)
 }
 
-/// Says in labels which mesh an object is in and where it was made, so that `kubectl get` shows it and can ask for it.
-fn missing_labels(request: &Value, place: &Place) -> Option<Value> {
+/// Returns a patch that labels an object with its mesh and origin, so that `kubectl get` can show them and select by them.
+fn missing_labels(request: &Value, place: &Installation) -> Option<Value> {
     let kind: Kind = request.pointer("/kind/kind")?.as_str()?.parse().ok()?;
     let object: DynamicObject = serde_json::from_value(request.get("object")?.clone()).ok()?;
     let put = objects::read(kind, &object, place).ok()??.put;
@@ -189,7 +189,7 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
         .and_then(Value::as_str)
     {
         Some(mesh) => mesh.to_owned(),
-        // The namespace says it for all its Pods.
+        // The namespace sets the mesh for all its Pods.
         None => {
             let namespace = match webhooks.namespaces.get_opt(text("/namespace").unwrap_or_default()).await {
                 Ok(namespace) => namespace,
@@ -218,8 +218,8 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
     reviewed(request, response)
 }
 
-/// Warnings, or the HTTP status and what is wrong.
-fn judge(request: &Value, place: &Place, is_federated: bool, view: &View) -> Result<Vec<String>, (u16, String)> {
+/// Validates an object. Returns warnings, or the HTTP status and reason of a rejection.
+fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View) -> Result<Vec<String>, (u16, String)> {
     let text = |path: &str| request.pointer(path).and_then(Value::as_str).unwrap_or_default();
     // A kind that only a newer version knows.
     let Ok(kind) = text("/kind/kind").parse::<Kind>() else {
@@ -231,11 +231,11 @@ fn judge(request: &Value, place: &Place, is_federated: bool, view: &View) -> Res
             .and_then(|object| serde_json::from_value::<DynamicObject>(object.clone()).ok())
     };
     let (new, old) = (object("object"), object("oldObject"));
-    // Namespaces that go, and owners that are gone, take what they have with them.
+    // Controllers must be able to delete the objects of a deleted namespace or owner.
     let user = text("/userInfo/username");
     let is_person = user != CONTROLLER_MANAGER && !user.starts_with(CONTROLLERS);
     let refused = |why: &str| Err((403, why.to_owned()));
-    // What somebody copied from there is theirs, whatever its labels say.
+    // A user's copy of a synced object belongs to the user, whatever its labels say.
     let known = old.as_ref().and_then(|old| objects::read(kind, old, place).ok().flatten());
     if is_person && known.is_some_and(|known| Origin::of(&known.put.labels) == Some(Origin::Global)) {
         return refused("it comes from the global control plane, which would put it back: change it there");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     fn review_by(user: &str, operation: &str, object: &Value, old: &Value) -> Result<Vec<String>, (u16, String)> {
-        let place = Place {
+        let place = Installation {
             namespace: "ursa-system".into(),
             zone: "east".into(),
         };
@@ -316,7 +316,7 @@ mod tests {
                 "spec": {"selector": {"dataplane": {"matchLabels": {}}}, "spiffeID": {"path": format!("/app/{{{{ .{field} }}}}")}},
             })
         };
-        let place = Place {
+        let place = Installation {
             namespace: "ursa-system".into(),
             zone: "east".into(),
         };
@@ -364,7 +364,7 @@ mod tests {
         let (code, message) = review("UPDATE", &made, &object("zone", "default")).unwrap_err();
         assert!(code == 403 && message.contains("kuma.io/managed-by"), "{message}");
         assert_eq!(review("UPDATE", &made, &made), Ok(Vec::new()), "it had it before");
-        let place = Place {
+        let place = Installation {
             namespace: "ursa-system".into(),
             zone: "east".into(),
         };

@@ -1,4 +1,4 @@
-//! The CA of this control plane's own certificate, in a Secret: proxies are given it when they start, and must trust the next Pod too.
+//! Keeps the CA of this control plane's server certificate in a Secret. Proxies get the CA when they start, and must trust the next Pod too.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -17,7 +17,7 @@ const FILES: [&str; 2] = ["ca.crt", "ca.key"];
 
 /// Writes the CA into the folder of certificates, unless one is there already or the cluster has none.
 pub(super) async fn restore(client: &Client, namespace: &str, dir: &Path) -> Result<()> {
-    // A container that starts again in its Pod may find the API server away.
+    // A restarted container must not depend on the API server, which may be unreachable.
     if FILES.iter().all(|name| dir.join(name).exists()) {
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub(super) async fn restore(client: &Client, namespace: &str, dir: &Path) -> Res
     Ok(())
 }
 
-/// Stores the CA, unless that was done; tries until it is.
+/// Stores the CA unless it is stored already. Retries until that succeeds.
 pub(super) fn keep(client: &Client, namespace: &str, dir: &Path, host: &Host) -> Result<()> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let mut data = BTreeMap::new();

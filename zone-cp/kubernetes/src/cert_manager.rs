@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use ursa_model::kind::signed_ca::IssuerRef;
 use ursa_runtime::{error::Chain, lease::within};
 
-/// For each step: the request is made, answered, and deleted. A request that needs a person's approval is not waited for.
+/// Timeout of each step: creating the request, waiting for its answer, and deleting it. Manual approval is not awaited.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A client of cert-manager.
@@ -32,7 +32,7 @@ impl CertManager {
         }
     }
 
-    /// The signed certificate and those above it, PEM.
+    /// Requests a signature. Returns the signed certificate and its chain, as PEM.
     ///
     /// # Errors
     /// Why nothing was signed, in cert-manager's words where it has some.
@@ -50,7 +50,7 @@ impl CertManager {
         let created = created.map_err(|_| "the cluster's API does not answer")?.map_err(explain)?;
         let mut status = Value::Null;
         let watched = within(PATIENCE, self.follow(&created, &mut status)).await;
-        // A request that stays behind holds no secret.
+        // A failed deletion is harmless: the request contains no secret.
         let _ = within(PATIENCE, self.requests.delete(&created.name_any(), &DeleteParams::default())).await;
         watched.unwrap_or(Ok(())).map_err(explain)?;
         outcome(&status).unwrap_or_else(|| Err(pending(&status)))

@@ -3,16 +3,16 @@
 use serde::{Deserialize, Serialize};
 use ursa_plane::config::Listen;
 
-/// The cluster in which this program runs as a Pod. Its resources are kept there, and `data_dir` may go with the Pod.
+/// Settings for a zone that runs in a Kubernetes cluster. The cluster stores its resources, so `data_dir` may be deleted with the Pod.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     pub enabled: bool,
-    /// The namespace of the installation: Secrets, and what comes from the global, are there.
+    /// The namespace of the installation. It holds the Secrets and the resources from the global control plane.
     pub namespace: String,
     /// The Pod's ServiceAccount.
     pub account: String,
-    /// The Pod's name, where there may be several: one is active, the others stand by. Empty: it is the only one.
+    /// The Pod's name, for leader election among several replicas. Empty: there is only one Pod.
     pub pod: String,
     /// The Service by which the API server reaches `webhooks`, on port 443.
     pub service: String,
@@ -26,7 +26,7 @@ pub struct Config {
     pub cni: bool,
     /// Namespaces whose Gateways this zone runs, and whose Secrets it reads for them; `*` for all. Default: none.
     pub gateway_namespaces: Vec<String>,
-    /// Where the API server asks about objects and Pods.
+    /// Where the admission webhooks listen.
     pub webhooks: Listen,
 }
 
@@ -49,7 +49,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Name of the object that makes the API server ask.
+    /// Returns the name of the webhook configurations.
     pub fn webhook_configuration(&self) -> String {
         format!("{}.{}", self.service, self.namespace)
     }

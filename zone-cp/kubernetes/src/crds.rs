@@ -1,8 +1,8 @@
-//! The kinds as Kubernetes defines them: `zone-cp crds` prints this, and the chart has it. Names, scopes and short names are Kuma's
-//! (`deployments/charts/kuma/crds`), so that `kubectl get mtp` finds what it found before.
+//! Ursa's CRDs. `zone-cp crds` prints them, and the chart contains them. Names, scopes and short names are Kuma's (`deployments/charts/kuma/crds`),
+//! so `kubectl get mtp` works as with Kuma.
 //!
-//! A spec's schema is for `kubectl explain`: it names fields and types. [`super::admission`] checks a spec as the REST API does, down to the nearest name of
-//! a field with a typo.
+//! The schemas only name fields and types, for `kubectl explain`. [`super::admission`] validates a spec as the REST API does, and suggests the
+//! nearest name for a misspelled field.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, kind::Encoding};
@@ -12,7 +12,7 @@ use super::{
     patches,
 };
 
-/// All definitions, as one YAML stream.
+/// Returns all CRDs as one YAML stream.
 pub fn yaml() -> String {
     let documents = kinds()
         .filter(|kind| is_custom(*kind))
@@ -71,7 +71,7 @@ fn definition(kind: Kind) -> Value {
         "kind": "CustomResourceDefinition",
         "metadata": {
             "name": format!("{plural}.kuma.io"),
-            // Whoever removes the zone keeps the policies of the company.
+            // Uninstalling the zone must not delete the users' policies.
             "annotations": {"helm.sh/resource-policy": "keep"},
         },
         "spec": {

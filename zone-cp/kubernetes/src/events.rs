@@ -1,5 +1,5 @@
-//! Tells what went wrong where users of Kubernetes look: as events on the Pod, the Service or the policy (`kubectl describe`). Of [`ursa_state::events`]
-//! only the warnings: that a proxy is connected shows in the Pod's readiness.
+//! Posts the warnings of [`ursa_state::events`] as Kubernetes events on the Pod, Service or policy, where `kubectl describe` shows them. Other events
+//! are not posted: the Pod's readiness already shows that a proxy is connected.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,22 +22,22 @@ use ursa_state::{
 
 use super::{
     MANAGER,
-    made::is_ours,
-    objects::{self, Place},
+    generated::is_ours,
+    objects::{self, Installation},
 };
 
-/// Read at once.
+/// Number of events to read at once.
 const PAGE: usize = 100;
-/// Namespace of the events on objects that are in none, as Kubernetes has it.
+/// Namespace for events on cluster-scoped objects, as is usual in Kubernetes.
 const DEFAULT: &str = "default";
 
-/// What an event is about in the cluster.
+/// The Kubernetes object that an event is about.
 #[derive(Debug, PartialEq)]
 struct About {
     resource: ApiResource,
     namespace: Option<String>,
     name: String,
-    /// A Pod or Service, of which the resource is made.
+    /// The object is the Pod or Service from which the resource is generated.
     is_source: bool,
 }
 
@@ -52,9 +52,9 @@ impl About {
     }
 }
 
-fn about(subject: &Subject, view: &View, place: &Place) -> Option<About> {
+fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> {
     let kind: Kind = subject.kind.parse().ok()?;
-    // Of an object that could not even be read.
+    // The event is about an object that could not be parsed.
     if let Some((namespace, name)) = subject.name.split_once('/') {
         return Some(About::new(objects::api_resource(kind), namespace, name));
     }
@@ -83,14 +83,14 @@ fn about(subject: &Subject, view: &View, place: &Place) -> Option<About> {
 }
 
 /// Places an event about the zone's webhooks on the control plane's Service, because the webhook objects may be deleted.
-fn about_webhooks(event: &Event, place: &Place, service: &str) -> Option<About> {
+fn about_webhooks(event: &Event, place: &Installation, service: &str) -> Option<About> {
     let reasons = [Reason::WebhooksRestored, Reason::WebhooksMissing].map(Reason::name);
     let about = || About::new(ApiResource::erase::<Service>(&()), &place.namespace, service);
     reasons.contains(&event.reason.as_str()).then(about)
 }
 
-/// Tells from now on. `service` is the name of the control plane's Service.
-pub(super) fn start(client: &Client, place: Place, service: String, host: &Host) {
+/// Starts the task that posts events. `service` is the name of the control plane's Service.
+pub(super) fn start(client: &Client, place: Installation, service: String, host: &Host) {
     let Some(events) = host.plane.events() else { return };
     let (client, plane) = (client.clone(), host.plane.clone());
     let object =
@@ -122,7 +122,7 @@ fn tell(
             };
             for event in page {
                 let Some(about) = about(&event) else { continue };
-                // One after the other: a flood here is none in the cluster. What happens again meanwhile is one event.
+                // Post one at a time, to protect the API server. Repetitions in the meantime become one event.
                 let posted = tokio::select! {
                     biased;
                     () = cancel.cancelled() => return,
@@ -146,7 +146,7 @@ fn tell(
     })
 }
 
-/// Writes an event, or how often it happened.
+/// Creates an event, or updates its count.
 async fn post(client: &Client, about: &About, event: &Event) -> Result<(), Error> {
     let objects: Api<DynamicObject> = match &about.namespace {
         Some(namespace) => Api::namespaced_with(client.clone(), namespace, &about.resource),
@@ -155,7 +155,7 @@ async fn post(client: &Client, about: &About, event: &Event) -> Result<(), Error
     // `kubectl describe` asks for the events of this one object, not of others that had its name.
     let uid = match objects.get_opt(&about.name).await? {
         Some(object) => object.metadata.uid,
-        // It is not there because the API server did not take it: `kubectl events` says why.
+        // The API server rejected the object, so it does not exist. `kubectl events` shows the reason.
         None if event.reason == Reason::ResourceNotStored.name() && !about.is_source => None,
         None => return Ok(()),
     };
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn what_happens_to_a_dataplane_is_told_of_its_pod() {
-        let place = Place {
+        let place = Installation {
             namespace: "ursa-system".into(),
             zone: "east".into(),
         };

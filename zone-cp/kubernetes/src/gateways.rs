@@ -37,22 +37,22 @@ use self::{
 };
 use super::{
     MANAGER,
-    gateway::{self, write_status},
+    service_routes::{self, write_status},
     inject::Sidecar,
-    made,
-    objects::Place,
+    generated,
+    objects::Installation,
     routes::status::now,
 };
 
 /// `controllerName` of a GatewayClass.
 const CONTROLLER: &str = "ursa.io/gateway-controller";
-/// Label of everything that is made of a Gateway: its namespace and name.
+/// Label on everything that is generated from a Gateway. Its value is the Gateway's namespace and name.
 const OWNER: &str = "ursa.io/gateway";
-/// In the list of namespaces: all.
+/// The entry in the list of namespaces that means all of them.
 const ALL_NAMESPACES: &str = "*";
 
 /// Does nothing if `namespaces` is empty.
-pub(super) fn start(client: &Client, namespaces: &[String], place: Place, sidecar: Sidecar, host: &Host) {
+pub(super) fn start(client: &Client, namespaces: &[String], place: Installation, sidecar: Sidecar, host: &Host) {
     if namespaces.is_empty() {
         return;
     }
@@ -90,7 +90,7 @@ fn concerns(change: &Change) -> bool {
         .any(|resource| resource.label(OWNER).is_some());
     is_made
         || matches!(change.key.kind(), Kind::Mesh | Kind::MeshMultiZoneService)
-        || (change.key.kind() == Kind::MeshService && gateway::concerns(change))
+        || (change.key.kind() == Kind::MeshService && service_routes::concerns(change))
 }
 
 impl Keeper {
@@ -100,7 +100,7 @@ impl Keeper {
             let (mut looked, mut is_stale) = (views.borrow().revision(), false);
             let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
             loop {
-                // What came together is looked at together.
+                // Handle all queued events in one pass.
                 while let Ok(more) = news.try_recv() {
                     is_stale |= inventory.take(more);
                 }
@@ -131,10 +131,10 @@ impl Keeper {
         })
     }
 
-    /// `false`: try again.
+    /// Writes all resources, workloads and statuses. Returns `false` if the caller must retry.
     async fn reconcile(&mut self, inventory: &Inventory, view: &View) -> bool {
         let mut translated = translate::all(inventory, view, &self.zone);
-        let mut is_done = made::store(&self.plane, &self.events, &translated.ops).await;
+        let mut is_done = generated::store(&self.plane, &self.events, &translated.ops).await;
         let mut applied = BTreeMap::new();
         for gateway in &mut translated.gateways {
             let uid = gateway.object.uid().unwrap_or_default();
@@ -168,7 +168,7 @@ impl Keeper {
         Api::namespaced_with(self.client.clone(), &beside.namespace().unwrap_or_default(), &kind.resource())
     }
 
-    /// An object of that name which somebody else made is not taken over.
+    /// Writes a Gateway's workload. It never takes over an object of the same name that somebody else created.
     async fn apply(&self, gateway: &Gateway<'_>) -> Result<(), String> {
         for (kind, object) in &gateway.workload {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();

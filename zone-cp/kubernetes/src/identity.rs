@@ -1,14 +1,14 @@
-//! `POST /token`: a sidecar shows the token of its Pod's ServiceAccount, and gets a dataplane token for its own Dataplane. The cluster says whose the token
-//! is, down to the Pod: one of another Pod with the same account does not do.
+//! `POST /token`: a sidecar exchanges its Pod's ServiceAccount token for a dataplane token for its own Dataplane. A TokenReview names the Pod, so the
+//! token of another Pod with the same account is rejected.
 //!
 //! ```text
 //! POST /token                                                                        200 {"token": "ey.."}
 //! {"mesh": "default", "name": "web-1.shop", "accountToken": "ey.."}
 //! ```
-//! 401: it is no token of that Pod. 503: the cluster does not answer, or the Dataplane is not there yet; ask again.
+//! 401: the token does not belong to that Pod. 503: the cluster does not respond, or the Dataplane does not exist yet; retry.
 //!
-//! The zone's ingresses are in the namespace of the installation, and bring their Dataplanes themselves. They may be egresses, too, but publish no
-//! address: that of their Service is published ([`super::pods`]).
+//! The zone's ingresses run in the namespace of the installation, and send their own Dataplanes. They may be egresses too. They publish no address;
+//! their Service's address is published ([`super::pods`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,9 +31,9 @@ use ursa_pki::token::{self, DataplaneClaims, Family};
 use ursa_runtime::error::Chain;
 use ursa_state::View;
 
-/// What the tokens are for.
+/// The audience that a ServiceAccount token must have.
 pub(super) const AUDIENCE: &str = "ursa-zone";
-/// Longer than any Pod: when it goes, its Dataplane does.
+/// Lifetime of a dataplane token. It outlasts any Pod, and the Dataplane is deleted with the Pod.
 const LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const POD: &str = "authentication.kubernetes.io/pod-name";
 
@@ -41,7 +41,7 @@ const POD: &str = "authentication.kubernetes.io/pod-name";
 struct Identity {
     reviews: Api<TokenReview>,
     views: watch::Receiver<View>,
-    /// Of the installation.
+    /// The namespace of the installation.
     namespace: String,
 }
 
@@ -73,10 +73,10 @@ async fn answer(State(identity): State<Arc<Identity>>, Json(request): Json<Reque
     }
 }
 
-/// A Pod that a token is of.
+/// The Pod to which a token belongs.
 struct Caller {
     namespace: String,
-    /// Of the ServiceAccount.
+    /// Name of the ServiceAccount.
     account: String,
     pod: String,
 }
@@ -95,7 +95,7 @@ impl Identity {
         let status = reviewed
             .map_err(|error| unavailable(format!("the cluster does not say whose the token is: {}", Chain(&error))))?
             .status;
-        // An API server that knows no audiences would take any token, and names none.
+        // An API server without support for audiences accepts any token, and returns no audience.
         let is_for_us = |status: &TokenReviewStatus| status.audiences.iter().flatten().any(|audience| audience == AUDIENCE);
         let caller = status
             .filter(|status| status.authenticated == Some(true) && is_for_us(status))

@@ -1,4 +1,4 @@
-//! Gives a Pod its sidecar, before the cluster takes it. Pure. Names of containers, labels and annotations are Kuma's
+//! Injects the sidecar into a Pod at admission. Pure. Names of containers, labels and annotations are Kuma's
 //! (`pkg/plugins/runtime/k8s/webhooks/injector`), so that patches, dashboards and habits fit.
 
 use std::collections::BTreeSet;
@@ -14,28 +14,28 @@ use super::{
 
 pub(super) const SIDECAR: &str = "kuma-sidecar";
 const INIT: &str = "kuma-init";
-/// Annotation of Pods that have one.
+/// Annotation on Pods that have a sidecar.
 pub(super) const INJECTED: &str = "kuma.io/sidecar-injected";
 pub(super) const INJECTION: &str = "kuma.io/sidecar-injection";
 pub(super) const MESH: &str = "kuma.io/mesh";
 /// The user that the sidecar runs as: its own connections are not redirected.
 const USER: u32 = 5678;
-/// Annotation: seconds between the end of a Pod and that of its application; 0 takes the delay away.
+/// Annotation: seconds between the start of a Pod's termination and the stop of its application. 0 disables the delay.
 const STOP_DELAY: &str = "ursa.io/stop-delay";
 pub(super) const READINESS: u16 = 9902;
 const TRANSPARENT: &str = "--transparent-proxy";
-/// `kubectl describe` says why a container ended, by the end of its log.
+/// Termination message policy: `kubectl describe` shows the end of a failed container's log.
 const ENDED: &str = "FallbackToLogsOnError";
 const CONTROL_PLANE: &str = "--cp-address=";
 /// Where the sidecar answers the probes of the containers; [`PROBE_PORT`] gives another one. With 0 it answers none, and their own ports are not
 /// redirected, as with Kuma (`RealProbePorts`, `pkg/plugins/runtime/k8s/probes`).
 const PROBES: u16 = 9001;
 const PROBE_PORT: &str = "kuma.io/application-probe-proxy-port";
-/// Envoy's, for what is redirected.
+/// The sidecar's ports for redirected traffic.
 const LISTENERS: [u16; 3] = [15001, 15006, DNS];
-/// The one where the sidecar takes UDP too.
+/// The only port on which the sidecar also accepts UDP.
 const DNS: u16 = 15053;
-/// Annotations that say what is not redirected, with the flags that do it. The last one has several values, between semicolons.
+/// Annotations that exclude traffic from redirection, each with its flag. The last one takes several values, separated by semicolons.
 const EXCLUSIONS: [(&str, &str); 5] = [
     ("traffic.kuma.io/exclude-inbound-ports", "--exclude-inbound-ports"),
     ("traffic.kuma.io/exclude-outbound-ports", "--exclude-outbound-ports"),
@@ -46,17 +46,17 @@ const EXCLUSIONS: [(&str, &str); 5] = [
         "--exclude-outbound-ports-for-uids",
     ),
 ];
-/// Where a container has its probes.
+/// JSON pointers to a container's probes.
 const PROBED: [&str; 3] = ["/livenessProbe", "/readinessProbe", "/startupProbe"];
-/// And what it is told when it has started, and before it ends.
+/// JSON pointers to a container's lifecycle hooks.
 const HOOKS: [&str; 2] = ["/lifecycle/postStart", "/lifecycle/preStop"];
 /// Kuma's annotations that do nothing here.
 const WITHOUT_EFFECT: [&str; 1] = ["kuma.io/virtual-probes"];
-/// Annotation of a Pod that takes calls from outside of the mesh, such as an ingress controller: what comes in does not concern its sidecar.
+/// Annotation of a Pod that takes calls from outside of the mesh, such as an ingress controller. Its incoming traffic bypasses the sidecar.
 pub(super) const GATEWAY: &str = "kuma.io/gateway";
 /// Annotation of a Pod that runs a Gateway of the Gateway API. Nothing in it is redirected.
 pub(super) const PROXY_ALONE: &str = "ursa.io/proxy-alone";
-/// What it says of them.
+/// The valid values of [`GATEWAY`].
 const GATEWAYS: [&str; 3] = ["enabled", "true", "provided"];
 /// Annotation: whether the sidecar gets the socket of the SPIRE agent, from the SPIFFE CSI driver.
 const SPIRE: &str = "k8s.kuma.io/spire-support";
@@ -67,7 +67,7 @@ const REDIRECT: &str = "ursa.io/redirect";
 /// The arguments of [`INIT`] before its flags.
 const INSTALL: [&str; 2] = ["transparent-proxy", "install"];
 
-/// What is the same for all Pods.
+/// Sidecar settings that all Pods share.
 #[derive(Clone, Debug)]
 pub(super) struct Sidecar {
     pub(super) image: String,
@@ -80,10 +80,10 @@ pub(super) struct Sidecar {
     pub(super) cni: bool,
 }
 
-/// The changes that give a Pod its sidecar, as JSON Patch; `None`: it gets none.
+/// Returns the JSON Patch that injects the sidecar, or `None` if the Pod gets none.
 ///
 /// # Errors
-/// Why it cannot have one, for whoever makes the Pod.
+/// A message for the user about why the Pod cannot have a sidecar.
 pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patches) -> Result<Option<Value>, String> {
     let label = |key: &str| {
         pod.pointer("/metadata/labels")
@@ -147,7 +147,7 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
         .unwrap_or("2")
         .parse()
         .map_err(|_| format!("annotation {STOP_DELAY} must be a number of seconds"))?;
-    // A Pod that must end sooner would not be taken.
+    // The API server rejects a delay that is longer than the Pod's grace period.
     let grace = pod
         .pointer("/spec/terminationGracePeriodSeconds")
         .and_then(Value::as_u64)
@@ -257,18 +257,18 @@ fn put(path: &str, value: Value) -> Value {
     json!({"op": "add", "path": path, "value": value})
 }
 
-/// Where the sidecar of a Pod answers the kubelet; 0: nowhere.
+/// Returns the port on which the sidecar answers the kubelet's probes, or 0 for none.
 fn probe_port(pod: &Value) -> Result<u16, String> {
     match annotation(pod, PROBE_PORT) {
-        // The kubelet reaches it as everybody does.
+        // A gateway Pod's incoming traffic is not redirected, so the kubelet reaches it directly.
         _ if annotation(pod, GATEWAY).is_some() => Ok(0),
         Some(port) => port.parse().map_err(|_| format!("annotation {PROBE_PORT} must be a port, or 0")),
         None => Ok(PROBES),
     }
 }
 
-/// The Pod has its sidecar, and was changed since by somebody else's webhook, which is why the API server asks again. The probes of containers that are new
-/// must go through the sidecar, too. All else stays: others may have changed the sidecar as well, such as the registry of its image.
+/// Handles a reinvocation: the Pod has its sidecar, and another webhook changed it since. Routes the probes of new containers through the sidecar.
+/// Everything else stays, because other webhooks may have changed the sidecar too, such as its image registry.
 fn later(pod: &Value, mut containers: Vec<Value>, mut before: Vec<Value>) -> Result<Option<Value>, String> {
     let port = probe_port(pod)?;
     let is_ours = annotation(pod, INJECTED) == Some("true");
@@ -304,7 +304,7 @@ fn later(pod: &Value, mut containers: Vec<Value>, mut before: Vec<Value>) -> Res
     Ok(Some(changes.into()))
 }
 
-/// Arguments of the sidecar: the probes that it passes on.
+/// Returns the sidecar's arguments for the probes that it forwards.
 fn answered(port: u16, probes: &BTreeSet<String>) -> Vec<String> {
     // Kubernetes replaces $(NAME) in arguments.
     let paths = probes.iter().map(|path| format!("--app-probe={}", path.replace("$(", "$$(")));
@@ -316,7 +316,7 @@ fn excluded(port: u16) -> String {
     format!("--exclude-inbound-ports={port}")
 }
 
-/// The Pod takes calls from outside of the mesh, and is no service of the mesh.
+/// Whether the Pod takes calls from outside of the mesh. Such a Pod is not a service of the mesh.
 pub(super) fn is_gateway(pod: &Pod) -> bool {
     pod.annotations()
         .get(GATEWAY)
@@ -328,7 +328,7 @@ pub(super) fn mesh_of(pod: &Pod) -> &str {
     pod.labels().get(MESH).map_or("default", String::as_str)
 }
 
-/// The control plane that the sidecar of a Pod asks.
+/// Returns the control plane address that a Pod's sidecar uses.
 pub(super) fn control_plane(pod: &Pod) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     let sidecar = spec.init_containers.iter().flatten().find(|container| container.name == SIDECAR)?;
@@ -339,7 +339,7 @@ fn annotation<'a>(pod: &'a Value, key: &str) -> Option<&'a str> {
     pod.pointer("/metadata/annotations")?.get(key)?.as_str()
 }
 
-/// What somebody would expect of a Pod, and does not get.
+/// Returns warnings about settings of a Pod that will not work.
 pub(super) fn warnings(pod: &Value) -> Vec<String> {
     let there = WITHOUT_EFFECT.into_iter().filter(|key| annotation(pod, key).is_some());
     let mut all: Vec<String> = there.map(|key| format!("annotation {key} has no effect")).collect();
@@ -347,7 +347,7 @@ pub(super) fn warnings(pod: &Value) -> Vec<String> {
         return all;
     }
     let lists = ["/spec/containers", "/spec/initContainers"].map(|path| pod.pointer(path).and_then(Value::as_array));
-    // With a host it asks another server, not this container.
+    // A hook with a host calls another server, not this container.
     let is_own = |hook: &Value| hook["httpGet"]["host"].as_str().is_none_or(str::is_empty);
     for container in lists.into_iter().flatten().flatten() {
         let encrypted = HOOKS.into_iter().filter(|hook| {
@@ -363,7 +363,7 @@ pub(super) fn warnings(pod: &Value) -> Vec<String> {
     all
 }
 
-/// Redirects the Pod's connections, and ends.
+/// Builds the init container that redirects the Pod's connections.
 fn redirect(pod: &Value, sidecar: &Sidecar, not_redirected: &BTreeSet<u16>) -> Value {
     let always = INSTALL.into_iter().chain(["--capture-all", "--redirect-ssh", "--redirect-dns"]);
     let mut args: Vec<String> = always.map(String::from).collect();
@@ -388,7 +388,7 @@ fn redirect(pod: &Value, sidecar: &Sidecar, not_redirected: &BTreeSet<u16>) -> V
     })
 }
 
-/// Starts before the application and ends after it, which the kubelet sees to from Kubernetes 1.29 on.
+/// Builds the sidecar container. From Kubernetes 1.29 on, the kubelet starts it before the application and stops it afterwards.
 fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>) -> Value {
     let from = |field: &str| json!({"fieldRef": {"fieldPath": field}});
     let ready = json!({"path": "/ready", "port": READINESS});
@@ -427,14 +427,14 @@ fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>
     })
 }
 
-/// Its callers learn that it ends while it still answers. Whoever has a `preStop` has thought of that.
+/// Adds a `preStop` delay, so that callers learn of the termination while the container still answers. An existing `preStop` stays.
 fn stop_later(container: &mut Value, seconds: u64) {
     if container.pointer("/lifecycle/preStop").is_none() {
         container["lifecycle"]["preStop"] = json!({"sleep": {"seconds": seconds}});
     }
 }
 
-/// The port that the kubelet means: a number, or the name of one of the container's.
+/// Resolves a probe's port: a number, or the name of a container port.
 fn number(container: &Value, port: &Value) -> Option<u16> {
     let number = match port.as_str() {
         Some(name) => {
@@ -446,17 +446,16 @@ fn number(container: &Value, port: &Value) -> Option<u16> {
     u16::try_from(number?).ok()
 }
 
-/// The ports at which the kubelet asks a container something.
+/// Returns the ports that a container's probes and hooks use.
 fn asked_ports(container: &Value) -> BTreeSet<u16> {
     let asked = PROBED.into_iter().chain(HOOKS).filter_map(|path| container.pointer(path));
     let ways = asked.flat_map(|asked| ["httpGet", "tcpSocket", "grpc"].map(|way| &asked[way]));
-    // One with a host of its own asks that.
+    // A probe with its own host does not call this container.
     let own = ways.filter(|way| way["host"].as_str().is_none_or(str::is_empty));
     own.filter_map(|way| number(container, &way["port"])).collect()
 }
 
-/// Sends to the sidecar what the kubelet asks a container, by probes and hooks. The sidecar passes it on: the kubelet has no certificate of the mesh. Adds
-/// the paths there to `all`.
+/// Routes a container's probes and hooks through the sidecar, because the kubelet has no mesh certificate. Adds their paths on the sidecar to `all`.
 fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut BTreeSet<String>) {
     for place in PROBED.into_iter().chain(HOOKS) {
         let Some(probe) = container.pointer(place).filter(|probe| probe.is_object()) else {
@@ -464,7 +463,7 @@ fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut BTreeSet<St
         };
         let is_hook = HOOKS.contains(&place);
         let port_of = |asked: &Value| number(container, &asked["port"]);
-        // It goes there already.
+        // The probe is already rewritten.
         if probe["httpGet"]["port"] == probe_port {
             continue;
         }
@@ -472,7 +471,7 @@ fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut BTreeSet<St
         let path = if let Some(asked) = probe.get("httpGet").filter(|asked| asked["scheme"] != "HTTPS") {
             headers.extend(asked["httpHeaders"].as_array().cloned().unwrap_or_default());
             if let Some(host) = asked["host"].as_str().filter(|host| !host.is_empty()) {
-                // It tells another server, not the container.
+                // This hook calls another server, not the container.
                 if is_hook {
                     continue;
                 }
@@ -481,7 +480,7 @@ fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut BTreeSet<St
             let path = asked["path"].as_str().unwrap_or("/");
             port_of(asked).map(|port| format!("/{port}{}{path}", if path.starts_with('/') { "" } else { "/" }))
         } else if is_hook {
-            // A command needs no way, and an open port alone would do nothing.
+            // Only HTTP hooks are rewritten: an exec hook needs no network, and a TCP hook does nothing.
             continue;
         } else if let Some(asked) = probe.get("httpGet").or_else(|| probe.get("tcpSocket")) {
             port_of(asked).map(|port| format!("/tcp/{port}"))

@@ -1,18 +1,24 @@
-//! A zone in a Kubernetes cluster keeps its resources in the cluster's API: `kubectl`, GitOps and backups of the cluster work on them, and there is no
-//! volume. The chart is `deploy/charts/ursa-zone`; `docs/start/install-kubernetes.md` is for users.
+//! Runs a zone in a Kubernetes cluster. The cluster's API stores the zone's resources, so `kubectl`, GitOps and cluster backups work on them, and no
+//! volume is needed. The chart is `deploy/charts/ursa-zone`; users start at `docs/start/install-kubernetes.md`.
 //!
-//! The zone's own store stays what everything here reads, so a change is with the proxies before the API server has heard of it. It lies in a folder
-//! that goes with the Pod, and is a copy: [`mirror`] fills it from the cluster, and keeps both the same.
+//! All code still reads the zone's own store, so a change can reach the proxies before the API server has it. That store is a copy in a folder that
+//! is deleted with the Pod. [`mirror`] fills it from the cluster, and keeps both equal.
 //!
-//! - [`objects`]: a resource as an object, and back. - [`sides`]: what differs, and which side follows the other. - [`watch`]: what the cluster has.
-//! - [`mirror`]: reads and writes. - [`admission`]: refuses what cannot be used while somebody writes it. - [`crds`]: the kinds. - [`authority`]: the CA
-//!   that proxies trust.
-//! - [`webhooks`]: keeps the admission webhooks registered.
-//! - [`active`]: which of several Pods does all this.
-//! - [`inject`]: gives Pods their sidecars, as [`patches`] want them. - [`identity`]: and these their tokens. - [`pods`] and [`services`]: what those are in the mesh.
-//! - [`cert_manager`]: has the zone's CAs signed. - [`scale`]: starts a Deployment that has no replicas.
-//! - [`events`]: tells what went wrong with them.
-//! - [`gateway`] and [`routes`]: what HTTPRoutes and GRPCRoutes of the Gateway API are in the mesh. - [`gateways`]: runs its Gateways.
+//! - [`objects`] converts between resources and Kubernetes objects.
+//! - [`sides`] decides what differs, and which side follows the other.
+//! - [`watch`] lists and watches objects.
+//! - [`mirror`] reads and writes them.
+//! - [`admission`] rejects invalid objects; [`webhooks`] keeps its webhooks registered.
+//! - [`crds`] defines the CRDs.
+//! - [`authority`] stores the CA that proxies trust.
+//! - [`active`] elects the Pod that does all this.
+//! - [`inject`] adds sidecars to Pods, with the changes from [`patches`]; [`identity`] gives sidecars their tokens.
+//! - [`pods`] and [`services`] turn Pods and Services into Dataplanes and MeshServices.
+//! - [`cert_manager`] has the zone's CAs signed.
+//! - [`scale`] starts a Deployment that has no replicas.
+//! - [`events`] posts warnings as Kubernetes events.
+//! - [`service_routes`] and [`routes`] apply the Gateway API's HTTPRoutes and GRPCRoutes to the mesh.
+//! - [`gateways`] runs the Gateway API's Gateways.
 //!
 //! Only this crate talks to Kubernetes.
 #![cfg_attr(
@@ -27,11 +33,11 @@ mod cert_manager;
 mod config;
 pub mod crds;
 mod events;
-mod gateway;
+mod service_routes;
 mod gateways;
 mod identity;
 mod inject;
-mod made;
+mod generated;
 mod mirror;
 mod objects;
 mod patches;
@@ -56,14 +62,14 @@ use ursa_runtime::{lease::within, tasks::ExitStatus};
 use self::active::{Active, Candidate};
 pub use self::{cert_manager::CertManager, config::Config, scale::Scaler};
 
-/// The name under which this program writes fields.
+/// The field manager of this program's writes.
 const MANAGER: &str = "ursa-zone-cp";
-/// An API server that takes longer to answer does not. A watch is silent for less: there are bookmarks every minute.
+/// Timeout for answers of the API server. A healthy watch never reaches it, because it gets a bookmark every minute.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// The Service that sidecars call, whatever the release of Helm is called: Pods stay when the chart is installed anew under another name.
 const SERVICE: &str = "ursa-zone-cp";
-/// How long a start waits for the answer whether it is there.
+/// Timeout of the check at startup whether [`SERVICE`] exists.
 const ASKED: Duration = Duration::from_secs(5);
 
 /// The cluster in which this program runs, while this Pod is the active one.
@@ -74,11 +80,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Takes address and account from the Pod, waits until it is this Pod's turn, and puts the CA of this control plane into `tls_dir` if the cluster has
-    /// one. The error within: it was told to end before its turn came.
+    /// Connects with the Pod's account, waits until this Pod is active, and restores the control plane's CA into `tls_dir` if the cluster has one.
+    /// The inner error means that the process was asked to stop while it waited.
     ///
     /// # Errors
-    /// This is no Pod, it has no account, the cluster refuses it, or the port of the diagnostics is taken.
+    /// The program does not run in a Pod, the Pod has no account, the cluster denies access, or the diagnostics port is in use.
     pub fn join<'a>(config: &'a Config, tls_dir: &'a Path, diagnostics: SocketAddr) -> BoxFuture<'a, Result<Result<Self, ExitStatus>>> {
         Box::pin(async move {
             let mut client =
@@ -98,7 +104,7 @@ impl Cluster {
         })
     }
 
-    /// Asks for certificates in the zone's namespace.
+    /// Returns a client that requests certificates in the zone's namespace.
     pub fn cert_manager(&self) -> CertManager {
         CertManager::new(&self.client, &self.config.namespace)
     }
@@ -115,12 +121,12 @@ impl Cluster {
     /// Fills the host's store from the cluster, and keeps both the same from now on.
     ///
     /// # Errors
-    /// The cluster refuses what must be read.
+    /// The cluster denies a required read.
     pub fn keep<'a>(&'a self, host: &'a Host, zone: &'a ZoneName, is_federated: bool, tls_dir: &'a Path) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.active.keep(host);
             authority::keep(&self.client, &self.config.namespace, tls_dir, host)?;
-            let place = objects::Place {
+            let place = objects::Installation {
                 namespace: self.config.namespace.clone(),
                 zone: zone.to_string(),
             };
@@ -129,7 +135,7 @@ impl Cluster {
             let addresses = [own(&self.config.service), own(SERVICE)];
             pods::start(&self.client, place.clone(), &addresses, host);
             events::start(&self.client, place.clone(), self.config.service.clone(), host);
-            gateway::start(&self.client, place.clone(), host);
+            service_routes::start(&self.client, place.clone(), host);
             let address = own(if self.has_service().await { SERVICE } else { &self.config.service });
             let sidecar = inject::Sidecar {
                 image: self.config.sidecar_image.clone(),
@@ -155,12 +161,12 @@ impl Cluster {
         selector.get(active::LABEL) == Some(&self.config.service)
     }
 
-    /// Everything is served: has the Service lead to this Pod.
+    /// Makes the Service select this Pod. Call it once all servers listen.
     pub fn serving(&self, host: &Host) {
         self.active.show(host);
     }
 
-    /// Everything has ended here: another Pod may take over.
+    /// Releases the Lease, so that another Pod can take over. Call it after everything has stopped.
     pub fn release(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.active.release())
     }

@@ -1,4 +1,4 @@
-//! Keeps the zone's store and the cluster the same ([`super::sides`] decides how): reads and writes objects, and notes how far it is.
+//! Keeps the zone's store and the cluster equal: reads and writes objects, and records its progress. [`super::sides`] decides what to write.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,31 +32,31 @@ use ursa_state::{
 
 use super::{
     MANAGER,
-    objects::{self, Address, Place, Seen, content},
-    sides::{Held, News, Sides, Write, Written},
-    watch::{Told, Watch},
+    objects::{self, Address, Installation, ClusterResource, content},
+    sides::{ObjectState, News, Sides, Write, Written},
+    watch::{Update, Watch},
 };
 
 /// ConfigMap with the revision of the global up to which the cluster has everything.
 const STATE: &str = "ursa-zone-state";
 const GLOBAL: &str = "global";
-/// Writes under way at once.
+/// Maximum number of concurrent writes.
 const PARALLEL: usize = 16;
-/// News that wait.
+/// Maximum number of queued watch events.
 const WAITING: usize = 1024;
 /// Largest changeset, as for derived resources.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 /// How long a start waits for the API server if the store has something to serve.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// When it is tried again what the API server does not take, and how long at most until then.
+/// First and longest delay before a rejected write is retried.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// How long somebody waits for a write to be in the cluster.
+/// How long a client of the REST API waits for its write to reach the cluster.
 const WRITE: Duration = Duration::from_secs(10);
 
-/// What a watch tells.
-type Heard = (Kind, Told<DynamicObject>);
+/// A watch event with the kind of its object.
+type Heard = (Kind, Update<DynamicObject>);
 
-/// How far the cluster has what the store has.
+/// The revision of the store up to which the cluster is current, and the writes that it rejected.
 #[derive(Clone, Default)]
 struct Progress {
     through: Revision,
@@ -67,7 +67,7 @@ struct InCluster(watch::Receiver<Progress>);
 
 impl Copies for InCluster {
     fn hold(&self, keys: Vec<ResourceKey>, revision: Revision) -> BoxFuture<'_, Result<(), String>> {
-        // These come again by themselves, from proxies and from what they bring.
+        // These kinds are generated again from the proxies, so losing one is harmless.
         let returns = |key: &ResourceKey| matches!(key.kind(), Kind::Dataplane | Kind::MeshService | Kind::MeshZoneAddress);
         let mut progress = self.0.clone();
         Box::pin(async move {
@@ -94,8 +94,8 @@ impl Copies for InCluster {
 /// Fills the store, and starts to keep it and the cluster the same.
 ///
 /// # Errors
-/// The cluster refuses what must be read.
-pub(super) async fn start(client: &Client, place: Place, until: Option<watch::Receiver<Deadline>>, host: &Host) -> Result<()> {
+/// The cluster denies a required read.
+pub(super) async fn start(client: &Client, place: Installation, until: Option<watch::Receiver<Deadline>>, host: &Host) -> Result<()> {
     let (to, mut told) = mpsc::channel::<Heard>(WAITING);
     let kinds: Vec<Kind> = objects::kinds().collect();
     for kind in kinds.iter().copied() {
@@ -142,7 +142,7 @@ pub(super) async fn start(client: &Client, place: Place, until: Option<watch::Re
             }
         };
         match next {
-            (kind, Told::All(objects, _)) if missing.remove(&kind) => {
+            (kind, Update::Listed(objects, _)) if missing.remove(&kind) => {
                 let (usable, others) = mirror.read_all(kind, &objects);
                 all.extend(usable);
                 unusable.extend(others);
@@ -173,7 +173,7 @@ pub(super) async fn start(client: &Client, place: Place, until: Option<watch::Re
 struct Mirror {
     client: Client,
     state: Api<ConfigMap>,
-    place: Place,
+    place: Installation,
     plane: Plane,
     events: Recorder,
     sides: Sides,
@@ -183,7 +183,7 @@ struct Mirror {
     until: Option<watch::Receiver<Deadline>>,
 }
 
-/// What came of something that was sent to the cluster.
+/// The result of a write to the cluster.
 enum Done {
     Written(ResourceKey, Written),
     Noted(Option<GlobalRevision>),
@@ -201,9 +201,9 @@ impl Mirror {
             let mut under_way: FuturesUnordered<BoxFuture<'static, Done>> = FuturesUnordered::new();
             let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
             let mut is_noting = false;
-            // Until when nothing is written, after a write that failed.
+            // Writes pause until this time after a failure.
             let mut paused: Option<Deadline> = None;
-            // When it is tried again what the API server does not take.
+            // When rejected writes are retried.
             let (mut retry, mut retries): (Option<Deadline>, _) = (None, Backoff::new(RETRY.0, RETRY.1));
             loop {
                 let view = views.borrow_and_update().clone();
@@ -252,7 +252,7 @@ impl Mirror {
                                 }
                                 None if has_failed => paused = paused.or_else(|| Some(Deadline::after(backoff.next_delay()))),
                                 None => {
-                                    // The API server works again: what it did not take may have been no fault of the objects.
+                                    // The API server has recovered, so its earlier rejections may not have been the objects' fault.
                                     if backoff.attempts() > 0 {
                                         self.sides.retry_refused();
                                     }
@@ -287,9 +287,9 @@ impl Mirror {
         ));
     }
 
-    async fn hear(&mut self, kind: Kind, told: Told<DynamicObject>) {
+    async fn hear(&mut self, kind: Kind, told: Update<DynamicObject>) {
         let news = match told {
-            Told::All(objects, version) => {
+            Update::Listed(objects, version) => {
                 let (objects, unusable) = self.read_all(kind, &objects);
                 Some(News::All {
                     kind,
@@ -298,8 +298,8 @@ impl Mirror {
                     version,
                 })
             }
-            Told::There(object) => self.read(kind, &object).map(|seen| News::There(Box::new(seen))),
-            Told::Gone(object) => self.key(kind, &object).map(|key| News::Gone {
+            Update::Applied(object) => self.read(kind, &object).map(|seen| News::There(Box::new(seen))),
+            Update::Deleted(object) => self.key(kind, &object).map(|key| News::Gone {
                 key,
                 version: objects::version(&object),
             }),
@@ -314,8 +314,8 @@ impl Mirror {
         objects::key(kind, object, &self.place).ok().flatten()
     }
 
-    /// The objects that can be used, and which resources the others are.
-    fn read_all(&self, kind: Kind, objects: &[DynamicObject]) -> (Vec<Seen>, Vec<ResourceKey>) {
+    /// Returns the valid objects, and the keys of the invalid ones.
+    fn read_all(&self, kind: Kind, objects: &[DynamicObject]) -> (Vec<ClusterResource>, Vec<ResourceKey>) {
         let (mut usable, mut others) = (Vec::new(), Vec::new());
         for object in objects {
             match self.read(kind, object) {
@@ -326,8 +326,8 @@ impl Mirror {
         (usable, others)
     }
 
-    /// An object that can be used. Of another one, what is stored stays.
-    fn read(&self, kind: Kind, object: &DynamicObject) -> Option<Seen> {
+    /// Parses an object. If it is invalid, returns `None`, and the stored resource stays.
+    fn read(&self, kind: Kind, object: &DynamicObject) -> Option<ClusterResource> {
         objects::read(kind, object, &self.place).unwrap_or_else(|why| {
             let name = [object.metadata.namespace.as_deref(), object.metadata.name.as_deref()];
             let name = name.into_iter().flatten().collect::<Vec<_>>().join("/");
@@ -354,7 +354,7 @@ impl Mirror {
         for (i, part) in parts.into_iter().enumerate() {
             let mut set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);
             set.global = global.filter(|_| i == last);
-            // Past `Plane::propose`, which would wait for the cluster to have it.
+            // Bypass `Plane::propose`, which would wait until the cluster has the change.
             self.plane.store.propose(set).await?;
         }
         Ok(())
@@ -415,7 +415,7 @@ impl Mirror {
     }
 }
 
-/// What a write that failed says about its object.
+/// Classifies the error of a failed write.
 fn failed(error: &Error) -> Written {
     match error {
         // 403: a quota. 404: its namespace is gone.
@@ -425,8 +425,8 @@ fn failed(error: &Error) -> Written {
     }
 }
 
-/// Brings one object to what the store has.
-async fn send(client: &Client, place: &Place, write: Write) -> Result<Written, Error> {
+/// Makes one object match the store.
+async fn send(client: &Client, place: &Installation, write: Write) -> Result<Written, Error> {
     let Write { key, held, resource } = write;
     let (kind, resource_type) = (key.kind(), objects::api_resource(key.kind()));
     let api = |at: &Address| -> Api<DynamicObject> {
@@ -460,7 +460,7 @@ async fn send(client: &Client, place: &Place, write: Write) -> Result<Written, E
         Some(held) => {
             let mut object = objects::object(&resource, place);
             if at.is_users {
-                // Theirs but for what changed here.
+                // Keep the user's object, and change only what changed in the store.
                 let Some(theirs) = api.get_opt(name).await? else {
                     return Ok(Written::Changed(None));
                 };
@@ -476,7 +476,7 @@ async fn send(client: &Client, place: &Place, write: Write) -> Result<Written, E
         }
     };
     match answer {
-        Ok(object) => Ok(Written::Done(Some(Held {
+        Ok(object) => Ok(Written::Done(Some(ObjectState {
             version: objects::version(&object),
             content: content(&resource.labels, &resource.spec.value(), resource.status.as_ref()),
             address: at,
@@ -492,8 +492,8 @@ async fn send(client: &Client, place: &Place, write: Write) -> Result<Written, E
     }
 }
 
-/// Somebody else was quicker: what is there now. An object that cannot be read is left alone until somebody changes it.
-async fn now(api: &Api<DynamicObject>, name: &str, kind: Kind, place: &Place) -> Result<Written, Error> {
+/// Reads the current object after a conflict. An invalid object is left alone until somebody changes it.
+async fn now(api: &Api<DynamicObject>, name: &str, kind: Kind, place: &Installation) -> Result<Written, Error> {
     let Some(object) = api.get_opt(name).await? else {
         return Ok(Written::Changed(None));
     };
@@ -504,7 +504,7 @@ async fn now(api: &Api<DynamicObject>, name: &str, kind: Kind, place: &Place) ->
     })
 }
 
-/// Until the Lease is renewed; for ever, if there is none.
+/// Waits until the Lease is renewed. Without a Lease it never returns.
 async fn renewed(until: Option<&mut watch::Receiver<Deadline>>) {
     if let Some(until) = until
         && until.changed().await.is_ok()

@@ -1,7 +1,7 @@
-//! Resources as objects of Kubernetes, and back. Pure. Kinds, scopes and names are Kuma's (`pkg/plugins/resources/k8s`).
+//! Converts between resources and Kubernetes objects. Pure. Kinds, scopes and names are Kuma's (`pkg/plugins/resources/k8s`).
 //!
-//! An object that somebody wrote in namespace `shop` under the name `slow` is the resource `slow.shop`. What this control plane stores has annotation
-//! [`STORED`], with all that an object has no other place for, and lies in the namespace of the installation.
+//! A user's object `slow` in namespace `shop` is the resource `slow.shop`. Objects that this control plane stores are in the namespace of the
+//! installation. Their annotation [`STORED`] holds the data for which an object has no field.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -30,26 +30,26 @@ const GROUP: &str = "kuma.io";
 const VERSION: &str = "v1alpha1";
 const DEFAULT_MESH: &str = "default";
 
-/// Where this control plane is.
+/// The namespace and zone of this control plane.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct Installation {
     /// The namespace of the installation.
     pub(super) namespace: String,
     pub(super) zone: String,
 }
 
-/// Where an object is; without a namespace if its kind has none.
+/// The namespace and name of an object. A cluster-scoped object has no namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) namespace: Option<String>,
     pub(super) name: String,
-    /// Somebody else wrote it: what stands in it beside the resource is theirs.
+    /// A user wrote the object, so its other fields must be preserved.
     pub(super) is_users: bool,
 }
 
-/// A resource as an object has it.
+/// A resource that was read from a Kubernetes object.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Seen {
+pub(super) struct ClusterResource {
     pub(super) put: Put,
     pub(super) address: Address,
     /// `resourceVersion`. Numbers that grow with each change, by the contract of Kubernetes 1.35 and the practice of all before
@@ -57,7 +57,7 @@ pub(super) struct Seen {
     pub(super) version: u64,
 }
 
-/// What has no place of its own in an object.
+/// The content of the annotation [`STORED`]: data for which an object has no field.
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
     name: String,
@@ -87,12 +87,12 @@ pub(super) fn secret_type(kind: Kind) -> Option<&'static str> {
     }
 }
 
-/// The kind has a definition of its own in Kubernetes ([`super::crds`]).
+/// Whether the kind has its own CRD ([`super::crds`]).
 pub(super) fn is_custom(kind: Kind) -> bool {
     secret_type(kind).is_none() && kind != Kind::Config
 }
 
-/// Its objects are in no namespace.
+/// Whether the kind is cluster-scoped.
 pub(super) fn is_cluster_wide(kind: Kind) -> bool {
     matches!(kind, Kind::Mesh | Kind::Zone)
 }
@@ -109,7 +109,7 @@ pub(super) fn api_resource(kind: Kind) -> ApiResource {
     }
 }
 
-/// Two resources with the same answer are the same to whoever reads them.
+/// Hashes a resource's content. Resources with equal hashes are treated as equal.
 pub(super) fn content(labels: &Labels, spec: &Value, status: Option<&Value>) -> u64 {
     let mut hasher = DefaultHasher::new();
     labels.hash(&mut hasher);
@@ -118,13 +118,13 @@ pub(super) fn content(labels: &Labels, spec: &Value, status: Option<&Value>) -> 
     hasher.finish()
 }
 
-/// This control plane made it of a Pod or Service, in the namespace of that.
+/// Whether this control plane generated the resource from a Pod or Service, in that object's namespace.
 pub(super) fn is_made(labels: &Labels) -> bool {
     labels.get(labels::MANAGED_BY).is_some_and(|by| by == OF_CLUSTER)
 }
 
 /// Where the object of a resource is.
-pub(super) fn address(resource: &Resource, place: &Place) -> Address {
+pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
     let (kind, name) = (resource.kind(), resource.name());
     let written_in = resource.label(labels::K8S_NAMESPACE).filter(|_| {
         resource.zone() == Some(&place.zone) && resource.origin() == Some(ursa_model::Origin::Zone) && !phase::is_by_proxy(resource)
@@ -141,7 +141,7 @@ pub(super) fn address(resource: &Resource, place: &Place) -> Address {
     let plain = is_dns1123_subdomain(name) && matches!(resource.key.mesh(), "" | DEFAULT_MESH);
     let name = match plain {
         true => name.to_owned(),
-        // Of the same name in two meshes, and with characters that the name of an object may not have.
+        // Two meshes may use the same name, and it may contain characters that are invalid in an object's name.
         false => {
             let (clean, hash) = (name.replace(['_', '.'], "-"), hashed(resource.key.mesh(), name, &[]));
             let clean = clean.trim_matches('-');
@@ -157,7 +157,7 @@ pub(super) fn address(resource: &Resource, place: &Place) -> Address {
 }
 
 /// The object of a resource that this control plane stores.
-pub(super) fn object(resource: &Resource, place: &Place) -> DynamicObject {
+pub(super) fn object(resource: &Resource, place: &Installation) -> DynamicObject {
     let (kind, at) = (resource.kind(), address(resource, place));
     let (plain, other): (Labels, Labels) = resource.labels.clone().into_iter().partition(|(_, value)| is_label_value(value));
     let stored = Stored {
@@ -174,7 +174,7 @@ pub(super) fn object(resource: &Resource, place: &Place) -> DynamicObject {
     object
 }
 
-/// What an object has beside its metadata.
+/// Returns an object's fields other than its metadata.
 pub(super) fn data(resource: &Resource) -> Value {
     let kind = resource.kind();
     if let Some(secret_type) = secret_type(kind) {
@@ -193,13 +193,13 @@ pub(super) fn data(resource: &Resource) -> Value {
     data
 }
 
-/// Its mesh stands in a field, not in a label alone.
+/// Whether objects of the kind have a `mesh` field in addition to the label.
 pub(super) fn has_mesh_field(kind: Kind) -> bool {
     kind.descriptor().scope == Scope::Mesh && matches!(kind.descriptor().encoding, Encoding::Proto(_)) && is_custom(kind)
 }
 
-/// What this control plane noted at an object that it stores itself. One with the annotation that is somewhere else was copied by hand.
-fn stored(kind: Kind, object: &DynamicObject, place: &Place) -> Option<Stored> {
+/// Reads the annotation [`STORED`] of an object that this control plane stored. An annotated object in another namespace is a user's copy.
+fn stored(kind: Kind, object: &DynamicObject, place: &Installation) -> Option<Stored> {
     let metadata = &object.metadata;
     let is_ours = is_cluster_wide(kind) || metadata.namespace.as_ref() == Some(&place.namespace);
     let text = metadata.annotations.as_ref()?.get(STORED).filter(|_| is_ours)?;
@@ -212,7 +212,7 @@ fn named_namespace(kind: Kind, object: &DynamicObject) -> Option<&str> {
     namespace.filter(|_| is_custom(kind) && !is_cluster_wide(kind))
 }
 
-/// `resourceVersion`, see [`Seen::version`].
+/// `resourceVersion`, see [`ClusterResource::version`].
 pub(super) fn version(object: &DynamicObject) -> u64 {
     object
         .metadata
@@ -222,11 +222,11 @@ pub(super) fn version(object: &DynamicObject) -> u64 {
         .unwrap_or(0)
 }
 
-/// Which resource an object is, also if its content cannot be used. `None`: it is none of ours, such as a Secret of another type.
+/// Returns the resource key of an object, even if its content is invalid. `None`: the object is not Ursa's, such as a Secret of another type.
 ///
 /// # Errors
-/// No resource can have its name.
-pub(super) fn key(kind: Kind, object: &DynamicObject, place: &Place) -> Result<Option<ResourceKey>, Violations> {
+/// The object's name is not a valid resource name.
+pub(super) fn key(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ResourceKey>, Violations> {
     let stored = stored(kind, object, place);
     let is_of_others = match secret_type(kind) {
         Some(wanted) => object.data.get("type").and_then(Value::as_str) != Some(wanted),
@@ -261,8 +261,8 @@ fn wrong(field: &str, why: &str) -> Violations {
     found
 }
 
-/// Whom the mesh trusts, and what its names mean, is not for everybody to say who may write in some namespace. As in Kuma. Nor may everybody have the
-/// mesh's Secrets sent to a proxy, as a gateway and a log-in do.
+/// Whether a resource is allowed only in the namespace of the installation. As in Kuma, write access to some namespace must not let a user change the
+/// mesh's trust or names. Nor may it let them send the mesh's Secrets to a proxy, as a gateway or a login does.
 fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
     match kind {
         Kind::MeshIdentity
@@ -276,11 +276,11 @@ fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
     }
 }
 
-/// Reads an object. `None`: it is none of ours.
+/// Parses an object. `None`: the object is not Ursa's.
 ///
 /// # Errors
-/// What keeps it from being used, field by field.
-pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Place) -> Result<Option<Seen>, Violations> {
+/// The object's invalid fields.
+pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ClusterResource>, Violations> {
     let Some(key) = key(kind, object, place)? else { return Ok(None) };
     let metadata = &object.metadata;
     let name = metadata.name.clone().unwrap_or_default();
@@ -343,10 +343,10 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Place) -> Result<
         is_users,
     };
     let version = version(object);
-    Ok(Some(Seen { put, address, version }))
+    Ok(Some(ClusterResource { put, address, version }))
 }
 
-/// Fields of an object's spec.
+/// Makes the paths of violations relative to the object, by prefixing `spec`.
 fn in_spec(mut found: Violations) -> Violations {
     for violation in &mut found.0 {
         violation.field = match violation.field.as_str() {
@@ -361,8 +361,8 @@ fn in_spec(mut found: Violations) -> Violations {
 mod tests {
     use super::*;
 
-    fn place() -> Place {
-        Place {
+    fn place() -> Installation {
+        Installation {
             namespace: "ursa-system".into(),
             zone: "east".into(),
         }

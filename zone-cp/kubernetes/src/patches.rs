@@ -1,5 +1,5 @@
-//! ContainerPatches: what operators change in the containers that Pods get, such as the memory of a sidecar. They lie in the namespace of the installation; a
-//! Pod names those for it in an annotation, and some may be for all Pods.
+//! ContainerPatches: operators' changes to the injected containers, such as a sidecar's memory. They are in the namespace of the installation. A Pod
+//! names its patches in an annotation, and the configuration may name some for all Pods.
 //! Source: Kuma, `pkg/plugins/runtime/k8s/webhooks/injector/injector.go`, `pkg/plugins/resources/k8s/native/api/v1alpha1/container_patch.go`.
 
 use kube::{
@@ -16,7 +16,7 @@ use ursa_model::{
 };
 use ursa_runtime::error::Chain;
 
-/// Annotation of a Pod with names of patches, with commas between them.
+/// Pod annotation with a comma-separated list of patch names.
 const NAMED: &str = "kuma.io/container-patches";
 const PLURAL: &str = "containerpatches";
 
@@ -24,11 +24,11 @@ const PLURAL: &str = "containerpatches";
 pub(super) struct ContainerPatches {
     api: Api<DynamicObject>,
     namespace: String,
-    /// Names of those for all Pods.
+    /// Names of the patches for all Pods.
     always: Vec<String>,
 }
 
-/// What changes the containers of one Pod: the name of each patch, and an operation.
+/// The operations for the containers of one Pod, each with the name of its patch.
 #[derive(Debug, Default)]
 pub(super) struct Patches {
     pub(super) sidecar: Vec<(String, JsonPatch)>,
@@ -39,7 +39,7 @@ pub(super) struct Patches {
 struct Operation {
     op: JsonOperation,
     path: String,
-    /// As it is, or JSON as a text, which is all that Kuma takes.
+    /// The value itself, or a string with its JSON. Kuma accepts only the string.
     #[serde(default)]
     value: Option<Value>,
     #[serde(default)]
@@ -59,7 +59,7 @@ impl ContainerPatches {
     /// The patches for a Pod, those for all Pods first.
     ///
     /// # Errors
-    /// HTTP status and reason, for whoever makes the Pod.
+    /// The HTTP status and a message for the user who creates the Pod.
     pub(super) async fn of_pod(&self, pod: &Value) -> Result<Patches, (u16, String)> {
         let named = pod
             .pointer("/metadata/annotations")
@@ -71,7 +71,7 @@ impl ContainerPatches {
             .filter(|name| !name.is_empty());
         let mut patches = Patches::default();
         for name in self.always.iter().map(String::as_str).chain(named) {
-            // The name becomes a part of an address.
+            // The name becomes part of a URL, so validate it first.
             let found = match is_dns1123_subdomain(name) {
                 true => self.api.get_opt(name).await,
                 false => Ok(None),
@@ -106,7 +106,7 @@ impl Patches {
     }
 }
 
-/// What a value stands for: a text may be JSON, or just a text.
+/// Parses a patch value. A string may contain JSON, or be a plain string.
 fn read(given: Value) -> Result<Value, String> {
     let Some(text) = given.as_str() else { return Ok(given) };
     match serde_json::from_str(text) {
@@ -126,7 +126,7 @@ pub(super) fn apply(container: &mut Value, patches: &[(String, JsonPatch)]) -> R
     Ok(())
 }
 
-/// How Kubernetes knows the kind; see [`super::crds`].
+/// Returns the CRD of ContainerPatch. See [`super::crds`].
 pub(super) fn definition() -> Value {
     let text = |about: &str| json!({"type": "string", "description": about});
     let operations = |about: &str| {

@@ -1,6 +1,6 @@
-//! What the Pods and Services of the cluster are in the mesh: a Pod with a sidecar is a Dataplane, a Service in front of such Pods a MeshService
-//! ([`super::services`]), and the address of the Service in front of the zone's ingresses is the one that other zones are told.
-//! [`Cluster::wanted`] is pure; the task around it looks again at a namespace in which anything changed.
+//! Turns the cluster's Pods and Services into mesh resources. A Pod with a sidecar becomes a Dataplane, and a Service in front of such Pods becomes a
+//! MeshService ([`super::services`]). The address of the ingresses' Service is published to other zones.
+//! [`Cluster::wanted`] is pure. The task around it reconciles each namespace in which something changed.
 //! Source: Kuma, `pkg/plugins/runtime/k8s/controllers/{pod_converter,inbound_converter}.go`.
 
 use std::{
@@ -25,10 +25,10 @@ use ursa_zone_world::phase::{self, Phase};
 
 use super::{
     inject::{self, INJECTED, MESH, is_gateway, mesh_of},
-    made::{self, is_ours, labels_of},
-    objects::Place,
+    generated::{self, is_ours, labels_of},
+    objects::Installation,
     services::{self, is_of_mesh, ports, protocol, selects, target},
-    watch::{Told, Watch},
+    watch::{Update, Watch},
 };
 
 /// Ports of the sidecar, to which the Pod's connections are redirected.
@@ -39,7 +39,7 @@ const ZONE_PROXY: &str = "k8s.kuma.io/zone-proxy-type";
 const INGRESS: &str = "ingress";
 /// Annotation of that Service: `host:port` at which other zones reach it, if not that of its load balancer.
 const ADDRESS: &str = "ursa.io/advertised-address";
-/// Labels of a node that say where it is; the Dataplanes of its Pods have them too, for `affinityTags`. The same as Kuma's `nodeLabelsToCopy`.
+/// Topology labels that are copied from a node to the Dataplanes of its Pods, for `affinityTags`. They equal Kuma's `nodeLabelsToCopy`.
 const WHERE: [&str; 3] = [
     "topology.kubernetes.io/zone",
     "topology.kubernetes.io/region",
@@ -53,27 +53,27 @@ type Name = (String, String);
 pub(super) struct Cluster {
     pods: BTreeMap<Name, Pod>,
     services: BTreeMap<Name, Service>,
-    /// Those of the labels [`WHERE`] that a node has.
+    /// The [`WHERE`] labels of each node.
     nodes: BTreeMap<String, Labels>,
     /// Where sidecars find this control plane.
     addresses: Vec<String>,
 }
 
-/// What the mesh needs, so that it is as the cluster says.
+/// The result of reconciling one namespace.
 #[derive(Debug, Default)]
-struct Wanted {
+struct NamespaceChanges {
     ops: Vec<Op>,
-    /// Pods that cannot be in the mesh, or not as they ought to be, and why.
+    /// The Pods that are not in the mesh, or not correctly, with the reason.
     wrong: BTreeMap<ResourceKey, (Reason, String)>,
 }
 
 enum Heard {
-    Pods(Told<Pod>),
-    Services(Told<Service>),
-    Nodes(Told<PartialObjectMeta<Node>>),
+    Pods(Update<Pod>),
+    Services(Update<Service>),
+    Nodes(Update<PartialObjectMeta<Node>>),
 }
 
-/// What has been read once. Before everything was, all would look as if it were gone.
+/// Tracks which kinds were listed. Before all are, objects would look deleted.
 #[derive(Default)]
 struct Complete {
     pods: bool,
@@ -84,9 +84,9 @@ struct Complete {
 impl Complete {
     fn note(&mut self, heard: &Heard) {
         match heard {
-            Heard::Pods(told) => self.pods |= matches!(told, Told::All(..)),
-            Heard::Services(told) => self.services |= matches!(told, Told::All(..)),
-            Heard::Nodes(told) => self.nodes |= matches!(told, Told::All(..)),
+            Heard::Pods(told) => self.pods |= matches!(told, Update::Listed(..)),
+            Heard::Services(told) => self.services |= matches!(told, Update::Listed(..)),
+            Heard::Nodes(told) => self.nodes |= matches!(told, Update::Listed(..)),
         }
     }
 
@@ -95,11 +95,11 @@ impl Complete {
     }
 }
 
-/// Takes news in, and says which namespaces they concern.
-fn hear<K: ResourceExt>(all: &mut BTreeMap<Name, K>, told: Told<K>) -> BTreeSet<String> {
+/// Applies a watch event. Returns the affected namespaces.
+fn hear<K: ResourceExt>(all: &mut BTreeMap<Name, K>, told: Update<K>) -> BTreeSet<String> {
     let name = |object: &K| (object.namespace().unwrap_or_default(), object.name_any());
     match told {
-        Told::All(objects, _) => {
+        Update::Listed(objects, _) => {
             let before = std::mem::take(all);
             all.extend(objects.into_iter().map(|object| (name(&object), object)));
             before
@@ -108,12 +108,12 @@ fn hear<K: ResourceExt>(all: &mut BTreeMap<Name, K>, told: Told<K>) -> BTreeSet<
                 .map(|(namespace, _)| namespace)
                 .collect()
         }
-        Told::There(object) => {
+        Update::Applied(object) => {
             let key = name(&object);
             all.insert(key.clone(), *object);
             [key.0].into()
         }
-        Told::Gone(object) => {
+        Update::Deleted(object) => {
             let key = name(&object);
             all.remove(&key);
             [key.0].into()
@@ -138,8 +138,8 @@ impl Cluster {
         }
     }
 
-    /// Nodes tell often how they are, and seldom move.
-    fn hear_of_nodes(&mut self, told: Told<PartialObjectMeta<Node>>) -> BTreeSet<String> {
+    /// Applies a node's watch event. Nodes report their status often, but their topology labels rarely change.
+    fn hear_of_nodes(&mut self, told: Update<PartialObjectMeta<Node>>) -> BTreeSet<String> {
         let is_where = |label: &String| WHERE.contains(&label.as_str());
         let read = |node: &PartialObjectMeta<Node>| {
             let labels = node.labels().clone().into_iter().filter(|(label, _)| is_where(label));
@@ -147,10 +147,10 @@ impl Cluster {
         };
         let before = self.nodes.clone();
         match told {
-            Told::All(nodes, _) => self.nodes = nodes.iter().map(read).collect(),
-            Told::There(node) => self.nodes.extend([read(&node)]),
+            Update::Listed(nodes, _) => self.nodes = nodes.iter().map(read).collect(),
+            Update::Applied(node) => self.nodes.extend([read(&node)]),
             // Its Pods go soon, and stay as they are until then.
-            Told::Gone(_) => {}
+            Update::Deleted(_) => {}
         }
         match before == self.nodes {
             true => BTreeSet::new(),
@@ -162,8 +162,8 @@ impl Cluster {
         self.pods.keys().chain(self.services.keys()).map(|(namespace, _)| namespace.clone())
     }
 
-    /// What brings the mesh to what one namespace says; no operations when they agree.
-    fn wanted(&self, namespace: &str, view: &View, place: &Place) -> Wanted {
+    /// Returns the ops that make the mesh match one namespace; none if it already does.
+    fn wanted(&self, namespace: &str, view: &View, place: &Installation) -> NamespaceChanges {
         let services: Vec<&Service> = of_namespace(&self.services, namespace)
             .filter(|service| is_of_mesh(service))
             .collect();
@@ -206,14 +206,14 @@ impl Cluster {
                 r.labels != put.labels || r.spec != put.spec || put.status.as_ref().is_some_and(|status| r.status.as_ref() != Some(status))
             })
         };
-        Wanted {
+        NamespaceChanges {
             ops: gone.into_iter().chain(wanted.into_iter().filter(differs).map(Op::Put)).collect(),
             wrong,
         }
     }
 
-    /// What a Pod is in the mesh, or why it cannot be in it. `None`: it is not complete yet.
-    fn dataplane(&self, pod: &Pod, services: &[&Service], view: &View, place: &Place) -> Option<Result<Put, (ResourceKey, String)>> {
+    /// Builds a Pod's Dataplane, or says why it cannot have one. `None`: the Pod is not complete yet.
+    fn dataplane(&self, pod: &Pod, services: &[&Service], view: &View, place: &Installation) -> Option<Result<Put, (ResourceKey, String)>> {
         let (namespace, name, mesh) = (pod.namespace()?, pod.name_any(), mesh_of(pod));
         let address = pod.status.as_ref()?.pod_ip.clone()?;
         let state = if is_ready(pod) { "Ready" } else { "NotReady" };
@@ -233,7 +233,7 @@ impl Cluster {
             }
         }
         if inbounds.is_empty() {
-            // So that it has an identity, though nobody calls it.
+            // A Pod that nobody calls still needs an inbound to get an identity.
             inbounds.insert(0, json!({"port": NO_SERVICE_PORT, "protocol": "tcp", "state": state}));
         }
         let account = pod.spec.as_ref()?.service_account_name.as_deref().unwrap_or("default");
@@ -259,7 +259,7 @@ impl Cluster {
             Ok(spec) => spec,
             Err(found) => return Some(Err((key, found.to_string()))),
         };
-        // A proxy that drains is told so by its own control plane alone.
+        // Keep the draining phase: only the control plane sets it, and the Pod does not show it.
         if let Some(stored) = view.get(&key).filter(|stored| Phase::of(stored) == Phase::Draining) {
             labels.extend(stored.label(phase::LABEL).map(|label| (phase::LABEL.to_owned(), label.to_owned())));
             spec = Phase::Draining.apply(&spec, true);
@@ -275,7 +275,7 @@ impl Cluster {
     }
 
     /// Where other zones reach this one, while an ingress is ready.
-    fn zone_address(&self, service: &Service, place: &Place) -> Option<Put> {
+    fn zone_address(&self, service: &Service, place: &Installation) -> Option<Put> {
         let (namespace, name) = (service.namespace()?, service.name_any());
         let mut pods = of_namespace(&self.pods, &namespace).filter(|pod| selects(service, pod));
         if !pods.any(is_ready) {
@@ -323,7 +323,7 @@ fn is_ready(pod: &Pod) -> bool {
 }
 
 /// Starts to keep the mesh as Pods and Services are.
-pub(super) fn start(client: &Client, place: Place, addresses: &[String], host: &Host) {
+pub(super) fn start(client: &Client, place: Installation, addresses: &[String], host: &Host) {
     let (to, heard) = mpsc::channel(1024);
     let pods = Watch::<Pod> {
         what: "Pod".into(),
@@ -370,13 +370,13 @@ fn keep(
     mut cluster: Cluster,
     plane: Plane,
     events: Recorder,
-    place: Place,
+    place: Installation,
     mut heard: mpsc::Receiver<Heard>,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut stale = BTreeSet::new();
-        // What is wrong with Pods, by namespace: it is told once.
+        // The known problems of Pods, by namespace, so that each is reported once.
         let mut known: BTreeMap<String, BTreeMap<ResourceKey, (Reason, String)>> = BTreeMap::new();
         let mut complete = Complete::default();
         let mut views = plane.store.subscribe();
@@ -384,7 +384,7 @@ fn keep(
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
         loop {
             let view = views.borrow_and_update().clone();
-            // Somebody may have changed what follows from the Pods.
+            // Somebody may have changed a generated resource.
             let changes: Vec<_> = view
                 .changes_since(looked)
                 .into_iter()
@@ -418,7 +418,7 @@ fn keep(
                         known.insert(namespace.clone(), wanted.wrong);
                     }
                 }
-                failed = !made::store(&plane, &events, &ops).await;
+                failed = !generated::store(&plane, &events, &ops).await;
                 if !failed {
                     stale.clear();
                     backoff.reset();
@@ -434,7 +434,7 @@ fn keep(
             let Some(next) = next else { return };
             complete.note(&next);
             stale.extend(cluster.hear(next));
-            // What came together is looked at together.
+            // Handle all queued events in one pass.
             while let Ok(next) = heard.try_recv() {
                 complete.note(&next);
                 stale.extend(cluster.hear(next));

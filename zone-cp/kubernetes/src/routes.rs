@@ -1,6 +1,6 @@
-//! What an HTTPRoute or GRPCRoute of the Gateway API is in the mesh: a MeshHTTPRoute for each service that it is attached to, and what its status says. Pure.
+//! Translates an HTTPRoute or GRPCRoute of the Gateway API into one MeshHTTPRoute for each attached service, and into its status. Pure.
 //!
-//! A route in the namespace of its service holds for all who call the service, one in another namespace for callers in that namespace alone.
+//! A route in its service's namespace applies to all callers. A route in another namespace applies only to callers in that namespace.
 //! Sources: <https://gateway-api.sigs.k8s.io/mesh/>, <https://gateway-api.sigs.k8s.io/reference/spec/>; Kuma,
 //! `pkg/plugins/runtime/k8s/controllers/gatewayapi`.
 
@@ -34,11 +34,11 @@ pub(super) use self::{
     status::{Parent, Why},
     together::settle,
 };
-use super::objects::Place;
+use super::objects::Installation;
 
-/// Label of what is made of a route: its namespace and name. Kuma's.
+/// Kuma's label on resources that are generated from a route. Its value is the route's namespace and name.
 pub(super) const OWNER: &str = "gateways.kuma.io/gateway.networking.k8s.io-owner";
-/// Who writes the status of a route for the mesh. Kuma's, so that a cluster that comes from there has one entry.
+/// Controller name in the status of a mesh route. It is Kuma's, so that a migrated cluster has only one entry.
 const CONTROLLER: &str = "gateways.kuma.io/controller";
 pub(super) const GATEWAY_API: &str = "gateway.networking.k8s.io";
 pub(super) const KUMA: &str = "kuma.io";
@@ -47,9 +47,9 @@ const MAX_LABEL: usize = 63;
 /// Longest name of a resource.
 const MAX_NAME: usize = 253;
 
-/// What follows from a route.
+/// The translation of a route: its policies and the facts for its status.
 #[derive(Debug)]
-pub(super) struct Made {
+pub(super) struct TranslatedRoute {
     /// HTTPRoute or GRPCRoute.
     pub(super) kind: &'static str,
     pub(super) policies: Vec<Put>,
@@ -62,8 +62,8 @@ pub(super) fn of_route(
     route: &DynamicObject,
     services: &Services<'_>,
     grants: &[&DynamicObject],
-    place: &Place,
-) -> Made {
+    place: &Installation,
+) -> TranslatedRoute {
     let (namespace, spec) = (route.namespace().unwrap_or_default(), &route.data["spec"]);
     let reader = Reader {
         route: Referrer {
@@ -92,14 +92,14 @@ pub(super) fn of_route(
     }
     let owner = owner(&namespace, &route.name_any());
     let policies = found.into_values().map(|(key, spec)| put(key, spec, &[(OWNER, &owner)], place));
-    Made {
+    TranslatedRoute {
         kind,
         policies: policies.collect(),
         parents,
     }
 }
 
-/// Adds what a route says of one service.
+/// Adds the route's rules for one parent service.
 fn attach(
     route: &DynamicObject,
     kind: &str,
@@ -127,7 +127,7 @@ fn attach(
     };
     let of_section = |section: String| {
         let mut rules = rules.to_vec();
-        // Others are HTTP only as far as a route leads somewhere.
+        // Other ports count as HTTP only while some rule has a backend.
         if service.takes_http(&section) {
             rules.push(together::unmatched());
         }
@@ -158,8 +158,8 @@ fn attach(
     Ok(())
 }
 
-/// A resource of this zone that is made of an object of the Gateway API. `marks` say of which one.
-pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: &Place) -> Put {
+/// Builds a zone resource that is generated from a Gateway API object. `marks` are the labels that name that object.
+pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: &Installation) -> Put {
     let fixed = [
         (labels::MESH, key.mesh()),
         (labels::ENV, KUBERNETES),
@@ -191,8 +191,8 @@ pub(super) fn owner(namespace: &str, name: &str) -> String {
     format!("{}{hash}", full[..MAX_LABEL - hash.len()].trim_end_matches(['-', '.']))
 }
 
-impl Made {
-    /// Adds to what the status says of a route that is accepted.
+impl TranslatedRoute {
+    /// Appends a note to the status message of an accepted route.
     fn note(&mut self, more: &str) {
         for accepted in self.parents.iter_mut().filter_map(|parent| parent.accepted.as_mut().ok()) {
             if !accepted.is_empty() {
@@ -202,7 +202,7 @@ impl Made {
         }
     }
 
-    /// The route's `status.parents` as it ought to be; `None`: it is so. Entries of others stay.
+    /// Returns the desired `status.parents`, or `None` if it is current. Entries of other controllers stay.
     pub(super) fn status(&self, route: &DynamicObject, now: &str) -> Option<Value> {
         status::parents(route, CONTROLLER, &self.parents, now)
     }

@@ -1,4 +1,4 @@
-//! Gives a Deployment without replicas one. Source: Kubernetes, the subresource `scale` of `apps/v1` Deployments.
+//! Scales a Deployment from zero to one replica. Source: Kubernetes, the subresource `scale` of `apps/v1` Deployments.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const TRIES: usize = 5;
 pub struct Scaler(pub(super) Client);
 
 impl Scaler {
-    /// Returns whether the Deployment had no replicas. The error says why it cannot be scaled, and the way out.
+    /// Scales a Deployment to one replica if it has none, and returns whether it had none. The error says why that failed and how to fix it.
     pub fn start(&self, namespace: &str, name: &str) -> BoxFuture<'static, Result<bool, String>> {
         let (deployments, name) = (Api::namespaced(self.0.clone(), namespace), name.to_owned());
         Box::pin(async move {

@@ -1,4 +1,4 @@
-//! What a Service of the cluster is in the mesh: a MeshService; a headless one is one for each Pod. Pure.
+//! Translates a Kubernetes Service into a MeshService. A headless Service becomes one MeshService for each Pod. Pure.
 //! Source: Kuma, `pkg/plugins/runtime/k8s/controllers/meshservice_controller.go`.
 
 use k8s_openapi::{
@@ -17,13 +17,13 @@ use ursa_state::{Expect, Put, View};
 
 use super::{
     inject::{is_gateway, mesh_of},
-    made::{is_ours, labels_of},
-    objects::Place,
+    generated::{is_ours, labels_of},
+    objects::Installation,
 };
 
 /// Annotation of a Service with the protocol of a port that has no `appProtocol`: `<port>.service.kuma.io/protocol`.
 const PROTOCOL: &str = ".service.kuma.io/protocol";
-/// A Service with this annotation is none of the mesh.
+/// A Service with this annotation stays out of the mesh.
 const IGNORE: &str = "kuma.io/ignore";
 /// Labels of a MeshService: its Service, whether that is headless, and the Pod of a headless one. Names of the mesh are made of them.
 const NAME: &str = "k8s.kuma.io/service-name";
@@ -60,7 +60,7 @@ fn is_tcp(protocol: Option<&str>) -> bool {
     matches!(protocol, None | Some("TCP" | ""))
 }
 
-/// What a port speaks, in any letter case. What the mesh does not know is TCP, as for Kuma (`ProtocolTagFor`, `controllers/inbound_converter.go`).
+/// Returns a port's protocol, ignoring case. An unknown protocol is TCP, as in Kuma (`ProtocolTagFor`, `controllers/inbound_converter.go`).
 pub(super) fn protocol(service: &Service, port: &ServicePort) -> &'static str {
     let known = |said: &str| match said.to_ascii_lowercase().as_str() {
         "kubernetes.io/h2c" => Some("http2"),
@@ -105,13 +105,13 @@ pub(super) fn target(pod: &Pod, port: &ServicePort) -> Option<(i32, String)> {
     }
 }
 
-/// What a Service is in the mesh. One with an address is there once a Pod with a sidecar is behind it, and stays so without any.
-pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Place) -> Vec<Put> {
+/// Builds the MeshServices of a Service. A Service with a cluster IP gets one when it first has a Pod with a sidecar, and keeps it without Pods.
+pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installation) -> Vec<Put> {
     let behind = || pods.iter().copied().filter(|pod| selects(service, pod) && !is_gateway(pod));
     let spec = service.spec.as_ref();
     let address = spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
     match address {
-        // It has none yet.
+        // The Service has no cluster IP yet.
         "" => Vec::new(),
         "None" => behind().filter_map(|pod| of_headless(service, pod, view, place)).collect(),
         address => {
@@ -127,7 +127,7 @@ pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &
             };
             let mut selector: Labels = spec.and_then(|spec| spec.selector.clone()).unwrap_or_default();
             selector.insert(labels::K8S_NAMESPACE.into(), service.namespace().unwrap_or_default());
-            let made = Made {
+            let made = ServiceParts {
                 service,
                 name: &name,
                 mesh: &mesh,
@@ -144,7 +144,7 @@ pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &
 }
 
 /// One Pod behind a headless Service, at the Pod's own address. It answers at the ports of the Service and, as without a mesh, at those of its containers.
-fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Place) -> Option<Put> {
+fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) -> Option<Put> {
     let (service_name, pod_name, namespace) = (service.name_any(), pod.name_any(), service.namespace()?);
     let address = pod.status.as_ref()?.pod_ip.clone()?;
     let mut offered: Vec<Value> = Vec::new();
@@ -169,9 +169,9 @@ fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Place) -> Opti
     }
     let more = [(POD_NAME, Some(&pod_name)), (POD_INDEX, pod.labels().get(POD_INDEX))];
     let more = more.into_iter().filter_map(|(key, value)| Some((key, value?.clone())));
-    // Of all Services in front of a Pod each needs a name of its own, which is a DNS label.
+    // Several Services may select the Pod. Each needs its own name, which must be a DNS label.
     let hash = hashed(&service_name, "", &[&namespace]);
-    let made = Made {
+    let made = ServiceParts {
         service,
         name: &format!(
             "{}{hash}",
@@ -186,7 +186,7 @@ fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Place) -> Opti
     made.put(view, place)
 }
 
-/// The Pod's port as the Service wants it: a number or a name.
+/// Returns the Service's `targetPort`: a number or a name.
 fn wanted_target(port: &ServicePort) -> Value {
     match &port.target_port {
         Some(IntOrString::String(name)) => json!(name),
@@ -200,8 +200,8 @@ fn shown(service: &Service, port: &ServicePort, number: i32, target: Value) -> V
     json!({"name": name, "port": number, "targetPort": target, "appProtocol": protocol(service, port)})
 }
 
-/// A MeshService that is made of a Service.
-struct Made<'a> {
+/// The parts of a MeshService that is generated from a Service.
+struct ServiceParts<'a> {
     service: &'a Service,
     name: &'a str,
     mesh: &'a str,
@@ -211,12 +211,12 @@ struct Made<'a> {
     more: Vec<(&'static str, String)>,
 }
 
-impl Made<'_> {
-    fn put(self, view: &View, place: &Place) -> Option<Put> {
+impl ServiceParts<'_> {
+    fn put(self, view: &View, place: &Installation) -> Option<Put> {
         let namespace = self.service.namespace()?;
         let key = ResourceKey::new(Kind::MeshService, self.mesh, &format!("{}.{namespace}", self.name)).ok()?;
         let before = view.get(&key);
-        // What follows from the proxies is worked out elsewhere (`derive/services.rs`).
+        // The fields that depend on the proxies are set in `derive/services.rs`.
         let known: MeshService = before.and_then(|r| r.spec().ok()).unwrap_or_default();
         let spec = json!({"state": known.state, "identities": known.identities, "ports": self.ports, "selector": self.selector});
         let mut status: MeshServiceStatus = before.and_then(|r| r.status().ok()).unwrap_or_default();
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_pod_behind_a_headless_service_is_called_at_its_own_address() {
-        let place = Place {
+        let place = Installation {
             namespace: "ursa-system".into(),
             zone: "east".into(),
         };

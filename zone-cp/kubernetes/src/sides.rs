@@ -1,7 +1,7 @@
-//! What the zone's store and the cluster have, and which side follows the other where they differ. Pure.
+//! Compares the zone's store with the cluster, and decides which side follows the other. Pure.
 //!
-//! What came from the global is the global's, so the cluster follows the store. Of everything else the cluster has the last word: somebody may have
-//! changed it there while this program was away, or restored it from a backup.
+//! For resources from the global control plane, the cluster follows the store. For all others, the store follows the cluster: a user may have changed
+//! an object while this program was down, or restored it from a backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,29 +11,29 @@ use std::{
 use ursa_model::{Kind, Origin, Resource, ResourceKey};
 use ursa_state::{Op, Revision, View};
 
-use super::objects::{Address, Seen, content};
+use super::objects::{Address, ClusterResource, content};
 
-/// What the cluster has of one resource.
+/// The version, content hash and address of a resource's object in the cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Held {
+pub(super) struct ObjectState {
     pub(super) version: u64,
     pub(super) content: u64,
     pub(super) address: Address,
 }
 
-/// News from the cluster.
+/// A change in the cluster.
 #[derive(Clone, Debug)]
 pub(super) enum News {
-    There(Box<Seen>),
+    There(Box<ClusterResource>),
     Gone {
         key: ResourceKey,
         version: u64,
     },
-    /// All of a kind: the first time, and whenever changes may have been missed.
+    /// A full list of one kind. It comes at the start, and whenever changes may have been missed.
     All {
         kind: Kind,
-        objects: Vec<Seen>,
-        /// They are there, but cannot be used as they are.
+        objects: Vec<ClusterResource>,
+        /// Objects that exist but are invalid.
         unusable: Vec<ResourceKey>,
         version: u64,
     },
@@ -43,20 +43,20 @@ pub(super) enum News {
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) key: ResourceKey,
-    /// What is there now.
-    pub(super) held: Option<Held>,
+    /// The object that the cluster has now.
+    pub(super) held: Option<ObjectState>,
     /// `None`: delete it.
     pub(super) resource: Option<Arc<Resource>>,
 }
 
-/// What came of a write.
+/// The result of a write.
 #[derive(Debug)]
 pub(super) enum Written {
-    /// It is there, or gone.
-    Done(Option<Held>),
-    /// Somebody else was quicker; what is there now, if anything.
-    Changed(Option<Box<Seen>>),
-    /// The API server does not take this object: it is too large, or a quota is used up.
+    /// The object was written or deleted.
+    Done(Option<ObjectState>),
+    /// A concurrent write won. Holds the current object, if there is one.
+    Changed(Option<Box<ClusterResource>>),
+    /// The API server rejects this object: it is too large, or a quota is used up.
     Refused(String),
     /// Try again. With the answer of the API server, if there was one.
     Failed(Option<String>),
@@ -67,31 +67,31 @@ pub(super) enum Written {
 struct Writing {
     /// What is written; `None`: a deletion.
     content: Option<u64>,
-    /// The news of meanwhile.
+    /// Changes in the cluster that arrived during the write.
     late: Vec<News>,
 }
 
-/// So many failures in a row are those of the object, and not of the API server. It answers 500 to an object that is too large for etcd, and whenever a
-/// webhook of somebody else does not answer.
+/// After this many failures in a row, the object is blamed instead of the API server. The server answers 500 if an object is too large for etcd, or
+/// if a third-party webhook does not respond.
 const FAILURES: u32 = 3;
 
-/// See the module's text.
+/// Tracks the differences between the store and the cluster, and yields the writes and ops that remove them.
 #[derive(Default)]
 pub(super) struct Sides {
-    held: BTreeMap<ResourceKey, Held>,
-    /// Newest version of what was deleted from here: older news of it may still come.
+    held: BTreeMap<ResourceKey, ObjectState>,
+    /// The last version of each object that this program deleted. Older watch events for it may still arrive.
     deleted: BTreeMap<ResourceKey, u64>,
-    /// What the cluster does not have yet as the store has it, since which revision of the store.
+    /// The resources that the cluster does not have yet, each with the store revision since which it differs.
     behind: BTreeMap<ResourceKey, Revision>,
     by_revision: BTreeSet<(Revision, ResourceKey)>,
     writing: BTreeMap<ResourceKey, Writing>,
-    /// What the cluster does not take, and why. It holds up nothing else.
+    /// The resources that the cluster rejects, with the reason. They block no other write.
     refused: BTreeMap<ResourceKey, String>,
-    /// Those of `refused` that are to be written once more.
+    /// The keys in `refused` that are due for a retry.
     retried: BTreeSet<ResourceKey>,
     /// How often in a row the API server has answered the write of a resource with a failure.
     failures: BTreeMap<ResourceKey, u32>,
-    /// The newest revision of the store that was looked at.
+    /// The newest store revision that was compared.
     looked: Revision,
 }
 
@@ -99,12 +99,12 @@ fn content_of(resource: &Resource) -> u64 {
     content(&resource.labels, &resource.spec.value(), resource.status.as_ref())
 }
 
-fn content_of_seen(seen: &Seen) -> u64 {
+fn content_of_seen(seen: &ClusterResource) -> u64 {
     content(&seen.put.labels, &seen.put.spec, seen.put.status.as_ref())
 }
 
-fn held(seen: &Seen) -> Held {
-    Held {
+fn held(seen: &ClusterResource) -> ObjectState {
+    ObjectState {
         version: seen.version,
         content: content_of_seen(seen),
         address: seen.address.clone(),
@@ -116,9 +116,9 @@ fn is_globals(resource: &Resource) -> bool {
 }
 
 impl Sides {
-    /// Compares everything. The store is as it was when this program ended, or empty: then it takes what came from the global, too.
-    /// Of objects that are `unusable` as they are, what is stored stays.
-    pub(super) fn begin(&mut self, objects: Vec<Seen>, unusable: &[ResourceKey], view: &View) -> Vec<Op> {
+    /// Compares everything at startup. The store is either as this program left it, or empty. An empty store also takes the global's resources from
+    /// the cluster. For `unusable` objects, the stored resource stays.
+    pub(super) fn begin(&mut self, objects: Vec<ClusterResource>, unusable: &[ResourceKey], view: &View) -> Vec<Op> {
         let is_new = view.is_empty();
         let mut ops = Vec::new();
         for seen in objects {
@@ -138,7 +138,7 @@ impl Sides {
         ops
     }
 
-    /// What the store is to do about news from the cluster.
+    /// Returns the store ops for a change in the cluster.
     pub(super) fn news(&mut self, news: News, view: &View) -> Vec<Op> {
         match news {
             News::All {
@@ -183,7 +183,7 @@ impl Sides {
             News::There(seen) => {
                 self.held.insert(key.clone(), held(&seen));
                 let is_same = stored.is_some_and(|r| content_of(r) == content_of_seen(&seen));
-                // One that the global has taken back may not return from here.
+                // A resource that the global has deleted must not come back from the cluster.
                 if !is_same && (follows_store || stored.is_none() && is_from_global(&seen)) {
                     self.fall_behind(&key, view.revision());
                     return None;
@@ -203,7 +203,7 @@ impl Sides {
         }
     }
 
-    /// Notes what the store has changed.
+    /// Records the changes in the store since the last call.
     pub(super) fn look(&mut self, view: &View) {
         let changes: Vec<(ResourceKey, Revision)> = match view.changes_since(self.looked) {
             Ok(changes) => changes
@@ -248,7 +248,7 @@ impl Sides {
         self.failures.remove(key);
     }
 
-    /// Has everything written once more that was refused: there may be room by now, or the namespace that was missing.
+    /// Retries all rejected writes: a quota may have room now, or a missing namespace may exist.
     pub(super) fn retry_refused(&mut self) {
         self.retried.extend(self.refused.keys().cloned());
     }
@@ -271,7 +271,7 @@ impl Sides {
         })
     }
 
-    /// Takes the result of a write, and what the store is to do about news that came meanwhile.
+    /// Records the result of a write. Returns the store ops for the changes that arrived during it.
     pub(super) fn written(&mut self, key: &ResourceKey, written: Written, view: &View) -> Vec<Op> {
         let Writing { content, mut late } = self.writing.remove(key).unwrap_or_default();
         let written = match written {
@@ -299,7 +299,7 @@ impl Sides {
                 self.held.remove(key);
             }
             Written::Refused(why) => {
-                // What has changed meanwhile may be taken.
+                // If the resource changed in the meantime, the cluster may accept the new content.
                 if view.get(key).map(|r| content_of(r)) == content {
                     self.catch_up(key);
                     self.refused.insert(key.clone(), why);
@@ -313,7 +313,7 @@ impl Sides {
         late.into_iter().filter_map(|news| self.one(news, view)).collect()
     }
 
-    /// Up to this revision the cluster has everything that it takes.
+    /// Returns the revision up to which the cluster has every resource that it accepts.
     pub(super) fn through(&self) -> Revision {
         match self.by_revision.first() {
             Some((revision, _)) => revision.saturating_sub(1).min(self.looked),
@@ -321,7 +321,7 @@ impl Sides {
         }
     }
 
-    /// What the cluster does not take, and why.
+    /// Returns the resources that the cluster rejects, with the reason.
     pub(super) fn refused(&self) -> &BTreeMap<ResourceKey, String> {
         &self.refused
     }
@@ -333,7 +333,7 @@ impl Sides {
     }
 }
 
-fn is_from_global(seen: &Seen) -> bool {
+fn is_from_global(seen: &ClusterResource) -> bool {
     Origin::of(&seen.put.labels) == Some(Origin::Global)
 }
 

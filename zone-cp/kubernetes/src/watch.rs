@@ -1,4 +1,4 @@
-//! What the cluster has of one kind: all of it, and then every change. Not by kube's own watcher, which brings 25 packages.
+//! Lists the objects of one kind, and then watches their changes. kube's own watcher is not used, because it adds 25 packages.
 //! Source: <https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes>.
 
 use std::{fmt::Debug, time::Duration};
@@ -13,34 +13,34 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 use ursa_runtime::{Backoff, CancellationToken, error::Chain};
 
-/// Objects in one answer.
+/// Number of objects in one page of a list.
 const PAGE: u32 = 500;
-/// Changes are forgotten after some minutes, and the list must be read again.
+/// The watch's version has expired, which happens after some minutes. The list must be read again.
 const GONE: u16 = 410;
-/// There is no such kind.
+/// The CRD is not installed.
 const MISSING: u16 = 404;
-/// The account may not read it.
+/// The account may not read the kind.
 const FORBIDDEN: u16 = 403;
 
-/// What is told about one kind.
+/// A change of the watched objects.
 #[derive(Debug)]
-pub(super) enum Told<K> {
-    /// All of them: the first time, and whenever changes may have been missed. The version is that of the list.
-    All(Vec<K>, u64),
-    There(Box<K>),
-    Gone(Box<K>),
+pub(super) enum Update<K> {
+    /// The full list with its version. It comes at the start, and whenever changes may have been missed.
+    Listed(Vec<K>, u64),
+    Applied(Box<K>),
+    Deleted(Box<K>),
 }
 
-/// Follows one kind.
+/// Lists and watches one kind.
 pub(super) struct Watch<K> {
-    /// For the log.
+    /// Name of the objects in log lines.
     pub(super) what: String,
     pub(super) api: Api<K>,
     /// Only objects with these labels.
     pub(super) labels: Option<String>,
     /// Only the object of this name.
     pub(super) name: Option<String>,
-    /// The cluster may not know the kind yet, or not let this program read it: there are none then.
+    /// Treat a missing CRD or a missing permission as an empty list.
     pub(super) may_be_missing: bool,
 }
 
@@ -48,11 +48,11 @@ impl<K> Watch<K>
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
 {
-    /// Runs until cancelled, or until nobody listens. `tell` makes of it what the listener takes.
+    /// Runs until cancelled, or until the receiver is dropped. `tell` converts each update into the receiver's type.
     pub(super) fn run<T: Send + 'static>(
         self,
         to: mpsc::Sender<T>,
-        tell: impl Fn(Told<K>) -> T + Send + Sync + 'static,
+        tell: impl Fn(Update<K>) -> T + Send + Sync + 'static,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
@@ -72,7 +72,7 @@ where
                                             "going on without them: `helm upgrade` lets this account read them"
                                         );
                                     }
-                                    let _ = to.send(tell(Told::All(Vec::new(), 0))).await;
+                                    let _ = to.send(tell(Update::Listed(Vec::new(), 0))).await;
                                 }
                                 return Ok(false);
                             }
@@ -81,7 +81,7 @@ where
                         is_missing = false;
                         let number = at.parse().unwrap_or(u64::MAX);
                         version = Some(at);
-                        let _ = to.send(tell(Told::All(all, number))).await;
+                        let _ = to.send(tell(Update::Listed(all, number))).await;
                     }
                     match self.watch(&mut version, &to, &tell).await {
                         Err(Error::Api(status)) if status.code == GONE => {
@@ -142,7 +142,7 @@ where
         self.name.as_ref().map(|name| format!("metadata.name={name}"))
     }
 
-    /// Reads all, and says from where to watch.
+    /// Lists all objects. Also returns the version at which the watch starts.
     async fn list(&self) -> Result<(Vec<K>, String), Error> {
         let mut params = ListParams::default().limit(PAGE);
         params.label_selector.clone_from(&self.labels);
@@ -158,7 +158,7 @@ where
         }
     }
 
-    async fn watch<T>(&self, version: &mut Option<String>, to: &mpsc::Sender<T>, tell: &impl Fn(Told<K>) -> T) -> Result<(), Error> {
+    async fn watch<T>(&self, version: &mut Option<String>, to: &mpsc::Sender<T>, tell: &impl Fn(Update<K>) -> T) -> Result<(), Error> {
         let from = version.clone().unwrap_or_default();
         let params = WatchParams {
             label_selector: self.labels.clone(),
@@ -169,15 +169,15 @@ where
         pin_mut!(events);
         while let Some(event) = events.next().await {
             let told = match event? {
-                WatchEvent::Added(object) | WatchEvent::Modified(object) => Told::There(Box::new(object)),
-                WatchEvent::Deleted(object) => Told::Gone(Box::new(object)),
+                WatchEvent::Added(object) | WatchEvent::Modified(object) => Update::Applied(Box::new(object)),
+                WatchEvent::Deleted(object) => Update::Deleted(Box::new(object)),
                 WatchEvent::Bookmark(bookmark) => {
                     *version = Some(bookmark.metadata.resource_version);
                     continue;
                 }
                 WatchEvent::Error(status) => return Err(Error::Api(status)),
             };
-            if let Told::There(object) | Told::Gone(object) = &told {
+            if let Update::Applied(object) | Update::Deleted(object) = &told {
                 version.clone_from(&object.meta().resource_version);
             }
             let _ = to.send(tell(told)).await;
@@ -243,7 +243,7 @@ pub(super) mod tests {
             let mut names = Vec::new();
             while names.len() < 3 {
                 match told.recv().await {
-                    Some(Told::All(all, _)) => names.extend(all.iter().map(ResourceExt::name_any)),
+                    Some(Update::Listed(all, _)) => names.extend(all.iter().map(ResourceExt::name_any)),
                     other => panic!("{other:?}"),
                 }
             }

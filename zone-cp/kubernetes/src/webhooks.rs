@@ -50,7 +50,7 @@ const CALM: Duration = Duration::from_secs(120);
 pub(super) fn start(client: &Client, config: &Config, zone: &ZoneName, lease: Option<watch::Receiver<Deadline>>, host: &Host) {
     for (kind, wanted) in admission::registrations(config, host.tls.ca_pem()) {
         let keeper = Keeper::new(client, kind, wanted, zone.as_str(), lease.clone(), host.events.clone());
-        // Whoever waits until this Pod is ready makes Pods then, which are to have sidecars.
+        // Delay readiness: users create Pods as soon as this Pod is ready, and those need sidecars.
         let starting = host.readiness.guard("webhooks");
         host.tasks
             .spawn("webhooks-registration", OnExit::Ignore, |cancel| keeper.run(starting, cancel));

@@ -1,4 +1,4 @@
-//! Warns of a CA that has passed half of its life: at the first look after that, and then once a day.
+//! Warns about a CA that has passed half of its lifetime: at the first check after that, and then once a day.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use ursa_pki::trust::Fingerprint;
 use ursa_state::events::{Reason, Report, Subject};
 use ursa_zone_world::{authority::Authority, world::World};
 
-/// When each CA was last warned of.
+/// The time of the last warning for each CA.
 #[derive(Debug, Default)]
 pub struct Aging(BTreeMap<Fingerprint, OffsetDateTime>);
 

@@ -54,7 +54,7 @@ use crate::{
 /// Keepalive of the connection to the global. A stock global answers faster PINGs by closing it.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 
-/// Port at which Prometheus asks for proxies. Source: Kuma, `pkg/config/mads/config.go`.
+/// Default port of the service discovery for Prometheus. Source: Kuma, `pkg/config/mads/config.go`.
 const MONITORING: u16 = 5676;
 
 /// Largest report of health, in bytes: its first message has the node's metadata.
@@ -72,7 +72,7 @@ pub struct Parts {
 /// Runs until told to stop.
 ///
 /// # Errors
-/// What keeps the program from starting, with the way out.
+/// Why the program cannot start, and how to fix that.
 pub fn run(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         log_effective(&config);
@@ -85,7 +85,7 @@ pub fn run(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus
     })
 }
 
-/// Until told to stop, or until another node of the zone is active.
+/// Runs until asked to stop, or until another node of the zone becomes active.
 fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         let zone: ZoneName = config.zone.parse().context("zone")?;
@@ -122,7 +122,7 @@ fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatu
     })
 }
 
-/// The start after the store is open: once it is this node's turn.
+/// Waits until this node is active, and starts everything that needs the open store.
 async fn serve(
     host: &Host,
     config: &Config,
@@ -260,15 +260,15 @@ fn count_traffic(host: &Host, zone: &ZoneName, settings: &Settings, worlds: watc
     Ok(traffic)
 }
 
-/// What proxies are served from.
+/// The dependencies of the data-plane server.
 struct Proxies {
     store: Arc<dyn Propose>,
     connections: Connections,
     worlds: watch::Receiver<Arc<World>>,
     generator: Arc<dyn Generator>,
-    /// Where they are asked about their Envoys.
+    /// Passes admin requests to the proxies' Envoys.
     desk: Desk,
-    /// What they count of their calls.
+    /// Receives the proxies' traffic reports.
     traffic: Traffic,
     zone_acks: Option<Arc<dyn OtherZones>>,
     /// Where rate limits of all zones are counted.
@@ -399,7 +399,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         .await
 }
 
-/// Tells Prometheus where proxies are.
+/// Serves the service discovery for Prometheus.
 async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<Arc<World>>) -> Result<()> {
     let usual = match config.dp_server.address {
         address if address.port() == 0 => address,
@@ -419,7 +419,7 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
                 serve::http(listener, router, Limits::default(), serving, cancel)
             });
         }
-        // Nobody asked for it, and proxies do without.
+        // The default port is optional, and proxies do not need it.
         Err(error) if config.monitoring.is_none() => {
             warn!(%address, %error, "Prometheus cannot ask here for the proxies of this zone; monitoring.address names another place");
         }
@@ -428,7 +428,7 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
     Ok(())
 }
 
-/// The connection to the global control plane, to be run.
+/// Builds the client of the global control plane.
 fn client(host: &Host, zone: &ZoneName, config: &Config) -> Result<KdsClient> {
     let ca_pem = match &config.global.ca_file {
         Some(file) => Some(read_pem(file).context("global.ca_file")?),

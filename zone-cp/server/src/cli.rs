@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use serde::Serialize;
 use ursa_runtime::version;
 
-/// The zone control plane of Ursa: configures the zone's Envoys by what the global control plane sends.
+/// The zone control plane of Ursa. It configures the zone's Envoys from the resources of the global control plane.
 #[derive(Parser)]
 #[command(name = "zone-cp", version = version::TEXT, arg_required_else_help = true)]
 pub struct Cli {
@@ -17,18 +17,18 @@ pub struct Cli {
 /// What to do.
 #[derive(Subcommand)]
 pub enum Command {
-    /// Run the control plane until it is told to stop (SIGTERM or Ctrl-C).
+    /// Run the control plane until SIGTERM or Ctrl-C.
     Run {
         /// Configuration file (YAML). Every setting can also be given as URSA_<SECTION>__<KEY>.
         #[arg(long, value_name = "FILE", env = "CONFIG_PATH")]
         config: Option<PathBuf>,
-        /// Only say whether the configuration can be used, and what is wrong with it.
+        /// Check the configuration, report its problems, and exit.
         #[arg(long)]
         check: bool,
         #[command(flatten)]
         overrides: Overrides,
     },
-    /// Print the resource definitions that a Kubernetes cluster needs (YAML). The chart of the zone has them.
+    /// Print the CRDs for Kubernetes (YAML). The zone's Helm chart includes them.
     Crds,
 }
 
@@ -39,7 +39,7 @@ pub struct Overrides {
     #[arg(long)]
     #[serde(skip_serializing_if = "Option::is_none")]
     zone: Option<String>,
-    /// Folder of everything this node keeps.
+    /// Directory in which this node stores its data.
     #[arg(long, value_name = "DIR")]
     #[serde(skip_serializing_if = "Option::is_none")]
     data_dir: Option<PathBuf>,

@@ -18,7 +18,7 @@ use crate::{signing::vault, traffic};
 pub struct Config {
     /// Name of the zone: an RFC 1035 label, unique in the deployment. No default.
     pub zone: String,
-    /// Folder of everything this node keeps. Default `/var/lib/ursa/zone-cp`.
+    /// Directory in which this node stores its data. Default `/var/lib/ursa/zone-cp`.
     pub data_dir: PathBuf,
     pub node: Node,
     /// The other nodes of this zone, which share its store. One is active, the others stand by. Unset: there is only this one.
@@ -37,7 +37,7 @@ pub struct Config {
     pub login: Login,
     /// For proxies: bootstrap and xDS.
     pub dp_server: Listen,
-    /// Where Prometheus asks for the proxies of this zone, plain HTTP. Default: port 5676 at the address of `dp_server`, but in a cluster nowhere.
+    /// Service discovery for Prometheus, plain HTTP. Default: port 5676 at the address of `dp_server`; off in Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub monitoring: Option<Listen>,
     pub diagnostics: Listen,
@@ -98,7 +98,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Every problem at once.
+    /// Validates the configuration, and reports all problems at once.
     pub fn validate(self) -> Result<Self, config::Error> {
         let mut problems = config::Problems::new();
         match self.zone.parse::<ZoneName>() {
@@ -143,7 +143,7 @@ impl Config {
         self.global.addresses.iter().filter_map(|address| host_port(address)).collect()
     }
 
-    /// It has a global control plane.
+    /// Whether the zone has a global control plane.
     pub fn is_federated(&self) -> bool {
         !self.global.addresses.is_empty()
     }

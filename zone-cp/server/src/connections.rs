@@ -1,8 +1,7 @@
-//! Which proxies are connected to this zone control plane, over which stream, and how far each is. The newer stream of a proxy wins:
-//! a half-open connection must not lock its proxy out. Two proxies that fight over one name are damped: after [`MAX_SWAPS`] swaps
-//! within [`SWAP_WINDOW`] the incumbent stays.
-//! In: streams that begin and end, what they read and what their Envoys accepted; new worlds. Out: who is connected, a wake-up for whom a new
-//! world concerns, what each may call by name, and a way to wait until all run a revision.
+//! The registry of connected proxies, their streams and their progress. A proxy's newer stream wins, so that a half-open connection cannot lock it
+//! out. If two proxies compete for one name, the current one stays after [`MAX_SWAPS`] swaps within [`SWAP_WINDOW`].
+//! In: streams that begin and end, the topics that they read, what their Envoys accepted, and new worlds. Out: the connected proxies, wake-ups for
+//! affected streams, each proxy's hostnames, and a wait until all proxies run a revision.
 
 use std::{
     collections::BTreeSet,
@@ -24,15 +23,15 @@ use ursa_state::GlobalRevision;
 use ursa_zone_world::{
     changes::Topic,
     directory::Records,
-    proxy::{NewStream, ProxyId, ProxyProcess, Stream, Streams as Seen},
+    proxy::{NewStream, ProxyId, ProxyProcess, Stream, Streams as WorldStreams},
     reads::Reads,
     world::World,
 };
 use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
 
 mod contests;
-pub mod door;
-mod doors;
+pub mod admin_listener;
+mod admin_access;
 mod interests;
 mod program;
 mod reached;
@@ -40,15 +39,15 @@ mod stale;
 
 use contests::Contests;
 pub use contests::{Contested, MAX_SWAPS, SWAP_WINDOW};
-use door::Door;
+use admin_listener::AdminListener;
 use interests::{Interests, Streams};
 use reached::Reached;
 pub(crate) use stale::Stale;
 
-/// One connected proxy. Clones mean the same stream.
+/// One connected proxy. Clones refer to the same stream.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    /// Tells streams of one proxy apart; grows.
+    /// An increasing number that tells the streams of one proxy apart.
     pub stream: u64,
     pub new: Arc<NewStream>,
     state: Arc<StreamState>,
@@ -60,22 +59,22 @@ struct StreamState {
     replaced: CancellationToken,
     /// Cancelled when the stream ended.
     ended: CancellationToken,
-    /// Its Envoy listens.
+    /// Envoy has accepted its listeners.
     serving: AtomicBool,
-    /// A new world concerns it.
+    /// Notified when a new world affects the proxy.
     news: Notify,
-    /// What must be made again.
+    /// The part of the configuration that must be rebuilt.
     stale: Mutex<Stale>,
-    /// How far its Envoy is.
+    /// The revisions that Envoy has not answered yet.
     reached: watch::Sender<Reached>,
     /// Names that its Envoy has listeners for. `None`: it has not taken any yet.
     names: watch::Sender<Option<Arc<Records>>>,
-    /// What a MeshMetric says to its program. `None`: its Envoy has not taken any configuration yet.
+    /// The MeshMetric settings for the sidecar process. `None`: Envoy has not accepted a configuration yet.
     metrics: watch::Sender<Option<Arc<Settings>>>,
     /// Its newest configuration. `None`: the first one is not built yet.
     served: Mutex<Option<Arc<ProxySnapshot>>>,
-    /// The way to the admin interface of its Envoy, if somebody asked for it.
-    door: Mutex<Option<Arc<Door>>>,
+    /// The listener for Envoy's admin interface, once somebody has needed it.
+    admin_listener: Mutex<Option<Arc<AdminListener>>>,
 }
 
 impl StreamState {
@@ -87,7 +86,7 @@ impl StreamState {
         self.mark(stale);
     }
 
-    /// Notes what must be made again, and wakes the stream.
+    /// Marks part of the configuration for a rebuild, and wakes the stream.
     fn mark(&self, stale: Stale) {
         let mut known = self.stale.lock();
         *known = stale.max(*known);
@@ -113,7 +112,7 @@ impl Connection {
     }
 }
 
-/// Everything connected now. A copy is cheap.
+/// All connected proxies. Cloning is cheap.
 pub type Connected = Arc<RedBlackTreeMapSync<ProxyId, Connection>>;
 
 /// Shared registry.
@@ -124,27 +123,27 @@ pub struct Connections(Arc<Inner>);
 struct Inner {
     next: AtomicU64,
     connected: watch::Sender<Connected>,
-    /// The same, as worlds have it.
-    streams: Mutex<Seen>,
-    /// Whose stream began or ended since [`Connections::look`].
+    /// The connected proxies' streams, in the form that a world stores.
+    streams: Mutex<WorldStreams>,
+    /// The proxies whose stream began or ended since the last [`Connections::look`].
     moved: Mutex<Vec<ProxyId>>,
     interests: Mutex<Interests>,
-    /// The newest world that everybody concerned was told of, and the newest global revision in it.
+    /// The zone revision and global revision of the newest world that all affected streams were notified of.
     published: watch::Sender<(u64, Option<GlobalRevision>)>,
-    /// Streams that were told of a world since its global revision was last another one.
+    /// The streams that were notified of a world since the global revision last changed.
     told: Mutex<Streams>,
     contests: Mutex<Contests>,
-    /// A stream began to serve.
+    /// Notified when a stream begins to serve.
     hint: Notify,
     refusals: Throttle,
 }
 
-/// Who is behind a revision when the wait for it is over.
+/// The result of waiting for all proxies to apply a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// Streams that run it.
+    /// Number of streams that run the revision.
     pub done: usize,
-    /// Proxies that refused part of it, and why: they run the rest, and all of it only once that part changes.
+    /// Proxies that rejected part of the revision, with the reason. They run the rest.
     pub refused: Vec<(ProxyId, Arc<str>)>,
     /// Proxies that are connected and have not answered yet.
     pub behind: Vec<ProxyId>,
@@ -168,15 +167,16 @@ impl Connections {
         self.0.connected.borrow().clone()
     }
 
-    /// Everything connected now, the same for a world, and whose stream began or ended since the last look. For one caller, who follows all of them.
-    pub(crate) fn look(&self, connected: &mut watch::Receiver<Connected>) -> (Connected, Seen, BTreeSet<ProxyId>) {
-        // Under the lock under which they move, so that all say the same.
+    /// Returns the connected proxies, their streams for a world, and the proxies whose stream began or ended since the last call. Only one task may
+    /// call this.
+    pub(crate) fn look(&self, connected: &mut watch::Receiver<Connected>) -> (Connected, WorldStreams, BTreeSet<ProxyId>) {
+        // Read under the lock that guards their changes, so that all three agree.
         let now = connected.borrow_and_update();
         let moved = mem::take(&mut *self.0.moved.lock());
         (now.clone(), self.0.streams.lock().clone(), moved.into_iter().collect())
     }
 
-    /// Wakes the streams that a new world concerns: those that read what changed, and those of `others`. The world can be read already.
+    /// Wakes the streams that read something that changed in a new world, and those of `others`. The world must already be readable.
     pub(crate) fn publish(&self, world: &World, others: impl IntoIterator<Item = ProxyId>) {
         let revision = world.zone_revision;
         let mut concerned = self.0.interests.lock().publish(world.number, &world.changes);
@@ -191,7 +191,7 @@ impl Connections {
         let before = self.0.published.send_replace((revision, world.global)).1;
         let mut told = self.0.told.lock();
         if before != world.global {
-            // What concerned them came a little before the revision that it belongs to.
+            // Their change arrived shortly before the global revision that it belongs to.
             for state in mem::take(&mut *told).into_values() {
                 state.news.notify_one();
             }
@@ -201,17 +201,17 @@ impl Connections {
         }
     }
 
-    /// Whether the configuration of some connected proxy was made from this.
+    /// Whether the configuration of some connected proxy depends on this topic.
     pub(crate) fn is_read(&self, mesh: &str, topic: &Topic) -> bool {
         self.0.interests.lock().is_read(mesh, topic)
     }
 
-    /// The newest world that everybody concerned was told of, and the newest global revision in it.
+    /// Returns the zone revision and global revision of the newest world that all affected streams were notified of.
     pub(crate) fn published(&self) -> (u64, Option<GlobalRevision>) {
         *self.0.published.borrow()
     }
 
-    /// Whether a stream from there may speak for the proxy: nobody is connected under its name, or from the same host.
+    /// Whether a stream from `host` may speak for the proxy: the proxy is either not connected, or connected from that host.
     pub fn is_of_host(&self, proxy: &ProxyId, host: Option<IpAddr>) -> bool {
         let connected = self.0.connected.borrow();
         connected.get(proxy).is_none_or(|c| c.new.peer.address.map(|a| a.ip()) == host)
@@ -230,7 +230,7 @@ impl Connections {
     /// Whether this peer may take the proxy's name now. Changes nothing.
     ///
     /// # Errors
-    /// [`Contested`]: another one has it and stays.
+    /// [`Contested`]: another process has the name and keeps it.
     pub fn check(&self, proxy: &ProxyId, peer: &ProxyProcess) -> Result<(), Box<Contested>> {
         match self.now().get(proxy) {
             Some(incumbent) => self.0.contests.lock().check(proxy, &incumbent.new.peer, peer),
@@ -241,7 +241,7 @@ impl Connections {
     /// Registers a stream and ends an older one of the same proxy.
     ///
     /// # Errors
-    /// [`Contested`]: another one has the name and stays.
+    /// [`Contested`]: another process has the name and keeps it.
     pub fn register(&self, proxy: ProxyId, new: NewStream) -> Result<Registration, Box<Contested>> {
         if let Some(incumbent) = self.now().get(&proxy) {
             self.0.contests.lock().swap(&proxy, &incumbent.new.peer, &new.peer)?;
@@ -294,7 +294,7 @@ impl Connections {
                 }
             }
         };
-        // Late is an answer too: it names who is behind.
+        // A timeout is a valid result: the answer names the proxies that are behind.
         let _late = within(limit, all).await;
         let is_published = self.published().0 >= revision;
         let mut out = Applied::default();
@@ -322,7 +322,7 @@ impl Registration {
         self.state.replaced.cancelled().await;
     }
 
-    /// Its Envoy has taken its listeners.
+    /// Records that Envoy has accepted its listeners.
     pub fn serving(&self) {
         if !self.state.serving.swap(true, Ordering::AcqRel) {
             self.connections.0.hint.notify_one();
@@ -334,7 +334,7 @@ impl Registration {
         *self.state.served.lock() = Some(snapshot);
     }
 
-    /// Its Envoy is about to change from the names that it has to these. Until it has, only those in both are told.
+    /// Records that Envoy is about to switch to these hostnames. Until it has, only the names in both sets are served.
     pub(crate) fn renames(&self, next: Option<&Records>) {
         self.state.names.send_if_modified(|names| {
             let (Some(now), Some(next)) = (names.as_ref(), next) else {
@@ -349,17 +349,17 @@ impl Registration {
         });
     }
 
-    /// Completes when a new world concerns it. Cancel-safe.
+    /// Completes when a new world affects the proxy. Cancel-safe.
     pub async fn news(&self) {
         self.state.news.notified().await;
     }
 
-    /// What must be made again since this was asked last.
+    /// Returns and clears the part of the configuration that must be rebuilt.
     pub(crate) fn take_stale(&self) -> Stale {
         mem::take(&mut self.state.stale.lock())
     }
 
-    /// Notes what its configuration was made from, in the world with this number. If some of that changed meanwhile, it is woken again.
+    /// Records the topics that a build read in the world with this number. Wakes the stream again if one of them changed in the meantime.
     pub(crate) fn built(&self, reads: Reads, world: u64) {
         let stale = self
             .connections
@@ -372,7 +372,7 @@ impl Registration {
         }
     }
 
-    /// Its Envoy has answered everything up to this revision of the zone; `refusing`: why it does not run all of it.
+    /// Records that Envoy has answered everything up to this zone revision. `refusing` is its reason for rejecting a part.
     pub fn answered(&self, revision: u64, refusing: Option<Arc<str>>) {
         self.state.reached.send_if_modified(|reached| {
             let before = (reached.due, reached.refusing.is_some());

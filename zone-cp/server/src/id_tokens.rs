@@ -1,7 +1,7 @@
 //! ID tokens for functions of Google Cloud Run. This control plane signs with the service account's key and exchanges that for a token, which
 //! egresses get as a secret. Envoy cannot do this itself.
 //!
-//! Invariant: a token stays until there is a newer one or it has ended, also when its key changes.
+//! Invariant: a token stays until there is a newer one or it has expired, even if its key changes.
 //! Source: <https://cloud.google.com/iam/docs/create-short-lived-credentials-direct>, and `IDTokenCredentials` in Google's `google-auth` library.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -26,13 +26,13 @@ use ursa_zone_world::{
 
 /// Google's ID tokens last an hour.
 const LIFE: Duration = Duration::from_secs(3600);
-/// So calls go on for at least 45 minutes without this control plane, or without Google.
+/// Renewal interval. Calls then work for at least 45 minutes without this control plane or Google.
 const RENEWAL: Duration = Duration::from_secs(15 * 60);
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Longest reason that is kept of a refusal, in characters.
 const MAX_REASON: usize = 200;
 
-/// Sends a form to an address, and gives the answer whatever its status is.
+/// Posts a form to a URL, and returns the response body whatever its status.
 pub type Post = Arc<dyn Fn(String, String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
 /// Over HTTPS, to servers whose certificates this machine trusts.
@@ -57,7 +57,7 @@ struct Service {
     /// When to ask; `None` while Google is being asked.
     due: Option<Deadline>,
     backoff: Backoff,
-    /// The end of the token.
+    /// When the token expires.
     ends: Option<Deadline>,
     failure: Option<String>,
 }
@@ -93,7 +93,7 @@ impl Renewer {
             .filter_map(|(key, service)| Some(format!("{key} gets no new token: {}", service.failure.as_ref()?)))
     }
 
-    /// Takes note of a world's functions. A zone without an egress needs no tokens.
+    /// Updates the set of functions from a world. A zone without an egress needs no tokens.
     pub fn want(&mut self, world: &World) {
         let mut wanted = BTreeMap::new();
         for mesh in world.meshes.values().filter(|mesh| !mesh.egresses.proxies.is_empty()) {

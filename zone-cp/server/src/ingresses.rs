@@ -1,6 +1,7 @@
-//! Which ingresses of other zones answer this zone: a zone that died takes nobody with it, and the global cannot tell, for a zone works without it.
-//! In: the worlds, and which zones' endpoints the connected proxies have. Out: [`Silent`], from which the next world is made; an event and a metric.
-//! A probe is a TCP connection to the address that proxies use, and sends nothing. What proxies do with the answer: `build/endpoints.rs`.
+//! Probes the ingresses of other zones, so that a failed zone does not break calls from this one. The global cannot know this, because a zone works
+//! without it.
+//! In: the worlds, and which zones' endpoints the connected proxies have. Out: [`Silent`] for the next world, an event and a metric.
+//! A probe opens a TCP connection to the address that proxies use, and sends nothing. `zone-cp/envoy/src/endpoints.rs` uses the result.
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -35,10 +36,10 @@ mod probes;
 
 use probes::{Action, Event, INTERVAL, Ingress, Ingresses, Probes};
 
-/// An ingress that takes longer to accept a connection has not answered.
+/// Connect timeout of a probe.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The newest [`Silent`]. Clones mean the same.
+/// The current set of unreachable ingresses ([`Silent`]). Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Reachability(watch::Sender<Arc<Silent>>);
 
@@ -53,7 +54,7 @@ struct ZoneLabel {
     zone_name: String,
 }
 
-/// Silent ingresses by zone. Clones mean the same.
+/// A gauge of unreachable ingresses by zone. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct IngressMetrics(Family<ZoneLabel, Gauge>);
 
@@ -77,7 +78,7 @@ impl IngressMetrics {
     }
 }
 
-/// See the module's text.
+/// The task that probes the ingresses of other zones, and publishes the unreachable ones.
 pub struct Prober {
     pub worlds: watch::Receiver<Arc<World>>,
     pub connections: Connections,
@@ -107,7 +108,7 @@ impl Prober {
                     () = due(next) => Event::Due,
                 };
                 let is_look = matches!(event, Event::Wanted(_));
-                // One that stopped in order took its address back before: it is not silent, it is gone.
+                // An ingress that stopped in an orderly way has withdrawn its address. It is gone, not unreachable.
                 if matches!(event, Event::Missed(_)) {
                     probes.handle(self.look(), Instant::now(), rand::random());
                 }
@@ -133,7 +134,7 @@ impl Prober {
         })
     }
 
-    /// Which ingresses matter now.
+    /// Returns the event with the ingresses to probe now.
     fn look(&self) -> Event {
         let world = self.worlds.borrow().clone();
         Event::Wanted(wanted(&world, &self.connections))
@@ -187,8 +188,8 @@ fn wanted(world: &World, connections: &Connections) -> Ingresses {
     wanted
 }
 
-/// No ingress is reached at an address that only one link knows, where clouds answer questions about the machine: another zone must not make this
-/// control plane ask there.
+/// Whether an address may be probed. Link-local addresses are excluded: clouds serve instance metadata there, and another zone must not make this
+/// control plane connect to it.
 fn can_be_probed(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => !(ip.is_link_local() || ip.is_multicast() || ip.is_broadcast()),

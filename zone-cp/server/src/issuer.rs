@@ -1,8 +1,8 @@
 //! Issues a certificate to every connected proxy that a MeshIdentity selects, and renews it at two thirds of its life.
-//! In: world (with the identities' authorities), who is connected, the time. Out: the certificates by proxy and when to look again.
-//! A change costs what it touches: proxies that it does not are only looked at when their certificate is due.
-//! Invariant: a certificate is taken from a proxy only when no identity wants one for it. While its identity cannot issue, and while not
-//! everybody knows a new CA, it keeps the one it has. Keys live in memory only: a restart issues anew.
+//! In: the world with the identities' CAs, the connected proxies, and the time. Out: each proxy's certificate, and the time of the next renewal.
+//! A pass checks only the proxies that a change affects, and those whose certificate is due.
+//! Invariant: a proxy loses its certificate only when no identity issues one for it. It keeps it while its identity cannot issue, and while a new CA
+//! is still spreading. Keys exist only in memory, so a restart issues new certificates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,8 +28,8 @@ const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 const MIN_EXPIRY: Duration = Duration::from_secs(10);
 /// A renewal that fails is tried again after this.
 const RETRY: time::Duration = time::Duration::seconds(30);
-/// So long a CA is known to this zone before proxies change over to it. Its MeshTrust reaches the other proxies and zones a moment after
-/// this control plane, and until then they would refuse whoever comes with a certificate of it.
+/// Delay before proxies switch to a new CA. Its MeshTrust reaches other proxies and zones a moment after this control plane, and until then they
+/// would reject its certificates.
 const SPREAD: time::Duration = time::Duration::seconds(10);
 /// No certificate is renewed sooner than this after it was issued, however little of its CA's life is left.
 const MIN_RENEWAL: time::Duration = time::Duration::seconds(1);
@@ -52,7 +52,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// Neither due nor, after a step back of the clock, yet to become valid.
+    /// Whether the certificate is valid and not due for renewal. It may not be valid yet if the clock was set back.
     fn is_good(&self, now: OffsetDateTime) -> bool {
         self.renew_at > now && self.is_valid(now)
     }
@@ -62,22 +62,22 @@ impl Entry {
     }
 }
 
-/// What a proxy should have.
-enum Wanted {
-    /// No identity wants one for it.
+/// The certificate that a proxy should have.
+enum DesiredSvid {
+    /// No identity issues a certificate for the proxy.
     Nothing,
-    /// Whatever it has: its identity cannot issue now.
+    /// The proxy keeps what it has, because its identity cannot issue now.
     Same,
     Certificate(Basis, Arc<CertificateAuthority>),
 }
 
-/// See the module's text.
+/// Issues and renews the certificates of the connected proxies.
 #[derive(Debug, Default)]
 pub struct Issuer {
     /// Since when each CA can issue, as far as this process has seen.
     known_since: BTreeMap<Fingerprint, OffsetDateTime>,
     issued: BTreeMap<ProxyId, Entry>,
-    /// Those with a certificate, by when it is to be renewed.
+    /// The proxies with a certificate, sorted by renewal time.
     due: BTreeSet<(OffsetDateTime, ProxyId)>,
     svids: Arc<Svids>,
     /// Why proxies have no certificate, or no new one.
@@ -105,7 +105,7 @@ impl Issuer {
         self.look(world, all, |proxy| connected.contains(proxy), now, problems);
     }
 
-    /// The same, of these proxies and of those whose certificate is due. Gives those that have another certificate now, or none any more.
+    /// Updates the `touched` proxies and those whose certificate is due. Returns the proxies whose certificate changed or was removed.
     pub fn look(
         &mut self,
         world: &World,
@@ -142,15 +142,15 @@ impl Issuer {
         touched
     }
 
-    /// Brings the certificate of one connected proxy to what the world says.
+    /// Makes the certificate of one connected proxy match the world.
     fn follow(&mut self, world: &World, proxy: &ProxyId, now: OffsetDateTime) {
         let mut problems = Vec::new();
         let wanted = wanted(world, proxy, &mut problems);
         self.problems.extend(problems.pop().map(|problem| (proxy.clone(), problem)));
         let (basis, ca) = match wanted {
-            Wanted::Nothing => return self.set(proxy, None),
-            Wanted::Same => return self.postpone(proxy, now),
-            Wanted::Certificate(basis, ca) => (basis, ca),
+            DesiredSvid::Nothing => return self.set(proxy, None),
+            DesiredSvid::Same => return self.postpone(proxy, now),
+            DesiredSvid::Certificate(basis, ca) => (basis, ca),
         };
         if let Some(entry) = self.issued.get(proxy) {
             if entry.basis == basis && entry.is_good(now) {
@@ -209,7 +209,7 @@ impl Issuer {
         self.known_since = ready.map(|ca| (ca, self.known_since.get(&ca).copied().unwrap_or(now))).collect();
     }
 
-    /// Looks at a renewal that failed again later: without this, the one that is due would wake the reconciler without end.
+    /// Postpones a failed renewal. Otherwise the overdue certificate would wake the reconciler without end.
     fn postpone(&mut self, proxy: &ProxyId, now: OffsetDateTime) {
         if let Some(entry) = self.issued.get(proxy) {
             let at = entry.renew_at.max(now.saturating_add(RETRY));
@@ -218,20 +218,20 @@ impl Issuer {
     }
 }
 
-fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Wanted {
+fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> DesiredSvid {
     let Some(mesh) = world.mesh(&proxy.mesh) else {
-        return Wanted::Nothing;
+        return DesiredSvid::Nothing;
     };
     let Some(dataplane) = mesh.dataplanes.get(&proxy.name) else {
-        return Wanted::Nothing;
+        return DesiredSvid::Nothing;
     };
     let Some(chosen) = mesh.identities_of(dataplane).first().copied() else {
-        return Wanted::Nothing;
+        return DesiredSvid::Nothing;
     };
     let ca = match mesh.authority(chosen) {
-        Authority::Unwanted | Authority::Spire => return Wanted::Nothing,
-        // The change that makes it comes back here.
-        Authority::Missing(_) | Authority::Untrusted(_) | Authority::Failed(_) => return Wanted::Same,
+        Authority::Unwanted | Authority::Spire => return DesiredSvid::Nothing,
+        // The change that makes the CA ready triggers another pass.
+        Authority::Missing(_) | Authority::Untrusted(_) | Authority::Failed(_) => return DesiredSvid::Same,
         Authority::Ready(ca) => ca,
     };
     if !world.is_bound(&chosen.spec, &dataplane.resource) {
@@ -239,10 +239,10 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Wanted 
             "{proxy} gets no certificate of {}: its token is not bound to its workload; generate the token with --workload",
             chosen.resource.key
         ));
-        return Wanted::Nothing;
+        return DesiredSvid::Nothing;
     }
     match identity::spiffe_id(chosen, world.zone.as_str(), dataplane) {
-        Ok(spiffe_id) => Wanted::Certificate(
+        Ok(spiffe_id) => DesiredSvid::Certificate(
             Basis {
                 identity: chosen.kri().to_string(),
                 spiffe_id,
@@ -253,7 +253,7 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Wanted 
         ),
         Err(why) => {
             problems.push(format!("{proxy}: {why}"));
-            Wanted::Same
+            DesiredSvid::Same
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Keys of the issuers whose tokens MeshJWT policies ask for, where a policy names their address. This control plane fetches them, so that a proxy
-//! depends neither on the issuer nor on a way to it. It also fetches the discovery documents of issuers at which browsers log in.
+//! Fetches the keys of the token issuers that MeshJWT policies name by URL, so that proxies need no connection to an issuer. It also fetches the
+//! discovery documents of the issuers at which browsers log in.
 //!
-//! In: the addresses that a world's policies name. Out: the set of keys at each, and a wake-up when one changed. Invariant: a set that was fetched once
-//! stays until there is a newer one, also over a restart (`file`): an issuer that is away locks nobody out. The same keys are always the same text, for
-//! another text closes connections at the proxies.
+//! In: the URLs that a world's policies name. Out: the key set at each, and a wake-up when one changes.
+//! Invariants: a fetched set stays until there is a newer one, even across a restart (`file`), so an unreachable issuer locks nobody out. The same
+//! keys always give the same text, because a changed text closes connections at the proxies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,13 +27,13 @@ use ursa_model::{
 use ursa_runtime::{error::Chain, fs, lease::Deadline, tls, web::Web};
 use ursa_zone_world::{given::KeySets, world::World};
 
-/// Time between two rounds. Some issuers (Keycloak) sign with a new key at once, and until it is fetched its tokens get 401. Envoy tells nobody about an
-/// unknown key, so the issuer is asked, for a document of a few KiB.
+/// Polling interval. Some issuers (Keycloak) sign with a new key at once, and those tokens get 401 until the key is fetched. Envoy does not report
+/// unknown keys, so polling is needed. Each document has a few KiB.
 const REFRESH: Duration = Duration::from_secs(10);
-/// An issuer that does not answer is told of after this time, as long as its keys are known.
+/// If an issuer's keys are known, its failure is reported only after this time.
 const PATIENCE: Duration = Duration::from_secs(5 * 60);
 const AT_ONCE: usize = 8;
-/// Most addresses that are asked; others give nothing, and the proxies concerned say so.
+/// Maximum number of URLs to fetch. Further ones get no keys, and the affected proxies report that.
 const MAX_ADDRESSES: usize = 1_000;
 const MAX_FILE: u64 = 64 << 20;
 
@@ -48,7 +48,7 @@ struct Failure {
     since: Instant,
 }
 
-/// See the module's text.
+/// Polls the key sets and discovery documents that MeshJWT policies name.
 pub struct Fetcher {
     fetch: Fetch,
     file: Option<PathBuf>,
@@ -58,10 +58,10 @@ pub struct Fetcher {
     failures: BTreeMap<String, Failure>,
     /// What [`Fetcher::problems`] said after the last round.
     told: Vec<String>,
-    /// Asked since they are wanted.
+    /// The URLs that were fetched at least once since they were added.
     tried: BTreeSet<String>,
     due: Deadline,
-    /// Kept over calls of [`Fetcher::changed`] that are given up.
+    /// The round in progress. It survives a cancelled [`Fetcher::changed`].
     running: Option<BoxFuture<'static, Round>>,
 }
 
@@ -80,7 +80,7 @@ pub fn by_https() -> Fetch {
 }
 
 impl Fetcher {
-    /// `file` keeps what was fetched.
+    /// Creates a fetcher that keeps the fetched keys in `file`.
     pub fn new(fetch: Fetch, file: Option<PathBuf>) -> Self {
         let kept = file.as_deref().and_then(|file| fs::read_bounded(file, MAX_FILE).ok());
         Self {
@@ -114,7 +114,7 @@ impl Fetcher {
         self.failures.retain(|address, _| self.wanted.contains(address));
     }
 
-    /// What cannot be fetched, in words.
+    /// Returns a message for each URL that cannot be fetched.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         let lasting = self
             .failures

@@ -1,6 +1,7 @@
-//! When a proxy that is not connected loses its Dataplane, and with it its place among the endpoints.
-//! In: the zone's Dataplanes, and who is connected. Out: deletes, and an event for each proxy that is lost. Invariant: a Dataplane goes because its proxy is gone, and never because this
-//! control plane, its machine or the network was away: one that left in order goes at once, any other after a lease. Tests: `tests/it/leases.rs`.
+//! Deletes the Dataplane of a disconnected proxy, which removes it from the endpoints.
+//! In: the zone's Dataplanes and the connected proxies. Out: deletes, and an event for each lost proxy.
+//! Invariant: a Dataplane is deleted because its proxy is gone, never because this control plane, its machine or the network was down. A proxy that
+//! left in an orderly way is removed at once, any other after a lease. Tests: `tests/it/leases.rs`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,23 +24,23 @@ use crate::connections::Connected;
 
 /// How long a Dataplane outlives its proxy's connection, and this process' start.
 pub const LEASE: Duration = Duration::from_secs(60);
-/// The same while many are away, which has one reason: they come back as fast as this control plane can take them in.
+/// The lease while many proxies are disconnected. They then have a common cause, and reconnect only as fast as this control plane admits them.
 pub const LEASE_OF_MANY: Duration = Duration::from_secs(600);
-/// More than so many, and more than a fifth of the zone's proxies, are many.
+/// "Many" means more than this number, and more than a fifth of the zone's proxies.
 const MANY: usize = 10;
 
-/// See the module's text.
+/// Tracks the disconnected proxies, and decides when their Dataplanes are deleted.
 pub(crate) struct Leases {
     away: BTreeMap<ProxyId, Away>,
-    /// Those of them that left in order.
+    /// The disconnected proxies that left in an orderly way.
     in_order: BTreeSet<ProxyId>,
-    /// Who was connected at the last look.
+    /// The proxies that were connected at the last pass.
     before: Connected,
-    /// Leases run from here on at the earliest: until then many were away, or nobody was there.
+    /// Earliest start of a [`LEASE`]: the last time at which many or all proxies were disconnected.
     anew: Instant,
-    /// The same for the longest lease.
+    /// Earliest start of a [`LEASE_OF_MANY`].
     longest_anew: Instant,
-    /// Many were away at the last look: those that still are have a whole lease from now on.
+    /// Many proxies were disconnected at the last pass. Those that still are get a full lease from now on.
     were_many: bool,
     events: Recorder,
 }
@@ -47,12 +48,12 @@ pub(crate) struct Leases {
 #[derive(Debug)]
 struct Away {
     since: Instant,
-    /// Whose stream this process saw end.
+    /// The process whose stream ended, if this control plane saw that.
     left: Option<ProxyProcess>,
 }
 
 impl Away {
-    /// It is the one that asked to drain. What a stock proxy wanted is told by the drain alone.
+    /// Whether the run that left had requested the drain. For a stock proxy, the drain alone decides.
     fn left_in_order(&self, stored: &Resource) -> bool {
         let drained = || Phase::of(stored) == Phase::Draining;
         match self.left.as_ref().map(|peer| peer.instance.as_deref()) {
@@ -76,10 +77,11 @@ impl Leases {
         }
     }
 
-    /// Deletes of Dataplanes whose proxy has been away for a whole lease, or left in order. `touched`: whose Dataplane or connection changed since
-    /// the last look. A proxy that is seen away for the first time (also after a start) gets a whole lease. With nobody connected leases do not
-    /// run, for then it is this control plane that is cut off, or nobody is there who could be told; they begin anew when the first comes back,
-    /// and when those that are away are not many any more.
+    /// Returns deletes for the Dataplanes whose proxy left in an orderly way or whose lease expired. `touched` has the proxies whose Dataplane or
+    /// connection changed since the last pass.
+    ///
+    /// A proxy gets a full lease when it is first seen disconnected, also after a start. Leases pause while no proxy is connected: then this control
+    /// plane is cut off, or nobody needs the update. They restart when the first proxy returns, and when the disconnected ones are no longer many.
     pub(crate) fn expired<'a>(&mut self, view: &View, connected: &Connected, touched: impl IntoIterator<Item = &'a ProxyId>) -> Vec<Op> {
         let now = Instant::now();
         let mut ops = Vec::new();
@@ -108,7 +110,7 @@ impl Leases {
         if nobody {
             self.longest_anew = now;
         }
-        // After a restart all are away, and this runs for each that comes back.
+        // After a restart all proxies are disconnected, and this runs for each that returns.
         let may_have_ended = self.away.iter().take_while(|_| self.earliest() <= now);
         let ended = may_have_ended.filter(|(proxy, away)| self.end(away) <= now && !self.in_order.contains(proxy));
         for (proxy, in_order) in self
@@ -126,7 +128,7 @@ impl Leases {
             let Ok(key) = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name) else {
                 continue;
             };
-            // One that drained while this control plane was away is not lost.
+            // A proxy that drained while this control plane was down is not lost.
             if let Some(stored) = view.get(&key).filter(|stored| !in_order && Phase::of(stored) != Phase::Draining) {
                 self.events
                     .record(Report::new(Reason::ProxyLost, Subject::from(&key), lost(stored)));
@@ -138,7 +140,7 @@ impl Leases {
         ops
     }
 
-    /// When the Dataplane of one that is away is removed.
+    /// Returns when the Dataplane of a disconnected proxy is deleted.
     fn end(&self, away: &Away) -> Instant {
         let lease = away.since.max(self.anew) + LEASE;
         lease.min(away.since.max(self.longest_anew) + LEASE_OF_MANY)
@@ -149,7 +151,7 @@ impl Leases {
         (self.anew + LEASE).min(self.longest_anew + LEASE_OF_MANY)
     }
 
-    /// Time until the next lease ends; while many are away, until it may.
+    /// Returns the time until the next lease expires. While many proxies are disconnected, returns the time until one can.
     pub(crate) fn next(&self) -> Option<Duration> {
         let now = Instant::now();
         if self.were_many && self.earliest() > now {
@@ -160,7 +162,7 @@ impl Leases {
     }
 }
 
-/// Says what is gone: the Dataplane cannot be looked at any more.
+/// Describes a lost proxy. The message has the details, because the Dataplane is deleted.
 fn lost(dataplane: &Resource) -> String {
     let workload = dataplane.label(labels::WORKLOAD).map(|workload| format!(" of workload {workload}"));
     let address = dataplane.spec["networking"]["address"]

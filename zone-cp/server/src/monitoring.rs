@@ -1,7 +1,7 @@
 //! Tells Prometheus where the proxies of this zone are: Kuma's Monitoring Assignment Discovery Service, which `kuma_sd_configs` asks.
 //!
-//! In: who asks, and the version that it has. Out: the proxies that a MeshMetric makes listen for it, once they are others; 304 after `fetch-timeout`.
-//! A proxy is told whether or not it is connected: that it does not answer is for Prometheus to see.
+//! In: the client's name and the version that it has. Out: the proxies that a MeshMetric exposes to it, once they change; 304 after `fetch-timeout`.
+//! Disconnected proxies are listed too, so that Prometheus sees them fail.
 //! Sources: Kuma, `pkg/mads/v1`; Prometheus, `discovery/xds/kuma.go`.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -35,10 +35,10 @@ const PATH: &str = "/v3/discovery:monitoringassignments";
 const TYPE_URL: &str = "type.googleapis.com/kuma.observability.v1.MonitoringAssignment";
 /// Largest request, in bytes: a version and a name.
 const MAX_BODY: usize = 64 * 1024;
-/// How long an answer waits for news, if nothing is said, and at most. Source of the first: Kuma.
+/// Default and maximum duration of a long poll. The default is Kuma's.
 const USUAL_WAIT: Duration = Duration::from_secs(30);
 const LONGEST_WAIT: Duration = Duration::from_secs(300);
-/// Between two looks at a world that changes all the time: each looks at all proxies.
+/// Minimum interval between full scans of the proxies.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The route.
@@ -95,7 +95,7 @@ async fn handle(
     }
 }
 
-/// The answer, once it is another one than the asker has.
+/// Waits until the assignments differ from the client's version, and returns them.
 async fn other_than(mut worlds: watch::Receiver<Arc<World>>, request: &Request) -> Value {
     loop {
         let next = Deadline::after(PAUSE);
@@ -112,13 +112,13 @@ async fn other_than(mut worlds: watch::Receiver<Arc<World>>, request: &Request) 
     }
 }
 
-/// A listener for Prometheus, and whose it is.
+/// A scrape target, and the Prometheus client that it is for.
 struct Found {
     client: Option<String>,
     assignment: Value,
 }
 
-/// What is told to a Prometheus of this name. One that no policy names gets what is for nobody in particular.
+/// Returns the assignments for a Prometheus client. A client that no policy names gets the targets without a client name.
 fn assignments(world: &World, client: &str) -> Vec<Value> {
     let mut found = Vec::new();
     let mut named = BTreeSet::new();

@@ -1,8 +1,9 @@
 //! Counts the requests that MeshGlobalRateLimit limits: Envoy's rate limit service, beside ADS.
-//! In: a question of a proxy for each request ([`Terms`]). Out: whether it may pass.
+//! In: one request from a proxy for each limited request ([`Terms`]). Out: whether it may pass.
 //!
-//! What all zones share is taken from the global in advance ([`stock`]), so that a request seldom waits for it. While the global cannot be reached,
-//! a zone keeps to the share that it had. While this control plane cannot be reached, Envoy lets requests pass, and seldom asks ([`ursa_zone_xds::quotas::cluster`]).
+//! The zone takes its part of a shared quota from the global in advance ([`stock`]), so a request seldom waits. While the global is unreachable, the
+//! zone keeps its last share. While this control plane is unreachable, Envoy lets requests pass, and seldom asks
+//! ([`ursa_zone_xds::quotas::cluster`]).
 
 use std::{
     collections::{HashMap, HashSet},
@@ -40,11 +41,11 @@ use stock::{Stocks, Verdict};
 
 /// How long the global may take to answer. Envoy waits for twice as long ([`PATIENCE`]).
 const GLOBAL_PATIENCE: Duration = Duration::from_millis(500);
-/// For so long a token that was found valid is not looked at again.
+/// How long a verified token is cached.
 const TRUST: Duration = Duration::from_secs(60);
-/// Most of them.
+/// Maximum number of cached tokens.
 const MAX_TRUSTED: usize = 16 * 1024;
-/// Most policies whose requests are counted apart. Those of others are counted together, under no name.
+/// Maximum number of policies with their own metric label. All others share an empty label.
 const MAX_COUNTED: usize = 1000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -53,7 +54,7 @@ struct Label {
     result: &'static str,
 }
 
-/// See the module's text. Clones are handles to the same one.
+/// Envoy's rate limit service for MeshGlobalRateLimit. Clones share the state.
 #[derive(Clone)]
 pub struct RateLimiter {
     inner: Arc<Inner>,
@@ -61,13 +62,13 @@ pub struct RateLimiter {
 
 struct Inner {
     registrar: Registrar,
-    /// `None`: this zone is alone.
+    /// `None`: the zone has no global control plane.
     global: Option<Arc<dyn Quotas>>,
     began: Instant,
     stocks: Mutex<Stocks>,
-    /// Some quota needs more.
+    /// Notified when a quota needs more from the global.
     needed: Notify,
-    /// The global has answered, or will not.
+    /// Notified when the global has answered or failed.
     answered: Notify,
     away: AtomicBool,
     trusted: Mutex<HashMap<[u8; 32], Instant>>,
@@ -76,14 +77,14 @@ struct Inner {
     counted: Mutex<HashSet<String>>,
 }
 
-/// A request that waits for the global's answer to a quota, as long as its client does.
+/// A guard for a request that waits for the global. It ends the wait if the client leaves.
 struct Waiting<'a> {
     limiter: &'a Inner,
     quota: Option<&'a str>,
 }
 
 impl Waiting<'_> {
-    /// The answer is there.
+    /// Disarms the guard, because the answer has arrived.
     fn ends(mut self) {
         self.quota = None;
     }
@@ -170,7 +171,7 @@ impl Inner {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Notes whether the global could be asked. `why`: it could not.
+    /// Records whether the global answered. `why` is the error if it did not.
     fn reached(&self, why: Option<String>) {
         let was_away = self.away.swap(why.is_some(), Ordering::Relaxed);
         match why {
@@ -281,7 +282,7 @@ impl RateLimitService for RateLimiter {
     }
 }
 
-/// What the policy adds to a refusal, and when it is worth to ask again.
+/// Returns the headers of a refusal: the policy's own, and `retry-after`.
 fn of_refusal(terms: &Terms, again_ms: u64) -> Vec<(String, String)> {
     const RETRY_AFTER: &str = "retry-after";
     let mut headers = terms.headers.clone();

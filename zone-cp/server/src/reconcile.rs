@@ -33,10 +33,10 @@ use crate::{
 
 /// Largest changeset of derived resources, in bytes of its log entry. The store's own limit is higher.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
-/// How often services in their grace are looked at. Off the path of any change.
+/// How often services in their deletion grace period are checked. No change waits for this.
 const GRACE_CHECK: Duration = Duration::from_secs(60);
 
-/// See the module's text.
+/// The task that builds and publishes a [`World`] for each revision, and stores the derived resources.
 pub struct Reconciler {
     pub zone: ZoneName,
     pub views: watch::Receiver<View>,
@@ -53,7 +53,7 @@ pub struct Reconciler {
     pub sign: Sign,
 }
 
-/// Proxies that the world's changes concern: those whose Dataplane differs, and where an identity does, all that are connected.
+/// Returns the proxies that a world's changes affect: those whose Dataplane changed, and all connected ones of a mesh whose identities changed.
 fn concerned(world: &World, connected: &Connected) -> BTreeSet<ProxyId> {
     let mut concerned = BTreeSet::new();
     for (mesh, changes) in &world.changes {
@@ -163,7 +163,7 @@ impl Reconciler {
         })
     }
 
-    /// Gives the world to everybody who follows it, unless it is the same: a look at leases and graces wakes no proxy.
+    /// Publishes the world unless it is unchanged, so that a check of leases and grace periods wakes no proxy.
     fn publish(&self, world: &Arc<World>) {
         self.worlds.send_if_modified(|published| {
             let changed = !published.same(world);
@@ -174,7 +174,7 @@ impl Reconciler {
         });
     }
 
-    /// Logs the problems that are not known yet. From now on they are, and those that are over are not.
+    /// Logs the problems that are not in `known`, and replaces `known` with the current ones.
     fn tell_new(&self, mut problems: Vec<String>, known: &mut Vec<String>) {
         problems.sort();
         problems.dedup();

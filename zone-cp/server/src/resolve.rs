@@ -1,7 +1,7 @@
-//! Addresses of Dataplanes and of zone ingresses that are DNS names, resolved here, as Kuma does: an Envoy is only told IP addresses.
-//! In: the names that a world holds, and a resolver. Out: an IP address for each name, and one of the other family if it has both; a wake-up
-//! when one changed. Of the names of servers outside of the mesh, which a zone egress looks up itself, only whether they resolve.
-//! Invariant: a name that does not resolve any more keeps the address it had; a fault of the DNS takes no endpoint away.
+//! Resolves the DNS names of Dataplanes and zone ingresses, as Kuma does, because Envoy is given only IP addresses.
+//! In: the names in a world, and a resolver. Out: an IP address for each name, one of the other family if it has both, and a wake-up on a change. A
+//! zone egress resolves external servers itself, so for those the only result is whether they resolve.
+//! Invariant: a name that stops resolving keeps its last address, so a DNS outage removes no endpoint.
 //! Kuma takes the smallest address as text, keeps it for 10 s, and does not tell the families apart (`pkg/xds/topology/dataplanes.go`).
 
 use std::{
@@ -23,9 +23,9 @@ use ursa_zone_world::{
     world::World,
 };
 
-/// How long a name's address is taken for granted; Kuma's DNS cache.
+/// How long a resolved address is cached, as in Kuma.
 const REFRESH: Duration = Duration::from_secs(10);
-/// A resolver that takes longer is taken for dead, for that name and time.
+/// Timeout of one lookup.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Lookups under way at once: each occupies a thread.
 const AT_ONCE: usize = 16;
@@ -35,23 +35,23 @@ const MAX_NAMES: usize = 10_000;
 /// Asks for the addresses of a name.
 pub type Lookup = fn(String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
 
-/// Every name with what became of it.
+/// The result of the lookup of each name.
 type Round = Vec<(String, Result<Addresses, String>)>;
 
-/// See the module's text.
+/// Resolves the DNS names in a world, and refreshes them periodically.
 pub struct Resolver {
     lookup: Lookup,
     /// Every name that is looked up.
     wanted: BTreeSet<String>,
-    /// Those of them that only a zone egress connects to.
+    /// The wanted names that only a zone egress connects to.
     outside: BTreeSet<String>,
     names: Arc<Names>,
     /// By name, why it has no newer address.
     failures: BTreeMap<String, String>,
-    /// Names that were looked up since they are wanted.
+    /// The names that were looked up at least once since they were added.
     tried: BTreeSet<String>,
     due: Deadline,
-    /// Kept over calls of [`Resolver::changed`] that are given up.
+    /// The round in progress. It survives a cancelled [`Resolver::changed`].
     running: Option<BoxFuture<'static, Round>>,
 }
 
@@ -102,7 +102,7 @@ impl Resolver {
         self.wanted = wanted;
     }
 
-    /// What does not resolve, in words.
+    /// Returns a message for each name that does not resolve.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         self.failures
             .iter()

@@ -1,5 +1,6 @@
 //! Starts a Service of the cluster that has no Pod when a request for it arrives. The proxy holds the request until it gets the answer.
-//! In: a question of a proxy for each such request ([`Hold`]). Out: one replica for the Deployment, events, and the answer once proxies have the endpoint.
+//! In: an authorization request from a proxy for each held request ([`Hold`]). Out: one replica for the Deployment, events, and the answer once
+//! proxies have the endpoint.
 //! Invariant: however many requests wait, a service has one start at a time. `deploy/kubernetes/check-docs.sh` shows it in a cluster.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};

@@ -1,10 +1,10 @@
-//! Several nodes may share a zone's store. One is active: the node that leads their group. It alone derives resources, serves proxies and people, and has
-//! the zone's connection to the global control plane. The others keep a copy of the store, and stand by.
+//! Active and standby nodes of a zone that share one store. The leader of their group is active. Only it derives resources, serves proxies and users,
+//! and connects to the global control plane. The others keep a copy of the store.
 //!
-//! What comes to them is passed on to the active node ([`relay`]).
+//! A standby node forwards its connections to the active node ([`relay`]).
 //!
-//! A node that loses the lead ends all that it does as the active one, and begins again as one that stands by. Its proxies go on with the configuration
-//! that they have, and with the next active node (`dp/bootstrap.rs` tells them of all nodes).
+//! A node that loses the leadership stops its active tasks, and restarts as a standby. Its proxies keep their configuration, and connect to the next
+//! active node (`dp/bootstrap.rs` gives them all nodes).
 
 mod relay;
 
@@ -25,17 +25,18 @@ use self::relay::Relay;
 
 /// The task that ends when another node is active.
 const ACTIVE: &str = "active";
-/// So long a group may be without a leader before its active node stands by: much longer than an election, and less than a proxy's patience.
+/// How long a group may lack a leader before its active node becomes a standby. It is much longer than an election, and shorter than a proxy's
+/// timeout.
 const LEADERLESS: Duration = Duration::from_secs(5);
-/// For one try to get a vote: the node copies all data before.
+/// Timeout of one attempt to become a voter. The node copies all data first.
 const VOTE: Duration = Duration::from_secs(30);
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// Returns when this node is the active one, with all that was ever acknowledged. A node of its own is so at once. One that stands by is ready: `serving`
-/// is given up, and a new guard is returned.
+/// Waits until this node is active and has all acknowledged writes. A single node is active at once. A standby counts as ready, so `serving` is
+/// dropped, and a new guard is returned.
 ///
 /// # Errors
-/// The store has ended, or this program was told to.
+/// The store has stopped, or the program was asked to stop.
 pub async fn turn(host: &Host, ports: &[SocketAddr], serving: ReadinessGuard) -> Result<ReadinessGuard> {
     let store = &host.plane.store;
     if store.peers().is_none() {
@@ -83,7 +84,7 @@ pub async fn turn(host: &Host, ports: &[SocketAddr], serving: ReadinessGuard) ->
     }
 }
 
-/// A node that has joined gets its vote as soon as it has all data.
+/// Makes a node that has joined a voter, as soon as it has all data.
 async fn vote(store: &Store) {
     let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
     let (mut leader, mut told) = (store.leader(), String::new());
@@ -149,7 +150,7 @@ pub fn keep(host: &Host) {
     });
 }
 
-/// The run has ended because another node is active, and left nothing behind: this one can stand by.
+/// Whether the run ended because another node became active, with no task left running. This node can then restart as a standby.
 pub fn stands_by(status: &ExitStatus) -> bool {
     matches!(&status.reason, StopReason::Ended { task } if task == ACTIVE) && status.still_running.is_empty() && !status.forced
 }

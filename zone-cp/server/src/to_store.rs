@@ -1,5 +1,5 @@
-//! The zone's own store, for what this control plane works out or is given by proxies. What it does not take is told: it would be tried again, and fail
-//! again, without anybody's notice.
+//! Writes derived resources and proxies' Dataplanes to the zone's store. A rejected write is reported, because it would otherwise be retried and fail
+//! unnoticed.
 
 use futures::future::BoxFuture;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
@@ -15,7 +15,7 @@ pub trait Propose: Send + Sync + 'static {
     fn propose(&self, set: Changeset) -> BoxFuture<'static, Result<Applied, String>>;
 }
 
-/// See the module's text.
+/// Proposes changesets to the zone's store, and reports rejected resources by an event and a metric.
 pub(crate) struct ToStore {
     plane: Plane,
     events: Recorder,
@@ -48,7 +48,7 @@ impl Propose for ToStore {
     }
 }
 
-/// How many were not stored, and why: in one report where all of them failed for one reason.
+/// Returns the number of resources that were not stored, and reports with the reasons. A common reason gives one report.
 fn not_stored(keys: &[ResourceKey], answer: &Result<Applied, String>) -> (u64, Vec<Report>) {
     let report = |subject: Subject, why: &str| Report::new(Reason::ResourceNotStored, subject, format!("it could not be stored: {why}"));
     match (answer, keys) {
@@ -59,7 +59,7 @@ fn not_stored(keys: &[ResourceKey], answer: &Result<Applied, String>) -> (u64, V
         }
         (Ok(applied), _) => {
             let refused = keys.iter().zip(&applied.results).filter_map(|(key, result)| match result {
-                // Somebody was quicker: it is worked out again from what is there now.
+                // A concurrent write won. The resource is derived again from the new state.
                 OpResult::Refused(OpError::Conflict { .. }) => None,
                 OpResult::Refused(why) => Some(report(Subject::from(key), &why.to_string())),
                 _ => None,

@@ -1,6 +1,6 @@
-//! The traffic of this zone: what its proxies count of their calls, which of it got worse, and which change did it.
-//! In: reports of proxies, and what they are sent. Out: answers for the REST API and the global control plane; events; metrics.
-//! An orderly end loses no call; a crash loses those of the last minute.
+//! Collects this zone's call counts, detects traffic that got worse, and finds the change that caused it.
+//! In: the proxies' reports, and the configuration that they are sent. Out: answers for the REST API and the global control plane; events; metrics.
+//! An orderly shutdown loses no call; a crash loses those of the last minute.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -41,20 +41,21 @@ mod archive;
 mod metrics;
 mod otlp;
 mod settings;
-mod told;
+mod alarm_events;
 
 pub use otlp::Exporter;
 pub use settings::Settings;
 
-/// Seconds of which alarms show the numbers.
+/// The window that an alarm's numbers cover, in seconds.
 const MINUTE: u64 = 60;
-/// Seconds of the history from which alarms learn what is usual, at the start.
+/// Seconds of history from which alarms learn their baseline at startup.
 const RECALLED: u64 = 70 * 60;
 /// How often the saver looks whether a minute is over.
 const SAVE: Duration = Duration::from_secs(5);
 /// Longest time for an answer from the history. The global control plane waits a second longer.
 const READ: Duration = Duration::from_secs(9);
-/// Listeners or routes of one response that are searched for the services that they lead to. A change of more touches those services itself, as a rule.
+/// Maximum number of listeners or routes in one response that are searched for their target services. A larger change usually touches those services
+/// directly.
 const MAX_FOLLOWED: usize = 64;
 
 /// The calls of one zone. Clones share them.
@@ -87,7 +88,7 @@ fn service(cluster: &str, mesh: &str) -> Option<Callee> {
     })
 }
 
-/// The revision that made `new` of `old`. Without a newer one of the global control plane, the change was made in this zone.
+/// Returns the revision that turned `old` into `new`. Without a newer global revision, the change was made in this zone.
 pub fn revision(zone: &str, old: &ProxySnapshot, new: &ProxySnapshot) -> Revision {
     match (old.global, new.global) {
         (before, Some(global)) if before != Some(global) => Revision {
@@ -149,8 +150,8 @@ impl Traffic {
         }
     }
 
-    /// Takes the report of a proxy, which has been checked. Only calls to the clusters in `served` count. Returns how many proxies report; `None`:
-    /// this control plane is stopping, and the proxy has to tell the next one.
+    /// Counts a proxy's validated report, but only calls to the clusters in `served`. Returns the number of reporting proxies. `None`: this control
+    /// plane is stopping, and the proxy must send the report to the next one.
     pub fn take(&self, dataplane: &Resource, identity: Option<String>, served: &ProxySnapshot, report: &Report) -> Option<usize> {
         let source = Source {
             caller: self.caller(dataplane),
@@ -244,7 +245,7 @@ impl Traffic {
         registry.register_collector(Box::new(Calls(self.ledger.clone())));
     }
 
-    /// The trouble of this zone, and the changes that may be the reason.
+    /// Returns this zone's alarms, and the changes that may have caused them.
     fn findings(&self, world: &World, query: &Query) -> Window {
         let now = seconds();
         let ledger = self.ledger.lock();
@@ -288,7 +289,7 @@ impl Traffic {
         }
     }
 
-    /// Lets alarms learn from the history what is usual, so that trouble that began before this start does not become it.
+    /// Learns the alarms' baselines from the history, so that a problem from before this start does not become the baseline.
     async fn recall(&self) {
         let learn = |watches: &mut HashMap<Edge, Watch>, flow: Flow| {
             if watches.len() < MAX_EDGES || watches.contains_key(&flow.edge) {
@@ -296,7 +297,7 @@ impl Traffic {
             }
         };
         let now = seconds();
-        // Without it they learn from the next two minutes; the saver tells what is wrong with the disk.
+        // Without the history, alarms learn from the next two minutes. The saver reports the disk error.
         let watches = self.archive.minutes(now.saturating_sub(RECALLED), HashMap::new(), learn).await;
         for (edge, watch) in watches.unwrap_or_default() {
             let edge = Arc::new(edge);
@@ -305,7 +306,7 @@ impl Traffic {
         }
     }
 
-    /// Looks for trouble, and tells it as events, until cancelled.
+    /// Checks for alarms and records them as events, until cancelled.
     pub async fn run(self, worlds: watch::Receiver<Arc<World>>, events: Recorder, cancel: CancellationToken) {
         cancel.run_until_cancelled(self.recall()).await;
         let mut ticker = heartbeat::every(Duration::from_secs(lookout::STEP), &cancel);
@@ -327,7 +328,7 @@ impl Traffic {
             }
             let world = worlds.borrow().clone();
             let alarms = alarms::of(&[self.findings(&world, &Query::default())]);
-            for report in told::news(&mut told, alarms, |alarm| subject(&world, alarm)) {
+            for report in alarm_events::news(&mut told, alarms, |alarm| subject(&world, alarm)) {
                 events.record(report);
             }
         }

@@ -35,7 +35,7 @@ struct Proxy {
     ports: Value,
     encoder: Encoder,
     ads: Ads,
-    /// Of which kind the policy is that Envoy was given last.
+    /// The kind of the last policy that Envoy was given.
     policy: Option<Kind>,
     /// Runs as long as this lives.
     _envoy: Envoy,

@@ -1,4 +1,4 @@
-//! IP addresses: those that names stand for, and those of ingresses that do not answer.
+//! Resolved IP addresses of DNS names, and the addresses of unreachable ingresses.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,28 +20,28 @@ impl std::fmt::Display for Socket {
     }
 }
 
-/// Ingresses of other zones that do not answer.
+/// The ingresses of other zones that do not respond.
 pub type Silent = BTreeSet<Socket>;
 
 /// IP addresses by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     found: BTreeMap<String, Addresses>,
-    /// Of servers outside of the mesh, those that did not resolve the last time.
+    /// Names of external servers whose last lookup failed.
     missing: BTreeSet<String>,
 }
 
-/// What one name stands for.
+/// The resolved addresses of one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// IPv4, if it has one: not every network that has IPv6 addresses leads anywhere with them.
+    /// The preferred address: IPv4 if there is one, because some networks have IPv6 addresses but no IPv6 connectivity.
     first: IpAddr,
-    /// Of the other family.
+    /// An address of the other IP family.
     other: Option<IpAddr>,
 }
 
 impl Addresses {
-    /// Of everything that a name has, the smallest as text of each family. `None`: nothing to connect to.
+    /// Picks from each IP family the address that sorts first as text. Returns `None` if no address is usable.
     pub fn choose(found: impl IntoIterator<Item = IpAddr>) -> Option<Self> {
         let mut all: Vec<IpAddr> = found.into_iter().filter(|ip| !ip.is_unspecified()).collect();
         all.sort_by_key(|ip| (ip.is_ipv6(), ip.to_string()));
@@ -61,7 +61,7 @@ impl Names {
         self.found.get(name).map(|found| &found.first)
     }
 
-    /// The name's address of the other family, for who can try both.
+    /// Returns the name's address of the other IP family, for clients that can try both.
     pub fn other(&self, name: &str) -> Option<IpAddr> {
         self.found.get(name)?.other
     }
@@ -87,7 +87,7 @@ impl Names {
         self.missing.insert(name);
     }
 
-    /// Lets a name stand for one address.
+    /// Sets the single address of a name.
     pub fn insert(&mut self, name: String, address: IpAddr) {
         self.set(
             name,

@@ -1,8 +1,8 @@
 //! Finds the certificate authority behind a MeshIdentity in this zone: where it is, whether it can issue, and if not, why. Pure.
 //!
-//! Once an identity has issued, a proxy that it selects is never in plain text for want of a certificate. While the identity cannot issue, the proxy
-//! keeps the certificate that it has; without one it accepts no traffic. An identity that never issued closes nothing ([`MeshWorld::identities_of`](crate::world::MeshWorld::identities_of)). Tests:
-//! `tests/it/build_security.rs`, `tests/it/derive/authorities.rs`.
+//! Once an identity has issued a certificate, its proxies never fall back to plaintext. While the identity cannot issue, a proxy keeps its
+//! certificate; without one it accepts no traffic. An identity that never issued blocks nothing
+//! ([`MeshWorld::identities_of`](crate::world::MeshWorld::identities_of)). Tests: `tests/it/build_security.rs`, `tests/it/derive/authorities.rs`.
 //!
 //! An authority issues only once a MeshTrust of its trust domain makes its certificates trusted. The CA, the MeshTrust and the status are made in
 //! `derive/trust.rs` of the control plane; whether the CA is valid is checked when it issues.
@@ -26,16 +26,16 @@ use ursa_policy::Parsed;
 use ursa_state::View;
 
 use crate::{
-    given::{Given, Place},
+    given::{Given, Source},
     identity,
     services::is_local,
     trusted::Trusted,
 };
 
-/// What became of an identity's certificate authority in this zone.
+/// The state of an identity's certificate authority in this zone.
 #[derive(Clone, Debug)]
 pub enum Authority {
-    /// None is asked for: the identity names workloads and issues nothing.
+    /// The identity needs no CA: it names workloads and issues nothing.
     Unwanted,
     /// This zone is about to generate it, for that trust domain.
     Missing(TrustDomain),
@@ -48,7 +48,7 @@ pub enum Authority {
 }
 
 impl Authority {
-    /// It issues, or is about to.
+    /// Whether the CA issues certificates, or is about to.
     pub fn can_issue(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Untrusted(_) | Self::Ready(_) | Self::Spire)
     }
@@ -57,7 +57,7 @@ impl Authority {
         matches!(self, Self::Failed(failure) if failure.reason == Failure::DORMANT)
     }
 
-    /// The same for a proxy and for who issues.
+    /// Whether two states are equivalent, both for proxies and for the issuer.
     pub fn same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Unwanted, Self::Unwanted) | (Self::Spire, Self::Spire) => true,
@@ -69,23 +69,23 @@ impl Authority {
     }
 }
 
-/// Why an identity cannot issue, in the words of its status and of the log.
+/// Why an identity cannot issue. Its status and the log show this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub step: Step,
-    /// A word for programs.
+    /// A machine-readable reason.
     pub reason: &'static str,
     pub message: String,
 }
 
-/// What had to succeed: the type of a condition in the status.
+/// The step that failed. It is the type of a condition in the status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// There is a CA that can issue.
     Provider,
     /// This zone can make the MeshTrust for it.
     MeshTrustCreated,
-    /// There is the MeshTrust that the operator makes.
+    /// The MeshTrust that the operator must create exists.
     DependenciesReady,
 }
 
@@ -118,7 +118,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// An identity's authority, and what it was found out from.
+/// An identity's authority, with the inputs from which it was resolved.
 #[derive(Clone, Debug)]
 pub struct Known {
     pub authority: Authority,
@@ -127,20 +127,20 @@ pub struct Known {
     trusted: Arc<Trusted>,
 }
 
-/// What an authority depends on beside its identity.
+/// The inputs of an authority other than its identity.
 pub struct Surroundings<'a> {
     pub zone: &'a str,
     pub view: &'a View,
     pub given: &'a Given,
     pub trusts: &'a [Arc<Parsed<MeshTrust>>],
-    /// What these come to.
+    /// The merged content of `trusts`.
     pub trusted: &'a Arc<Trusted>,
 }
 
-/// The CA as it was found. Checking a key takes a while, so it is done again only for another one.
+/// The loaded CA. Checking a key is slow, so it is repeated only when the content changes.
 #[derive(Clone, Debug)]
 enum Found {
-    /// None is asked for, or there is none yet.
+    /// The identity needs no CA, or none exists yet.
     Nothing,
     Failed(Failure),
     Loaded {
@@ -151,7 +151,7 @@ enum Found {
 }
 
 impl Known {
-    /// The authority in these surroundings; `old` is what was known before, and stays as long as nothing changed.
+    /// Resolves an identity's authority. `old` is the previous result, which is reused if nothing changed.
     ///
     /// An identity whose provider an earlier release did not have stays without effect until its spec changes. Otherwise the upgrade alone
     /// would close the proxies that it selects, if they have no SPIRE agent.
@@ -189,7 +189,7 @@ impl Found {
             Ok(None) => return Self::Nothing,
             Err(failure) => return Self::Failed(failure),
         };
-        // With its length, so that no byte can move from one to the other.
+        // Hash the length too, so that the boundary between certificate and key is unambiguous.
         let length = certificate.len().to_be_bytes();
         let digest = Sha256::new().chain_update(length).chain_update(&certificate).chain_update(&key);
         let digest: [u8; 32] = digest.finalize().into();
@@ -217,10 +217,10 @@ impl Found {
     }
 }
 
-/// A certificate with those above it, and its key, as they were read.
+/// A certificate chain and its key, as they were read.
 type Material = (Vec<u8>, Vec<u8>);
 
-/// Certificate and key of an identity's CA, as they are written. `None` when none is asked for, or this zone has yet to make it.
+/// Reads the certificate and key of an identity's CA. Returns `None` if it needs none, or this zone has not generated it yet.
 fn material(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>) -> Result<Option<Material>, Failure> {
     let Some(provider) = &identity.spec.provider else { return Ok(None) };
     let bundled = match (provider.kind, &provider.bundled) {
@@ -283,7 +283,7 @@ fn given(identity: &Parsed<MeshIdentity>, ca: &Ca, around: &Surroundings<'_>) ->
     Ok((read("certificate", &ca.certificate)?, read("privateKey", &ca.private_key)?))
 }
 
-/// What a source gives to a resource of this mesh, or why it gives nothing.
+/// Reads a data source for a resource of this mesh.
 pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &View, given: &Given) -> Result<Vec<u8>, String> {
     match source.kind {
         DataSourceKind::InsecureInline => {
@@ -292,7 +292,7 @@ pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &View, given:
         }
         DataSourceKind::Secret => secret(source.secret_name().unwrap_or_default(), mesh, view),
         DataSourceKind::File | DataSourceKind::EnvVar => {
-            let place = Place::of(source).ok_or("it is empty")?;
+            let place = Source::of(source).ok_or("it is empty")?;
             match given.get(&place) {
                 Some(Ok(content)) => Ok(content.to_vec()),
                 Some(Err(why)) => Err(format!("{place}: {why}")),
@@ -390,8 +390,8 @@ pub fn local_trust<'a>(trusts: &'a [Arc<Parsed<MeshTrust>>], identity: &Parsed<M
     is_local(&trust.resource).then_some(trust)
 }
 
-/// Whether a MeshTrust of the global stands where this zone's would be: one that was made there under the identity's own name has the
-/// same stored name in every zone. It is not this zone's to change.
+/// Returns a failure if a MeshTrust from the global has the name of this zone's own. One that was created there under the identity's name has the
+/// same stored name in every zone, and this zone must not change it.
 pub fn name_taken(trusts: &[Arc<Parsed<MeshTrust>>], identity: &Parsed<MeshIdentity>) -> Option<Failure> {
     let name = identity.resource.name();
     let taken = trusts.iter().find(|t| t.resource.name() == name && !is_local(&t.resource))?;

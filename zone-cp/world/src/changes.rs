@@ -1,10 +1,10 @@
-//! What differs between a mesh and the one before it, in the terms in which configuration and derived resources depend on it: so that a
-//! change costs what it touches, and not what the zone holds.
+//! The differences between two versions of a mesh, by the topics that configurations and derived resources depend on. The cost of a change then
+//! depends on what it touches, not on the size of the zone.
 //! Invariant: a proxy that read none of the topics of a change would be built the same again (property test in `tests/it/build_worlds.rs`).
 
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Something that a proxy's configuration is made from.
+/// A part of a mesh that a proxy's configuration can depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Topic {
     /// What all proxies of the mesh depend on: identities, trust, addresses of ingresses, policies for everybody.
@@ -27,7 +27,7 @@ pub enum Topic {
     IdTokens,
 }
 
-/// What differs in one mesh.
+/// The changes in one mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub topics: BTreeSet<Topic>,
@@ -38,7 +38,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// Names of the Dataplanes that came, changed or went.
+    /// Returns the names of the Dataplanes that were created, changed or deleted.
     pub fn dataplanes(&self) -> impl Iterator<Item = &Arc<str>> {
         self.topics.iter().filter_map(|topic| match topic {
             Topic::Dataplane(name) => Some(name),
@@ -48,12 +48,12 @@ impl Changes {
 }
 
 impl Topic {
-    /// Whether it is about the endpoints behind this zone's services. Nothing but endpoints is made from these.
+    /// Whether the topic is about the endpoints of this zone's services. Only endpoint resources depend on such topics.
     pub fn is_of_endpoints(&self) -> bool {
         matches!(self, Self::Behind(_) | Self::AnyEndpoint)
     }
 
-    /// Whether it is about single proxies of this zone: their Dataplanes, the endpoints that they are, or their policies and tokens.
+    /// Whether the topic is about individual proxies of this zone: their Dataplanes, endpoints, policies or tokens.
     pub fn is_of_proxies(&self) -> bool {
         matches!(
             self,

@@ -1,10 +1,10 @@
-//! What applications call the destinations of a mesh by: a virtual IP for each, and the hostnames that HostnameGenerators give them.
-//! In: destinations that come, change and go; the generators. Out: addresses, names, and why a service has no name. Pure.
+//! Assigns each destination of a mesh a virtual IP, and the hostnames from HostnameGenerators.
+//! In: changes of destinations, and the generators. Out: addresses, names, and why a service has no name. Pure.
 //!
-//! A virtual IP is a hash of the service's KRI, so it is the same in every zone and after a restart. Of services whose hashes meet (one pair among 5,000
-//! services, on average), the older has that address and the others the next free ones, for as long as they exist or until this program starts again.
-//! Source of the order in which names are given: Kuma, `pkg/core/resources/apis/hostnamegenerator/hostname/generator.go`. There, collisions are
-//! looked for within one kind; here a name has one address whatever it belongs to.
+//! A virtual IP is a hash of the service's KRI, so it is the same in every zone and after a restart. If hashes collide (one pair among 5,000
+//! services, on average), the oldest service gets the address. The others get the next free ones, until they are deleted or this program restarts.
+//! Source of the order in which names are assigned: Kuma, `pkg/core/resources/apis/hostnamegenerator/hostname/generator.go`. Kuma detects collisions
+//! only within one kind; here a name has one address across all kinds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,10 +66,10 @@ pub fn ordered(mut all: Vec<Arc<Parsed<HostnameGenerator>>>) -> Generators {
     all.into()
 }
 
-/// Who wants a hostname. The first of several gets it.
+/// A destination's claim to a hostname. The claim that sorts first wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
-    /// Place of the generator.
+    /// Index of the generator.
     generator: usize,
     created: Timestamp,
     name: Arc<str>,
@@ -85,16 +85,16 @@ impl Claim {
     }
 }
 
-/// See the module's text. A copy is cheap, and so is the change of one destination.
+/// The virtual IPs and hostnames of a mesh's destinations. Cloning is cheap, and so is a change of one destination.
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
-    /// Where names are asked for.
+    /// The zone in which names are resolved.
     zone: Arc<str>,
     generators: Generators,
     addresses: RedBlackTreeMapSync<Kri, Ipv4Addr>,
     taken: RedBlackTreeMapSync<Ipv4Addr, Kri>,
     claims: RedBlackTreeMapSync<Arc<str>, BTreeSet<Claim>>,
-    /// The names of everything, made when somebody asks.
+    /// All records, built on first use.
     all: Arc<OnceLock<Arc<Records>>>,
 }
 
@@ -115,10 +115,11 @@ impl Directory {
         next
     }
 
-    /// Takes in that a destination came, changed or went. Gives the display names of others that have another hostname for it.
+    /// Applies the creation, change or deletion of a destination. Returns the display names of other destinations whose hostnames changed as a
+    /// result.
     pub fn change(&mut self, before: Option<&Resource>, after: Option<&Resource>) -> BTreeSet<String> {
         self.all = Arc::default();
-        // Who had each name that this is about.
+        // The previous owner of each affected hostname.
         let mut owners: BTreeMap<String, Option<Claim>> = BTreeMap::new();
         for (resource, is_there) in [(before, false), (after, true)] {
             for (hostname, claim) in resource.map(|resource| self.wanted(resource)).unwrap_or_default() {
@@ -148,12 +149,12 @@ impl Directory {
         others.map(|claim| claim.display_name.as_ref().to_owned()).collect()
     }
 
-    /// Who has a hostname.
+    /// Returns the claim that owns a hostname.
     fn owner(&self, hostname: &str) -> Option<&Claim> {
         self.claims.get(hostname)?.first()
     }
 
-    /// Takes back the address of a destination that does not exist any more.
+    /// Frees the address of a deleted destination.
     pub fn release(&mut self, kri: &Kri) {
         if let Some(address) = self.addresses.get(kri).copied() {
             self.addresses.remove_mut(kri);
@@ -231,7 +232,7 @@ impl Directory {
         self.all.get_or_init(|| Arc::new(self.records(|_| true))).clone()
     }
 
-    /// The hostnames of the destinations that `is_called` says.
+    /// Returns the records of the destinations for which `is_called` is true.
     pub fn records(&self, is_called: impl Fn(&Kri) -> bool) -> Records {
         let owners = self
             .claims
@@ -242,14 +243,14 @@ impl Directory {
     }
 }
 
-/// The address that a service of this zone's Kubernetes cluster has there: by it applications call it anyway.
+/// Returns the cluster IP of a Service in this zone's Kubernetes cluster. Applications call that address anyway.
 fn of_cluster(resource: &Resource) -> Option<Ipv4Addr> {
     let is_ours = resource.label(labels::MANAGED_BY) == Some(OF_CLUSTER) && is_local(resource);
     let status: MeshServiceStatus = resource.status().ok().filter(|_| is_ours)?;
     status.vips.first()?.ip.parse().ok()
 }
 
-/// Where in its range a service is at home.
+/// Returns a service's preferred offset in its address range.
 fn home(kri: &Kri) -> u32 {
     let hash = Sha256::digest(kri.to_string().as_bytes());
     let [a, b, c, d, ..] = *hash.as_slice() else { return 0 };

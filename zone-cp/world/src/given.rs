@@ -1,5 +1,5 @@
-//! What resources name outside of the store: certificates and keys in files and environment variables of this control plane, and the keys of issuers.
-//! Not here: how they are read.
+//! Data that resources refer to outside of the store: certificates and keys in this control plane's files and environment variables, and the keys of
+//! token issuers. The server crate reads them.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -8,15 +8,15 @@ use sha2::{Digest, Sha256};
 use ursa_model::ResourceKey;
 use ursa_model::kind::common::{DataSourceKind, SecureDataSource};
 
-/// Where something stands.
+/// A file or an environment variable of this control plane.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum Source {
     File(String),
     Variable(String),
 }
 
-impl Place {
-    /// `None` for what is in the store.
+impl Source {
+    /// Returns `None` for a source that is in the store.
     pub fn of(source: &SecureDataSource) -> Option<Self> {
         match source.kind {
             DataSourceKind::File => source.file.as_ref().map(|file| Self::File(file.path.clone())),
@@ -26,7 +26,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File(path) => write!(f, "file {path}"),
@@ -35,8 +35,8 @@ impl fmt::Display for Place {
     }
 }
 
-/// What stands at each place, or why it cannot be read.
-pub type Given = BTreeMap<Place, Result<Arc<[u8]>, String>>;
+/// The content of each file or variable, or why it cannot be read.
+pub type Given = BTreeMap<Source, Result<Arc<[u8]>, String>>;
 
 /// JSON Web Key Sets, and discovery documents of issuers, by address.
 pub type KeySets = BTreeMap<String, Arc<str>>;
@@ -57,7 +57,7 @@ impl SecretText {
         &self.0
     }
 
-    /// Another secret, which is the same for the same `purpose` and tells nothing of this one.
+    /// Derives another secret. It is the same for the same `purpose`, and reveals nothing about this one.
     #[must_use]
     pub fn derive(&self, purpose: &str) -> Self {
         let hash = Sha256::digest(

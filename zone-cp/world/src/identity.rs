@@ -1,4 +1,4 @@
-//! What a MeshIdentity gives a proxy of this zone, and what it asks of this zone. Templates: [`ursa_policy::identity`].
+//! Computes the trust domain, SPIFFE IDs and CA Secret names of a MeshIdentity in this zone. Templates: [`ursa_policy::identity`].
 
 use ursa_model::{
     Kind, Resource, ResourceKey,

@@ -1,5 +1,5 @@
-//! What there is in a zone, as its proxies' configuration depends on it: an immutable picture ([`World`]) at each revision of the zone's store, and what
-//! differs from the one before. Pure: no clock, no I/O, no connections.
+//! An immutable snapshot ([`World`]) of everything that a zone's proxies are configured from, at each revision of the store, and its differences from
+//! the previous one. Pure: no clock, no I/O, no connections.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")

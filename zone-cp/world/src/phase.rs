@@ -1,17 +1,18 @@
-//! What part of its life a proxy is in, as its stored Dataplane shows it. Pure.
+//! The lifecycle phase of a proxy, as its stored Dataplane records it. Pure.
 //!
 //! ```text
 //! first stream of an Envoy ──> Starting ── its Envoy has its listeners ──> Serving ── told to drain ──> Draining ── stream ends ──> removed
 //!                                                                              ^── another run is there, or it is live again ──┘
 //! ```
-//! The phase is the label [`LABEL`], which nobody else writes; a drain also names the run that asked for it, so that it does not stick to
-//! the next one. No listener or endpoint shows the label ([`shown`]): a change of it replaces none.
+//! The phase is stored in the label [`LABEL`], which nobody else writes. A drain also names the run that requested it, so that the next run does not
+//! inherit it. Listeners and endpoints omit the label ([`shown`]), so a phase change replaces none of them.
 //!
-//! For stock readers it is kept in the fields that Kuma has for it as well: of a proxy that starts, inbounds are `NotReady`; of one that
-//! drains, they are `NotReady` with `health.ready: false`, and its zone listeners `NotReady`.
-//! Invariants: what is not ready without us stays so in every phase, and never tells a phase; what a phase made not ready is ready again
-//! after it. A proxy that brings its Dataplane says what that was. For a Dataplane made by hand it is told from the fields, so of these
-//! only inbounds are marked, and one that was `NotReady` with `health.ready: false` before is `NotReady` alone afterwards.
+//! For Kuma's components, the phase is also stored in Kuma's fields. A starting proxy has `NotReady` inbounds. A draining proxy has `NotReady`
+//! inbounds with `health.ready: false`, and `NotReady` zone listeners.
+//!
+//! Invariants: what the user marked as not ready stays so in every phase, and is never read as a phase. What a phase marked as not ready becomes
+//! ready after it. A proxy that sends its Dataplane supplies the original state. For a manually created Dataplane the state is inferred from the
+//! fields, so only its inbounds are marked. An inbound that was `NotReady` with `health.ready: false` is only `NotReady` afterwards.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -20,21 +21,21 @@ use ursa_state::{Expect, Op, Put};
 
 /// `starting`, `draining`, or `draining.<run>`; a Dataplane without it serves.
 pub const LABEL: &str = "ursa.io/phase";
-/// Value of label [`LIFECYCLE`]: the Dataplane came with its proxy's connection and goes with its lease.
+/// Value of the label [`LIFECYCLE`]: the proxy registered the Dataplane, which is deleted when its lease expires.
 pub const BY_PROXY: &str = "proxy";
-/// Who decides over the life of a Dataplane.
+/// Label that says who creates and deletes a Dataplane.
 pub const LIFECYCLE: &str = "ursa.io/lifecycle";
 
 const STARTING: &str = "starting";
 const DRAINING: &str = "draining";
 
-/// See the module's text.
+/// The lifecycle phase of a proxy. Only a serving proxy gets new traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Its Envoy has no listeners yet: nobody may be sent there.
+    /// Envoy has no listeners yet, so it must get no traffic.
     Starting,
     Serving,
-    /// It takes what still comes and wants nothing new.
+    /// The proxy still serves what arrives, but must get no new traffic.
     Draining,
 }
 
@@ -48,8 +49,8 @@ impl Phase {
         }
     }
 
-    /// The spec of a Dataplane in this phase. `given`: what its proxy brought, or in the phase Serving what is stored; both are canonical.
-    /// `by_hand`: nobody will bring it again.
+    /// Returns the spec of a Dataplane in this phase. `given` is the canonical spec that the proxy sent, or the stored one in the phase Serving.
+    /// `by_hand`: the Dataplane was created manually, so no proxy will send it again.
     pub fn apply(self, given: &Value, by_hand: bool) -> Value {
         let mut out = given.clone();
         if self == Self::Serving {
@@ -66,7 +67,7 @@ impl Phase {
                     inbound.insert("state".into(), "NotReady".into());
                     inbound.insert("health".into(), json!({"ready": false}));
                 }
-                // The same without this field, and told from ours.
+                // Removing this field keeps the meaning, and distinguishes the inbound from one that a drain marked.
                 (Self::Draining, "NotReady") if is_off => {
                     inbound.remove("health");
                 }
@@ -121,7 +122,7 @@ pub fn is_drained_by(stored: &Resource, run: &str) -> bool {
         .is_some_and(|label| Phase::Draining.value(Some(run)).as_deref() == Some(label))
 }
 
-/// The proxy brought its Dataplane.
+/// Whether the proxy registered the Dataplane itself.
 pub fn is_by_proxy(stored: &Resource) -> bool {
     stored.label(LIFECYCLE) == Some(BY_PROXY)
 }
@@ -149,7 +150,7 @@ pub fn mark(stored: &Resource, phase: Phase, run: Option<&str>, spec: Value) -> 
     })
 }
 
-/// The op that takes a stored Dataplane back from any phase. `given`: its spec as its proxy brought it.
+/// Returns the op that puts a stored Dataplane into the phase Serving. `given` is the spec that its proxy sent.
 pub fn serve(stored: &Resource, given: Option<&Value>) -> Op {
     let spec = match given {
         Some(given) => Phase::Serving.apply(given, false),
@@ -158,7 +159,7 @@ pub fn serve(stored: &Resource, given: Option<&Value>) -> Op {
     mark(stored, Phase::Serving, None, spec)
 }
 
-/// The op that notes on a stored Dataplane that it drains, as this run asked; `None`: it is noted already.
+/// Returns the op that marks a stored Dataplane as drained by this run, or `None` if it is marked already.
 pub fn drain(stored: &Resource, run: Option<&str>) -> Option<Op> {
     let is_noted = Phase::of(stored) == Phase::Draining;
     if is_noted && run.is_none_or(|run| is_drained_by(stored, run)) {

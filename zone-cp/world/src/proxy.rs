@@ -1,11 +1,11 @@
-//! What is known of a proxy: its name, its certificate, and what it said when its stream began. Plain values.
+//! Plain data about a proxy: its name, its certificate, and the metadata of its stream.
 
 use std::{fmt, net::SocketAddr, sync::Arc};
 
 use rpds::RedBlackTreeMapSync;
 use serde_json::Value;
 
-/// What an access log says of its proxy: mesh, zone, address, and the KRIs of its Dataplane and Workload.
+/// Key of the node metadata that access logs read: mesh, zone, address, and the KRIs of the Dataplane and Workload.
 pub const PROXY: &str = "ursa.io/proxy";
 
 /// A proxy: Envoy's `Node.id` is `<mesh>.<name>`, split at the first dot.
@@ -47,7 +47,7 @@ pub struct IssuedSvid {
     pub key_pem: String,
     /// Serial number in hexadecimal: tells certificates apart without looking at keys.
     pub serial: String,
-    /// Of the CA that has issued it.
+    /// Fingerprint of the issuing CA.
     pub ca: ursa_pki::trust::Fingerprint,
     /// Seconds since the Unix epoch.
     pub not_before: i64,
@@ -63,23 +63,23 @@ impl fmt::Debug for IssuedSvid {
 /// Certificates of this zone's proxies, by proxy.
 pub type Svids = RedBlackTreeMapSync<ProxyId, Arc<IssuedSvid>>;
 
-/// What a connected ingress says of itself in its bootstrap metadata.
+/// The public address that a connected ingress advertises in its bootstrap metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advertised {
     pub address: String,
     pub port: u32,
 }
 
-/// The process at the other end of a stream, as far as it can be told.
+/// Identifies the process at the other end of a stream, as far as that is possible.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyProcess {
     pub address: Option<SocketAddr>,
-    /// Of one run of our `dataplane` or `zone-ingress`; stock proxies have none.
+    /// ID of one run of Ursa's `dataplane` or `zone-ingress`. Stock proxies have none.
     pub instance: Option<Arc<str>>,
 }
 
 impl ProxyProcess {
-    /// Certainly the same process.
+    /// Whether both are known to be the same process.
     pub fn is_same(&self, other: &Self) -> bool {
         self.instance.is_some() && self.instance == other.instance
     }
@@ -115,11 +115,11 @@ pub struct NewStream {
     pub advertised: Option<Advertised>,
     /// The workload that the proxy's token is bound to; `None` for a token that fits any.
     pub workload: Option<Arc<str>>,
-    /// Its Envoy runs with a configuration already: the stream is not its first.
+    /// Envoy already has a configuration from an earlier stream.
     pub warm: bool,
     /// The spec of its Dataplane as the proxy brought it; `None` when it exists without its proxy.
     pub given: Option<GivenSpec>,
-    /// File with the authorities that the proxy's machine trusts.
+    /// Path of the system CA bundle on the proxy's machine.
     pub system_ca: Option<Arc<str>>,
     /// The socket of the SPIRE agent, if the proxy names one.
     pub spire_socket: Option<Arc<str>>,
@@ -131,7 +131,7 @@ pub struct NewStream {
 /// A stream of a proxy that is connected.
 #[derive(Clone, Debug)]
 pub struct Stream {
-    /// Tells streams of one proxy apart; grows.
+    /// An increasing number that tells the streams of one proxy apart.
     pub number: u64,
     pub new: Arc<NewStream>,
 }
@@ -148,7 +148,7 @@ impl GivenSpec {
         Self(spec.to_string().into())
     }
 
-    /// The spec again. `None` only if it is nested more deeply than JSON is read, which no Dataplane is.
+    /// Parses the spec. Returns `None` only if it exceeds the JSON parser's depth limit, which no Dataplane does.
     pub fn value(&self) -> Option<Value> {
         serde_json::from_str(&self.0).ok()
     }

@@ -1,11 +1,11 @@
-//! What a build read of its mesh, so that a change of something else does not build it again.
+//! Records which parts of the mesh a build read, so that other changes cause no rebuild.
 
 use std::collections::BTreeSet;
 use ursa_model::{Resource, labels};
 
 use crate::changes::{Changes, Topic};
 
-/// Topics, noted while building. What a proxy always depends on is among them from the start.
+/// The topics that a build read. It starts with those that every proxy depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reads(BTreeSet<Topic>);
 
@@ -20,12 +20,12 @@ impl Reads {
         Self(own.into())
     }
 
-    /// All destinations and endpoints of the mesh. What is read of one of them then says nothing more.
+    /// Records a read of all destinations and endpoints. This covers every later read of a single one.
     pub fn everything(&mut self) {
         self.0.extend([Topic::AnyDestination, Topic::AnyEndpoint]);
     }
 
-    /// All that was read for something else.
+    /// Adds all topics of another build.
     pub fn all_of(&mut self, other: &Self) {
         self.0.extend(other.0.iter().cloned());
     }
@@ -48,7 +48,7 @@ impl Reads {
         }
     }
 
-    /// Destinations were looked for by this display name; `None`: by other labels alone.
+    /// Records a lookup of destinations by this display name. `None`: a lookup by other labels.
     pub fn looked_for(&mut self, name: Option<&str>) {
         if !self.0.contains(&Topic::AnyDestination) {
             self.0
@@ -56,17 +56,17 @@ impl Reads {
         }
     }
 
-    /// Where this zone's egresses are, and how they are known.
+    /// Records a read of this zone's egresses and their identities.
     pub fn egresses(&mut self) {
         self.0.insert(Topic::Egresses);
     }
 
-    /// Which ingresses of another zone answer.
+    /// Records a read of which ingresses of another zone are reachable.
     pub fn ingresses(&mut self, zone: &str) {
         self.0.insert(Topic::Ingresses(zone.into()));
     }
 
-    /// The proxies that a service of this zone selects.
+    /// Records a read of the proxies that a service of this zone selects.
     pub fn behind(&mut self, service: &Resource) {
         if !self.0.contains(&Topic::AnyEndpoint) {
             self.0.insert(Topic::Behind(service.name().into()));
@@ -77,7 +77,7 @@ impl Reads {
         self.0
     }
 
-    /// Whether a build from the changed mesh may give something else.
+    /// Whether these changes can affect the result of the build.
     pub fn is_concerned(&self, changes: &Changes) -> bool {
         !self.0.is_disjoint(&changes.topics)
     }

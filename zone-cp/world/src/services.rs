@@ -1,4 +1,4 @@
-//! What a MeshService says of the proxies behind it.
+//! Queries about a MeshService and the proxies behind it.
 
 use ursa_model::{
     Resource,
@@ -39,8 +39,8 @@ pub fn selects(service: &MeshService, dataplane: &Parsed<Dataplane>) -> bool {
     wanted.is_some_and(|wanted| !wanted.is_empty() && dataplane.resource.matches_labels(wanted))
 }
 
-/// Whether a service's proxies take TLS: those of another zone are reached through its ingress, which knows nothing but SNIs; those of this
-/// zone do from the moment that all have an identity.
+/// Whether a service's proxies accept TLS. Those of another zone always do, because its ingress routes only by SNI. Those of this zone do once all of
+/// them have an identity.
 pub fn takes_tls(service: &Parsed<MeshService>) -> bool {
     let is_ready = || {
         let status = service.resource.status::<MeshServiceStatus>();

@@ -1,4 +1,4 @@
-//! Whom the proxies of a mesh believe: its MeshTrusts, taken together.
+//! Merges a mesh's MeshTrusts into the CAs that its proxies trust.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,9 +12,9 @@ use ursa_policy::Parsed;
 pub struct Trusted {
     /// PEM by trust domain, never empty.
     pub domains: BTreeMap<String, String>,
-    /// The same as certificates.
+    /// The parsed certificates by trust domain.
     pub bundles: BTreeMap<String, Bundle>,
-    /// What was left out, and who is believed by nobody.
+    /// Messages about omitted certificates and about trust domains that cannot be trusted.
     pub problems: Vec<String>,
 }
 

@@ -42,7 +42,7 @@ use mesh::{NOTHING, Touched};
 pub use selection::Selection;
 pub use stamps::{Stamp, Stamps};
 
-/// What a world is made from beside the store.
+/// The inputs of a world other than the store.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
     /// Streams that certificates were issued for, where an identity selects their proxy. A stream that is not among them yet must
@@ -52,7 +52,7 @@ pub struct Inputs {
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<Silent>,
-    /// What stands where identities name files and environment variables.
+    /// The contents of the files and environment variables that identities name.
     pub given: Arc<Given>,
     /// Keys of the issuers that MeshJWT policies name.
     pub key_sets: Arc<KeySets>,
@@ -61,14 +61,14 @@ pub struct Inputs {
     pub unsigned: BTreeMap<ResourceKey, String>,
 }
 
-/// See the module's text.
+/// An immutable snapshot of everything that the zone's proxies are configured from. [`World::next`] builds its successor.
 #[derive(Clone, Debug)]
 pub struct World {
     pub zone: ZoneName,
-    /// Of the worlds that follow each other in this process. Several may have one revision, for not all that they hold is stored.
+    /// Sequence number of this world in this process. Several worlds may share a revision, because not all inputs are stored.
     pub number: u64,
     pub zone_revision: u64,
-    /// The store's, in which revisions can be compared.
+    /// The store's history. Revisions are comparable only within one history.
     pub history: HistoryId,
     pub global: Option<GlobalRevision>,
     pub meshes: BTreeMap<Arc<str>, Arc<MeshWorld>>,
@@ -76,7 +76,7 @@ pub struct World {
     pub changes: BTreeMap<Arc<str>, Changes>,
     pub svids: Arc<Svids>,
     pub inputs: Inputs,
-    /// What gives destinations their hostnames.
+    /// The generators that give destinations their hostnames.
     pub generators: Generators,
 }
 
@@ -159,7 +159,7 @@ impl World {
         }
     }
 
-    /// What changed since this world, by mesh and kind; `None`: that is not known any more, or this is the first one.
+    /// Returns what changed since this world, by mesh and kind. `None`: the changes are unknown, or this is the first world.
     fn touched(&self, view: &View) -> Option<BTreeMap<String, Touched>> {
         if self.zone_revision == 0 || self.history != view.history_id() || view.revision() < self.zone_revision {
             return None;
@@ -186,9 +186,8 @@ impl World {
         self.stream(proxy).is_some_and(|known| known.number >= stream)
     }
 
-    /// Whether the proxy's token lets it have the certificate of an identity: one whose SPIFFE id is made of the workload needs a
-    /// token that is bound to that workload. Tokens are checked when a stream begins; identities and labels may come later. Of a proxy
-    /// that is not connected nothing bad is known.
+    /// Whether the proxy's token allows it a certificate of this identity. If the SPIFFE ID contains the workload, the token must be bound to that
+    /// workload. Tokens are checked when a stream begins, but identities and labels may change later. A proxy that is not connected passes.
     pub fn is_bound(&self, identity: &MeshIdentity, dataplane: &Resource) -> bool {
         let proxy = ProxyId::new(dataplane.mesh(), dataplane.name());
         match self.stream(&proxy) {
@@ -211,7 +210,7 @@ impl World {
         id.ok().map(|id| id.to_string())
     }
 
-    /// The same content, told by identity: never true for different content.
+    /// Whether both worlds have the same content, compared by pointer. It is never true for different content.
     pub fn same(&self, other: &Self) -> bool {
         let meshes = self.meshes.len() == other.meshes.len()
             && self
@@ -227,8 +226,8 @@ impl World {
     }
 }
 
-/// The HostnameGenerators of a zone, its own and the global's. A control plane that was set up before there were any has none: then the default
-/// ones hold, until there is one of their names.
+/// Returns the zone's HostnameGenerators, its own and the global's. A control plane that was set up without generators has none stored. The default
+/// ones then apply, until one with such a name exists.
 fn generators(view: &View, problems: &mut Vec<String>) -> Generators {
     let read = |resource: &Arc<Resource>| {
         let generator = Parsed::parse(resource.clone());
@@ -252,7 +251,7 @@ fn generators(view: &View, problems: &mut Vec<String>) -> Generators {
     directory::ordered(all)
 }
 
-/// A generator that is stored nowhere.
+/// Builds a default generator that is not stored.
 fn implied(name: &str, origin: Origin, spec: serde_json::Value) -> Option<Parsed<HostnameGenerator>> {
     let resource = Resource::unstored(
         ResourceKey::new(Kind::HostnameGenerator, "", name).ok()?,

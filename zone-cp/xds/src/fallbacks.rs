@@ -1,4 +1,4 @@
-//! What a client is sent in place of what it refused, if the snapshot has something for that ([`ProxySnapshot::fallbacks`]).
+//! Replaces a resource that a client rejected with its fallback, if the snapshot has one ([`ProxySnapshot::fallbacks`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,18 +7,18 @@ use std::{
 
 use crate::snapshot::{ProxySnapshot, Resources, XdsResource, XdsType};
 
-/// Versions that the client refused, alone, by type and name.
+/// The versions that the client rejected in a response of their own, by type and name.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(BTreeSet<(XdsType, String, Arc<str>)>);
 
 impl Refusals {
-    /// Notes a refusal. Whether there is something else to send.
+    /// Records a rejection. Returns whether there is a fallback to send.
     pub(super) fn note(&mut self, newest: &ProxySnapshot, kind: XdsType, name: &str, version: &Arc<str>) -> bool {
         let others = newest.fallbacks.get(&(kind, name.to_owned()));
         others.is_some() && self.0.insert((kind, name.to_owned(), version.clone()))
     }
 
-    /// A snapshot without what was refused of it.
+    /// Returns the snapshot with fallbacks in place of the rejected resources.
     pub(super) fn served(&mut self, newest: &Arc<ProxySnapshot>) -> Arc<ProxySnapshot> {
         self.0
             .retain(|(kind, name, _)| newest.fallbacks.contains_key(&(*kind, name.clone())));

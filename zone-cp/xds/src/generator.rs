@@ -9,8 +9,8 @@ use crate::snapshot::ProxySnapshot;
 
 /// Makes the configurations of proxies. Equal worlds give equal versions.
 pub trait Generator: Send + Sync + 'static {
-    /// The configuration that a proxy is served, and what it was made from. `None`: the world has no such proxy. `before`: its last one, which
-    /// only saves work.
+    /// Builds a proxy's configuration, and returns it with the topics that it depends on. `None`: the world has no such proxy. `before` is its
+    /// previous configuration, used only as a cache.
     fn generate(&self, world: &World, proxy: &ProxyId, before: Option<&ProxySnapshot>) -> Option<(ProxySnapshot, Reads)>;
 
     /// A configuration that is only shown, with or without shadow policies. No cache keeps any part of it.

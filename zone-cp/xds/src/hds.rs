@@ -1,7 +1,6 @@
-//! Health Discovery Service messages: what a stock proxy's Envoy is asked to look at, and what it saw. Pure.
-//! In: the path of an Envoy's own admin socket. Out: a specifier with one check, `GET /ready` there; and from a report whether it passed.
-//! kuma-dp drains by making that page answer 503, so this tells a draining proxy. Source: Kuma, `pkg/hds`. Not here: probes of
-//! workloads (`serviceProbe`).
+//! Health Discovery Service messages, by which a stock proxy's Envoy checks itself. Pure.
+//! In: the path of Envoy's admin socket. Out: a specifier with one check, `GET /ready` on that socket; and whether a report says that it passed.
+//! A draining kuma-dp makes that page answer 503. Source: Kuma, `pkg/hds`. Probes of workloads (`serviceProbe`) are not handled here.
 
 use envoy_types::pb::{
     envoy::{
@@ -28,12 +27,12 @@ pub use envoy_types::pb::envoy::service::health::v3::{
 
 /// Kuma's name for the check of Envoy itself.
 const ADMIN: &str = "system_envoy_admin";
-/// Between two checks and between two reports: a draining proxy should be known long before its drain time (30 s) is over.
+/// Interval of checks and reports. A drain must be noticed long before its 30 s are over.
 const INTERVAL_S: i64 = 1;
-/// Of one check.
+/// Timeout of one check.
 const TIMEOUT_S: i64 = 2;
 
-/// What a stream's first message says.
+/// The content of a stream's first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub node_id: String,
@@ -41,7 +40,7 @@ pub struct Hello {
     pub admin_socket: String,
 }
 
-/// Reads the first message; `None` if it is none, or names no node or socket.
+/// Reads the first message. Returns `None` if it is not a health check request, or names no node or socket.
 pub fn hello(message: &Message) -> Option<Hello> {
     let Some(RequestType::HealthCheckRequest(request)) = &message.request_type else {
         return None;
@@ -57,7 +56,7 @@ pub fn hello(message: &Message) -> Option<Hello> {
     }
 }
 
-/// What a report says of Envoy itself; `None` if it says nothing certain: a check that was late proves nothing.
+/// Whether a report says that Envoy is live. `None` if that is unclear: a check that timed out proves nothing.
 pub fn is_live(message: &Message) -> Option<bool> {
     let Some(RequestType::EndpointHealthResponse(EndpointHealthResponse {
         cluster_endpoints_health, ..
@@ -74,7 +73,7 @@ pub fn is_live(message: &Message) -> Option<bool> {
     }
 }
 
-/// What the Envoy shall look at.
+/// Builds the message that makes Envoy check its own admin socket.
 pub fn specifier(admin_socket: &str) -> Specifier {
     let seconds = |seconds| Some(Duration { seconds, nanos: 0 });
     let once = Some(UInt32Value { value: 1 });

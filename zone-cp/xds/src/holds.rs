@@ -27,7 +27,7 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// What a route adds to each question.
+    /// Returns the context that a route adds to each authorization request.
     pub fn context(&self) -> HashMap<String, String> {
         [(MESH.into(), self.mesh.clone()), (SERVICES.into(), self.services.join(" "))].into()
     }

@@ -5,14 +5,13 @@
 //!   to endpoints before it ACKs the clusters that name them;
 //! - make before break: listeners and routes of a snapshot wait until its clusters and endpoints are in place, clusters are
 //!   removed only after the listeners and routes that named them are gone;
-//! - one bad resource keeps none of its companions from the client: of a response that was NACKed the parts are sent again, in
-//!   smaller and smaller responses, until what is bad is alone. So each content is NACKed a logarithmic number of times at most;
-//! - content that was NACKed alone is not sent again until it changes, with one exception: a listener whose socket is taken by another
-//!   process is refused for a reason that is not in it. It is sent again when the proxy's other listeners change, for one of them may
-//!   have had the socket, and on [`Event::Retry`];
-//! - in place of what was refused alone comes what the snapshot has for that, one after the other ([`ProxySnapshot::fallbacks`]);
-//! - nothing is sent that the client is known to hold, with one exception: endpoints follow a changed cluster again, because a
-//!   cluster warms up anew and waits for them.
+//! - one bad resource does not block the others: a NACKed response is sent again in ever smaller parts, until the bad resource is alone. So each
+//!   content is NACKed at most a logarithmic number of times;
+//! - content that was NACKed alone is not sent again until it changes. The exception is a listener whose socket is in use. It is sent again on
+//!   [`Event::Retry`], and when the proxy's other listeners change, because one of them may have had the socket;
+//! - a resource that was NACKed alone is replaced by its fallbacks, one after the other ([`ProxySnapshot::fallbacks`]);
+//! - nothing is sent that the client is known to hold. The exception is the endpoints of a changed cluster, because it warms up again and waits for
+//!   them.
 //!
 //! Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>, "Incremental xDS".
 
@@ -30,27 +29,27 @@ use crate::snapshot::{Name, ProxySnapshot, XdsType};
 
 mod state;
 
-/// Most names a client may subscribe to, per type: bounds what a broken client makes us keep.
+/// Maximum number of subscribed names per type. It limits the memory that a broken client can use.
 const MAX_NAMES: usize = 20_000;
 /// Longest name, in bytes.
 const MAX_NAME: usize = 2_048;
-/// What is kept of the reason for a NACK, in characters.
+/// Maximum stored length of a NACK's reason, in characters.
 const MAX_MESSAGE: usize = 2_048;
-/// How Envoy says that it cannot have a listener's socket: `cannot bind '127.0.0.1:80': Address already in use`. Where it says
-/// otherwise, the listener stays refused until it changes.
+/// Text in Envoy's NACK for a socket in use: `cannot bind '127.0.0.1:80': Address already in use`. With any other text, the listener stays rejected
+/// until it changes.
 const CANNOT_BIND: &str = "cannot bind";
 
-/// What happens to the machine.
+/// An input of the machine.
 #[allow(clippy::large_enum_variant, reason = "events are handled at once and never kept")]
 #[derive(Debug)]
 pub enum Event {
     Request(DeltaDiscoveryRequest),
     Snapshot(Arc<ProxySnapshot>),
-    /// Time to try again what was refused for want of a socket.
+    /// It is time to retry the listeners whose sockets were in use.
     Retry,
 }
 
-/// What the shell must do.
+/// An output of the machine, which the caller must carry out.
 #[derive(Debug)]
 pub enum Action {
     Send {
@@ -64,7 +63,7 @@ pub enum Action {
     Close(tonic::Status),
 }
 
-/// What the stream tells about its proxy.
+/// A fact about the proxy, for insights and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
     Acked(XdsType),
@@ -81,11 +80,11 @@ pub enum Report {
     },
 }
 
-/// See the module's text.
+/// The state of one delta ADS stream. Feed it [`Event`]s, and carry out the [`Action`]s that it returns.
 #[derive(Debug, Default)]
 pub struct Machine {
     types: BTreeMap<XdsType, Box<TypeState>>,
-    /// What the client is to run: the newest snapshot, with something else in place of what it refused, where there is something.
+    /// The snapshot that the client should run: the newest one, with fallbacks in place of rejected resources.
     snapshot: Option<Arc<ProxySnapshot>>,
     newest: Option<Arc<ProxySnapshot>>,
     refusals: Refusals,
@@ -95,7 +94,7 @@ pub struct Machine {
     standing: Option<Standing>,
 }
 
-/// How the client stands to the newest snapshot.
+/// Whether the client accepted all of the newest snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
     RunsAll,
@@ -115,13 +114,13 @@ impl Machine {
         self.standing == Some(Standing::RunsAll)
     }
 
-    /// Something lacks nothing but a socket: a timer with back-off should run and end in [`Event::Retry`].
+    /// Whether a listener was rejected only because its socket is in use. The caller should then send [`Event::Retry`], with back-off.
     pub fn wants_retry(&self) -> bool {
         let listeners = &self.types[&XdsType::Listener];
         listeners.in_flight.is_none() && !listeners.unbound.is_empty()
     }
 
-    /// The client took everything of the newest snapshot but what it refused, and nothing is left to send.
+    /// Whether the client rejected part of the newest snapshot, accepted the rest, and nothing is left to send.
     pub fn refuses(&self) -> bool {
         self.standing == Some(Standing::Refuses)
     }
@@ -147,7 +146,7 @@ impl Machine {
                         continue;
                     }
                     state.has_all = false;
-                    // One of them may have had the socket that another lacks.
+                    // A changed listener may have freed the socket that another one needs.
                     if *kind == XdsType::Listener {
                         state.retry();
                     }
@@ -167,7 +166,7 @@ impl Machine {
 
     fn request(&mut self, request: DeltaDiscoveryRequest, actions: &mut Vec<Action>) -> Result<(), tonic::Status> {
         let Some(kind) = XdsType::by_type_url(&request.type_url) else {
-            // A type this control plane never serves (a newer Envoy asks for more): silence, as the protocol allows.
+            // Ignore a type that this control plane does not serve, as the protocol allows. A newer Envoy may ask for more types.
             return if request.type_url.is_empty() {
                 Err(tonic::Status::invalid_argument("a request without type_url"))
             } else {
@@ -203,7 +202,7 @@ impl Machine {
                 state.wildcard = true;
                 state.owes_answer |= state.known.len() == 0;
             } else if state.names.contains(&name) {
-                // Asked again by name: the client wants it again, whatever it was told.
+                // A repeated subscription by name means that the client wants the resource again.
                 state.known.remove(&name);
             } else {
                 // Shares the text with the resource.
@@ -287,8 +286,8 @@ impl Machine {
         }
     }
 
-    /// Clusters and endpoints of the snapshot are accepted, so that listeners and routes may name them. A refused cluster must
-    /// not hold the others' listeners up for ever: nobody asks for its endpoints.
+    /// Whether the snapshot's clusters and endpoints are accepted, so that listeners and routes may name them. A rejected cluster must not block
+    /// listeners for ever, although the client never asks for its endpoints.
     fn foundations_in_place(&self, snapshot: &ProxySnapshot) -> bool {
         let (clusters, endpoints) = (&self.types[&XdsType::Cluster], &self.types[&XdsType::Endpoint]);
         let refused = |name: &Name| {

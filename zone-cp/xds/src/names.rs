@@ -1,6 +1,6 @@
 //! Names by which the server finds the inbounds in a configuration. All other names are in `zone-cp/envoy/src/names.rs`.
 
-/// What [`inbound`] begins with.
+/// Prefix of the names from [`inbound`].
 pub const INBOUND: &str = "self_inbound_dp_";
 
 /// Listener, cluster, routes and statistics of an inbound.

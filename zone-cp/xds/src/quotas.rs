@@ -1,4 +1,4 @@
-//! What a proxy tells of a limit with each request: its route holds the text, so this control plane need not look for the policy.
+//! The terms of a rate limit, which a proxy sends with each request. The route holds them as text, so the control plane need not look up the policy.
 
 use std::time::Duration;
 
@@ -8,29 +8,29 @@ pub mod cluster;
 
 /// How long Envoy waits for an answer, before it lets the request pass.
 pub const PATIENCE: Duration = Duration::from_secs(1);
-/// Of the descriptor's entry with the text.
+/// Key of the descriptor entry that holds the terms.
 pub const KEY: &str = "quota";
-/// As long as a policy may say: 31 days.
+/// Longest window that a policy may set: 31 days.
 const MAX_WINDOW_MS: u64 = 31 * 24 * 3600 * 1000;
 
-/// See the module's text.
+/// The terms of one rate limit, as a route sends them to the rate limit service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// KRI of the policy that sets the rate, and the place of the rule in it.
+    /// KRI of the policy that sets the rate, and the index of its rule.
     pub policy: String,
     pub rule: usize,
-    /// Whom the count is for, if a rule names them. Empty: all others.
+    /// The caller that this count is for, if a rule names one. Empty: all other callers.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub caller: String,
     pub requests: u32,
     pub window_ms: u64,
-    /// Nothing is refused.
+    /// Requests are only counted, never refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shadow: bool,
-    /// The policy is this zone's own, and no other zone's proxies are meant.
+    /// The policy belongs to this zone, so other zones do not share the limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own: bool,
-    /// Of the answer to a request that is refused.
+    /// Response headers for a refused request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<(String, String)>,
 }
@@ -46,7 +46,7 @@ impl Terms {
         serde_json::from_str(text).ok().filter(is_window)
     }
 
-    /// Names what is counted, among all zones.
+    /// Returns the name of the counter, which is the same in all zones.
     pub fn quota(&self, mesh: &str) -> String {
         format!("{mesh} {} {} {}", self.policy, self.rule, self.caller)
     }

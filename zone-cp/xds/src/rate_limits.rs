@@ -11,7 +11,7 @@ pub use envoy_types::pb::envoy::service::ratelimit::v3::{
     rate_limit_service_server::{RateLimitService, RateLimitServiceServer},
 };
 
-/// What the question says under this key, once for each limit; `None`: of some limit it says nothing.
+/// Returns the value of this key in each descriptor of a request, or `None` if a descriptor lacks it.
 pub fn told<'a>(question: &'a Question, key: &str) -> Option<Vec<&'a str>> {
     let of_limits = question.descriptors.iter().map(|limit| {
         let entry = limit.entries.iter().find(|entry| entry.key == key)?;
@@ -20,7 +20,7 @@ pub fn told<'a>(question: &'a Question, key: &str) -> Option<Vec<&'a str>> {
     of_limits.collect()
 }
 
-/// Lets the request pass, or not. Envoy wants to hear of each of the limits.
+/// Builds the response that allows or refuses a request. Envoy expects one status for each limit.
 pub fn answer(limits: usize, is_refused: bool, headers: impl IntoIterator<Item = (String, String)>) -> Answer {
     let code = if is_refused { Code::OverLimit } else { Code::Ok };
     let status = DescriptorStatus {

@@ -1,16 +1,16 @@
-//! A map by name that is kept as its difference from the resources that many clients have in common: a client that holds all of them costs a
-//! reference, and looking for what it lacks costs the difference.
-//! Invariant: [`Relative::rebase`] changes nothing that can be asked (property test below).
+//! A map by name that is stored as its difference from the resources that many clients share. A client that holds all of them costs one reference,
+//! and finding what it lacks costs only the difference.
+//! Invariant: [`Relative::rebase`] changes the result of no query (property test below).
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use crate::snapshot::{Changes, Common, Name, XdsResource};
 
-/// What a resource in common stands for in the map.
+/// The map's value for a shared resource.
 pub(super) trait Meaning: Clone + PartialEq {
     fn of(resource: &XdsResource) -> Self;
 
-    /// Of which resources that may have changed.
+    /// Yields the names of the resources whose value may have changed.
     fn changed(changes: &Changes) -> impl Iterator<Item = &Name>;
 }
 
@@ -34,7 +34,7 @@ impl Meaning for Option<Arc<str>> {
     }
 }
 
-/// See the module's text.
+/// A map by resource name, stored as its difference from a set of shared resources.
 #[derive(Clone, Debug)]
 pub(super) struct Relative<V> {
     common: Arc<Common>,
@@ -94,17 +94,17 @@ impl<V: Meaning> Relative<V> {
         }
     }
 
-    /// The resources in common from which it is kept as a difference.
+    /// Returns the shared resources that are the base of the map.
     pub(super) fn common(&self) -> &Arc<Common> {
         &self.common
     }
 
-    /// Names about which it says something else than the resources in common. `false`: it says nothing about this one.
+    /// Yields the names at which the map differs from its base. `false`: the name is not in the map.
     pub(super) fn differing(&self) -> impl Iterator<Item = (&Name, bool)> {
         self.own.iter().map(|(name, own)| (name, own.is_some()))
     }
 
-    /// Keeps the same content as its difference from others.
+    /// Changes the base and keeps the content.
     pub(super) fn rebase(&mut self, common: &Arc<Common>) {
         let changes = common.since(&self.common);
         let before = mem::replace(&mut self.common, common.clone());
@@ -117,7 +117,7 @@ impl<V: Meaning> Relative<V> {
         self.own.retain(|name, own| common.get(name).map(V::of) != *own);
     }
 
-    /// Takes over these resources in common, with all that is newer in them.
+    /// Changes the base, and adopts the resources that are newer in it.
     pub(super) fn catch_up(&mut self, common: &Arc<Common>, changes: &Changes) {
         self.own.retain(|name, _| !changes.newer.contains(name));
         self.common = common.clone();

@@ -7,10 +7,10 @@ use ursa_proto::discovery::DeltaDiscoveryResponse;
 use super::server;
 use crate::snapshot::{Batch, Name, ProxySnapshot, XdsResource, XdsType};
 
-/// What a response says of which resources.
+/// The names and versions of the resources in a response.
 #[derive(Debug, Default)]
 pub struct Sent {
-    /// What is sent to many clients.
+    /// The resources that many clients get.
     pub(super) batch: Arc<Batch>,
     /// Names with the versions sent, then those that are removed, without a version.
     pub(super) others: Vec<(Name, Option<Arc<str>>)>,
@@ -24,7 +24,7 @@ impl Sent {
     }
 }
 
-/// See the module's text.
+/// A delta ADS response. It holds names and versions, and reads the content from the shared snapshot.
 #[derive(Debug)]
 pub struct Response {
     /// Everything but the resources.

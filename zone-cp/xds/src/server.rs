@@ -1,6 +1,6 @@
-//! Puts delta ADS on the wire as a generated server does, with less memory for each stream. tonic keeps the space of the largest message that a stream has
-//! ever carried, in each direction: the first ones, with everything in them, for as long as the proxy lives. Here a request's buffer goes when it is read,
-//! and a response is encoded while it is sent.
+//! A gRPC server for delta ADS that needs less memory per stream than a generated one. tonic keeps a buffer as large as a stream's largest message in
+//! each direction, and the first messages contain everything. This server frees a request's buffer after reading it, and encodes a response while it
+//! sends it.
 
 use std::{convert::Infallible, future, mem, sync::Arc};
 
@@ -24,7 +24,7 @@ const MAX_REQUEST: usize = 4 * 1024 * 1024;
 /// Bytes before each message.
 const PREFIX: usize = 5;
 
-/// Length of all pieces of a response but the last: that of a frame of HTTP/2.
+/// Size of each piece of a response except the last: one HTTP/2 frame.
 const PIECE: usize = 16 * 1024;
 
 /// What gRPC has escaped in a message. tonic escapes spaces and quotes as well, and Envoy writes the message into its log as it comes.
@@ -33,7 +33,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 const DELTA: &str = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 
-/// What answers the streams.
+/// The handler of delta ADS streams.
 pub trait DeltaAds: Send + Sync + 'static {
     type Response: Response;
     type Responses: Stream<Item = Result<Self::Response, Status>> + Send + 'static;
@@ -42,13 +42,13 @@ pub trait DeltaAds: Send + Sync + 'static {
     fn serve(&self, request: Request<Requests>) -> Result<Self::Responses, Status>;
 }
 
-/// A response that is put together when it is its turn: while a change for all proxies is under way, there are thousands of responses with thousands of
-/// resources each.
+/// A response that is assembled only when it is sent. A change for all proxies causes thousands of responses with thousands of resources each.
 pub trait Response: Send + 'static {
-    /// Everything else.
+    /// Returns the response without its resources.
     fn head(&self) -> &DeltaDiscoveryResponse;
 
-    /// One resource after the other, from 0; none after the last. The same each time. Each as a response with nothing else, encoded.
+    /// Returns resource number `at`, counted from 0, encoded as a response with only that resource. `None` after the last. Repeated calls return the
+    /// same.
     fn resource(&self, at: usize) -> Option<&[u8]>;
 }
 
@@ -67,7 +67,7 @@ impl<R: Response> Response for Box<R> {
 #[derive(Debug)]
 pub struct Requests {
     body: Body,
-    /// What has come of the next ones.
+    /// Bytes that were received and not parsed yet.
     received: BytesMut,
 }
 
@@ -116,7 +116,7 @@ impl Requests {
     }
 }
 
-/// See the module's text.
+/// The gRPC service that serves a [`DeltaAds`] handler.
 #[derive(Debug)]
 pub struct Server<T>(Arc<T>);
 
@@ -177,7 +177,7 @@ where
             if let Some(piece) = under_way.as_mut().and_then(Pieces::piece) {
                 return Some((Ok(Frame::data(piece)), Some((responses, under_way))));
             }
-            // The next one may come in days, and this one holds a whole snapshot.
+            // Drop the finished response, which holds a whole snapshot. The next one may come days later.
             drop(under_way.take());
             let status = match responses.next().await {
                 Some(Ok(response)) => {
@@ -225,7 +225,7 @@ impl<R: Response> Pieces<R> {
         }
     }
 
-    /// The next one; none after the last.
+    /// Returns the next piece, or `None` after the last.
     fn piece(&mut self) -> Option<Bytes> {
         let mut piece = mem::take(&mut self.begun);
         let begun = piece.len();

@@ -70,7 +70,7 @@ impl XdsType {
 /// The name of a resource. Streams keep many of them: copies share the text.
 pub type Name = Arc<str>;
 
-/// By type and name, what takes the place of a resource that an Envoy refuses, one after the other.
+/// By type and name, the replacements to try in order if an Envoy rejects a resource.
 pub type Fallbacks = BTreeMap<(XdsType, String), Vec<XdsResource>>;
 
 /// Makes the endpoints of one proxy again, without the rest of its configuration.
@@ -86,7 +86,7 @@ impl fmt::Debug for dyn EndpointSource {
     }
 }
 
-/// See the module's text.
+/// The complete, encoded configuration of one proxy.
 #[derive(Clone, Debug, Default)]
 pub struct ProxySnapshot {
     /// The zone's revision that it was built from.
@@ -94,15 +94,15 @@ pub struct ProxySnapshot {
     /// The newest global revision contained in it.
     pub global: Option<GlobalRevision>,
     pub resources: BTreeMap<XdsType, Resources>,
-    /// For resources of which nobody knows before whether an Envoy takes them.
+    /// Replacements for resources that an Envoy might reject.
     pub fallbacks: Fallbacks,
     /// Names for the resolver beside the proxy. `None`: its application's connections are not redirected.
     pub names: Option<Arc<Records>>,
-    /// What the program beside the proxy does about metrics.
+    /// The metrics settings for the sidecar process.
     pub metrics: Arc<Settings>,
-    /// What could not be built, in words, for the proxy's insight and the log.
+    /// A message for each part that could not be built, for the proxy's insight and the log.
     pub warnings: Vec<String>,
-    /// Makes its endpoints again. `None`: that takes a whole build, as for an ingress or a gateway.
+    /// Rebuilds only the endpoints. `None`: they need a full build, as for an ingress or a gateway.
     pub endpoint_source: Option<Arc<dyn EndpointSource>>,
 }
 

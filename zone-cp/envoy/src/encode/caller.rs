@@ -1,4 +1,4 @@
-//! Who calls, as connection state that routes can match on: routes know nothing of certificates by themselves.
+//! Stores the caller's SPIFFE ID and SNI as filter state, so that routes can match on them. Routes cannot read certificates.
 
 use envoy_types::{
     pb::{
@@ -25,7 +25,7 @@ use crate::plan::TextMatch;
 const SPIFFE_ID: &str = "ursa.caller.spiffe_id";
 const SNI: &str = "ursa.caller.sni";
 
-/// The network filter that keeps both, once the handshake has proved them.
+/// Builds the network filter that stores the SPIFFE ID and the SNI after the TLS handshake.
 pub(super) fn remember() -> Any {
     let value = |key: &str, format: &str| FilterStateValue {
         key: Some(Key::ObjectKey(key.into())),
@@ -44,7 +44,7 @@ pub(super) fn remember() -> Any {
     })
 }
 
-/// What a route asks of the caller; all must hold.
+/// Builds a route's matchers for a caller. All of them must match.
 pub(super) fn matchers(caller: &Match) -> Vec<FilterStateMatcher> {
     let matcher = |key: &str, test: TextMatch| FilterStateMatcher {
         key: key.into(),

@@ -38,10 +38,10 @@ use super::{
 };
 use crate::plan::listener::{FilterChain, Ports, Speaks, Traffic};
 
-/// HTTP without TLS, as the inspector tells it; the quotes are part of it.
+/// The values that Envoy's HTTP inspector reports for plaintext HTTP. The quotes are part of the value.
 const HTTP: [&str; 3] = ["'http/1.0'", "'http/1.1'", "'h2c'"];
 
-/// `None`: Envoy chooses by what each chain matches.
+/// Builds the `filter_chain_matcher`. With `None`, Envoy uses the `filter_chain_match` of each chain.
 pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
     let choose = |chain: &FilterChain| {
         let value = chain.name.clone().unwrap_or_default();
@@ -79,7 +79,7 @@ fn conditions(traffic: &Traffic) -> Vec<Predicate> {
         None => {}
         Some(Speaks::Tls(name)) => {
             all.push(transport("tls"));
-            // Envoy has the name in small letters.
+            // Envoy reports the SNI in lower case.
             let name = name.as_ref().map(|name| name.to_ascii_lowercase());
             all.extend(name.map(|name| {
                 let pattern = match name.strip_prefix('*') {

@@ -48,7 +48,7 @@ use crate::{
     policy::circuit_breaker::Outliers,
 };
 
-/// What a client of the mesh offers; servers offer none: with `kuma` negotiated, Envoy would speak HTTP/1.
+/// The ALPN protocol that mesh clients offer. Servers offer none: if `kuma` were negotiated, Envoy would speak HTTP/1.
 pub(super) const ALPN: &str = "kuma";
 
 pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
@@ -108,7 +108,7 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(kind.into())),
         eds_cluster_config: eds,
         load_assignment: load,
-        // Not every network that has IPv6 addresses leads anywhere with them.
+        // Prefer IPv4: some networks have IPv6 addresses but no IPv6 connectivity.
         dns_lookup_family: if kind == DiscoveryType::StrictDns {
             DnsLookupFamily::V4Preferred
         } else {
@@ -130,7 +130,7 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             .iter()
             .map(|check| health_check::encode(check, cluster.http.as_ref().map_or(HttpVersion::Http1, |http| http.version)))
             .collect(),
-        // Who is gone is gone, however well it answers: otherwise Envoy would go on sending to it.
+        // Without this, Envoy keeps sending to a removed host for as long as it passes health checks.
         ignore_health_on_host_removal: cluster.check.is_some(),
         typed_extension_protocol_options: cluster.http.as_ref().map(http).unwrap_or_default(),
         transport_socket: cluster
@@ -157,7 +157,7 @@ fn limits(limits: &ConnectionLimits) -> CircuitBreakers {
     }
 }
 
-/// What becomes of hosts that are unwell, beyond Envoy's defaults.
+/// Builds the settings for unhealthy hosts that differ from Envoy's defaults.
 fn load_balancing(cluster: &Cluster) -> Option<CommonLbConfig> {
     let outliers = cluster.breaker.outliers.as_ref();
     let panic = outliers.and_then(|outliers| outliers.healthy_panic_millionths);

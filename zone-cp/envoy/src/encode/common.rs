@@ -89,8 +89,7 @@ pub(super) fn ip_and_port(socket: &Socket) -> SocketAddress {
     }
 }
 
-/// Longest duration that Envoy takes is short of what 64 bits of nanoseconds hold, 292 years, which a policy may ask for. Nobody
-/// sees the difference to this: 285 years.
+/// Upper limit of durations sent to Envoy: 285 years. A policy may ask for 292 years (64 bits of nanoseconds), which Envoy rejects.
 const LONGEST: Duration = Duration::from_secs(9_000_000_000);
 
 pub(crate) fn duration(d: Duration) -> protobuf::Duration {
@@ -193,8 +192,9 @@ pub(super) fn tls_version(version: TlsVersion) -> i32 {
     .into()
 }
 
-/// The half of a TLS context that both sides have: the versions by both bounds (a minimum alone breaks every upstream connection,
-/// for Envoy's own maximum for clients is TLS 1.2), the certificate and the trust bundle over SDS, and whom to accept on top of that.
+/// Builds the TLS context that clients and servers share: versions, certificate and trust bundle over SDS, and accepted SPIFFE IDs.
+///
+/// Both version bounds are set. Envoy's default maximum for clients is TLS 1.2, so a minimum alone breaks every upstream connection.
 pub(super) fn mesh_tls(
     identity: &str,
     trust: &str,

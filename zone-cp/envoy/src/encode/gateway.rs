@@ -32,7 +32,7 @@ use envoy_types::{
 use super::common::{boolean, duration, sds, uint};
 use crate::plan::gateway::{Carried, PublicHttp, PublicTls, Transport};
 
-/// What one connection may make Envoy hold, in bytes.
+/// Buffer limit of one connection, in bytes.
 const CONNECTION_BUFFER: u32 = 32 * 1024;
 const STREAM_WINDOW: u32 = 64 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;

@@ -21,7 +21,7 @@ use crate::{
     policy::health_check::{HealthCheck, Question},
 };
 
-/// `version`: what the hosts speak.
+/// Encodes a health check for hosts that speak this HTTP `version`.
 pub(super) fn encode(check: &HealthCheck, version: HttpVersion) -> Message {
     let log = check.event_log.as_ref().map(|path| TypedExtensionConfig {
         name: "envoy.health_check.event_sinks.file".into(),

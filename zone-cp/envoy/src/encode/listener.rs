@@ -79,12 +79,12 @@ const OFFERED_UPGRADES: [&str; 2] = ["TLS/", "HTTP/"];
 /// The host of a request of HTTP/1.0 that names none. Routes and applications get it.
 const HOST_OF_HTTP_1_0: &str = "localhost";
 
-/// How long a connection may be silent before it counts as neither TLS nor HTTP. Also a call to a service of the mesh waits for it, if the server
-/// speaks first and the port is one that is looked at.
+/// Maximum wait for a connection's first bytes; after it, the connection counts as neither TLS nor HTTP. A call to a mesh service also waits this
+/// long if the server speaks first and the port is inspected.
 const FIRST_BYTES: Duration = Duration::from_secs(1);
 
 pub(super) fn encode(name: &str, listener: &Listener) -> Message {
-    // A server that speaks first waits for its caller's first byte in vain.
+    // If the server speaks first, the client's first byte never arrives.
     let may_stay_silent = listener.first_bytes.is_some() || listener.chains.iter().any(|chain| chain.of_mesh);
     let message = Message {
         name: name.into(),
@@ -200,7 +200,7 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
     if http.deny_by_default {
         filters.push(http_filter("envoy.filters.http.rbac", rbac::deny_all()));
     }
-    // After the permissions: who is refused uses up nothing.
+    // These filters come after RBAC, so that a denied request uses no quota.
     filters.extend(http.guards.iter().map(|of_policy| http_filter(of_policy.name, of_policy.message())));
     filters.extend(http.filters.iter().map(|of_policy| HttpFilter {
         disabled: true,

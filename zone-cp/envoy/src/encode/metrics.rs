@@ -1,4 +1,4 @@
-//! Listeners through which metrics pass. Their routes are within them: they change with the policy alone, and no application's connection is there.
+//! Listeners that serve or forward metrics. Their routes are inline: they change only with the policy, and carry no application traffic.
 
 use std::time::Duration;
 
@@ -94,7 +94,7 @@ pub(super) fn http_listener(name: &str, at: Address, routes: RouteSpecifier) -> 
     };
     Listener {
         name: name.into(),
-        // By it, who drains the proxy knows that no application's connection is counted.
+        // The drain uses this prefix to tell these connections from those of the application.
         stat_prefix: name.into(),
         address: Some(at),
         traffic_direction: TrafficDirection::Unspecified.into(),

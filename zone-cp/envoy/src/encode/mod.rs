@@ -52,13 +52,13 @@ const ENCODING: u32 = 1;
 /// resources of 3 KiB fits.
 const GENERATION_BYTES: usize = 16 * 1024 * 1024;
 
-/// What an entry costs beside its bytes: key, version and map slot, about.
+/// Approximate memory of a cache entry without its content (key, version and map slot), in bytes.
 const ENTRY_OVERHEAD: usize = 160;
 
-/// Of the JSON of most resources, in bytes.
+/// Initial size of the buffer for a resource's JSON, in bytes. Most resources fit.
 const USUAL_LENGTH: usize = 4096;
 
-/// Identifies an encoding: the type and the whole hash, so that no two contents can meet.
+/// Cache key: the type and the full hash, so that different contents cannot collide.
 type Key = (XdsType, [u8; 32]);
 
 /// Encoded resources by type and name.
@@ -72,7 +72,7 @@ pub struct Encoder {
     meshes: Mutex<HashMap<Arc<str>, Arc<ForAll>>>,
 }
 
-/// What was worked out for all proxies of a mesh.
+/// Cached results that all proxies of a mesh share.
 #[derive(Debug, Default)]
 pub(super) struct ForAll {
     pub(super) endpoints: SharedEndpoints,
@@ -80,12 +80,12 @@ pub(super) struct ForAll {
     pub(super) ports: SharedPorts,
 }
 
-/// Two generations: when the young one is full it becomes the old one, and what is used of that moves over.
+/// A cache with two generations. A full young generation becomes the old one. A hit in the old one moves the entry to the young one.
 #[derive(Default)]
 struct Cache {
     young: HashMap<Key, XdsResource>,
     old: HashMap<Key, XdsResource>,
-    /// Of the young generation.
+    /// Size of the young generation.
     bytes: usize,
 }
 
@@ -112,7 +112,7 @@ impl Encoder {
         self.snapshot_after(world, plan, None)
     }
 
-    /// The same. What did not change since the proxy's last snapshot is taken from there: the cache is too small for all proxies of a large zone.
+    /// Encodes a plan, and reuses unchanged resources from the proxy's previous snapshot. The cache is too small for all proxies of a large zone.
     pub(super) fn snapshot_after(&self, world: &World, plan: Plan, before: Option<&ProxySnapshot>) -> ProxySnapshot {
         let mut own = self.resources_after(&plan, before);
         let (mut fallbacks, problems) = proxy_patch::apply(&plan, &mut own);
@@ -142,7 +142,7 @@ impl Encoder {
         }
     }
 
-    /// Listeners without their access logs, for an Envoy that refuses them: nobody here knows which files it can open.
+    /// Encodes fallback listeners without access logs. The control plane cannot know which files an Envoy can open.
     pub(super) fn without_logs(&self, plan: &Plan) -> Fallbacks {
         let logging = plan
             .listeners
@@ -155,7 +155,7 @@ impl Encoder {
         plain.collect()
     }
 
-    /// What is in a plan, without what it has in common with others.
+    /// Encodes a plan, except for the outbounds that it shares with other proxies.
     pub(super) fn resources(&self, plan: &Plan) -> ByType {
         self.resources_after(plan, None)
     }
@@ -283,7 +283,7 @@ pub(super) fn changed(kind: XdsType, name: &str, because: &impl Serialize, bytes
     XdsResource::new(kind, name, version(&digest(kind, name, because)), bytes)
 }
 
-/// First half of SHA-256 in hexadecimal is plenty for telling successive contents of one resource apart: 16 digits.
+/// Returns a resource version: the first 16 hexadecimal digits of the hash, enough to tell successive contents apart.
 fn version(hash: &[u8; 32]) -> Arc<str> {
     format!("{:016x}", short(hash)).into()
 }

@@ -1,4 +1,4 @@
-//! What a stock `kuma-dp` is told: it asks its own Envoy, each second, at a unix socket. Hostnames are at `/dns`, and what a MeshMetric says at
+//! Serves settings to a stock `kuma-dp`, which polls its own Envoy each second on a unix socket. Hostnames are at `/dns`, and MeshMetric settings at
 //! `/meshmetric`.
 //! Source: Kuma, `pkg/xds/dynconf/listener.go`, `pkg/core/xds/sockets.go`; the side that asks: `app/kuma-dp/pkg/dataplane/configfetcher`.
 
@@ -24,39 +24,38 @@ use crate::{
     snapshot::{ProxySnapshot, XdsType},
 };
 
-/// Listener and routes.
+/// Name of the listener and of its route configuration.
 const NAME: &str = "system_dynamicconfig";
 const SOCKET: &str = "kuma-mesh-metric-config";
 
-/// One thing that is told.
-struct Told {
-    /// Its path without the slash, and in the names of its routes.
+/// A document that `kuma-dp` polls.
+struct Document {
+    /// URL path without the slash. Route names contain it too.
     name: &'static str,
     version: String,
     body: String,
 }
 
-/// Adds a listener that answers with the snapshot's hostnames and with what is said of its metrics, if it has any of these. `workdir`: of the
-/// proxy's program.
+/// Adds a listener that serves the snapshot's hostnames and metrics settings, if it has any. `workdir` is the work directory of `kuma-dp`.
 pub fn tell_program(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &str) {
-    let names = snapshot.names.as_ref().map(|names| Told {
+    let names = snapshot.names.as_ref().map(|names| Document {
         name: "dns",
         version: names.version.to_string(),
         body: names.json().to_string(),
     });
     let metrics = Some(&snapshot.metrics).filter(|metrics| !metrics.version.is_empty());
-    let metrics = metrics.map(|metrics| Told {
+    let metrics = metrics.map(|metrics| Document {
         name: "meshmetric",
         version: metrics.version.to_string(),
         body: metrics.json().to_string(),
     });
-    let told: Vec<Told> = names.into_iter().chain(metrics).collect();
-    if told.is_empty() {
+    let documents: Vec<Document> = names.into_iter().chain(metrics).collect();
+    if documents.is_empty() {
         return;
     }
     let path = socket(workdir, SOCKET);
-    let versions: Vec<(&str, &str)> = told.iter().map(|told| (told.name, told.version.as_str())).collect();
-    let routes = encoder.shared(None, XdsType::Route, NAME, &versions, || routes(&told));
+    let versions: Vec<(&str, &str)> = documents.iter().map(|document| (document.name, document.version.as_str())).collect();
+    let routes = encoder.shared(None, XdsType::Route, NAME, &versions, || routes(&documents));
     let listener = encoder.shared(None, XdsType::Listener, NAME, &(&path, "http_listener"), || {
         let routes = Rds {
             config_source: Some(ads()),
@@ -69,15 +68,15 @@ pub fn tell_program(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &s
     }
 }
 
-fn routes(told: &[Told]) -> RouteConfiguration {
-    let longest = told.iter().map(|told| told.body.len()).max().unwrap_or_default();
+fn routes(documents: &[Document]) -> RouteConfiguration {
+    let longest = documents.iter().map(|document| document.body.len()).max().unwrap_or_default();
     RouteConfiguration {
         name: NAME.into(),
         max_direct_response_body_size_bytes: u32::try_from(longest).ok().map(uint),
         virtual_hosts: vec![VirtualHost {
             name: NAME.into(),
             domains: vec!["*".into()],
-            routes: told.iter().flat_map(|told| [unchanged(told), changed(told)]).collect(),
+            routes: documents.iter().flat_map(|document| [unchanged(document), changed(document)]).collect(),
             ..VirtualHost::default()
         }],
         ..RouteConfiguration::default()
@@ -97,10 +96,10 @@ fn route(path: &str, name: &str, headers: Vec<HeaderMatcher>, response: DirectRe
     }
 }
 
-/// For who has it already.
-fn unchanged(told: &Told) -> Route {
+/// Route for a client that has the current version.
+fn unchanged(document: &Document) -> Route {
     let same = StringMatcher {
-        match_pattern: Some(MatchPattern::Exact(told.version.clone())),
+        match_pattern: Some(MatchPattern::Exact(document.version.clone())),
         ..StringMatcher::default()
     };
     let header = HeaderMatcher {
@@ -112,14 +111,14 @@ fn unchanged(told: &Told) -> Route {
         status: 304,
         ..DirectResponseAction::default()
     };
-    route(told.name, &format!("{}_not_modified", told.name), vec![header], response)
+    route(document.name, &format!("{}_not_modified", document.name), vec![header], response)
 }
 
-fn changed(told: &Told) -> Route {
+fn changed(document: &Document) -> Route {
     let response = DirectResponseAction {
         status: 200,
         body: Some(DataSource {
-            specifier: Some(Body::InlineString(told.body.clone())),
+            specifier: Some(Body::InlineString(document.body.clone())),
             ..DataSource::default()
         }),
         ..DirectResponseAction::default()
@@ -127,13 +126,13 @@ fn changed(told: &Told) -> Route {
     let etag = HeaderValueOption {
         header: Some(HeaderValue {
             key: "Etag".into(),
-            value: told.version.clone(),
+            value: document.version.clone(),
             ..HeaderValue::default()
         }),
         ..HeaderValueOption::default()
     };
     Route {
         response_headers_to_add: vec![etag],
-        ..route(told.name, told.name, Vec::new(), response)
+        ..route(document.name, document.name, Vec::new(), response)
     }
 }

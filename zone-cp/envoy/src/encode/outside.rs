@@ -23,7 +23,7 @@ use envoy_types::{
 use super::common::{sds, text, tls_version, uint};
 use crate::plan::cluster::{Authorities, Server, ServerTls};
 
-/// `servers`: sorted by priority. `is_checked`: they are asked whether they are well, by the host that requests to them name.
+/// Encodes `servers`, which are sorted by priority. With `is_checked`, health checks use the same host name as requests.
 pub(super) fn load(name: &str, servers: &[Server], is_checked: bool) -> ClusterLoadAssignment {
     let groups = servers.chunk_by(|a, b| a.priority == b.priority).filter_map(|group| {
         let priority = group.first()?.priority;

@@ -1,4 +1,4 @@
-//! Permissions, as Envoy's RBAC matchers: the first list that a caller is on decides, and who is on none is refused.
+//! Encodes permissions as Envoy's RBAC matchers. The first list that matches the caller decides. A caller that matches none is denied.
 //! Source: Kuma, `pkg/plugins/policies/meshtrafficpermission/xds/rbac_configurer.go`.
 
 use envoy_types::{
@@ -30,11 +30,11 @@ use ursa_model::kind::caller::{Match, SpiffeIdMatchType};
 use super::predicate::{act, join, single};
 use crate::policy::permission::{Permission, Permissions};
 
-/// Name of what happens to a caller that is on no list.
+/// Name of the action for a caller that matches no list.
 const DEFAULT: &str = "default";
 
-/// The filter of an HTTP inbound by itself: nobody. Its routes bring the permissions, so that a change of them leaves the
-/// listener alone.
+/// Builds the RBAC filter of an HTTP inbound, which denies everybody. The routes carry the permissions, so a change of them does not replace the
+/// listener.
 pub(super) fn deny_all() -> Any {
     pack_any(HttpRbac {
         matcher: Some(matcher(std::iter::empty())),

@@ -35,7 +35,7 @@ use crate::{
 pub(super) struct Backends<'a> {
     gateway: Kri,
     own: BTreeMap<&'a str, &'a GatewayBackend>,
-    /// Own backends that have a cluster, as the external services that policies take them for.
+    /// The gateway's own backends that have a cluster. Policies treat them as external services.
     built: BTreeMap<Kri, Destination>,
 }
 

@@ -17,7 +17,7 @@ use crate::{
 
 /// The client's address, as Envoy has worked it out from what it trusts.
 const CLIENT: &str = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%";
-/// What proxies tell a service of the original request. Only a trusted proxy may have written them.
+/// Headers that describe the original request. Only a trusted proxy may set them.
 const FORWARDED: [&str; 5] = [
     "forwarded",
     "x-forwarded-host",
@@ -95,7 +95,7 @@ pub(super) fn chain(
         http.marks_undelivered = false;
         http.clear_paths_only = clear_paths_only;
         http.filters.splice(0..0, filters::of_listener());
-        // After the log-in, so that strangers start nothing.
+        // This filter comes after authentication, so that an unauthenticated request starts no Pod.
         let hold = holds::of_listener();
         guards.push((hold.name.to_owned(), hold));
         http.public = Some(PublicHttp {
@@ -130,7 +130,7 @@ fn respond(status: u32) -> Route {
     }
 }
 
-/// A service gets one address, which no client has written.
+/// Makes sure that a service gets exactly one client address, which the client cannot forge.
 fn request_headers(source: AddressSource) -> HeaderEdits {
     let untrusted = FORWARDED.into_iter().filter(|_| source != AddressSource::XForwardedFor);
     HeaderEdits {

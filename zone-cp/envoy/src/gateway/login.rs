@@ -1,5 +1,5 @@
-//! Tokens at a gateway's listener, and the log-in of browsers by OpenID Connect. Envoy's `oauth2` keeps the tokens in encrypted cookies, and does
-//! not check the ID token; the filter of MeshJWT after it does. So a log-in that cannot be set up lets nobody in.
+//! JWT authentication at a gateway's listener, and OpenID Connect login for browsers. Envoy's `oauth2` filter keeps the tokens in encrypted cookies
+//! and does not verify the ID token; the MeshJWT filter after it does. So a login that cannot be set up admits nobody.
 //! Source: Envoy, `extensions/filters/http/oauth2/v3`.
 
 use std::time::Duration;
@@ -46,7 +46,7 @@ const CALLBACK: &str = "/oauth2/callback";
 const LOGOUT: &str = "/oauth2/logout";
 /// Browsers take cookies with `__Host-` only by HTTPS, and only from the host itself.
 const COOKIES: &str = "__Host-login-";
-/// For a provider that does not say when its token ends.
+/// Token lifetime if the provider states none.
 const TOKEN_LIFE: Duration = Duration::from_secs(300);
 
 /// `oauth2` hands the decrypted tokens on as cookies. This takes them away, and leaves those of the service.

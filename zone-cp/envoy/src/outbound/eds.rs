@@ -10,7 +10,7 @@ use ursa_zone_world::{changes::Topic, world::MeshWorld};
 use crate::{
     Builder, Plan, Reads,
     encode::{self, ForAll},
-    endpoints::{self, Made, Reach, SharedEndpoints},
+    endpoints::{self, CachedEndpoints, Reach, SharedEndpoints},
     plan::{Endpoints, Shared},
     policy::load_balancing::locality::Order,
     snapshot::{EndpointSource, Resources},
@@ -29,12 +29,12 @@ pub(crate) struct EdsCluster {
     last: Mutex<Option<Last>>,
 }
 
-/// The endpoints that a cluster had when somebody last asked.
+/// The most recently built endpoints of a cluster.
 #[derive(Clone, Debug)]
 struct Last {
     /// The state of the mesh at that time.
     as_of: Arc<()>,
-    made: Arc<Made>,
+    made: Arc<CachedEndpoints>,
     /// In the order of the cluster.
     endpoints: Shared<Endpoints>,
 }
@@ -81,7 +81,7 @@ impl EdsCluster {
             destination: &self.destination,
             port: &self.port,
         };
-        // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
+        // Build outside the lock. Two proxies may build the same value at once, which only wastes a little work.
         let made = known.get(mesh, &to, self.reach);
         let unchanged = last.filter(|last| Arc::ptr_eq(&last.made, &made));
         let now = Last {
@@ -126,7 +126,7 @@ pub(crate) fn add_endpoints(
     made.warnings
 }
 
-/// Adds the endpoints of a sidecar's own outbounds to its plan. Returns what makes them again.
+/// Adds the endpoints of a sidecar's own outbounds to its plan. Returns a source that can rebuild them.
 pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
     let clusters: Box<[_]> = std::mem::take(&mut builder.eds_clusters).into();
     let for_all = builder.for_all.clone();

@@ -20,14 +20,14 @@ use crate::{
     snapshot::{XdsResource, XdsType},
 };
 
-/// The sets of one mesh, the one that was used last at the end.
+/// The port sets of one mesh, most recently used last.
 #[derive(Debug, Default)]
 pub(crate) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
 
 /// The ports that proxies with the same policies and identity call.
 #[derive(Debug)]
 pub(crate) struct Ports {
-    /// Of [`Topic::Everything`]. A set ends with it.
+    /// The stamp of [`Topic::Everything`]. The set is dropped when it changes.
     stamp: Stamp,
     /// By destination and port number.
     known: Mutex<HashMap<(ResourceKey, u32), Arc<CalledPort>>>,
@@ -46,7 +46,7 @@ pub struct CalledPort {
     pub(super) eds_clusters: Vec<Arc<EdsCluster>>,
     /// Two ports of a destination can have the same number.
     port: Port,
-    /// What it was made from.
+    /// The topics that it depends on, with their stamps.
     read: Vec<(Topic, Stamp)>,
     encoded: OnceLock<Vec<(XdsType, XdsResource)>>,
 }
@@ -81,7 +81,7 @@ impl Ports {
         if let Some(known) = known.filter(|known| known.port == *backend.port && known.is_current(proxy)) {
             return known;
         }
-        // Not under the lock: two proxies may make the same at once, which costs a little work and nothing else.
+        // Build outside the lock. Two proxies may build the same value at once, which only wastes a little work.
         let made = Arc::new(CalledPort::new(proxy, backend));
         let mut known = self.known.lock();
         // Before the map grows, drop the ports of destinations that changed or are gone.
@@ -135,7 +135,7 @@ impl CalledPort {
         self.read.iter().all(|(topic, stamp)| proxy.mesh.stamp(topic) == *stamp)
     }
 
-    /// What it was made from.
+    /// Returns the topics that the outbound depends on.
     pub(super) fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.read.iter().map(|(topic, _)| topic)
     }

@@ -1,5 +1,4 @@
-//! Whether a plan is whole: everything it names is in it. A missing name is a silent stall or a 503 in Envoy, so tests run
-//! this over every plan they make.
+//! Checks that a plan contains everything that it refers to. A dangling name makes Envoy stall or answer 503, so tests check every plan.
 
 use super::{
     Plan,
@@ -11,7 +10,7 @@ use super::{
 };
 use crate::names;
 
-/// What is wrong, in words; empty for a whole plan.
+/// Returns a message for each problem of the plan.
 pub fn check(plan: &Plan) -> Vec<String> {
     let mut found = Vec::new();
     check_clusters(plan, &mut found);

@@ -12,7 +12,7 @@ use crate::policy::{circuit_breaker::CircuitBreakerConf, health_check::HealthChe
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Cluster {
     pub members: Members,
-    /// Own address of its connections, by which the machine tells them from others. Absent: any.
+    /// Source address of its connections, by which the redirection rules recognise them. `None`: any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<IpAddr>,
     /// Above zero.
@@ -21,21 +21,21 @@ pub struct Cluster {
     pub http: Option<UpstreamHttp>,
     /// Limits and ejection of bad hosts. What remains of the limits is always tracked.
     pub breaker: CircuitBreakerConf,
-    /// Absent: no host is asked whether it is well.
+    /// `None`: no active health checks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<HealthCheck>,
-    /// Fail when most hosts are unwell, instead of trying all of them.
+    /// Fail when most hosts are unhealthy, instead of trying all of them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fails_on_panic: bool,
-    /// Absent: hosts take turns.
+    /// `None`: round robin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancer: Option<Balancer>,
     /// Groups of endpoints get requests by their weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub weighs_localities: bool,
-    /// Towards proxies of the mesh.
+    /// TLS to proxies of the mesh.
     pub tls: Option<UpstreamTls>,
-    /// Towards servers outside of it. Never together with `tls`.
+    /// TLS to servers outside of the mesh. Never set together with `tls`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_tls: Option<ServerTls>,
 }
@@ -60,7 +60,7 @@ pub enum Members {
 /// A server outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Server {
-    /// 0 is used first, and none is left out.
+    /// 0 is used first. Priorities have no gaps.
     pub priority: u32,
     /// An IP address, or a DNS name that Envoy looks up, and again from time to time.
     pub address: String,
@@ -101,7 +101,7 @@ pub struct UpstreamHttp {
     pub idle_timeout: Timeout,
     pub max_stream_duration: Timeout,
     pub max_connection_duration: Timeout,
-    /// Whether somebody is still at the other end of an HTTP/2 connection. Absent: nobody asks.
+    /// HTTP/2 keepalive pings. `None`: no pings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pings: Option<Pings>,
 }
@@ -109,7 +109,7 @@ pub struct UpstreamHttp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Pings {
     pub interval: Duration,
-    /// A connection is given up when one has no answer after this.
+    /// The connection is closed if a ping has no answer within this time.
     pub timeout: Duration,
 }
 
@@ -154,16 +154,16 @@ pub struct ServerTls {
     /// Secret with the certificate that the server is shown.
     pub certificate: Option<String>,
     pub renegotiates: bool,
-    /// By ALPN.
+    /// Offers `h2` by ALPN.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub offers_http2: bool,
 }
 
-/// By whom a server's certificate must be signed.
+/// The CAs that must have signed a server's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Authorities {
-    /// Those in this secret.
+    /// The CAs in this secret.
     Secret(String),
-    /// Those in this file of the proxy's machine.
+    /// The CAs in this file on the proxy's machine.
     File(String),
 }

@@ -11,7 +11,7 @@ use super::Socket;
 pub struct Endpoints {
     /// Sorted by priority, then zone; each priority, zone and part of it once.
     pub groups: Vec<Group>,
-    /// In percent: so much more endpoints there are than needed. Absent: Envoy's 140.
+    /// Envoy's overprovisioning factor, in percent. `None`: Envoy's default, 140.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overprovisioning: Option<u32>,
 }
@@ -34,7 +34,7 @@ pub struct Group {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Endpoint {
     pub socket: Socket,
-    /// The same host's address of the other IP family, at the same port: Envoy takes the one that answers.
+    /// The host's address in the other IP family, with the same port. Envoy uses the one that responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other: Option<std::net::IpAddr>,
     /// At least 1.

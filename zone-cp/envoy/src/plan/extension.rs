@@ -1,5 +1,4 @@
-//! A part of Envoy's configuration that a policy brings along, under the name of the filter that reads it. The plan holds the policy's own small
-//! type, which is hashed and shown; how it becomes Envoy's message is only kept beside it.
+//! Configuration that a policy adds for an Envoy filter. The plan hashes and shows the policy's own small type, and keeps a function that encodes it.
 
 use std::{fmt, sync::Arc};
 
@@ -7,7 +6,7 @@ use envoy_types::pb::google::protobuf::Any;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-/// See the module's text.
+/// The configuration of one Envoy filter, with the function that encodes it.
 #[derive(Clone)]
 pub struct Extension {
     /// Name of the filter in Envoy, such as `envoy.filters.http.local_ratelimit`.
@@ -26,7 +25,7 @@ impl Extension {
         }
     }
 
-    /// What Envoy is sent.
+    /// Encodes the configuration as Envoy's message.
     pub fn message(&self) -> Any {
         (self.message)()
     }

@@ -51,12 +51,12 @@ pub enum Direction {
 /// Where a listener's connections come from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub enum Source {
-    /// Those that are made to its socket, for itself.
+    /// Clients connect directly to its socket.
     #[default]
     OwnSocket,
-    /// Those that the machine redirects to its socket. Each is handed to the listener at the address that it was made to; one that finds none stays.
+    /// The machine redirects connections to its socket. Envoy hands each to the listener at its original address, or keeps it here if there is none.
     Redirected,
-    /// Those that such a listener hands over. It opens no socket.
+    /// A [`Source::Redirected`] listener hands connections over. This listener opens no socket.
     HandedOver,
 }
 
@@ -66,7 +66,7 @@ impl Source {
     }
 }
 
-/// Addresses that begin with the same bits.
+/// A CIDR range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Prefix {
     pub ip: IpAddr,
@@ -80,7 +80,7 @@ pub enum Ports {
     AllBut(BTreeSet<u16>),
 }
 
-/// Connections for which all of this holds. Something is always said.
+/// Conditions that a connection must all meet. At least one is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Traffic {
     /// To one of these addresses. Empty: to any.
@@ -89,7 +89,7 @@ pub struct Traffic {
     pub speaks: Option<Speaks>,
 }
 
-/// What the first bytes of a connection say.
+/// The protocol that the first bytes of a connection reveal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Speaks {
     /// With this SNI, where `*.` stands for any beginning. Absent: with any, or none.
@@ -110,16 +110,16 @@ pub struct FilterChain {
     /// Taken only by connections to this port. Absent: by all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Taken only by this traffic, and the first chain that fits gets it. All chains of a listener say this, or none does; instead of SNIs and
-    /// addresses, of which Envoy takes the most specific.
+    /// Conditions for this chain; the first chain that matches gets the connection. All chains of a listener set this, or none does. It replaces
+    /// matching by SNI and address, where Envoy picks the most specific chain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub takes: Option<Traffic>,
     /// Taken only by callers of the mesh, by the ALPN protocol that their TLS offers.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub of_mesh: bool,
-    /// TLS ends here. Absent: bytes pass through.
+    /// Terminates mutual TLS. `None`: bytes pass through.
     pub tls: Option<DownstreamTls>,
-    /// TLS from clients outside of the mesh ends here. Never together with `tls`.
+    /// Terminates TLS from clients outside of the mesh. Never set together with `tls`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_tls: Option<PublicTls>,
     /// Network filters of policies, in front of the handler.
@@ -137,7 +137,7 @@ pub enum Handler {
 /// A log that gets an entry for each request, or for each connection that is no HTTP.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct AccessLog {
-    /// Only for those of which this CEL expression is true.
+    /// Logs only entries for which this CEL expression is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub only: Option<String>,
     /// Where it goes, and what is in it.
@@ -178,7 +178,7 @@ impl FilterChain {
 /// Spans of requests.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Tracing {
-    /// Percentages in millionths, of all that were chosen, of those that the client asks for, and of others. Absent: all.
+    /// Overall, client and random sampling rates, in millionths of a percent. `None`: 100 %.
     pub overall: Option<i64>,
     pub client: Option<i64>,
     pub random: Option<i64>,
@@ -212,7 +212,7 @@ impl Handler {
 }
 
 impl Listener {
-    /// The same without access logs; `None` if it has none.
+    /// Returns a copy of the listener without access logs, or `None` if it has none.
     pub fn without_logs(&self) -> Option<Self> {
         let has_logs = self.chains.iter().any(|chain| !chain.handler.logs().is_empty());
         has_logs.then(|| {
@@ -224,7 +224,7 @@ impl Listener {
 }
 
 impl HttpManager {
-    /// Takes requests as they come, and its routes and statistics have this name.
+    /// Returns a manager with default settings, whose routes and statistics have this name.
     pub fn new(name: &str) -> Self {
         Self {
             stat_prefix: name.into(),

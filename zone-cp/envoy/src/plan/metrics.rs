@@ -1,4 +1,4 @@
-//! Metrics of a proxy and of the applications beside it: how they get out, and what the program beside its Envoy does for that.
+//! Plans how the metrics of a proxy and its applications are exported.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{Socket, listener::DownstreamTls};
 use crate::snapshot::Settings;
 
-/// See the module's text.
+/// The listeners that export a proxy's metrics, and the settings for the sidecar process that collects them.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Metrics {
     /// By name, which their clusters have too.
@@ -18,17 +18,17 @@ pub struct Metrics {
 /// A listener through which metrics pass.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Way {
-    /// From the program to Prometheus, which asks.
+    /// Prometheus scrapes the sidecar process through this listener.
     Scraped { socket: Socket, path: String, tls: Option<Tls> },
-    /// From the program to a collector, which is called `host`.
+    /// The sidecar process pushes to the collector `host` through this listener.
     Sent { pipe: String, host: String },
 }
 
 /// How the listener for Prometheus is secured.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum Tls {
-    /// With the certificate of this secret; whoever asks needs none.
+    /// TLS with the certificate of this secret. Clients need no certificate.
     Own(String),
-    /// As an inbound, for callers of the mesh.
+    /// Mutual TLS for mesh callers, as on an inbound.
     Mesh(DownstreamTls),
 }

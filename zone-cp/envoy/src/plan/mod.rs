@@ -39,7 +39,7 @@ pub struct Plan {
     pub endpoints: BTreeMap<String, Shared<Endpoints>>,
     pub listeners: BTreeMap<String, Listener>,
     pub routes: BTreeMap<String, RouteConfig>,
-    /// Changes of what this becomes for Envoy, by a MeshProxyPatch.
+    /// MeshProxyPatch modifications, applied after encoding.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub patches: Vec<Modification>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,13 +47,13 @@ pub struct Plan {
     /// Names that the application beside the proxy may call, where its connections are redirected.
     #[serde(skip)]
     pub names: Option<Arc<Records>>,
-    /// Those to all destinations, if the application may call everything: a part of the plan that other proxies have too.
+    /// Outbounds to all destinations, if the application may call all of them. Other proxies share this part.
     #[serde(skip)]
     pub outbounds: Option<Arc<Outbounds>>,
     /// Clusters and routes of its own outbounds, which other proxies have too.
     #[serde(skip)]
     pub ports: Vec<Arc<CalledPort>>,
-    /// What was asked for and could not be built, in words, in a stable order.
+    /// A message for each part that could not be built, in a stable order.
     pub warnings: Vec<String>,
 }
 
@@ -78,7 +78,7 @@ pub enum TextMatch {
 pub type Timeout = Option<Duration>;
 
 impl Plan {
-    /// The plan with what it has in common with others in it.
+    /// Returns the plan with its shared parts copied into it.
     #[must_use]
     pub fn whole(mut self) -> Self {
         for port in std::mem::take(&mut self.ports) {

@@ -17,9 +17,9 @@ pub enum Secret {
     },
     /// Per trust domain the PEM texts of its authorities, joined; never empty, since Envoy refuses an empty one.
     Trust { domains: BTreeMap<String, String> },
-    /// PEM texts of those by whom servers outside of the mesh are believed.
+    /// PEM certificates of the CAs that verify servers outside of the mesh.
     Authorities { pem: String },
-    /// A certificate and its key in files of the proxy's machine, which are read again when others take their places.
+    /// A certificate and its key in files on the proxy's machine. Envoy reloads them when they are replaced.
     Files { chain: String, key: String },
     /// A password or a token, for a filter.
     Text(SecretText),

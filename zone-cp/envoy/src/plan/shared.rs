@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 
 use crate::snapshot::XdsResource;
 
-/// See the module's text. It compares and serialises as what is in it.
+/// A part of a plan that several proxies share, encoded once. It compares and serialises as its content.
 #[derive(Debug, Default)]
 pub struct Shared<T>(Arc<Inner<T>>);
 

@@ -1,8 +1,8 @@
 //! MeshAccessLog: a line for each request or connection, in a file of the proxy's machine or at an OpenTelemetry collector ([`otel`]).
 //!
-//! Outbounds are the same for many proxies, so what tells a proxy from others is not in the text but in its Envoy's node ([`PROXY`]).
-//! A log belongs to a listener, so a change of it closes connections of what it is about. An Envoy that cannot open a file refuses the listener,
-//! and gets it without logs (`Encoder::without_logs`).
+//! Many proxies share outbounds, so the format reads the proxy's own values from Envoy's node metadata ([`PROXY`]).
+//! An access log is part of a listener, so changing it closes that listener's connections. An Envoy that cannot open a file rejects the listener, and
+//! then gets it without logs (`Encoder::without_logs`).
 //! Source: Kuma, `pkg/plugins/policies/meshaccesslog/plugin`; Envoy, "Common Expression Language", `extensions/access_loggers/file/v3`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,14 +40,14 @@ use crate::{
 
 mod otel;
 
-/// What is written of a connection, and of a request, without a `format`.
+/// Default formats for a connection and for a request.
 const CONNECTION: &str = "[%START_TIME%] %RESPONSE_FLAGS% %KUMA_MESH% %KUMA_SOURCE_ADDRESS_WITHOUT_PORT%(%KUMA_SOURCE_SERVICE%)->\
     %UPSTREAM_HOST%(%KUMA_DESTINATION_SERVICE%) took %DURATION%ms, sent %BYTES_SENT% bytes, received: %BYTES_RECEIVED% bytes";
 const REQUEST: &str = "[%START_TIME%] %KUMA_MESH% \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%\" %RESPONSE_CODE% \
     %RESPONSE_FLAGS% %BYTES_RECEIVED% %BYTES_SENT% %DURATION% %RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)% \"%REQ(X-FORWARDED-FOR)%\" \
     \"%REQ(USER-AGENT)%\" \"%REQ(X-B3-TRACEID?X-DATADOG-TRACEID)%\" \"%REQ(X-REQUEST-ID)%\" \"%REQ(:AUTHORITY)%\" \"%KUMA_SOURCE_SERVICE%\" \
     \"%KUMA_DESTINATION_SERVICE%\" \"%KUMA_SOURCE_ADDRESS_WITHOUT_PORT%\" \"%UPSTREAM_HOST%\"";
-/// In expressions: what a connection asked for.
+/// The CEL attribute for a connection's SNI.
 const SNI: &str = "connection.requested_server_name";
 
 pub(super) struct AccessLogs;
@@ -66,7 +66,7 @@ impl Effect for AccessLogs {
         }
     }
 
-    /// Who calls cannot be read there, so rules that name callers write nothing.
+    /// An ingress cannot see who calls, so rules that name callers log nothing.
     fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, _cluster: &mut Cluster) {
         let traffic = Traffic::of_others("UNSPECIFIED", destination(&chain.handler));
         let is_about = |matching: &Match| matching.spiffe_id.is_none() && matching.sni.as_ref().is_some_and(|asked| asked.value == sni);
@@ -75,7 +75,7 @@ impl Effect for AccessLogs {
         }
     }
 
-    /// What is said of a route counts for its requests, and what is said of the destination for all others.
+    /// A route's settings apply to its requests. The destination's settings apply to all other requests.
     fn outbound_with_routes(&self, rules: &ResourceRules, destination: &Kri, routes: &BTreeSet<&Kri>, handler: &mut Handler) {
         let traffic = Traffic::own(destination.name.clone());
         let named = routes.iter().filter_map(|route| Some((over(route), rules.exactly(route)?)));
@@ -133,7 +133,7 @@ fn destination(handler: &Handler) -> String {
     }
 }
 
-/// What a proxy was told of itself when it started.
+/// Returns the format command that reads a field of the proxy's node metadata.
 fn of_node(field: &str) -> String {
     format!("%CEL(xds.node.metadata['{PROXY}'].{field})%")
 }
@@ -170,7 +170,7 @@ impl Traffic {
         }
     }
 
-    /// Adds what is written of this traffic. `only`: of what part of it.
+    /// Adds the access logs for this traffic. `only` is a CEL filter.
     fn log(&self, conf: Option<Conf>, only: Option<String>, handler: &mut Handler) {
         let backends = conf.and_then(|conf| conf.backends).unwrap_or_default();
         let default = match handler {

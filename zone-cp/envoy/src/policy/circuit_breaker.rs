@@ -32,14 +32,14 @@ impl Effect for CircuitBreakers {
         limit_to(rules, to, cluster, to.destination.spans_zones());
     }
 
-    /// Nobody but the egress sees how the servers answer, and how many connections all callers together have to them.
+    /// Only the egress sees the servers' responses and the total number of connections to them.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         let servers = to.destination.outside().map_or(0, |service| service.spec.endpoints.len());
         limit_to(rules, to, &mut way.cluster, servers > 1);
     }
 }
 
-/// `fails_over`: what the policies leave open is filled in so that another endpoint answers at once.
+/// Applies the limits. With `fails_over`, unset fields get defaults that switch to another endpoint at once.
 fn limit_to(rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster, fails_over: bool) {
     let conf: Option<Conf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
     let outliers = conf.as_ref().and_then(|conf| conf.outlier_detection.as_ref());
@@ -56,7 +56,7 @@ fn limit(conf: Option<Conf>, cluster: &mut Cluster) {
     }
 }
 
-/// Of a cluster. Every cluster, with or without this, has a DEFAULT threshold with track_remaining.
+/// The circuit breaker of a cluster. Every cluster has a DEFAULT threshold with track_remaining, even without a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct CircuitBreakerConf {
     /// Fields of the DEFAULT threshold; absent ones stay Envoy's.
@@ -71,7 +71,7 @@ pub struct CircuitBreakerConf {
 pub struct Outliers {
     pub interval: Option<Duration>,
     pub base_ejection_time: Option<Duration>,
-    /// No policy can say it.
+    /// No policy can set this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_ejection_time: Option<Duration>,
     /// 0..=100.

@@ -61,7 +61,7 @@ impl Collector {
     /// Its cluster. `system_ca`: the file with the authorities that the proxy's machine trusts.
     ///
     /// # Errors
-    /// Nobody could tell whether it is the right server.
+    /// The server's certificate cannot be verified.
     pub(crate) fn cluster(&self, system_ca: Option<&str>) -> Result<Cluster, String> {
         let server = Server {
             priority: 0,
@@ -95,12 +95,12 @@ impl Collector {
     }
 }
 
-/// In place of one that cannot be reached.
+/// Returns a cluster without hosts, for a collector that cannot be used.
 pub(crate) fn nobody() -> Cluster {
     Cluster::new(Members::Nobody, CONNECT_TIMEOUT)
 }
 
-/// What of a text may be in the name of a cluster.
+/// Reduces a text to the characters that a cluster name may contain.
 pub(crate) fn clean(text: &str) -> String {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     words.map(str::to_ascii_lowercase).collect::<Vec<_>>().join("-")

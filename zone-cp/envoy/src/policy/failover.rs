@@ -1,11 +1,15 @@
-//! What holds for a destination of several zones, a MeshMultiZoneService, where no policy says otherwise: when all endpoints of the caller's zone
-//! fail at once, its next request is answered by another zone.
+//! Failover defaults for a MeshMultiZoneService, used where no policy overrides them. When all endpoints of the caller's zone fail at once, another
+//! zone answers the next request.
 //!
-//! Each part is needed. A request is repeated elsewhere, and every second attempt leaves the zones that failed; endpoints that fail are left out at
-//! once, all of a zone if need be; and a machine that went silent is noticed, whose connections never close. By Envoy's own defaults three
-//! requests may be repeated at a time, which is too few just when all of them need it, and one endpoint in ten is left out.
-//! Which requests may be repeated is decided in `retry/safe.rs`.
-//! The panic threshold stays Envoy's: when nothing is left, everything is tried again, so that a single endpoint is back as soon as it works.
+//! Each of these parts is needed:
+//!
+//! - A request is retried on another host, and every second attempt avoids the zones that failed. `retry/safe.rs` decides which requests may be
+//!   retried.
+//! - Failing endpoints are ejected at once, a whole zone if necessary. Envoy's default ejects one endpoint in ten.
+//! - Many retries may run at once. Envoy's default is three, too few when all requests need one.
+//! - Pings detect a machine that stops responding without closing its connections.
+//!
+//! The panic threshold keeps Envoy's default. When no endpoint is left, all are tried, so a single endpoint is used again as soon as it works.
 
 use std::time::Duration;
 
@@ -26,13 +30,13 @@ const CONNECT_BACK_OFF: BackOff = BackOff {
     max: Some(Duration::from_millis(250)),
 };
 
-/// Of the connections to other proxies.
+/// HTTP/2 keepalive for connections to other proxies.
 pub(crate) const PINGS: Pings = Pings {
     interval: Duration::from_secs(1),
     timeout: Duration::from_millis(500),
 };
 
-/// Fills in what policies left open. `is_off`: one switches the detection of outliers off.
+/// Sets failover defaults in the fields that policies left unset. `is_off`: a policy disables outlier detection.
 pub(crate) fn limit(breaker: &mut CircuitBreakerConf, is_off: bool) {
     breaker.limits.max_retries.get_or_insert(MAX_RETRIES);
     if breaker.outliers.is_none() && !is_off {
@@ -50,7 +54,7 @@ pub(crate) fn limit(breaker: &mut CircuitBreakerConf, is_off: bool) {
     }
 }
 
-/// The same for new TCP connections.
+/// Sets failover defaults for new TCP connections.
 pub(super) fn connect(tcp: &mut TcpProxy) {
     tcp.max_connect_attempts.get_or_insert(NUM_RETRIES + 1);
     tcp.back_off = Some(CONNECT_BACK_OFF);

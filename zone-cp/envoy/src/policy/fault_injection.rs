@@ -51,7 +51,7 @@ impl Effect for FaultInjections {
         FILTERS.map(|name| Extension::new(name, (), none)).into()
     }
 
-    /// The most specific list counts, and the others do not: so a rule can spare a caller what befalls all others.
+    /// Only the most specific list applies, so a rule can exempt one caller from the faults of all others.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         let common: Option<Conf> = rules.for_all();
         let callers = rules.of_callers();
@@ -69,7 +69,7 @@ impl Effect for FaultInjections {
     }
 }
 
-/// What befalls some of the requests. Shares are in millionths.
+/// The faults to inject. Shares are in millionths.
 #[derive(Debug, Serialize)]
 struct Injected {
     /// Status of the answer, and how many get it.
@@ -80,7 +80,7 @@ struct Injected {
 }
 
 impl Injected {
-    /// `None`: nothing would happen. A peer may have taken what Envoy refuses, which counts as nothing too.
+    /// Returns `None` if the fault has no effect. That includes values that a peer accepted and Envoy would reject.
     fn of(fault: &Fault) -> Option<Self> {
         let (abort, delay) = (fault.abort.as_ref(), fault.delay.as_ref());
         let out = Self {

@@ -40,7 +40,7 @@ use crate::{
     quotas::{KEY, PATIENCE, Terms, cluster},
 };
 
-/// The two ways to ask; an Envoy uses one of them ([`cluster`]).
+/// The two filters that call the rate limit service. An Envoy uses one of them ([`cluster`]).
 const WAYS: [Way; 2] = [
     Way {
         filter: "envoy.filters.http.ratelimit",
@@ -62,9 +62,9 @@ struct Way {
     filter: &'static str,
     /// The control plane, as the bootstrap names it.
     cluster: &'static str,
-    /// Says of how many requests it is asked.
+    /// Runtime key with the percentage of requests for which the filter is enabled.
     runtime_key: &'static str,
-    /// As many, unless the bootstrap sets the key.
+    /// The percentage if the bootstrap does not set the key.
     percent: u32,
 }
 

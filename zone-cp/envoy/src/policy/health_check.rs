@@ -1,4 +1,4 @@
-//! MeshHealthCheck: whoever calls a service asks its endpoints from time to time whether they are well.
+//! MeshHealthCheck: the callers of a service actively check the health of its endpoints.
 //! Source: Kuma, `pkg/plugins/policies/meshhealthcheck/plugin/xds`; Envoy, `config/core/v3/health_check.proto`.
 
 use std::{fmt::Write, time::Duration};
@@ -42,13 +42,13 @@ impl Effect for HealthChecks {
         }
     }
 
-    /// The sidecars ask through the egress whether any of the servers is well; the egress asks each of them.
+    /// Sidecars check through the egress that some server is healthy. The egress checks each server.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         self.cluster(rules, to, &mut way.cluster);
     }
 }
 
-/// Of a cluster's hosts.
+/// The active health check of a cluster's hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HealthCheck {
     /// Above zero, as are all other durations.
@@ -69,7 +69,7 @@ pub struct HealthCheck {
     pub question: Question,
 }
 
-/// What a host is asked.
+/// The request that a health check sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Question {
     /// Hexadecimal; none is empty.
@@ -111,7 +111,7 @@ impl HealthCheck {
 }
 
 impl Question {
-    /// `None`: nobody is asked. A port of HTTP or gRPC is asked by TCP only where its own section says that it is disabled.
+    /// Returns `None` if no check applies. An HTTP or gRPC port gets a TCP check only if its own section is disabled.
     fn of(conf: &Conf, protocol: &str) -> Option<Self> {
         let tcp = || conf.tcp.as_ref().filter(|tcp| tcp.disabled != Some(true)).map(Self::tcp);
         match HttpProtocol::parse(protocol) {

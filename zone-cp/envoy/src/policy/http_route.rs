@@ -36,7 +36,7 @@ pub struct Route {
     pub unresolved_weight: u64,
     /// Backends are named and none is of use: every request is answered with an error (unless it is redirected).
     pub all_unresolved: bool,
-    /// What requests without a backend are answered.
+    /// HTTP status for requests without a backend.
     pub error_status: u32,
     /// Clusters of the RequestMirror filters, by index in `filters`; one that is missing mirrors nothing.
     pub mirrors: BTreeMap<usize, Kri>,

@@ -1,5 +1,5 @@
-//! MeshJWT: an inbound takes requests with a valid token only. The filter is in the listener, since Envoy knows providers and their keys nowhere else: a
-//! change of either closes connections. Source: Envoy, `extensions/filters/http/jwt_authn/v3`.
+//! MeshJWT: an inbound accepts only requests with a valid token. Envoy keeps providers and keys only in the listener's filter, so changing either
+//! closes connections. Source: Envoy, `extensions/filters/http/jwt_authn/v3`.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ const FILTER: &str = "envoy.filters.http.jwt_authn";
 const NO_KEY: &str = "AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 /// Its id. With an id and an algorithm of its own it is no other token's key, and Envoy says of a token with an unknown key that the key is missing.
 const NO_KEY_ID: &str = "nobody's key";
-/// For whom nobody issues tokens, and the provider of such tokens.
+/// An audience for which no token is issued, and the name of its provider.
 const NOBODY: &str = "nobody: the provider is missing";
 /// Paths that servers read in different ways: those of Java leave out what follows a semicolon, and `/public/..;/admin` is `/admin` to them. Envoy
 /// knows `..` alone, and has taken it out before it looks at rules.
@@ -57,7 +57,7 @@ const UNCLEAR_PATH: &str = r".*/\.\.?;.*";
 /// Takes headers away before [`FILTER`] writes them. It does so itself since Envoy 1.40 only.
 const HEADER_FILTER: &str = "envoy.filters.http.header_mutation";
 
-/// Lets requests to an inbound in only with the tokens that policies ask for. Returns what does not work as asked for.
+/// Makes an inbound require the tokens that policies ask for. Returns warnings.
 pub(crate) fn require(matched: &Matched, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
     conf(matched, section).map_or_else(Vec::new, |conf| require_by(conf, sets, section, inbound))
 }
@@ -157,7 +157,7 @@ fn without(headers: &BTreeSet<String>) -> Any {
     })
 }
 
-/// The set as Envoy takes it, whatever is in it.
+/// Returns a key set that Envoy accepts, whatever the input contains.
 fn readable(set: &str) -> String {
     let mut set: Value = serde_json::from_str(set).unwrap_or_default();
     let mut keys = match set["keys"].take() {
@@ -206,7 +206,7 @@ impl Authentication {
         let names = all.clone().filter(|name| of.is_empty() || of.contains(name));
         let mut any: Vec<JwtRequirement> = names.map(|name| one(RequiresType::ProviderName(name.clone()))).collect();
         if any.is_empty() {
-            // Another policy has taken the provider away whose tokens count here. Now none does.
+            // Another policy removed the provider that this rule names, so no token is valid.
             any.extend(all.take(1).map(|name| {
                 one(RequiresType::ProviderAndAudiences(ProviderWithAudiences {
                     provider_name: name.clone(),

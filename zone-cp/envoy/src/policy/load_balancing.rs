@@ -1,5 +1,5 @@
-//! MeshLoadBalancingStrategy: the algorithm by which a host is chosen, and what of a request is hashed for it. Which hosts come into question first
-//! is in [`locality`].
+//! MeshLoadBalancingStrategy: the load balancing algorithm, and the parts of a request that it hashes. [`locality`] decides which hosts are
+//! preferred.
 //! Source: Kuma, `pkg/plugins/policies/meshloadbalancingstrategy/plugin`.
 
 use std::time::Duration;

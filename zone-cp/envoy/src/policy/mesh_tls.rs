@@ -1,4 +1,4 @@
-//! MeshTLS: whether an inbound takes calls without the mesh's TLS, and what proxies agree on when they speak it.
+//! MeshTLS: whether an inbound accepts plaintext, and the TLS versions and ciphers between proxies.
 //! Source: Kuma, `pkg/plugins/policies/meshtls/plugin`; Envoy, `extensions/transport_sockets/tls/v3/common.proto`.
 
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl Effect for MeshTls {
         Kind::MeshTLS
     }
 
-    /// An egress stays closed to whoever does not prove who they are.
+    /// An egress always requires mutual TLS.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         inbound.is_open = is_permissive(rules) && inbound.chain.tls.is_some() && inbound.sni.is_none();
     }
@@ -39,7 +39,7 @@ pub(crate) fn takes_plain_text(matched: &Matched) -> bool {
     inbounds.all(|kinds| kinds.get(&Kind::MeshTLS).is_some_and(|rules| is_permissive(rules)))
 }
 
-/// What a proxy takes of TLS between proxies.
+/// The TLS versions and ciphers that a proxy accepts from other proxies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TlsTerms {
     /// TLS 1.2 or 1.3.
@@ -92,7 +92,7 @@ impl TlsTerms {
         }
     }
 
-    /// Who is called decides: so a change that not all proxies have yet breaks less.
+    /// Returns the terms for outgoing connections. The server decides the version, so a change that has not reached all proxies breaks less.
     pub(crate) fn of_caller(&self) -> Self {
         Self {
             newest: TlsVersion::V13,

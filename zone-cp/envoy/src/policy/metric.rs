@@ -1,5 +1,5 @@
-//! MeshMetric: who gets the metrics of a proxy and of the applications beside it. It makes listeners of its own, which no other policy changes, so it is
-//! not among [`super::EFFECTS`]. The program beside the Envoy collects the metrics, and is told here how.
+//! MeshMetric: exports the metrics of a proxy and its applications. It builds its own listeners, which no other policy changes, so it is not in
+//! [`super::EFFECTS`]. It also builds the settings for the sidecar process, which collects the metrics.
 //! Source: Kuma, `pkg/plugins/policies/meshmetric/plugin`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -29,7 +29,7 @@ use crate::{
     tls::Security,
 };
 
-/// Names of listeners and clusters begin so.
+/// Prefixes of listener and cluster names.
 pub(super) const PROMETHEUS: &str = "system_meshmetric_prometheus_";
 pub(super) const COLLECTOR: &str = "system_meshmetric_otel_";
 /// The secret with the certificate that the proxy's program was given.
@@ -85,10 +85,10 @@ pub(crate) fn build(builder: &mut Builder<'_>) {
     });
 }
 
-/// A listener, its name, and what the program is told of it.
-type Made = Result<(String, Way, Value), String>;
+/// A backend's listener name, its listener and its settings for the sidecar process; or why it is left out.
+type BackendResult = Result<(String, Way, Value), String>;
 
-fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, others: &BTreeMap<String, Way>) -> Made {
+fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, others: &BTreeMap<String, Way>) -> BackendResult {
     let client = backend.client_id.as_deref().unwrap_or("default-backend");
     let name = format!("{PROMETHEUS}{}", collectors::clean(client));
     if others.contains_key(&name) {
@@ -109,7 +109,7 @@ fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, other
             Some(Tls::Own(CERTIFICATE.into()))
         }
         (TlsMode::ActiveMTLSBackend, _, Security::Mutual(own)) => Some(Tls::Mesh(own.downstream())),
-        // In plain text it would tell everybody what somebody wanted to protect.
+        // Do not fall back to plaintext: the user asked for TLS.
         (TlsMode::ProvidedTLS, None, _) => {
             return Err(format!(
                 "{name} is left out: it needs a certificate, and the proxy's program was given none"
@@ -136,7 +136,7 @@ fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, other
     ))
 }
 
-fn sent(builder: &mut Builder<'_>, files: &Files, backend: &OpenTelemetry) -> Made {
+fn sent(builder: &mut Builder<'_>, files: &Files, backend: &OpenTelemetry) -> BackendResult {
     let reference = backend.backend_ref.clone().unwrap_or_default();
     let short = collectors::name(&reference);
     let name = format!("{COLLECTOR}{short}");
@@ -165,7 +165,7 @@ fn is_zone_proxy_only(dataplane: &Dataplane) -> bool {
     !networking.listeners.is_empty() && networking.inbound.is_empty() && networking.gateway.is_none()
 }
 
-/// Those beside the proxy; a zone proxy has none.
+/// Returns the applications to scrape. A zone proxy has none.
 fn applications(builder: &Builder<'_>, conf: &Conf) -> Vec<Value> {
     let networking = &builder.dataplane.spec.networking;
     let own = builder
@@ -188,7 +188,7 @@ fn applications(builder: &Builder<'_>, conf: &Conf) -> Vec<Value> {
     told.collect()
 }
 
-/// What everything that is told is marked with.
+/// Returns the labels that are added to all exported metrics.
 fn extra_labels(builder: &Builder<'_>) -> BTreeMap<&'static str, String> {
     let networking = &builder.dataplane.spec.networking;
     let has = |kind: ListenerType| networking.listeners.iter().any(|listener| listener.kind == kind);

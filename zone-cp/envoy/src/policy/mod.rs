@@ -1,8 +1,8 @@
 //! What each kind of policy does to a proxy's configuration: one file a kind, registered in [`EFFECTS`].
 //!
-//! In: the merged rules of the kind, and a piece of a plan as it is without policies. Out: the piece, changed. Invariant: an effect is asked
-//! whether or not there are rules of its kind, so that defaults of a kind stand in its file alone. `docs/develop/adding-a-kind.md` shows the way with
-//! MeshRateLimit. Not here: which policies hold for a proxy, and how they are merged (`ursa-policy`).
+//! In: the merged rules of a kind, and a piece of a plan without policies. Out: the changed piece.
+//! Invariant: an effect runs even without rules of its kind, so each kind's defaults are in its own file.
+//! `docs/develop/adding-a-kind.md` uses MeshRateLimit as an example. `ursa-policy` selects and merges the policies that apply to a proxy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,7 +47,7 @@ pub(super) mod trace;
 #[path = "../../../../shared/policy/src/testing.rs"]
 mod testing;
 
-/// A kind of policy, as it shows in a configuration. What a kind does not touch keeps the default, which changes nothing.
+/// The changes that one policy kind makes to a configuration. The default of each method changes nothing.
 pub(super) trait Effect: Sync {
     fn kind(&self) -> Kind;
 
@@ -57,34 +57,40 @@ pub(super) trait Effect: Sync {
         Vec::new()
     }
 
-    /// An inbound, with a route for each caller that some policy names.
+    /// Changes an inbound. It has a route for each caller that some policy names.
     fn inbound(&self, _rules: &InboundRules, _inbound: &mut Inbound) {}
 
-    /// What a zone ingress does with connections for one SNI.
+    /// Changes a zone ingress' chain and cluster for one SNI.
     fn ingress(&self, _rules: &InboundRules, _sni: &str, _chain: &mut FilterChain, _cluster: &mut Cluster) {}
 
-    /// What the listener of an outbound does.
+    /// Changes the handler of an outbound listener.
     fn outbound(&self, _rules: &ResourceRules, _destination: &Kri, _handler: &mut Handler) {}
 
-    /// The same, with the MeshHTTPRoutes that its requests may take.
+    /// Changes the handler of an outbound listener, given the MeshHTTPRoutes that its requests may take.
     fn outbound_with_routes(&self, _rules: &ResourceRules, _destination: &Kri, _routes: &BTreeSet<&Kri>, _handler: &mut Handler) {}
 
-    /// What becomes of connections to addresses that are nobody's in the mesh.
+    /// Changes the handler for connections to addresses outside of the mesh.
     fn passthrough(&self, _rules: &ResourceRules, _handler: &mut Handler) {}
 
-    /// The cluster of a destination's port.
+    /// Changes the cluster of a destination's port.
     fn cluster(&self, _rules: &ResourceRules, _to: &Backend<'_>, _cluster: &mut Cluster) {}
 
-    /// Requests to a destination's port, over one of its routes: the MeshHTTPRoute `over`, or the one that no policy made.
+    /// Changes one route to a destination's port. `over` is its MeshHTTPRoute, or `None` for the default route.
     fn route(&self, _rules: &ResourceRules, _to: &Backend<'_>, _over: Option<&Kri>, _forward: &mut Forward) {}
 
-    /// A zone egress' way to the servers of an external service.
+    /// Changes a zone egress' chain and cluster for an external service.
     fn outside(&self, _rules: &ResourceRules, _to: &Backend<'_>, _way: &mut Inbound) {}
 }
 
-/// All of them but eight: MeshGateway makes listeners ([`super::gateway`]), MeshHTTPRoute and MeshTCPRoute make the routes that these change ([`http_route`], [`tcp_route`]), MeshPassthrough what a
-/// machine's other connections meet ([`passthrough`]). MeshTrace changes all listeners ([`trace`]), MeshMetric makes some of its own
-/// ([`metric`]), MeshJWT needs keys that come from elsewhere ([`jwt`]), and MeshProxyPatch changes whatever came out ([`proxy_patch`]).
+/// The effects of all policy kinds, except these eight:
+///
+/// - MeshGateway builds listeners ([`super::gateway`]).
+/// - MeshHTTPRoute and MeshTCPRoute build the routes that effects change ([`http_route`], [`tcp_route`]).
+/// - MeshPassthrough handles a machine's other connections ([`passthrough`]).
+/// - MeshTrace changes all listeners ([`trace`]).
+/// - MeshMetric builds its own listeners ([`metric`]).
+/// - MeshJWT needs keys from elsewhere ([`jwt`]).
+/// - MeshProxyPatch changes the encoded result ([`proxy_patch`]).
 pub(super) static EFFECTS: &[&dyn Effect] = &[
     &rate_limit::RateLimits,
     &global_rate_limit::GlobalRateLimits,
@@ -99,17 +105,17 @@ pub(super) static EFFECTS: &[&dyn Effect] = &[
     &access_log::AccessLogs,
 ];
 
-/// An inbound in the making.
+/// An inbound under construction.
 pub(super) struct Inbound {
-    /// Of an HTTP inbound.
+    /// `None` for a TCP inbound.
     pub(super) protocol: Option<HttpProtocol>,
     /// Its one filter chain.
     pub(super) chain: FilterChain,
-    /// The application's.
+    /// The cluster of the application.
     pub(super) cluster: Cluster,
-    /// Of an HTTP inbound: one for each caller that some policy names, and one for all others.
+    /// The routes of an HTTP inbound: one for each caller that some policy names, and one for all others.
     pub(super) routes: Option<RouteConfig>,
-    /// What all of its connections ask for, if it is a zone egress' way to an external service.
+    /// The SNI of all its connections, if it is a zone egress' chain to an external service.
     pub(super) sni: Option<String>,
     /// Callers without the mesh's TLS are let in too.
     pub(super) is_open: bool,
@@ -138,7 +144,7 @@ pub(super) fn inbound_filters() -> Vec<Extension> {
     EFFECTS.iter().flat_map(|effect| effect.inbound_filters()).collect()
 }
 
-/// Lets every kind change an inbound. `kinds`: the rules that hold for it.
+/// Lets every kind change an inbound. `kinds` has the rules that apply to it.
 pub(super) fn inbound(kinds: Option<&BTreeMap<Kind, Arc<InboundRules>>>, inbound: &mut Inbound) {
     let none = InboundRules::default();
     for effect in EFFECTS {

@@ -28,10 +28,10 @@ use crate::{
     transparent::CONNECT_TIMEOUT,
 };
 
-/// What a request to a host that no match names is answered, beside 503.
+/// Body of the 503 response for a host that no match names.
 const NO_MATCH: &str = "This response comes from the sidecar. No MeshPassthrough lets requests to this host through.\n";
 
-/// What is said of a proxy; everything gets through if nothing is.
+/// Returns the proxy's merged MeshPassthrough. Without one, all connections pass.
 pub(crate) fn of(matched: &Matched) -> Conf {
     let said = matched.proxy.get(&Kind::MeshPassthrough).and_then(|rule| rule.conf());
     said.unwrap_or(Conf {
@@ -40,7 +40,7 @@ pub(crate) fn of(matched: &Matched) -> Conf {
     })
 }
 
-/// What lets connections of one address family through.
+/// The chains, clusters and routes that pass connections of one address family.
 #[derive(Debug, Default)]
 pub(crate) struct Ways {
     /// The first that fits a connection takes it.
@@ -50,13 +50,13 @@ pub(crate) struct Ways {
     pub(crate) first_bytes: Option<Ports>,
 }
 
-/// A match, read.
+/// A parsed match.
 struct Way<'a> {
     of: &'a Match,
     port: Option<u16>,
     /// Absent: a name.
     network: Option<Prefix>,
-    /// Of its cluster.
+    /// Name of its cluster.
     name: String,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Way<'a> {
         let host = self.host().map(|host| HeaderMatch {
             kind: HeaderMatchType::RegularExpression,
             name: ":authority".into(),
-            // A request may name the port too, and capital letters are none in a name.
+            // The host may include a port, and host names are case-insensitive.
             value: format!("(?i){}(:[0-9]+)?", host.replace('.', r"\.").replace('*', ".+")),
         });
         let forward = Forward {
@@ -233,7 +233,7 @@ impl Ways {
     }
 }
 
-/// Ports whose connections must say what they speak before a chain is chosen. Where the server speaks first, nobody would ever say it.
+/// Returns the ports whose first bytes are inspected before a chain is chosen. Ports where the server speaks first are excluded.
 fn first_bytes(ways: &[Way<'_>]) -> Option<Ports> {
     let is_silent = |way: &&Way<'_>| way.of.protocol == Protocol::Mysql;
     let silent: BTreeSet<u16> = ways.iter().filter(is_silent).filter_map(|way| way.port).collect();

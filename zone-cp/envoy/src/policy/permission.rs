@@ -19,7 +19,7 @@ impl Effect for TrafficPermissions {
 
     /// HTTP permissions are in the routes, which change without closing a connection; TCP permissions can only be in the listener.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
-        // Without TLS nobody proves who they are, so there is nothing to decide by.
+        // Without TLS the caller has no identity to check.
         if inbound.chain.tls.is_none() {
             return;
         }

@@ -1,7 +1,8 @@
 //! MeshProxyPatch: changes what was made for Envoy, after everything else, so it is not among [`super::EFFECTS`].
 //!
-//! In: a plan with its resources, encoded. Out: those that are changed, in place of what they were. Invariant: a modification that cannot be applied
-//! changes nothing, and is told; a resource that Envoy refuses for one has others in its place ([`ProxySnapshot::fallbacks`]).
+//! In: a plan and its encoded resources. Out: the patched resources, replaced in place.
+//! Invariant: a modification that cannot be applied changes nothing, and is reported. A patched resource has fallbacks in case Envoy rejects it
+//! ([`ProxySnapshot::fallbacks`]).
 //! Source: Kuma, `pkg/plugins/policies/meshproxypatch/plugin`. Routes come by RDS here, so a virtual host is changed there.
 
 use std::collections::BTreeSet;
@@ -26,7 +27,7 @@ mod merge;
 
 /// Kuma's origin of what a MeshProxyPatch adds.
 const OWN: &str = "mesh-proxy-patch";
-/// Up to so many modifications of one resource, each is left out alone before all of them are.
+/// With at most this many modifications of a resource, the fallbacks omit one at a time before they omit all.
 const MAX_ALONE: usize = 8;
 
 /// What policies say of a proxy.
@@ -49,7 +50,7 @@ struct Original<'a> {
     since: usize,
 }
 
-/// Changes the resources of a plan as it says. Gives what takes their place if Envoy refuses them, and what could not be done.
+/// Applies a plan's modifications to its resources. Returns the fallbacks for resources that Envoy rejects, and warnings.
 pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<String>) {
     let (mut fallbacks, mut problems) = (Fallbacks::new(), BTreeSet::new());
     if plan.patches.is_empty() {
@@ -227,7 +228,7 @@ fn is_about(plan: &Plan, modification: &Modification, kind: XdsType, name: &str,
 }
 
 /// A resource after modifications.
-struct Made {
+struct Patched {
     /// `None`: removed.
     resource: Option<XdsResource>,
     /// Which modifications changed it.
@@ -237,7 +238,7 @@ struct Made {
 }
 
 impl Original<'_> {
-    fn with(&self, modifications: &[(usize, &Modification)]) -> Made {
+    fn with(&self, modifications: &[(usize, &Modification)]) -> Patched {
         let (mut by, mut problems, mut because) = (Vec::new(), Vec::new(), Vec::new());
         let mut now = Some(self.message.clone());
         for (index, modification) in modifications {
@@ -256,14 +257,14 @@ impl Original<'_> {
         let unchanged = self.encoded.clone().filter(|_| by.is_empty());
         let version = self.encoded.as_ref().map(|resource| resource.version.as_ref());
         let encode = |message: DynamicMessage| changed(self.kind, &self.name, &(version, self.added, because), message.encode_to_vec());
-        Made {
+        Patched {
             resource: now.map(|message| unchanged.unwrap_or_else(|| encode(message))),
             by,
             problems,
         }
     }
 
-    /// What takes the place of what all of them made: what all but one make, then what there was.
+    /// Returns the fallbacks of a patched resource: versions that omit one modification each, then the original.
     fn instead(&self, modifications: &[(usize, &Modification)], by: &[usize]) -> Vec<XdsResource> {
         let without = |left_out: &usize| {
             let others: Vec<(usize, &Modification)> = modifications.iter().filter(|(index, _)| index != left_out).copied().collect();

@@ -1,4 +1,4 @@
-//! MeshRateLimit: each proxy answers 429 above so many requests, and closes connections above so many, in a time.
+//! MeshRateLimit: each proxy answers 429 to requests above a rate, and closes connections above a rate.
 //! Source: Kuma, `pkg/plugins/policies/meshratelimit/plugin/xds`; Envoy, `extensions/filters/{http,network}/local_ratelimit/v3`.
 
 use std::{iter, time::Duration};
@@ -99,7 +99,7 @@ fn limit_connections(local: Option<&Local>, chain: &mut FilterChain) {
     }
 }
 
-/// So many in a time.
+/// A token bucket: `tokens` per `interval`.
 #[derive(Debug, Serialize)]
 struct Bucket {
     tokens: u32,
@@ -143,7 +143,7 @@ impl RequestLimit {
         let answer = http.on_rate_limit.clone().unwrap_or_default();
         Some(Self {
             bucket: rate.into(),
-            // A peer may have taken another one.
+            // A peer may have accepted an invalid status.
             status: answer.status.filter(|code| is_status(*code)),
             headers: answer.headers.unwrap_or_default().into(),
             // A sidecar sees the addresses of other proxies, not those of clients.

@@ -30,7 +30,7 @@ struct Rules {
     rules: Vec<Rule>,
 }
 
-/// What policies say of connections to a port; `None`: nothing. What a MeshHTTPRoute says of requests goes before it.
+/// Returns the backends that policies give to a port, if any. A MeshHTTPRoute takes precedence.
 pub(crate) fn split(matched: &Matched, to: &Backend<'_>, destinations: &Destinations) -> Option<Split> {
     let own = to.kri();
     let rule = |kind| matched.outbound.get(&kind)?.exactly(&own);

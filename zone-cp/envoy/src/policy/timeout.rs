@@ -39,7 +39,7 @@ struct TimeoutConf {
 }
 
 impl Default for TimeoutConf {
-    /// What holds without policies, outbound and inbound.
+    /// Returns the timeouts that apply without policies, outbound and inbound.
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(5),
@@ -54,8 +54,8 @@ impl Default for TimeoutConf {
 }
 
 impl TimeoutConf {
-    /// What an inbound has when policies name only some of its callers: no policy speaks of the others, so Kuma leaves
-    /// the values its generator wrote, which are twice the outbound's, or off. So the caller's timeouts are those that strike.
+    /// An inbound's timeouts for callers that no policy names, when policies name only some. They are Kuma's generator values: twice the outbound's,
+    /// or off. So the caller's timeouts fire first.
     const UNTOUCHED_INBOUND: Self = Self {
         connect: Duration::from_secs(10),
         idle: Duration::from_secs(2 * 3600),
@@ -122,7 +122,7 @@ impl Effect for Timeouts {
         }
     }
 
-    /// Those of rules that name exactly the SNI and no caller, else those for all traffic.
+    /// Applies the rules that name exactly this SNI and no caller, or else the rules for all traffic.
     fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, cluster: &mut Cluster) {
         let conf: Option<Conf> = rules.for_sni(sni).or_else(|| rules.for_all());
         let timeout = conf.map_or(TimeoutConf::UNTOUCHED_INBOUND, |conf| TimeoutConf::from(&conf));
@@ -180,7 +180,7 @@ fn has_limits(protocol: Option<HttpProtocol>) -> bool {
 }
 
 impl TimeoutConf {
-    /// What holds for a destination as a whole.
+    /// Returns the timeouts that apply to a destination as a whole.
     fn of(rules: &ResourceRules, destination: &Kri) -> Self {
         let conf: Option<Conf> = rules.get(destination).and_then(|rule| rule.conf());
         Self::from(&conf.unwrap_or_default())

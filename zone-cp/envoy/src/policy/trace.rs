@@ -41,7 +41,7 @@ use crate::{
 /// How long a collector may take for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is said of a proxy's spans.
+/// The tracing settings of a proxy.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Tracer {
     backend: Backend,
@@ -58,7 +58,7 @@ impl Tracer {
     /// `None`: nothing is traced.
     ///
     /// # Errors
-    /// Why not, although a policy says so.
+    /// A policy asks for tracing, but its backend cannot be used.
     pub(crate) fn of(matched: &Matched, mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Result<Option<Self>, String> {
         let conf = matched.proxy.get(&Kind::MeshTrace).and_then(|rule| rule.conf::<Conf>());
         let backend = conf.as_ref().and_then(|conf| conf.backends.as_ref()?.first().cloned());

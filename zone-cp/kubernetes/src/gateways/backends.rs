@@ -1,5 +1,5 @@
-//! Where the backends of a Gateway's routes are. A Service with a cluster IP, a selector and sidecars is called through the mesh. A headless Service is
-//! called at its endpoints, and so is one without a selector whose endpoints name Pods. Any other is called at its cluster IP.
+//! Resolves the backends of a Gateway's routes. A Service with a cluster IP, a selector and sidecars is called through the mesh. A headless Service
+//! is called at its endpoints, and so is one without a selector whose endpoints name Pods. Any other is called at its cluster IP.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,9 +85,9 @@ fn is_valid(backend: &GatewayBackend) -> bool {
 pub(super) struct Backends<'a> {
     pub(super) context: &'a Context<'a>,
     pub(super) route: Referrer<'a>,
-    /// Of the Gateway.
+    /// The Gateway's mesh.
     pub(super) mesh: &'a str,
-    /// Those that are called directly, by name.
+    /// The backends that the gateway calls directly, by name.
     pub(super) direct: BTreeMap<String, GatewayBackend>,
 }
 
@@ -110,7 +110,7 @@ impl Backends<'_> {
         }
     }
 
-    /// It belongs to the whole mesh, as does its name that every sidecar calls, so it needs no ReferenceGrant.
+    /// Resolves a MeshMultiZoneService. It needs no ReferenceGrant: it belongs to the whole mesh, and every sidecar can call it.
     fn multi_zone(&self, named: &Named) -> Result<Value, Why> {
         let mut all = self.context.view.list_in(ursa_model::Kind::MeshMultiZoneService, self.mesh);
         let service = all.find(|service| service.display_name() == named.name);

@@ -18,11 +18,11 @@ use ursa_runtime::tasks::OnExit;
 use super::{ALL_NAMESPACES, OWNER};
 use crate::{
     routes::GATEWAY_API,
-    watch::{Told, Watch},
+    watch::{Update, Watch},
 };
 
-/// Only Services that are headless or have no selector need their EndpointSlices. These are the two sets that can have such slices; the slices of all other Services change with
-/// every Pod.
+/// Label selectors for the EndpointSlices of Services that are headless or have no selector. The slices of other Services are not needed, and change
+/// with every Pod.
 const SLICES: [&str; 2] = [
     "service.kubernetes.io/headless",
     "!service.kubernetes.io/headless,endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io",
@@ -42,7 +42,7 @@ pub(super) enum Type {
     /// Kept as `{"data": ..}`, the spec of a mesh's Secret with certificate and key, or as `{"problem": ..}`.
     Secret,
     Deployment,
-    /// Only written.
+    /// Written, but not watched.
     ServiceAccount,
 }
 
@@ -77,8 +77,8 @@ impl Type {
     }
 }
 
-/// What the watch with this number tells.
-pub(super) type News = (usize, Told<DynamicObject>);
+/// A watch event, with the number of its watch.
+pub(super) type News = (usize, Update<DynamicObject>);
 
 type Objects = BTreeMap<(String, String), DynamicObject>;
 
@@ -120,7 +120,7 @@ impl Inventory {
         Self(watches.into_iter().map(|(kind, ..)| (kind, None)).collect())
     }
 
-    /// Returns whether anything changed that is kept.
+    /// Applies a watch event. Returns whether the inventory changed.
     pub(super) fn take(&mut self, (number, told): News) -> bool {
         let Some((kind, objects)) = self.0.get_mut(number) else {
             return false;
@@ -128,24 +128,24 @@ impl Inventory {
         let (kind, objects) = (*kind, objects.get_or_insert_default());
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
         match told {
-            Told::All(all, _) => {
+            Update::Listed(all, _) => {
                 *objects = all
                     .into_iter()
                     .filter_map(|object| Some((name(&object), kept(kind, object)?)))
                     .collect();
                 true
             }
-            Told::There(object) => {
+            Update::Applied(object) => {
                 let name = name(&object);
                 let was_there = objects.remove(&name).is_some();
                 let is_there = kept(kind, *object).map(|object| objects.insert(name, object)).is_some();
                 was_there || is_there
             }
-            Told::Gone(object) => objects.remove(&name(&object)).is_some(),
+            Update::Deleted(object) => objects.remove(&name(&object)).is_some(),
         }
     }
 
-    /// Before everything was read, objects would look as if they were gone.
+    /// Whether all types were listed. Before that, objects would look deleted.
     pub(super) fn is_complete(&self) -> bool {
         self.0.iter().all(|(_, objects)| objects.is_some())
     }
@@ -171,13 +171,13 @@ impl Inventory {
     pub(super) fn with(objects: Vec<(Type, DynamicObject)>) -> Self {
         let mut inventory = Self(objects.iter().map(|(kind, _)| (*kind, None)).collect());
         for (number, (_, object)) in objects.into_iter().enumerate() {
-            inventory.take((number, Told::There(Box::new(object))));
+            inventory.take((number, Update::Applied(Box::new(object))));
         }
         inventory
     }
 }
 
-/// What is kept of an object. Of a Secret without a certificate nothing is.
+/// Strips an object to the fields that are needed. Returns `None` for a Secret without a certificate.
 fn kept(kind: Type, mut object: DynamicObject) -> Option<DynamicObject> {
     object.metadata.managed_fields = None;
     if kind == Type::Secret {

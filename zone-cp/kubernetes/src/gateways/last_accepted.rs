@@ -10,7 +10,7 @@ use ursa_state::{Put, View};
 
 use super::OWNER;
 use crate::{
-    objects::Place,
+    objects::Installation,
     routes::{put, rules::items},
 };
 
@@ -19,7 +19,7 @@ fn key(owner: &str) -> Option<ResourceKey> {
 }
 
 /// Builds the Config that holds the `spec.listeners` of a Gateway. `owner` is the value of [`OWNER`].
-pub(super) fn record(owner: &str, listeners: &Value, place: &Place) -> Option<Put> {
+pub(super) fn record(owner: &str, listeners: &Value, place: &Installation) -> Option<Put> {
     Some(put(key(owner)?, json!({"config": listeners.to_string()}), &[(OWNER, owner)], place))
 }
 

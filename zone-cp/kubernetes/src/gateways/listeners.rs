@@ -29,7 +29,7 @@ use crate::{
     routes::{GATEWAY_API, Named, Referrer, Why, rules::items},
 };
 
-/// In `tls.options`, with the value `true`.
+/// Key in `tls.options`. The value `true` enables HTTP/3.
 const HTTP3: &str = "ursa.io/http3";
 
 #[derive(Default, Deserialize)]
@@ -66,7 +66,7 @@ struct Namespaces {
 }
 
 pub(super) struct Listener {
-    /// As the MeshGateway has it.
+    /// The listener in the form of the MeshGateway.
     pub(super) model: mesh_gateway::Listener,
     /// The kinds of route that it takes.
     pub(super) kinds: Vec<Type>,
@@ -181,7 +181,7 @@ impl Listener {
         });
     }
 
-    /// `Ok`: the MeshGateway has it.
+    /// Returns `Ok` if the listener goes into the MeshGateway.
     pub(super) fn usable(&self) -> Result<(), Why> {
         let needed = [&self.accepted].into_iter().chain(self.lacks_certificate.then_some(&self.resolved));
         let problem = needed.filter_map(|result| result.as_ref().err()).next();

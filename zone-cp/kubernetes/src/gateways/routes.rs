@@ -25,7 +25,7 @@ const ORDER_NAMESPACE: usize = 50;
 pub(super) struct Route<'a> {
     pub(super) kind: Type,
     pub(super) object: &'a DynamicObject,
-    /// Those of its parents that are Gateways of this controller.
+    /// The route's parents that are Gateways of this controller.
     pub(super) parents: Vec<Parent>,
 }
 

@@ -1,4 +1,4 @@
-//! What a Gateway says of itself as a whole, by its spec, labels and annotations.
+//! Reads the settings of a whole Gateway from its spec, labels and annotations.
 
 use kube::{ResourceExt, api::DynamicObject};
 use ursa_model::{

@@ -15,7 +15,7 @@ use super::{
     translate::{self, Zone},
     workload,
 };
-use crate::{inject::Sidecar, objects::Place};
+use crate::{inject::Sidecar, objects::Installation};
 
 /// A cluster with the class `ursa`, and a zone that runs the Gateways of namespace `shop`.
 struct Cluster {
@@ -30,7 +30,7 @@ impl Cluster {
             objects: Vec::new(),
             state: State::default(),
             zone: Zone {
-                place: Place {
+                place: Installation {
                     namespace: "ursa-system".into(),
                     zone: "east".into(),
                 },

@@ -1,4 +1,4 @@
-//! What follows from the cluster's Gateways and routes: resources of the zone, workloads, and what statuses are made of. Pure.
+//! Translates the cluster's Gateways and routes into zone resources, workloads and the facts for their status. Pure.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,19 +19,19 @@ use super::{
 };
 use crate::{
     inject::Sidecar,
-    made::{self, is_ours},
-    objects::Place,
+    generated::{self, is_ours},
+    objects::Installation,
     routes::{Services, Why, owner, put},
 };
 
 /// Maximum number of backends in a MeshGateway. Routes answer 500 for further ones, and the proxy's events name them.
 const MAX_BACKENDS: usize = 4096;
 
-/// What is the same for all Gateways.
+/// Settings that all Gateways share.
 pub(super) struct Zone {
-    pub(super) place: Place,
+    pub(super) place: Installation,
     pub(super) sidecar: Sidecar,
-    /// Where Gateways may be.
+    /// The namespaces in which Gateways are allowed.
     pub(super) namespaces: Vec<String>,
 }
 
@@ -44,7 +44,7 @@ impl Zone {
     }
 }
 
-/// What references are resolved in.
+/// The objects against which references are resolved.
 pub(super) struct Context<'a> {
     pub(super) inventory: &'a Inventory,
     pub(super) view: &'a View,
@@ -70,7 +70,7 @@ pub(super) struct Gateway<'a> {
     pub(super) backends: BTreeMap<String, GatewayBackend>,
     /// The objects that run it. None if it is not accepted.
     pub(super) workload: Vec<(Type, Value)>,
-    /// Why these could not be written.
+    /// Why the workload could not be written.
     pub(super) failure: Option<String>,
 }
 
@@ -137,7 +137,7 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
         }
     }
     attach_routes(&mut frozen, inventory, &context);
-    // One that is invalid even so serves nothing.
+    // A Gateway that is still invalid serves nothing.
     wanted.extend(
         frozen
             .iter_mut()
@@ -152,7 +152,7 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
     ];
     let ours = kinds.into_iter().flat_map(|kind| view.list(kind)).filter(is_made);
     Translated {
-        ops: made::changes(view, ours, wanted.iter()),
+        ops: generated::changes(view, ours, wanted.iter()),
         gateways,
         routes,
         abandoned,
@@ -222,7 +222,7 @@ impl<'a> Gateway<'a> {
     }
 
     /// Its Secrets, its MeshGateway, the record of its listeners, and its routes.
-    fn resources(&mut self, place: &Place) -> Result<Vec<Put>, Why> {
+    fn resources(&mut self, place: &Installation) -> Result<Vec<Put>, Why> {
         let settings = self.settings.as_ref().map_err(Clone::clone)?;
         if self.listeners.iter().all(|listener| listener.accepted.is_err()) {
             return Err(Why("ListenersNotValid", "no listener is accepted: see status.listeners".into()));

@@ -17,9 +17,9 @@ use crate::{
 const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
 /// Longest name of a Service, and longest value of a label.
 const MAX_NAME: usize = 63;
-/// Seconds for which a proxy still takes connections after its Pod has ended, until load balancers know.
+/// Seconds for which a terminating proxy still accepts connections, so that load balancers can notice.
 const STOP_DELAY: u64 = 10;
-/// The delay, and then Envoy's drain.
+/// Termination grace period in seconds: the stop delay plus Envoy's drain.
 const GRACE: u64 = 60;
 
 /// The name of a Gateway's objects. It is a DNS label that begins with a letter, as that of a Service must be.
@@ -75,7 +75,7 @@ pub(super) fn objects(gateway: &Gateway<'_>, settings: &Settings, sidecar: &Side
     ]
 }
 
-/// It names no ports, so a new listener restarts no Pod. It is fit for the Pod security level `restricted`.
+/// Builds the Pod template. It names no ports, so a new listener restarts no Pod. It meets the Pod security level `restricted`.
 fn pod(account: &str, selector: &Value, settings: &Settings, sidecar: &Sidecar) -> Value {
     let (container, volumes) = inject::proxy_alone(&settings.mesh, sidecar, STOP_DELAY);
     let spread = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": {"matchLabels": selector}});
@@ -89,7 +89,7 @@ fn pod(account: &str, selector: &Value, settings: &Settings, sidecar: &Sidecar) 
     })
 }
 
-/// A listener that waits for its certificate has its port already.
+/// Builds the Service's ports, including those of listeners that still lack a certificate.
 fn ports(gateway: &Gateway<'_>) -> Vec<Value> {
     let mut all = BTreeSet::new();
     for listener in gateway.listeners.iter().filter(|listener| listener.accepted.is_ok()) {

@@ -15,7 +15,7 @@ pub(crate) struct Referrer<'a> {
 }
 
 impl<'a> Referrer<'a> {
-    /// The namespace of what it names. `usual_kind` is the kind of a reference that has none.
+    /// Returns the namespace of the referenced object. `usual_kind` is the default kind of the reference.
     ///
     /// # Errors
     /// No grant allows the reference.

@@ -222,7 +222,7 @@ impl Reader<'_> {
     }
 }
 
-/// A backend that is no service, for a reason.
+/// Builds a placeholder for a backend that does not resolve, with the reason.
 pub(crate) fn nowhere(reason: &str, name: &str) -> Value {
     let name = if labels::is_label_value(name) { name } else { "unknown" };
     json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: name, UNRESOLVED: reason}})
@@ -244,7 +244,7 @@ pub(crate) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// A filter has nearly the same fields in both.
+/// Translates a filter. The Gateway API and the MeshHTTPRoute have nearly the same fields.
 fn filter_of(given: &Value, refer: &mut impl FnMut(&Value) -> Value) -> Result<Value, String> {
     let kind = given["type"].as_str().unwrap_or_default();
     let field = match kind {

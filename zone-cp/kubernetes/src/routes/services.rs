@@ -7,8 +7,8 @@ use ursa_model::{Kind, Labels, Resource, kind::mesh_service::MeshService, labels
 use ursa_state::View;
 
 use crate::{
-    made::is_ours,
-    objects::{Place, address},
+    generated::is_ours,
+    objects::{Installation, address},
 };
 
 /// The services that a route can name, by namespace and name of their objects.
@@ -22,7 +22,7 @@ pub(super) struct Service<'a> {
 }
 
 impl<'a> Services<'a> {
-    pub(crate) fn of(view: &'a View, place: &Place) -> Self {
+    pub(crate) fn of(view: &'a View, place: &Installation) -> Self {
         let all = view.list(Kind::MeshService).filter_map(|resource| {
             let at = address(resource, place);
             let service = Service {
@@ -47,14 +47,14 @@ impl<'a> Services<'a> {
 }
 
 impl Service<'_> {
-    /// What selects this service alone.
+    /// Returns the labels that select only this service.
     pub(crate) fn labels(&self) -> Labels {
         let own = [labels::DISPLAY_NAME, labels::ZONE, labels::K8S_NAMESPACE].into_iter();
         own.filter_map(|label| Some((label.to_owned(), self.resource.label(label)?.to_owned())))
             .collect()
     }
 
-    /// Whether its port of this name takes HTTP whatever routes say.
+    /// Whether the named port speaks HTTP, independently of any route.
     pub(crate) fn takes_http(&self, section: &str) -> bool {
         self.spec.ports.iter().any(|port| port.section() == section && port.is_http_like())
     }

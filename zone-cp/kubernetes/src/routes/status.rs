@@ -16,14 +16,14 @@ pub(crate) struct Why(pub(crate) &'static str, pub(crate) String);
 pub(crate) struct Parent {
     /// As the route names it.
     pub(crate) reference: Value,
-    /// `Ok`: it is; the text says what of the route has no effect.
+    /// `Ok`: the route is attached, and the text names the fields that have no effect.
     pub(crate) accepted: Result<String, Why>,
     pub(crate) resolved: Result<(), Why>,
     /// The message about invalid rules. It appears in the status only if the route is accepted.
     pub(crate) partially_invalid: Option<String>,
 }
 
-/// The time as conditions have it.
+/// Returns the current time in the format of conditions.
 pub(crate) fn now() -> String {
     let now = OffsetDateTime::now_utc()
         .replace_nanosecond(0)
@@ -34,7 +34,7 @@ pub(crate) fn now() -> String {
 /// Makes the conditions of one object, or of a part of it.
 pub(crate) struct Conditions<'a> {
     pub(crate) object: &'a DynamicObject,
-    /// The conditions that it has. One whose status stays keeps its time.
+    /// The existing conditions. A condition whose status is unchanged keeps its time.
     pub(crate) before: &'a Value,
     pub(crate) now: &'a str,
 }
@@ -49,7 +49,7 @@ impl Conditions<'_> {
         json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation, "lastTransitionTime": since})
     }
 
-    /// A condition whose reason is its type when it holds.
+    /// Builds a condition. A true condition has its type as its reason.
     pub(crate) fn of(&self, kind: &str, result: Result<&str, &Why>) -> Value {
         match result {
             Ok(message) => self.stated(kind, true, kind, message),
@@ -58,7 +58,7 @@ impl Conditions<'_> {
     }
 }
 
-/// A route's `status.parents` as it ought to be; `None`: it is so. Entries of other controllers stay.
+/// Returns the desired `status.parents`, or `None` if it is current. Entries of other controllers stay.
 pub(crate) fn parents(route: &DynamicObject, controller: &str, parents: &[Parent], now: &str) -> Option<Value> {
     let before = route.data["status"]["parents"].as_array().into_iter().flatten().cloned();
     let (ours, others): (Vec<Value>, Vec<Value>) = before.partition(|parent| parent["controllerName"] == controller);
@@ -80,6 +80,6 @@ pub(crate) fn parents(route: &DynamicObject, controller: &str, parents: &[Parent
         json!({"parentRef": parent.reference, "controllerName": controller, "conditions": all})
     };
     let wanted: Vec<Value> = parents.iter().map(entry).collect();
-    // The order of the controllers does not count: each would put its entries last, for ever.
+    // Ignore the order of entries. Otherwise each controller would keep moving its own to the end.
     (wanted != ours).then(|| others.into_iter().chain(wanted).collect())
 }

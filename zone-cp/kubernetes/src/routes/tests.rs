@@ -5,8 +5,8 @@ use ursa_state::{Changeset, Command, HistoryId, Op, RequestId, State};
 
 use super::*;
 
-fn place() -> Place {
-    Place {
+fn place() -> Installation {
+    Installation {
         namespace: "ursa-system".into(),
         zone: "east".into(),
     }
@@ -54,13 +54,13 @@ fn route(namespace: &str, parent: Value, rule: Value) -> DynamicObject {
     object(json!({"metadata": {"name": "r", "namespace": namespace, "generation": 3}, "spec": {"parentRefs": [parent], "rules": [rule]}}))
 }
 
-fn read(route: &DynamicObject, grants: &[&DynamicObject]) -> Made {
+fn read(route: &DynamicObject, grants: &[&DynamicObject]) -> TranslatedRoute {
     let state = state();
     of_route("HTTPRoute", route, &Services::of(state.view(), &place()), grants, &place())
 }
 
 /// Reasons of both conditions.
-fn reasons(route: &DynamicObject, made: &Made) -> [String; 2] {
+fn reasons(route: &DynamicObject, made: &TranslatedRoute) -> [String; 2] {
     let status = made.status(route, "2026-01-01T00:00:00Z").unwrap();
     [0, 1].map(|at| status[0]["conditions"][at]["reason"].as_str().unwrap().to_owned())
 }
@@ -106,7 +106,7 @@ fn a_backend_in_another_namespace_takes_a_grant() {
     let route = route("shop", web(), vault);
     let refused = read(&route, &[]);
     assert_eq!(reasons(&route, &refused), ["Accepted", "RefNotPermitted"]);
-    let backend = |made: &Made| made.policies[0].spec["to"][0]["rules"][0]["default"]["backendRefs"][0]["labels"].clone();
+    let backend = |made: &TranslatedRoute| made.policies[0].spec["to"][0]["rules"][0]["default"]["backendRefs"][0]["labels"].clone();
     assert!(backend(&refused).get("ursa.io/unresolved").is_some(), "{refused:?}");
     let grant = object(json!({"metadata": {"name": "g", "namespace": "bank"}, "spec": {
         "from": [{"group": GATEWAY_API, "kind": "HTTPRoute", "namespace": "shop"}], "to": [{"group": "", "kind": "Service"}]}}));
@@ -156,7 +156,7 @@ fn what_cannot_be_followed_is_said_and_others_words_stay() {
 }
 
 /// Paths of the rules that a route has in the mesh, and where they lead.
-fn paths(made: &Made) -> Vec<(String, String)> {
+fn paths(made: &TranslatedRoute) -> Vec<(String, String)> {
     let rules = made
         .policies
         .iter()

@@ -1,5 +1,6 @@
-//! Several routes to one service: of equal matches that of the oldest route counts, and a request that none matches is answered 404.
-//! Source: Gateway API, `HTTPRouteRule.matches` (`apis/v1/httproute_types.go`). A MeshHTTPRoute has neither: it merges equal matches, and passes on what is left.
+//! Combines several routes to one service. Of equal matches the oldest route wins, and an unmatched request gets 404.
+//! Source: Gateway API, `HTTPRouteRule.matches` (`apis/v1/httproute_types.go`). A MeshHTTPRoute does neither: it merges equal matches, and forwards
+//! unmatched requests.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -7,9 +8,9 @@ use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
 use ursa_model::kind::mesh_http_route::{NO_MATCHING_RULE, UNRESOLVED};
 
-use super::{Made, rules::nowhere};
+use super::{TranslatedRoute, rules::nowhere};
 
-/// The last rule of a route: for what no other matches. Its match has no path, because the prefix `/` would win against every regular expression.
+/// Builds the last rule of a route, for unmatched requests. Its match has no path, because the prefix `/` would win against every regular expression.
 pub(super) fn unmatched() -> Value {
     let backend = nowhere(NO_MATCHING_RULE, "404");
     json!({"matches": [{}], "default": {"backendRefs": [backend]}})
@@ -21,14 +22,14 @@ fn is_unmatched(rule: &Value) -> bool {
 }
 
 /// Leaves each match to the oldest route that has it. Among routes of one age the name decides.
-pub(crate) fn settle(made: &mut [(&DynamicObject, Made)]) {
+pub(crate) fn settle(made: &mut [(&DynamicObject, TranslatedRoute)]) {
     made.sort_by_key(|(route, _)| {
         let age = route.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (age, route.namespace(), route.name_any())
     });
     // By callers and service.
     let mut taken: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
-    // What no rule matches comes after all rules.
+    // The rule for unmatched requests comes after all other rules.
     for is_last in [false, true] {
         for (route, (_, made)) in made.iter_mut().enumerate() {
             let mut is_older = false;
@@ -49,7 +50,7 @@ pub(crate) fn settle(made: &mut [(&DynamicObject, Made)]) {
                                 free.insert(route);
                                 true
                             }
-                            // Of two rules of one route the first is followed, too.
+                            // Within one route, the first of two equal matches wins too.
                             Entry::Occupied(by) => {
                                 is_older |= *by.get() != route && !is_last;
                                 false

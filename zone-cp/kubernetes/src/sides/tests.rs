@@ -24,8 +24,8 @@ fn put(name: &str, origin: Origin, value: &str) -> Put {
     }
 }
 
-fn seen(put: &Put, version: u64) -> Seen {
-    Seen {
+fn seen(put: &Put, version: u64) -> ClusterResource {
+    ClusterResource {
         put: put.clone(),
         version,
         address: Address {

@@ -26,7 +26,7 @@ pub struct Contested {
     newcomer: ProxyProcess,
 }
 
-/// See the module's text.
+/// Counts how often processes take a proxy's name from each other, to stop two proxies from swapping for ever.
 #[derive(Debug, Default)]
 pub(super) struct Contests(BTreeMap<ProxyId, Swaps>);
 
@@ -53,7 +53,7 @@ impl Contests {
         self.contest(proxy, incumbent, newcomer).map(drop)
     }
 
-    /// The same, and the newcomer takes it.
+    /// Like [`Self::check`], and records the swap if the newcomer may take the name.
     pub(super) fn swap(&mut self, proxy: &ProxyId, incumbent: &ProxyProcess, newcomer: &ProxyProcess) -> Result<(), Box<Contested>> {
         if let Some(swaps) = self.contest(proxy, incumbent, newcomer)? {
             swaps.times.push_back(Instant::now());

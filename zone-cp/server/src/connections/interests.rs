@@ -1,4 +1,4 @@
-//! Which streams a change concerns: what each proxy's configuration was made from, turned round, so that nobody else wakes up.
+//! Indexes streams by the topics that their configurations depend on, so that a change wakes only the affected ones.
 //! Invariant: a stream is woken by every change of a topic that it read, also by one that came while it read.
 
 use std::{
@@ -9,20 +9,20 @@ use ursa_zone_world::changes::{Changes, Topic};
 
 use super::{Stale, StreamState};
 
-/// Changes that are remembered for streams that are just being built. Who takes longer than that looks again in any case.
+/// Number of recent changes kept for builds in progress. A build that takes longer is always repeated.
 const REMEMBERED: usize = 256;
 
 /// Streams by their number.
 pub(super) type Streams = BTreeMap<u64, Arc<StreamState>>;
 
-/// Streams by their number, each with what a change means for it.
+/// Streams by their number, each with the part that it must rebuild.
 pub(super) type Concerned = BTreeMap<u64, (Arc<StreamState>, Stale)>;
 
-/// See the module's text.
+/// An index from topics to the streams whose configurations depend on them.
 #[derive(Debug, Default)]
 pub(super) struct Interests {
     meshes: HashMap<Arc<str>, OfMesh>,
-    /// Number of the newest world that everybody concerned was told of. Not its revision: what is no resource changes without one.
+    /// Number of the newest world that all affected streams were notified of. The revision would not do: some inputs change without a new revision.
     published: u64,
 }
 
@@ -37,7 +37,7 @@ struct OfMesh {
 }
 
 impl Interests {
-    /// Notes what a stream's configuration was made from, in the world with this number. Returns what changed of that meanwhile.
+    /// Records the topics that a stream read in the world with this number. Returns what is already stale.
     pub(super) fn note(&mut self, mesh: &Arc<str>, stream: (u64, &Arc<StreamState>), read: BTreeSet<Topic>, built: u64) -> Stale {
         let (stream, state) = stream;
         let published = self.published;
@@ -92,14 +92,14 @@ impl Interests {
         concerned
     }
 
-    /// Whether some stream's configuration was made from this.
+    /// Whether some stream's configuration depends on this topic.
     pub(super) fn is_read(&self, mesh: &str, topic: &Topic) -> bool {
         self.meshes.get(mesh).is_some_and(|of_mesh| of_mesh.by_topic.contains_key(topic))
     }
 }
 
 impl OfMesh {
-    /// Takes a stream out of the topics that it read, but for these.
+    /// Removes a stream from the topics that it read, except for those in `but`.
     fn forget(&mut self, stream: u64, but: &BTreeSet<Topic>) {
         let read = self.read.get(&stream).map(|(_, read)| read);
         for topic in read.into_iter().flatten().filter(|topic| !but.contains(*topic)) {

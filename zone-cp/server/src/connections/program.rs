@@ -1,5 +1,4 @@
-//! What the program beside a proxy's Envoy is told: the names that applications can call, and its settings for metrics. It belongs to the proxy's stream,
-//! since Envoy has to have the listeners first.
+//! The hostnames and metrics settings for a proxy's sidecar process. They belong to the proxy's stream, because Envoy must have the listeners first.
 
 use std::sync::Arc;
 use ursa_zone_world::directory::Records;
@@ -8,7 +7,7 @@ use ursa_zone_xds::snapshot::Settings;
 use super::{Connection, Registration};
 
 impl Connection {
-    /// The names that its Envoy has listeners for, once they are others than those of `known`. `None`: the stream ended before.
+    /// Waits until the version of the hostnames that Envoy has listeners for differs from `known`. `None`: the stream ended first.
     pub async fn names_other_than(&self, known: Option<&str>) -> Option<Arc<Records>> {
         let mut names = self.state.names.subscribe();
         let differ = |names: &Option<Arc<Records>>| names.as_ref().is_some_and(|names| Some(names.version.as_ref()) != known);
@@ -18,7 +17,7 @@ impl Connection {
         }
     }
 
-    /// What its program is told of metrics, once that is something else than `known`. `None`: the stream ended before.
+    /// Waits until the version of the metrics settings differs from `known`. `None`: the stream ended first.
     pub async fn metrics_other_than(&self, known: Option<&str>) -> Option<Arc<Settings>> {
         let mut metrics = self.state.metrics.subscribe();
         let differ = |metrics: &Option<Arc<Settings>>| metrics.as_ref().is_some_and(|metrics| Some(metrics.version.as_ref()) != known);
@@ -30,7 +29,7 @@ impl Connection {
 }
 
 impl Registration {
-    /// Its Envoy has listeners for these names.
+    /// Records that Envoy has listeners for these hostnames.
     pub(crate) fn has_names(&self, next: Option<&Arc<Records>>) {
         self.state.names.send_if_modified(|names| {
             let version = |names: Option<&Arc<Records>>| names.map(|names| names.version.clone());
@@ -42,7 +41,7 @@ impl Registration {
         });
     }
 
-    /// Its Envoy has the listeners for these metrics.
+    /// Records that Envoy has the listeners for these metrics settings.
     pub(crate) fn has_metrics(&self, next: &Arc<Settings>) {
         self.state.metrics.send_if_modified(|metrics| {
             let differs = metrics.as_ref() != Some(next);

@@ -1,13 +1,13 @@
-//! How far an Envoy is: which revisions of the zone it has not answered yet, and whether it refuses part of what it was sent.
+//! Tracks an Envoy's progress: the zone revisions that it has not answered, and whether it rejects part of its configuration.
 
 use std::sync::Arc;
 
-/// How far an Envoy is.
+/// The progress of one Envoy.
 #[derive(Debug)]
 pub(super) struct Reached {
     /// The oldest and the newest revision of the zone that concern it and that it has not answered.
     pub(super) due: Option<(u64, u64)>,
-    /// Why it does not run all that it was sent.
+    /// Envoy's reason for rejecting part of its configuration.
     pub(super) refusing: Option<Arc<str>>,
 }
 
@@ -26,14 +26,14 @@ impl Reached {
         self.due = Some((oldest, revision));
     }
 
-    /// It has answered everything up to a revision.
+    /// Records that Envoy has answered everything up to a revision.
     pub(super) fn answered(&mut self, revision: u64, refusing: Option<Arc<str>>) {
         let later = self.due.filter(|(_, newest)| *newest > revision);
         self.due = later.map(|(oldest, newest)| (oldest.max(revision + 1), newest));
         self.refusing = refusing;
     }
 
-    /// Nothing up to this revision is left that it has not answered.
+    /// Whether Envoy has answered everything up to this revision.
     pub(super) fn is_at(&self, revision: u64) -> bool {
         self.due.is_none_or(|(oldest, _)| oldest > revision)
     }

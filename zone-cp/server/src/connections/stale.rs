@@ -2,7 +2,7 @@
 
 use ursa_zone_world::changes::Topic;
 
-/// See the module's text. Of two, the greater one covers the other.
+/// The part of a proxy's configuration that must be rebuilt. A greater value includes the smaller ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stale {
     #[default]
@@ -15,7 +15,7 @@ pub(crate) enum Stale {
 }
 
 impl Stale {
-    /// What a change of a topic, in the world with this number, means for those that read it.
+    /// Returns what the readers of a topic must rebuild when it changes in the world with this number.
     pub(super) fn by(topic: &Topic, world: u64) -> Self {
         if topic.is_of_endpoints() {
             Self::Endpoints { world }

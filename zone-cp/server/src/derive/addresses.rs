@@ -1,5 +1,6 @@
 //! MeshZoneAddresses of this zone: each connected zone ingress that advertises an address gets one. Pure.
-//! A hand-made one of the same name wins. It is owned by the ingress' Dataplane, so it goes with it, and not with a stream.
+//! A manually created one of the same name wins. A derived one is owned by the ingress' Dataplane, so it is deleted with that, not when a stream
+//! ends.
 
 use std::{collections::BTreeMap, sync::Arc};
 

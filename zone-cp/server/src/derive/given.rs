@@ -1,7 +1,7 @@
-//! What MeshIdentities name outside of the store: certificates and keys in files and environment variables of this control plane.
-//! In: the identities of a view. Out: what stands at each place, and a wake-up when a file has other content.
-//! Invariants: a place that does not answer holds nothing up for longer than [`PATIENCE`], and that once. A change is taken up only once two readings give
-//! the same: a certificate that is still being written, or whose key follows, would close every proxy that needs it.
+//! Reads the certificates and keys that MeshIdentities name in this control plane's files and environment variables.
+//! In: the identities of a view. Out: the contents, and a wake-up when a file changes.
+//! Invariants: a file that hangs delays the caller once, for at most [`PATIENCE`]. A change applies only after two reads agree: a half-written
+//! certificate, or one whose key is not written yet, would stop the traffic of every proxy that needs it.
 
 use std::{io::ErrorKind, path::Path, sync::Arc, time::Duration};
 
@@ -13,24 +13,24 @@ use ursa_runtime::{
     lease::{Deadline, within},
 };
 use ursa_state::View;
-use ursa_zone_world::given::{Given, Place};
+use ursa_zone_world::given::{Given, Source};
 
-/// How often files are read again. Secrets need no such thing: a change of one is a change of the store.
+/// How often files are read again. Secrets need no polling, because they are in the store.
 const REFRESH: Duration = Duration::from_secs(10);
-/// How long after a change all is read once more.
+/// Delay before the read that confirms a change.
 const SETTLE: Duration = Duration::from_secs(1);
-/// A file that takes longer to read is on a file system that is away.
+/// Read timeout. A slower file is on an unreachable file system.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Largest file: as large as a Secret may be.
 const MAX_BYTES: u64 = 1024 * 1024;
 
-/// See the module's text.
+/// Reads and polls the files and environment variables that MeshIdentities name.
 pub struct Reader {
     known: Arc<Given>,
     due: Deadline,
-    /// Kept over calls of [`Reader::changed`] that are given up, so that a file that does not answer is asked once.
+    /// The read in progress. It survives a cancelled [`Reader::changed`], so that a hanging file is opened only once.
     running: Option<BoxFuture<'static, Given>>,
-    /// Another content than the known one, read once.
+    /// Changed content that a second read has not confirmed yet.
     seen: Option<Given>,
 }
 
@@ -46,7 +46,8 @@ impl Default for Reader {
 }
 
 impl Reader {
-    /// What the identities of a view name. A place that is new is read now: a control plane that starts must not take its CA for missing.
+    /// Returns the contents that the identities of a view name. A new source is read at once, so that a starting control plane does not consider its
+    /// CA missing.
     pub async fn of(&mut self, view: &View) -> Arc<Given> {
         let wanted = places(view);
         if wanted.iter().eq(self.known.keys()) {
@@ -63,14 +64,14 @@ impl Reader {
             Err(_) => {
                 self.running = Some(reading);
                 let before = self.known.clone();
-                let kept = |place: &Place| before.get(place).cloned().unwrap_or_else(|| Err("it does not answer".to_owned()));
+                let kept = |place: &Source| before.get(place).cloned().unwrap_or_else(|| Err("it does not answer".to_owned()));
                 self.known = Arc::new(wanted.into_iter().map(|place| (place.clone(), kept(&place))).collect());
             }
         }
         self.known.clone()
     }
 
-    /// Returns when a place has other content than before; never when no identity names any. Cancel-safe.
+    /// Completes when some content has changed. It never completes if no identity names a source. Cancel-safe.
     pub async fn changed(&mut self) {
         if self.known.is_empty() {
             return future::pending().await;
@@ -101,23 +102,23 @@ impl Reader {
     }
 }
 
-/// The places that identities name, in order, without repetition.
-fn places(view: &View) -> Vec<Place> {
+/// Returns the files and variables that identities name, sorted and without duplicates.
+fn places(view: &View) -> Vec<Source> {
     let cas = view
         .list(Kind::MeshIdentity)
         .filter_map(|identity| Ca::deserialize(&identity.spec["provider"]["bundled"]["ca"]).ok());
-    let mut places: Vec<Place> = cas
+    let mut places: Vec<Source> = cas
         .flat_map(|ca| [ca.certificate, ca.private_key])
         .flatten()
-        .filter_map(|source| Place::of(&source))
+        .filter_map(|source| Source::of(&source))
         .collect();
     places.sort();
     places.dedup();
     places
 }
 
-fn read(places: Vec<Place>) -> BoxFuture<'static, Given> {
-    let one = |place: Place| async move {
+fn read(places: Vec<Source>) -> BoxFuture<'static, Given> {
+    let one = |place: Source| async move {
         let asked = place.clone();
         let content = tokio::task::spawn_blocking(move || read_now(&asked)).await;
         (place, content.unwrap_or_else(|_| Err("reading it failed".to_owned())))
@@ -125,22 +126,22 @@ fn read(places: Vec<Place>) -> BoxFuture<'static, Given> {
     Box::pin(async move { future::join_all(places.into_iter().map(one)).await.into_iter().collect() })
 }
 
-fn read_now(place: &Place) -> Result<Arc<[u8]>, String> {
+fn read_now(place: &Source) -> Result<Arc<[u8]>, String> {
     let words = |error: std::io::Error| match error.kind() {
         ErrorKind::NotFound => "it does not exist where this control plane runs".to_owned(),
         ErrorKind::PermissionDenied => "this control plane may not read it".to_owned(),
         _ => error.to_string(),
     };
     match place {
-        Place::File(path) => {
-            // A pipe or a device may never end, or never begin.
+        Source::File(path) => {
+            // Reading a pipe or a device could block for ever.
             if !std::fs::metadata(path).map_err(words)?.is_file() {
                 return Err("it is no file".to_owned());
             }
             fs::read_bounded(Path::new(path), MAX_BYTES).map(Into::into).map_err(words)
         }
-        // Which one is said by the identity, so it cannot be part of the configuration.
-        Place::Variable(name) => std::env::var_os(name)
+        // The identity names the variable, so it cannot be part of the configuration.
+        Source::Variable(name) => std::env::var_os(name)
             .map(|value| value.into_encoded_bytes().into())
             .ok_or_else(|| "it is not set where this control plane runs".to_owned()),
     }
@@ -178,7 +179,7 @@ mod tests {
         let (certificate, key) = (dir.path().join("ca.crt"), dir.path().join("ca.key"));
         std::fs::write(&certificate, "one").unwrap();
         let view = view(&certificate, &key);
-        let text = |given: &Arc<Given>, path: &Path| match &given[&Place::File(path.display().to_string())] {
+        let text = |given: &Arc<Given>, path: &Path| match &given[&Source::File(path.display().to_string())] {
             Ok(content) => String::from_utf8_lossy(content).into_owned(),
             Err(why) => why.clone(),
         };
@@ -195,7 +196,7 @@ mod tests {
         assert_eq!(text(&reader.of(&view).await, &key), "two");
 
         // Read while it is written, and again when that is done.
-        let at = |text: &str| Given::from([(Place::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
+        let at = |text: &str| Given::from([(Source::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
         let (half, whole) = (at("thr"), at("three"));
         reader.known = Arc::new(at("two"));
         reader.running = Some(Box::pin(future::ready(half.clone())));

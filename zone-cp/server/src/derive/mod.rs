@@ -17,7 +17,7 @@ use ursa_zone_world::world::World;
 
 use crate::connections::Connected;
 
-/// Ops that bring everything derived to what the world says; empty at the fixed point.
+/// Returns the ops that make all derived resources match the world; none if they already do.
 pub fn derive(world: &World, view: &View, connected: &Connected, now: Timestamp, problems: &mut Vec<String>) -> Vec<Op> {
     let advertised = serving::advertised(world, connected.iter());
     let mut ops = Vec::new();

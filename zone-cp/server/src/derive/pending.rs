@@ -1,5 +1,5 @@
-//! Derives again what a change touches. What [`crate::reconcile::derive`] works out of everything, this works out of what changed since the last
-//! look; a look at everything now and then is the judge of it.
+//! Derives resources incrementally, only for what changed since the last pass. The result must equal that of [`crate::reconcile::derive`], and an
+//! occasional full pass checks that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,26 +24,26 @@ use crate::{
 /// A service by mesh and name.
 type Service = (Arc<str>, Arc<str>);
 
-/// See the module's text.
+/// The services, workloads and proxies whose derived resources may be out of date.
 #[derive(Default)]
 pub(crate) struct Pending {
-    /// Services that may not agree with their proxies. One that needed an op stays until a later look finds that it agrees.
+    /// Services that may not match their proxies. One that needed an op stays until a later pass finds that it matches.
     services: BTreeSet<Service>,
-    /// Of the same names, since the last look.
+    /// Workloads that may have changed since the last pass. They have the names of their services.
     workloads: BTreeSet<Service>,
     /// Meshes of which all services are noted already, until the end of [`Pending::note`].
     whole: BTreeSet<Arc<str>>,
-    /// Workloads of which a proxy has connected since the start. Nothing is shown of the others.
+    /// Workloads of which a proxy has connected since the start. The others are not shown.
     met: BTreeSet<Service>,
     problems: BTreeMap<Service, Vec<String>>,
     /// Proxies whose Dataplane is not in the phase Serving.
     unsettled: BTreeSet<ProxyId>,
-    /// Connected ones that advertise an address of the zone.
+    /// Connected proxies that advertise an address of the zone.
     ingresses: BTreeSet<ProxyId>,
 }
 
 impl Pending {
-    /// Takes note of what changed. `touched`: proxies whose Dataplane, stream or identity did.
+    /// Records a world's changes. `touched` has the proxies whose Dataplane, stream or identity changed.
     pub(crate) fn note(&mut self, world: &World, touched: &BTreeSet<ProxyId>) {
         for (name, changes) in &world.changes {
             match world.mesh(name) {
@@ -76,7 +76,7 @@ impl Pending {
         self.whole.clear();
     }
 
-    /// Has everything of a mesh looked at.
+    /// Marks everything in a mesh as pending.
     pub(crate) fn note_all(&mut self, mesh: &MeshWorld) {
         self.whole.insert(mesh.mesh.clone());
         self.look_at(services::names(mesh).into_iter().map(|name| (mesh.mesh.clone(), name)));
@@ -89,7 +89,7 @@ impl Pending {
         }
     }
 
-    /// What is to be seen of the workloads that were noted.
+    /// Returns the observations for the pending workloads.
     pub(crate) fn observations(&mut self, world: &World, connected: &Connected) -> Vec<Observation> {
         let mut observations = Vec::new();
         for workload in std::mem::take(&mut self.workloads) {
@@ -106,7 +106,7 @@ impl Pending {
         observations
     }
 
-    /// Ops that bring what is pending to what the world says.
+    /// Returns the ops that make the pending resources match the world.
     pub(crate) fn ops(&mut self, world: &World, view: &View, connected: &Connected, problems: &mut Vec<String>) -> Vec<Op> {
         let (now, mut ops) = (Timestamp::now(), Vec::new());
         let advertised = advertised(world, self.ingresses.iter().filter_map(|p| Some((p, connected.get(p)?))));

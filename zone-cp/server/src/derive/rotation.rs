@@ -1,6 +1,6 @@
 //! This zone's part in a CA rotation: it makes the next CA, trusts it, issues with it, and removes the old root, each when the CaRotation says so.
 //!
-//! In: the CaRotation of an identity, and the Secrets of its CA. Out: the ops of one step; the next look finds the next one.
+//! In: the CaRotation of an identity, and the Secrets of its CA. Out: the ops of one step; the next pass finds the next step.
 //! Invariants: a CA issues only if the global control plane names its fingerprint. A root is removed only if a rotation has made or replaced it.
 //! All state is in Secrets, so a restart loses nothing.
 

@@ -70,7 +70,7 @@ pub fn wanted_of(world: &World, mesh: &MeshWorld, name: &str, now: Timestamp, pr
     }
 }
 
-/// What to tell whoever runs a proxy that callers will not find, as far as its workload's service shows it. `service`: it, if it exists already.
+/// Returns warnings for the operator if callers cannot reach a proxy through its workload's service. `service` is that service, if it exists.
 pub fn not_called(dataplane: &Dataplane, workload: &str, service: Option<&MeshService>) -> Vec<String> {
     let inbounds = &dataplane.networking.inbound;
     if inbounds.is_empty() || dataplane.is_zone_proxy() || dataplane.networking.gateway.is_some() {
@@ -111,13 +111,13 @@ fn other_port(inbound: &Inbound, workload: &str, ports: &[Port]) -> String {
     )
 }
 
-/// The inbound is the same thing as this port of a service, wherever it listens.
+/// Whether the inbound has the name and protocol of this service port, whatever its number.
 fn has_name(inbound: &Inbound, port: &Port) -> bool {
     !inbound.name.is_empty() && inbound.name == port.name && inbound.protocol() == port.app_protocol
 }
 
-/// By what the inbounds behind a port are found. Several proxies on one machine need a port each, so they are found by name, unless that would lose
-/// one that has the number under another name.
+/// Chooses a port's `targetPort`. Several proxies on one machine need different numbers, so the name is preferred, unless that would miss an inbound
+/// that has the number under another name.
 fn target(port: &Port, dataplanes: &[&Arc<Parsed<Dataplane>>]) -> TargetPort {
     let inbounds = || dataplanes.iter().flat_map(|d| &d.spec.networking.inbound);
     let is_elsewhere = inbounds().any(|i| i.port != port.port && has_name(i, port));
@@ -222,7 +222,7 @@ fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Datapla
         let mut trusted = false;
         for i in &of_proxy {
             if let Ok(id) = identity::spiffe_id(i, world.zone.as_str(), dataplane) {
-                // Whose identity cannot issue, or whose token does not fit, never gets its certificate.
+                // A proxy never gets its certificate if its identity cannot issue or its token does not match.
                 let issued = mesh.authority(i).can_issue() && world.is_bound(&i.spec, &dataplane.resource);
                 // SPIRE checks the workload itself, and has its own trust bundles.
                 trusted |= matches!(mesh.authority(i), Authority::Spire) || (issued && domains.contains_key(id.trust_domain().as_str()));
@@ -248,7 +248,7 @@ fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<D
     // A one-way latch while an identity exists: a proxy that joins without a certificate must not turn TLS off for the others.
     let latched = old.tls.status == Some(TlsReadiness::Ready) && !mesh.identities.is_empty();
     let mut status = old.clone();
-    // What is connected changes with every stream and would cost an entry each time; these change with the Dataplanes.
+    // Count Dataplanes, not connections: connections change with every stream, and each change would cost a log entry.
     let ready = dataplanes
         .iter()
         .filter(|d| d.spec.networking.inbound.iter().all(|i| i.is_ready()))
@@ -266,14 +266,14 @@ fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<D
     status
 }
 
-/// Adds to a service that was made from one of the cluster what follows from the proxies behind it.
+/// Adds the fields that depend on the proxies to a MeshService that was generated from a Kubernetes Service.
 fn of_cluster(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>) -> Option<Op> {
     let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = mesh.selection.behind(stored.resource.name())?.iter().collect();
     let old: MeshServiceStatus = stored.resource.status().unwrap_or_default();
     let mut spec = stored.spec.clone();
     let mut next = old.clone();
     spec.state = state(dataplanes.iter().copied());
-    // Without proxies it is what it was: the next ones are most likely the same.
+    // Without proxies, keep the identities and status: the next proxies most likely have the same.
     if !dataplanes.is_empty() {
         let (identities, all_have_identity) = identities(world, mesh, &dataplanes);
         spec.identities = identities;

@@ -1,4 +1,4 @@
-//! What follows from a proxy's Envoy having its listeners: the zone may send traffic to it, and tell other zones of an ingress.
+//! Acts when a proxy's Envoy has its listeners: the zone may then send it traffic, and publish an ingress to other zones.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use ursa_zone_world::{
 
 use crate::connections::Connection;
 
-/// What connected ingresses publish. One is told to other zones once its Envoy listens, and not any more once it drains.
+/// Returns the addresses of the connected ingresses that listen and do not drain.
 pub(crate) fn advertised<'a>(
     world: &World,
     connected: impl Iterator<Item = (&'a ProxyId, &'a Connection)>,
@@ -27,9 +27,9 @@ fn phase_of(world: &World, proxy: &ProxyId) -> Option<Phase> {
     Some(Phase::of(&dataplane.resource))
 }
 
-/// Ops that make Dataplanes ready whose proxies serve: they have taken their listeners, or it was another run that drained. The latter
-/// happens when nobody was connected as that one asked: it was late, and this one was on its way back. A run that asked itself stays as
-/// it asked; what a stock proxy wants, its Envoy's health tells.
+/// Returns the ops that mark Dataplanes as ready: their proxy has accepted its listeners, or the drain was requested by another run. The latter
+/// happens when a late drain request arrives while the new run is reconnecting. A run that requested the drain itself stays draining. For a stock
+/// proxy, Envoy's health decides.
 pub(crate) fn served<'a>(world: &World, connected: impl Iterator<Item = (&'a ProxyId, &'a Connection)>) -> Vec<Op> {
     let mut ops = Vec::new();
     for (proxy, connection) in connected.filter(|(_, c)| c.is_serving()) {

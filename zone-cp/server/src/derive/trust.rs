@@ -1,6 +1,6 @@
-//! What follows from the authorities of a zone's identities: a CA is generated, with key, certificate and MeshTrust in one changeset;
-//! an operator's CA gets its MeshTrust; and every identity a status that says whether it issues.
-//! The CA's secrets have no owner: certificates issued from it outlive the MeshIdentity, so it must not vanish with it.
+//! Derives resources from the CAs of a zone's identities. A generated CA is stored with key, certificate and MeshTrust in one changeset. An
+//! operator's CA gets its MeshTrust. Every identity gets a status that says whether it issues.
+//! The CA's Secrets have no owner: its certificates outlive the MeshIdentity, so it must not be deleted with it.
 //! Source: Kuma, `pkg/core/resources/apis/meshidentity/status/updater.go`, whose conditions these are.
 
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use ursa_zone_world::{
 /// An authority that issues; `None` for an identity that has no CA in the zone.
 type Outcome = Result<Option<Arc<CertificateAuthority>>, Failure>;
 
-/// Ops that bring CA, MeshTrust and status of an identity to what the world says; empty when they are there.
+/// Returns the ops that make an identity's CA, MeshTrust and status match the world; none if they already do.
 pub fn wanted(
     world: &World,
     mesh: &MeshWorld,
@@ -42,7 +42,7 @@ pub fn wanted(
         Authority::Unwanted | Authority::Spire => Ok(None),
         Authority::Missing(domain) => generate(world, mesh, identity, domain, now, &mut ops).map(Some),
         Authority::Untrusted(ca) | Authority::Ready(ca) => {
-            // Also of a CA that is not valid now: it is no new one any more then, for whose certificates proxies would wait in plain text.
+            // Publish even a CA that is not valid now. It then no longer counts as new, so proxies do not wait for it in plaintext.
             ops.extend(publish(world, mesh, identity, ca));
             ca.check_time(now)
                 .map(|()| Some(ca.clone()))
@@ -77,8 +77,8 @@ pub fn wanted(
     ops
 }
 
-/// A new CA, with the ops that store it. It is made also where the global's MeshTrust has the name of this zone's, for then the operator
-/// needs its certificate.
+/// Generates a CA, and adds the ops that store it. It does so even if a MeshTrust of the global has the name of this zone's, because the operator
+/// then needs the certificate.
 fn generate(
     world: &World,
     mesh: &MeshWorld,

@@ -22,7 +22,7 @@ const GENERATOR: &str = "workload-generator";
 /// Numbers of a workload's proxies; `None`: it has no Dataplane.
 pub fn count(world: &World, mesh: &Arc<str>, name: &str, connected: &Connected) -> Option<DataplaneProxies> {
     let dataplanes = world.mesh(mesh).and_then(|mesh| mesh.by_workload.get(name));
-    // Who gets no MeshService for its name gets no Workload either; the reason is told there.
+    // A workload whose name is invalid for a MeshService gets no Workload either. The reason is reported with the service.
     let dataplanes = dataplanes.filter(|all| !all.is_empty() && is_dns1035_label(name))?;
     let mut proxies = DataplaneProxies::default();
     for dataplane in dataplanes.iter() {
@@ -34,7 +34,7 @@ pub fn count(world: &World, mesh: &Arc<str>, name: &str, connected: &Connected) 
     Some(proxies)
 }
 
-/// What is to be seen of a workload with these proxies; `None`: nothing, or nothing any more.
+/// Returns the observation for a workload with these proxies, or `None` if there is nothing to show.
 pub fn seen(world: &World, mesh: &Arc<str>, name: &str, proxies: Option<DataplaneProxies>) -> Option<Observation> {
     let key = ResourceKey::new(Kind::Workload, mesh, name).ok()?;
     let Some(proxies) = proxies else {

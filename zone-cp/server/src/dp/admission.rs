@@ -1,5 +1,5 @@
-//! Whether a proxy may have its configuration. Asked twice, with one answer: at `POST /bootstrap`, where its program hears it and a person reads
-//! it, and when its Envoy opens a stream, which is what counts.
+//! Decides whether a proxy may have its configuration. The same check runs twice: at `POST /bootstrap`, so that the operator sees a refusal, and when
+//! Envoy opens its stream, which enforces it.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(super) fn authenticate(
         resource: Arc::new(resource),
         spec: registered.spec.clone(),
     };
-    // All of its mesh that decides which identity selects the proxy.
+    // Build only the part of the mesh that decides which identity selects the proxy.
     let identities = view.list_in(Kind::MeshIdentity, &proxy.mesh);
     let mesh = MeshWorld {
         mesh: proxy.mesh.clone(),
@@ -52,7 +52,7 @@ pub(super) fn authenticate(
     Ok(claims)
 }
 
-/// Whether it may pass without anybody's doing: keys come from the global, and a Dataplane goes a while after its proxy.
+/// Whether the refusal may go away by itself: keys arrive from the global, and a Dataplane is deleted some time after its proxy leaves.
 pub(super) fn may_pass(denied: &Denied) -> bool {
     matches!(
         denied,
@@ -60,7 +60,7 @@ pub(super) fn may_pass(denied: &Denied) -> bool {
     )
 }
 
-/// The refusal with the way out, for whoever runs the proxy.
+/// Formats a refusal for the operator, with the way to fix it.
 pub(super) fn explain(denied: &Denied, registered: &Registered) -> String {
     let reason = Chain(denied).to_string();
     match denied {

@@ -44,13 +44,13 @@ use stream::StreamTask;
 /// Responses under way to one client: one per type, plus what one step adds.
 const OUTBOUND: usize = 16;
 
-/// As much of a node id as is worth a log line, in characters.
+/// Maximum length of a node ID in a log line, in characters.
 const MAX_NODE_SHOWN: usize = 200;
 
-/// How long a client may take to say who it is: until then nothing is known of it.
+/// Timeout for a client's first request, which identifies it.
 const FIRST_REQUEST: Duration = Duration::from_secs(30);
 
-/// See the module's text.
+/// The delta ADS service. It authenticates each proxy, registers its Dataplane, and serves its configuration.
 #[derive(Clone)]
 pub struct AdsServer {
     pub registrar: Registrar,
@@ -125,7 +125,7 @@ impl AdsServer {
         let span = info_span!("ads", %proxy);
         let subscription = format!("{:032x}", rand::random::<u128>());
         self.insights.connected(&proxy, &subscription, meta.version, &meta.all.take());
-        // Ours ask this control plane.
+        // Ursa's sidecars ask this control plane for these settings, not their Envoy.
         let told_at = meta.files.filter(|_| meta.instance.is_none());
         let stream = StreamTask::new(self, &proxy, responses, &registration, told_at);
         self.metrics.connected(1);
@@ -150,12 +150,12 @@ impl AdsServer {
         result.map(|_| ())
     }
 
-    /// Reports what happened to a proxy.
+    /// Records an event about a proxy.
     fn tell(&self, proxy: &ProxyId, reason: Reason, message: String) {
         self.events.record(report(proxy, reason, message));
     }
 
-    /// Logs and reports a refusal, the same one once a minute: an Envoy tries again every other second, for ever.
+    /// Logs and reports a refusal, at most once a minute for the same reason. An Envoy retries every other second without end.
     fn refused(&self, node: &str, address: Option<SocketAddr>, status: &Status) {
         let reason = status.message();
         let Some(before) = self.connections.refusals().pass(&format!("{node}\n{reason}")) else {
@@ -168,7 +168,7 @@ impl AdsServer {
         let message = format!("its configuration stream{} was refused: {reason}", from(address));
         self.events
             .record(events::Report::new(Reason::ProxyRefused, subject, message).times(before + 1));
-        // The fight of two proxies is logged where it is seen.
+        // A name conflict between two proxies is logged where it is detected.
         if status.code() != Code::AlreadyExists {
             warn!(node, address = address.map(tracing::field::display), code = ?status.code(), reason, repeated = before, "proxy refused");
         }
@@ -241,7 +241,7 @@ impl AdsServer {
         let before = stored.map(Phase::of);
         if new.given.is_some() {
             let phase = match before {
-                // An Envoy that runs is as far as it was, whatever happened to its stream.
+                // A running Envoy keeps its phase across streams.
                 Some(before) if new.warm => before,
                 None if new.warm => Phase::Serving,
                 _ => Phase::Starting,
@@ -261,13 +261,13 @@ fn report(proxy: &ProxyId, reason: Reason, message: String) -> events::Report {
 
 /// How a proxy ended its stream.
 enum Left {
-    /// In order; with the reason in words.
+    /// The proxy left in an orderly way, for this reason.
     Orderly(&'static str),
     /// The proxy had not said that it would stop.
     Lost,
 }
 
-/// Where a proxy came from, to go on a sentence with. Without the port, which is another one each time.
+/// Formats a proxy's address for a message. It omits the port, which differs each time.
 fn from(address: Option<SocketAddr>) -> String {
     address.map(|address| format!(" from {}", address.ip())).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Who may be a proxy: dataplane tokens, checked against the signing keys of the Dataplane's mesh.
+//! Authenticates proxies: checks dataplane tokens against the signing keys of the Dataplane's mesh.
 //! Source: Kuma, `pkg/xds/auth/universal/authenticator.go`.
 
 use std::sync::Arc;
@@ -79,13 +79,13 @@ impl Tokens {
         self.claims(proxy, token, now).map(drop)
     }
 
-    /// Checks that a token may speak for the proxy of a stored Dataplane: to end its life in order, or to learn what it may call.
+    /// Checks that a token may act for the proxy of a stored Dataplane, such as to drain it or to read its hostnames.
     pub fn may_speak_for(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
         check_bounds(&self.claims(proxy, token, now)?, proxy, stored)
     }
 
-    /// Checks that a token may also be the one of the Dataplane that a proxy is about to replace: otherwise whoever holds a token
-    /// without a name could take another proxy's place. What identities ask for is not looked at: the new one has to meet it.
+    /// Checks that a token is also valid for the Dataplane that a proxy is about to replace. Otherwise a token without a name could take another
+    /// proxy's place. The requirements of identities are checked only for the new Dataplane.
     /// Source: Kuma, `validateUpsert` in `pkg/xds/server/callbacks/dataplane_lifecycle.go`.
     pub fn may_replace(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
         check_bounds(&self.claims(proxy, token, now)?, proxy, stored).map_err(|denied| Denied::Taken(Box::new(denied)))
@@ -111,9 +111,9 @@ impl Tokens {
         Ok(valid.claims)
     }
 
-    /// For the keys of a mesh, and for the keys that this zone signed with before it had a global. Those have the same numbers as the global's, and
-    /// their tokens go on working. Revocations are kept in a Secret of the mesh, and in practice also in a GlobalSecret of the same name. Each list
-    /// holds for all keys.
+    /// Returns verifiers for the keys of a mesh, and for the keys that this zone used before it had a global. Both sets use the same serial numbers,
+    /// and the zone's old tokens stay valid. Revocations are in a Secret of the mesh, and in practice also in a GlobalSecret of the same name. Each
+    /// list applies to all keys.
     fn verifiers(&self, mesh: &str) -> [Arc<Verifier<DataplaneClaims>>; 2] {
         let (view, family) = (self.views.borrow().clone(), Family::dataplane(mesh));
         let prefixes = ["", KEPT_PREFIX];
@@ -168,7 +168,7 @@ fn has_tag(claims: &DataplaneClaims, listener: &str) -> bool {
     allowed.is_some_and(|allowed| allowed.iter().any(|a| a == "enabled"))
 }
 
-/// What a token is bound to: name, mesh, labels, workload.
+/// Checks the name, mesh, labels and workload to which a token is bound.
 fn check_bounds(claims: &DataplaneClaims, proxy: &ProxyId, resource: &Resource) -> Result<(), Denied> {
     for (claim, token, proxy) in [("name", &claims.name, &proxy.name), ("mesh", &claims.mesh, &proxy.mesh)] {
         if !token.is_empty() && token.as_str() != proxy.as_ref() {

@@ -1,6 +1,6 @@
 //! `POST /bootstrap`: the static configuration that a proxy's Envoy starts with. Source: Kuma, `pkg/xds/bootstrap`.
-//! Whatever will keep the proxy from its configuration is said here already: a refusal of its stream reaches only Envoy. What will not work
-//! as it was asked for is in the answer's `warnings`, which are ours; kuma-dp does not read them.
+//! It already reports any reason to refuse the proxy, because a refused stream is visible only to Envoy. Settings that will not work are listed in
+//! `warnings`, an Ursa extension that kuma-dp ignores.
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
@@ -43,7 +43,7 @@ pub struct Bootstrap {
     pub counts_calls: bool,
     /// Refusals are logged once a minute each.
     pub refusals: Throttle,
-    /// And reported there.
+    /// Records refusals as events.
     pub events: Recorder,
     /// The CA that signed the data-plane server's certificate, PEM.
     pub ca_pem: Arc<str>,
@@ -55,8 +55,8 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Where a proxy that called `host` finds the zone: there, and at all other nodes. Each of them leads to the active one (`standby.rs`), whose certificate
-    /// has the name of one.
+    /// Returns the hosts for a proxy that called `host`: that host first, then all other nodes. Each forwards to the active node (`standby.rs`),
+    /// whose certificate names one of them.
     fn hosts(&self, host: &str) -> Vec<String> {
         let others = (self.nodes)().into_iter().filter(|other| other != host);
         iter::once(host.to_owned()).chain(others).collect()
@@ -120,7 +120,7 @@ struct Flow {
 }
 
 impl Request {
-    /// The settings of a Dataplane that say the same; `None` when nothing is redirected.
+    /// Converts the redirection into a Dataplane's settings. `None`: nothing is redirected.
     fn transparent_proxying(&self) -> Option<TransparentProxying> {
         let Redirection { ip_family_mode, redirect } = self.dataplane_config.as_ref()?;
         let port = |flow: &Flow| if flow.enabled { u32::from(flow.port) } else { 0 };
@@ -142,8 +142,7 @@ struct MetricsResources {
     key_path: String,
 }
 
-/// A program with this feature tells whoever runs it why its proxy is refused. Any other gets a configuration, as from Kuma, and its Envoy is
-/// refused when it comes.
+/// A sidecar with this feature shows a refusal to its operator. Any other gets a bootstrap, as from Kuma, and its Envoy is refused when it connects.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
 
 /// The route, to be served beside ADS.
@@ -154,7 +153,7 @@ pub fn router(bootstrap: Bootstrap) -> Router {
         .with_state(bootstrap)
 }
 
-/// An answer that is no bootstrap: kuma-dp treats a 4xx with a body as final and retries everything else.
+/// A refusal of the request. kuma-dp treats a 4xx with a body as final, and retries everything else.
 #[derive(Debug)]
 struct Refused {
     status: StatusCode,
@@ -219,13 +218,13 @@ async fn handle(
     }
 }
 
-/// The proxy that a request is about, as far as it says so.
+/// Returns the proxy that a request names, for an event.
 fn subject(body: &[u8]) -> Subject {
     let request: Request = serde_json::from_slice(body).unwrap_or_default();
     Subject::named(Kind::Dataplane, &request.mesh, &request.name)
 }
 
-/// The request, as far as it can be checked by itself.
+/// Parses the request, and runs the checks that need no stored state.
 fn parse(body: &[u8]) -> Result<Request, Refused> {
     let bad = |e: serde_json::Error| Refused::new(StatusCode::BAD_REQUEST, format!("the request is no valid JSON: {e}"));
     let value: Value = serde_json::from_slice(body).map_err(bad)?;

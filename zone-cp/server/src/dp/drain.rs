@@ -1,17 +1,21 @@
-//! `POST /drain`: a proxy that is about to end asks to be sent nothing new. Ours; a stock control plane answers 404.
-//! In: who it is, with its dataplane token. Out: an answer once its endpoints (and the zone's address, if it is an ingress) are
-//! withdrawn, every proxy of this zone runs without them (or has refused what it was sent), and of an ingress the other zones know,
-//! or the time for that is over.
-//! Invariant: asking again changes nothing. What a proxy still gets while it drains, it serves.
+//! `POST /drain`: a proxy that is about to stop asks for no new traffic. This is an Ursa extension; a stock control plane answers 404.
+//! In: the proxy's name and dataplane token. Out: an answer after a timeout, or once all of this is true:
+//!
+//! - Its endpoints are withdrawn, and so is the zone's address if it is an ingress.
+//! - Every proxy of this zone runs without them, or has rejected what it was sent.
+//! - For an ingress, the other zones have the change.
+//!
+//! Invariant: the request is idempotent. A draining proxy still serves what it receives.
 //!
 //! ```text
 //! POST /drain                                                    200 {"revision": 17, "applied": true, "proxies": 3, "behind": []}
 //! {"mesh": "default", "name": "backend-1", "dataplaneToken": "ey..", "instance": "6f.."}
 //! ```
-//! For an ingress the answer has `"elsewhere": {"confirmed": true}`, as the global says. Without the global's word (it cannot be reached,
-//! or some zone does not report) the answer comes when the time is over, and says so.
-//! `POST /drain?keep_last=true`: a proxy whose calls nobody else can take stays as it is, and the answer has `"last": true`. It serves on until it ends.
-//! 401: the token is not its own. 404: no such Dataplane. 409: another run of this proxy is connected, which this one must not end.
+//! For an ingress the answer has `"elsewhere": {"confirmed": true}` if the global confirms. If the global is unreachable or a zone does not report,
+//! the answer comes at the timeout, and says so.
+//! `POST /drain?keep_last=true`: if no other proxy can take the calls, this one is not withdrawn and serves until it stops. The answer has `"last":
+//! true`.
+//! 401: the token is not the proxy's. 404: no such Dataplane. 409: another run of this proxy is connected, which this one must not drain.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,13 +51,13 @@ use crate::connections::Connections;
 
 /// Largest request, in bytes: two names and a token.
 const MAX_BODY: usize = 64 * 1024;
-/// How long the other proxies and zones may take. Whoever is slower is stuck, and the proxy that drains serves on for a while anyway.
+/// Maximum wait for the other proxies and zones. A slower one is stuck, and the draining proxy keeps serving for a while anyway.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// How long the last proxy of a workload waits for another that is about to serve. An Envoy takes its listeners in tens of milliseconds.
 const MAX_SUCCESSION: Duration = Duration::from_secs(2);
 /// The query of a proxy that knows what `last` means. Older ones send none.
 const KEEP_LAST: &str = "keep_last=true";
-/// Proxies named in an answer.
+/// Maximum number of proxies named in an answer.
 const MAX_NAMED: usize = 10;
 
 /// What the handler needs.
@@ -72,26 +76,26 @@ struct Request {
     name: String,
     #[serde(default)]
     dataplane_token: Option<String>,
-    /// Of the run that ends; as in its node's metadata.
+    /// ID of the run that stops, as in its node's metadata.
     #[serde(default)]
     instance: Option<String>,
 }
 
-/// What came of it.
+/// The response to a drain request.
 #[derive(Debug, Default, Serialize)]
 struct Answer {
     /// Revision of the zone's store from which on nothing new is sent there.
     revision: u64,
     /// Every proxy of the zone runs that revision.
     applied: bool,
-    /// How many do.
+    /// Number of proxies that run it.
     proxies: usize,
-    /// Some of those that have not answered.
+    /// Some of the proxies that have not answered.
     behind: Vec<String>,
-    /// Some of those that run it but for what they refuse.
+    /// Some of the proxies that rejected part of the revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     refused: Vec<String>,
-    /// Of an ingress: whether the other zones know.
+    /// For an ingress: whether the other zones have the change.
     #[serde(rename = "elsewhere", skip_serializing_if = "Option::is_none")]
     zone_acks: Option<Others>,
     /// Nobody else can take its calls, so it is not withdrawn.
@@ -209,7 +213,8 @@ impl Drain {
         Ok(answer)
     }
 
-    /// Waits until the other zones have stored what this one withdrew. What nobody confirms gets the whole time: it may be on its way.
+    /// Waits until the other zones have stored the withdrawal. Without a confirmation it waits the whole time, because the change may still be in
+    /// transit.
     async fn applied_in_other_zones(&self, others: &dyn OtherZones, revision: u64) -> Others {
         let time = Deadline::after(MAX_WAIT);
         let own = GlobalRevision {
@@ -223,7 +228,7 @@ impl Drain {
         known
     }
 
-    /// Refuses to end another run than the one that asks.
+    /// Refuses the request if another run of the proxy is connected.
     fn check_run(&self, proxy: &ProxyId, asking: &ProxyProcess) -> Result<(), Refused> {
         match self.connections.now().get(proxy).filter(|c| !c.new.peer.is_same(asking)) {
             Some(connection) => {
@@ -234,8 +239,8 @@ impl Drain {
         }
     }
 
-    /// In a rolling restart the next one is told to stop as soon as the one before is ready in its own eyes. It must not be withdrawn
-    /// before the other is known to serve: there would be nobody for a moment.
+    /// Waits for a successor that is about to serve. A rolling restart stops a proxy as soon as the previous replacement considers itself ready.
+    /// Withdrawing it before that replacement is known to serve would leave no endpoint for a moment.
     async fn let_a_successor_begin(&self, proxy: &ProxyId, stored: &Resource) {
         let connected = self.connections.now();
         let others = || connected.iter().filter(|(p, _)| p.mesh == proxy.mesh && p.name != proxy.name);
@@ -258,7 +263,7 @@ impl Drain {
             phases().any(|p| p == Phase::Serving) || phases().all(|p| p != Phase::Starting)
         };
         let mut views = self.registrar.views.clone();
-        // Late: then there is no successor, and the proxy ends all the same.
+        // After a timeout there is no successor, and the proxy stops anyway.
         let _late = within(MAX_SUCCESSION, views.wait_for(settled)).await.is_err();
     }
 }

@@ -1,5 +1,5 @@
-//! Health discovery (HDS): how a stock kuma-dp tells that it drains. On SIGTERM it makes its Envoy's `/ready` fail and waits; Envoy
-//! reports that here. Ours say it themselves ([`super::drain`]).
+//! Health discovery (HDS), by which a stock kuma-dp signals a drain. On SIGTERM it makes its Envoy's `/ready` fail and waits, and Envoy reports that
+//! here. Ursa's sidecars call [`super::drain`] instead.
 //! In: reports of an Envoy about itself. Out: its Dataplane marked as draining, and back if it recovers.
 //! Invariant: only a change from live to not live counts: a proxy that starts is not live either, and one late answer proves nothing.
 //! Source: Kuma, `pkg/hds`.
@@ -59,11 +59,11 @@ impl HdsServer {
         }
         let mut live = None;
         loop {
-            // Its end says nothing: the Envoy's other stream tells whether it left.
+            // The end of this stream means nothing. The ADS stream shows whether the proxy left.
             let Ok(Some(report)) = reports.message().await else { return Ok(()) };
             match (live, hds::is_live(&report)) {
                 (_, Some(_)) if !self.connections.is_of_host(&proxy, peer) => {
-                    // Another process of that name: it must not end this one, nor call it back.
+                    // Another process with the same name must neither drain this proxy nor end its drain.
                     info!(%proxy, peer = peer.map(tracing::field::display), "its health is reported from elsewhere than it is connected from: ignored");
                 }
                 (Some(true), Some(false)) => {

@@ -27,7 +27,7 @@ const FLUSH: Duration = Duration::from_secs(1);
 /// Most proxies whose counters are written each time, those that waited longest first. Each is also sent to the global. After a policy for all
 /// 10,000 proxies, that must not compete with the policy itself.
 const FLUSHED: usize = 500;
-/// Of these, so many are written at a time. Streams wait for that when they count.
+/// Number of insights written under one lock. Streams that update counters wait for that lock.
 const TOGETHER: usize = 25;
 /// Subscriptions kept per proxy, as Kuma does.
 const MAX_SUBSCRIPTIONS: usize = 2;
@@ -65,9 +65,9 @@ struct Spec<'a> {
 #[derive(Debug, Default)]
 struct Inner {
     entries: HashMap<ProxyId, Entry>,
-    /// Those whose counters changed, in that order. Some may have been written since.
+    /// The proxies whose counters changed, oldest first. Some may have been written since.
     waiting: VecDeque<ProxyId>,
-    /// Those whose stream ended.
+    /// The proxies whose stream ended.
     left: HashSet<ProxyId>,
 }
 
@@ -78,7 +78,7 @@ pub struct Insights {
     observed: Observed,
     zone: ZoneName,
     instance: Arc<str>,
-    /// Where the Dataplanes are, like which insights are named.
+    /// The store's views. An insight copies its names from its Dataplane there.
     views: watch::Receiver<View>,
 }
 
@@ -101,7 +101,7 @@ impl Insights {
         }
     }
 
-    /// This process, as insights name it.
+    /// Returns the ID of this process in insights.
     pub fn instance(&self) -> &str {
         &self.instance
     }

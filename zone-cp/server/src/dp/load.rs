@@ -1,6 +1,6 @@
-//! Load reporting (LRS): how the Envoy of a stock kuma-dp tells of its calls. It has calls and failures, and no latency, bytes or statuses from 400 to
-//! 499. Our own sidecar tells more ([`super::traffic`]).
-//! In: Envoy's reports. Out: the same counts as of any other proxy.
+//! Load reporting (LRS), by which the Envoy of a stock kuma-dp reports its calls. It counts calls and failures, but no latency, bytes or 4xx
+//! statuses. Ursa's sidecar reports more ([`super::traffic`]).
+//! In: Envoy's reports. Out: the same counts as for any other proxy.
 
 use tonic::{Request, Response, Status, Streaming};
 use ursa_runtime::tasks::Tasks;
@@ -74,7 +74,7 @@ impl LoadServer {
                 }
             }
             drop(message);
-            // The end of this stream says nothing: the Envoy's other stream tells whether it left.
+            // The end of this stream means nothing. The ADS stream shows whether the proxy left.
             next = messages.message().await.unwrap_or(None);
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! What a proxy says of itself in the metadata of its node, as our bootstrap put it there. Source: Kuma, `pkg/core/xds/metadata.go`.
+//! Parses a proxy's node metadata, which the bootstrap wrote. Source: Kuma, `pkg/core/xds/metadata.go`.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use ursa_zone_world::proxy::{Advertised, Files};
 
 /// Largest Dataplane that a proxy may bring along, in bytes.
 const MAX_DATAPLANE: usize = 256 * 1024;
-/// As much of the metadata is kept for the proxy's insight, which is in memory at every node, in bytes of keys and texts.
+/// Maximum bytes of keys and strings kept for the proxy's insight, which is in memory on every node.
 const MAX_KEPT: usize = 256 * 1024;
-/// Stands for what was left out.
+/// Key that marks truncated metadata.
 const CUT: &str = "ursa.io/cut";
 /// In the dynamic metadata: tells runs of our own proxy programs apart.
 pub(super) const INSTANCE: &str = "ursa.io/instance";
@@ -34,15 +34,15 @@ pub struct NodeMetadata {
     pub advertised: Option<Advertised>,
     /// Which run of its program this is; stock proxies say nothing.
     pub instance: Option<Arc<str>>,
-    /// File with the authorities that its machine trusts.
+    /// Path of the system CA bundle on the proxy's machine.
     pub system_ca: Option<Arc<str>>,
     /// The socket of the SPIRE agent, if the proxy names one.
     pub spire_socket: Option<Arc<str>>,
-    /// Those that it shares with its program.
+    /// Files that Envoy shares with the sidecar process.
     pub files: Option<Arc<Files>>,
     /// Its Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
-    /// What runs there.
+    /// The versions of the sidecar and of Envoy.
     pub version: Option<DpVersion>,
     /// All of it as JSON, for the proxy's insight; at most [`MAX_KEPT`].
     pub all: serde_json::Value,
@@ -113,7 +113,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
 /// Deepest nesting that is shown; a client cannot make us recurse further.
 const MAX_DEPTH: usize = 16;
 
-/// What does not fit into `left` bytes is left out; that something is, is said.
+/// Converts to JSON. Omits what does not fit into `left` bytes, and marks the omission.
 fn struct_to_json(fields: &Struct, depth: usize, left: &mut usize) -> serde_json::Value {
     let mut out = serde_json::Map::new();
     for (key, value) in &fields.fields {

@@ -7,7 +7,7 @@ pub mod auth;
 pub mod bootstrap;
 pub mod drain;
 pub mod hds;
-mod held;
+mod long_poll;
 pub mod insight;
 pub mod load;
 pub mod metadata;

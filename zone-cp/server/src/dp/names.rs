@@ -1,7 +1,7 @@
-//! `POST /names`: the hostnames that an application may call through its proxy, for the resolver beside them. `POST /meshmetric`, in the same way: what
-//! the program beside an Envoy does about metrics. Ours; a stock control plane answers 404.
-//! In: who asks, with its dataplane token, and the version that it has. Out: the names, as soon as they are others.
-//! Invariant: a name is told only while the proxy's Envoy has a listener for it.
+//! `POST /names`: a long poll for the hostnames that an application may call, for its sidecar's DNS resolver. `POST /meshmetric` works the same way
+//! for the sidecar's metrics settings. Both are Ursa extensions; a stock control plane answers 404.
+//! In: the proxy's name, its dataplane token, and the version that it has. Out: the names, as soon as they differ from that version.
+//! Invariant: a name is served only while the proxy's Envoy has a listener for it.
 //!
 //! ```text
 //! POST /names                                                                           200 {"version": "9f..", "ttl": 30, "records": [
@@ -26,7 +26,7 @@ use ursa_zone_world::proxy::ProxyId;
 
 use super::{
     auth,
-    held::{self, HOLD},
+    long_poll::{self, HOLD},
     registrar::Registrar,
 };
 use crate::connections::Connections;
@@ -48,7 +48,7 @@ struct Request {
     name: String,
     #[serde(default)]
     dataplane_token: Option<String>,
-    /// Of the last answer.
+    /// The version of the last answer that the client got.
     #[serde(default)]
     version: Option<String>,
 }
@@ -62,7 +62,7 @@ pub fn router(names: Names) -> Router {
         .with_state(names)
 }
 
-/// What is told.
+/// The data that a request asks for.
 #[derive(Clone, Copy, Debug)]
 enum Topic {
     Names,
@@ -78,12 +78,12 @@ async fn tell_metrics(names: State<Names>, ending: Extension<Ending>, body: Byte
 }
 
 async fn handle(topic: Topic, State(names): State<Names>, Extension(Ending(ending)): Extension<Ending>, body: Bytes) -> Response {
-    let request: Request = match held::read(&body) {
+    let request: Request = match long_poll::read(&body) {
         Ok(request) => request,
         Err(answer) => return answer,
     };
     let answer = tokio::select! {
-        // Who asks again comes to the next control plane.
+        // The client's retry reaches the next control plane.
         () = ending.cancelled() => return StatusCode::NOT_MODIFIED.into_response(),
         answer = within(HOLD, names.changed(topic, &request)) => answer,
     };
@@ -91,14 +91,14 @@ async fn handle(topic: Topic, State(names): State<Names>, Extension(Ending(endin
         Ok(Ok(content)) => Json(content).into_response(),
         Ok(Err(denied)) => {
             let proxy = ProxyId::new(&request.mesh, &request.name);
-            held::refuse(&names.connections, &format!("{topic:?}"), &proxy, &denied)
+            long_poll::refuse(&names.connections, &format!("{topic:?}"), &proxy, &denied)
         }
         Err(_) => StatusCode::NOT_MODIFIED.into_response(),
     }
 }
 
 impl Names {
-    /// What is told to a proxy, once it is connected and that is something else than the asker has.
+    /// Waits until the proxy is connected and the data differs from the client's version, and returns the data.
     async fn changed(&self, topic: Topic, request: &Request) -> Result<Value, auth::Denied> {
         let proxy = ProxyId::new(&request.mesh, &request.name);
         let token = request.dataplane_token.as_deref();

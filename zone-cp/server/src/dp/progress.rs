@@ -1,4 +1,4 @@
-//! How far the Envoy of a stream is, and when to try again what it could not take. The timer is the only thing here that is not pure.
+//! Tracks the progress of a stream's Envoy, and when to retry what it rejected. Pure except for the timer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,14 +12,14 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsType},
 };
 
-/// A listener that lacked a socket is tried again after the first of these at the earliest, and then after ever longer. A timer, because
-/// nobody tells when another process leaves a port. Nothing else of the proxy waits meanwhile.
+/// First and longest delay before a listener whose socket was in use is sent again. It needs a timer, because nothing signals that another process
+/// freed a port. The proxy's other updates do not wait.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// Resources that an event names.
+/// Maximum number of resource names in an event.
 const MAX_NAMES_SHOWN: usize = 5;
 
-/// What an Envoy refused, in its own words; but not where these may hold a key.
+/// Formats a rejection with Envoy's own message, unless that message could contain a key.
 pub(super) fn in_words(kind: XdsType, names: &[String], message: &str) -> String {
     let mut named = names
         .iter()
@@ -40,7 +40,7 @@ pub(super) fn in_words(kind: XdsType, names: &[String], message: &str) -> String
     format!("its Envoy refused {what} ({named}): {message}")
 }
 
-/// See the module's text.
+/// What one stream's Envoy has accepted, rejected and not yet answered.
 #[derive(Debug)]
 pub(super) struct Progress {
     /// Types with an unanswered response.
@@ -51,7 +51,7 @@ pub(super) struct Progress {
     /// Newest revision of the zone that this stream was told of, or that changes nothing for it.
     pub(super) revision: u64,
     pub(super) serving: bool,
-    /// What it said when it last refused something, by type.
+    /// Envoy's last rejection message, by type.
     pub(super) refusals: BTreeMap<XdsType, String>,
     backoff: Backoff,
     retry: Option<Deadline>,
@@ -73,8 +73,8 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Its Envoy listens: it has taken listeners, and everything that they wait for. An Envoy answers a response when it has
-    /// done what it says, so its listeners take connections then.
+    /// Whether Envoy listens: it has accepted its listeners and everything that they wait for. Envoy answers a response only after applying it, so
+    /// its listeners then accept connections.
     pub(super) fn listens(&self, snapshot: &ProxySnapshot, inbounds: &[String]) -> bool {
         let has = |kind| snapshot.of(kind).is_empty() || self.accepted.contains(&kind);
         has(XdsType::Listener)
@@ -104,12 +104,12 @@ impl Progress {
         }
     }
 
-    /// It is tried again.
+    /// Clears the timer after a retry.
     pub(super) fn retried(&mut self) {
         self.retry = None;
     }
 
-    /// Why it does not run all that it was sent.
+    /// Returns Envoy's reasons for rejecting part of its configuration.
     pub(super) fn refusal(&self) -> Arc<str> {
         let all = self.refusals.iter().map(|(kind, why)| format!("{}: {why}", kind.short()));
         all.collect::<Vec<_>>().join("; ").into()

@@ -1,6 +1,7 @@
-//! `POST /questions` and `POST /answers/ID`: what is asked of a proxy's Envoy, and what it says. Ours; a stock control plane answers 404.
-//! In: programs beside an Envoy that wait for a question, with their dataplane tokens; questions. Out: Envoy's answers.
-//! Invariant: a question goes only to the run of the program whose Envoy is connected here, and only who got it can answer it.
+//! `POST /questions` and `POST /answers/ID`: pass admin requests to a proxy's Envoy through its sidecar. Both are Ursa extensions; a stock control
+//! plane answers 404.
+//! In: long polls of sidecars with their dataplane tokens, and questions. Out: Envoy's answers.
+//! Invariant: a question goes only to the sidecar run whose Envoy is connected here, and only its recipient can answer it.
 //!
 //! ```text
 //! POST /questions {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "instance": "5d.."}
@@ -33,7 +34,7 @@ use ursa_zone_world::proxy::ProxyId;
 
 use super::{
     auth,
-    held::{self, HOLD},
+    long_poll::{self, HOLD},
     registrar::Registrar,
 };
 use crate::connections::Connections;
@@ -41,10 +42,10 @@ use crate::connections::Connections;
 /// Largest request for a question, in bytes: two names, an id and a token.
 const MAX_BODY: usize = 64 * 1024;
 
-/// What an Envoy said, or its program in its place.
-type Said = (StatusCode, Bytes);
+/// The status and body from Envoy, or from its sidecar on Envoy's behalf.
+type EnvoyReply = (StatusCode, Bytes);
 
-/// Questions that wait for their proxies, proxies that wait for questions, and who waits for an answer. Clones share them.
+/// Matches questions with the proxies that poll for them, and answers with their askers. Clones share the state.
 #[derive(Clone, Default)]
 pub struct Desk(Arc<Mutex<Waiting>>);
 
@@ -54,7 +55,7 @@ struct Waiting {
     proxies: BTreeMap<ProxyId, oneshot::Sender<Asked>>,
     questions: BTreeMap<ProxyId, VecDeque<Asked>>,
     /// By the question's id.
-    askers: BTreeMap<u128, oneshot::Sender<Said>>,
+    askers: BTreeMap<u128, oneshot::Sender<EnvoyReply>>,
 }
 
 /// A question on its way to the proxy.
@@ -64,7 +65,7 @@ struct Asked {
     request: EnvoyRequest,
 }
 
-/// Takes a question back when nobody waits for its answer any more.
+/// A guard that withdraws a question when its asker stops waiting.
 struct Open<'a> {
     desk: &'a Desk,
     proxy: &'a ProxyId,
@@ -108,7 +109,7 @@ impl Drop for Turn<'_> {
 }
 
 impl Waiting {
-    /// To the proxy, if it waits; otherwise its next request gets it.
+    /// Gives the question to the proxy if it is polling. Otherwise its next poll gets it.
     fn hand_over(&mut self, proxy: &ProxyId, asked: Asked) {
         let refused = match self.proxies.remove(proxy) {
             Some(waits) => waits.send(asked).err(),
@@ -164,7 +165,7 @@ impl Desk {
         (&mut turn.question).await.ok()
     }
 
-    fn asker(&self, id: &str) -> Option<oneshot::Sender<Said>> {
+    fn asker(&self, id: &str) -> Option<oneshot::Sender<EnvoyReply>> {
         let id = u128::from_str_radix(id, 16).ok()?;
         self.0.lock().askers.remove(&id)
     }
@@ -185,12 +186,12 @@ struct Request {
     name: String,
     #[serde(default)]
     dataplane_token: Option<String>,
-    /// Of this run of the program; its Envoy has it in its metadata.
+    /// ID of this run of the sidecar. Its Envoy has the same ID in its metadata.
     instance: String,
 }
 
 #[derive(Serialize)]
-struct Shown {
+struct QuestionBody {
     id: String,
     #[serde(flatten)]
     request: EnvoyRequest,
@@ -212,17 +213,17 @@ pub fn router(questions: Questions) -> Router {
 }
 
 async fn question(State(questions): State<Questions>, Extension(Ending(ending)): Extension<Ending>, body: Bytes) -> Response {
-    let request: Request = match held::read(&body) {
+    let request: Request = match long_poll::read(&body) {
         Ok(request) => request,
         Err(answer) => return answer,
     };
     let next = tokio::select! {
-        // Who asks again comes to the next control plane.
+        // The client's retry reaches the next control plane.
         () = ending.cancelled() => return StatusCode::NOT_MODIFIED.into_response(),
         next = within(HOLD, questions.next(&request)) => next,
     };
     match next {
-        Ok(Ok(Some(Asked { id, request }))) => Json(Shown {
+        Ok(Ok(Some(Asked { id, request }))) => Json(QuestionBody {
             id: format!("{id:032x}"),
             request,
             limit: MAX_ANSWER,
@@ -230,7 +231,7 @@ async fn question(State(questions): State<Questions>, Extension(Ending(ending)):
         .into_response(),
         Ok(Err(denied)) => {
             let proxy = ProxyId::new(&request.mesh, &request.name);
-            held::refuse(&questions.connections, "questions", &proxy, &denied)
+            long_poll::refuse(&questions.connections, "questions", &proxy, &denied)
         }
         Ok(Ok(None)) | Err(_) => StatusCode::NOT_MODIFIED.into_response(),
     }

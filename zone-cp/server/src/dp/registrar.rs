@@ -1,6 +1,6 @@
-//! Dataplanes that proxies bring along: checked, and stored in the phase that their proxies are in.
-//! In: JSON or YAML from a node's metadata. Out: a stored Dataplane, or a typed refusal. Invariant: what was checked against the
-//! stored resource is what is replaced; a change that came between is a conflict.
+//! Validates the Dataplanes that proxies send, and stores them in their proxies' phase.
+//! In: JSON or YAML from a node's metadata. Out: a stored Dataplane, or a typed refusal.
+//! Invariant: only the stored version that was checked is replaced. A concurrent change is a conflict.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use crate::{
     to_store::Propose,
 };
 
-/// Tries to mark a Dataplane that others change at the same time.
+/// Maximum attempts to mark a Dataplane that changes concurrently.
 const MARK_TRIES: usize = 5;
 
 /// A Dataplane that a proxy brought, checked.
@@ -62,7 +62,7 @@ impl Registered {
         }
     }
 
-    /// Texts about outbounds to services that do not exist in this zone, or not yet, for whoever wrote the Dataplane.
+    /// Returns warnings about outbounds to services that do not exist in this zone.
     pub fn without_service(&self, world: &World) -> Vec<String> {
         let (is_ingress, _) = self.spec.zone_listeners();
         let outbounds = self.spec.networking.outbound.iter().enumerate().filter(|_| !is_ingress);
@@ -148,7 +148,7 @@ impl Registrar {
         })
     }
 
-    /// Texts about what keeps callers from a proxy, for whoever runs it. In a cluster a proxy is called by the cluster's Services.
+    /// Returns warnings if callers cannot reach the proxy. In Kubernetes, the cluster's Services decide that instead.
     pub fn not_called(&self, registered: &Registered) -> Vec<String> {
         let workload = registered.labels.get(labels::WORKLOAD).map_or("", String::as_str);
         if self.in_pods {
@@ -161,7 +161,7 @@ impl Registrar {
         services::not_called(&registered.spec, workload, service.as_ref())
     }
 
-    /// A Dataplane as somebody wrote it, JSON or YAML: a field that is not known is refused by its name. Also texts about fields without effect.
+    /// Parses a user's Dataplane from JSON or YAML, and rejects unknown fields by name. Also returns warnings about fields without effect.
     pub fn written(&self, text: &str) -> Result<(Registered, Vec<String>), Unregistered> {
         let mut warnings = Vec::new();
         let registered = self.read(text, |value| {
@@ -200,7 +200,7 @@ impl Registrar {
             .map_err(|e| Unregistered::Syntax(e.to_string()))?
             .unwrap_or_default();
         let key = ResourceKey::new(Kind::Dataplane, &mesh, &name)?;
-        // Where it comes from a stored one, it is of another time.
+        // A phase label that was copied from a stored Dataplane is out of date.
         given.remove(phase::LABEL);
         let mut found = ursa_model::Violations::default();
         if let Err(err) = ursa_model::name::check_resource_name(&name) {
@@ -236,8 +236,8 @@ impl Registrar {
         })
     }
 
-    /// Stores the Dataplane in place of `stored`, in its phase, unless it is stored like that already. One that drains keeps who asked
-    /// for that.
+    /// Stores the Dataplane in this phase in place of `stored`, unless nothing would change. A draining Dataplane keeps the run that requested the
+    /// drain.
     pub(super) async fn register(&self, registered: &Registered, stored: Option<&Resource>, phase: Phase) -> Result<(), Status> {
         let spec = phase.apply(&registered.canonical, false);
         let mut labels = phase.label(registered.labels.clone(), None);
@@ -247,7 +247,7 @@ impl Registrar {
         if stored.is_some_and(|r| r.spec == spec && r.labels == labels) {
             return Ok(());
         }
-        // The token was checked against `stored`: what came between has to be checked as well.
+        // The token was checked against `stored`, so a concurrent change needs a new check.
         let expect = stored.map_or(Expect::Absent, |r| Expect::Version(r.version));
         let put = Put {
             owner: ResourceKey::mesh_itself(registered.key.mesh()).ok(),
@@ -292,7 +292,7 @@ impl Registrar {
         Err(Status::aborted(format!("the Dataplane changes all the time: {why}")))
     }
 
-    /// Takes a Dataplane back from a drain that is over. `given`: its spec as its proxy brought it. Says whether it drained.
+    /// Ends the drain of a Dataplane, and returns whether it was draining. `given` is the spec that its proxy sent.
     pub(super) async fn recover(&self, key: &ResourceKey, given: Option<&serde_json::Value>) -> Result<bool, Status> {
         let view = self.view();
         match view.get(key).filter(|stored| Phase::of(stored) == Phase::Draining) {
@@ -301,7 +301,7 @@ impl Registrar {
         }
     }
 
-    /// Takes a stored Dataplane back from any phase.
+    /// Puts a stored Dataplane into the phase Serving.
     pub(super) async fn serve(&self, stored: &Resource, given: Option<&serde_json::Value>) -> Result<(), Status> {
         match self.store_atomic(vec![phase::serve(stored, given)]).await? {
             Ok(_) => Ok(()),

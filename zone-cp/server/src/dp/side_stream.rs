@@ -1,4 +1,4 @@
-//! What the streams have in common that an Envoy opens beside its stream of configuration: [`super::hds`] and [`super::load`].
+//! Shared code for the streams that an Envoy opens in addition to ADS: [`super::hds`] and [`super::load`].
 
 use std::{pin::Pin, time::Duration};
 
@@ -17,7 +17,7 @@ use ursa_zone_world::proxy::ProxyId;
 
 use super::registrar::Registrar;
 
-/// How long a client may take to say who it is, and its Dataplane to be there: its other stream brings it.
+/// Timeout for a client's first message, and for its Dataplane, which the ADS stream registers.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The server's messages on such a stream.

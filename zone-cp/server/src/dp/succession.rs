@@ -1,5 +1,5 @@
-//! Whether anybody else can take the calls to a proxy that is about to end. The last one is not withdrawn: its callers would be refused for the whole drain,
-//! in place of the moment that a restart takes. Pure; [`super::drain`] asks.
+//! Decides whether another proxy can take the calls of one that is about to stop. The last one is not withdrawn, because its callers would then fail
+//! for the whole drain instead of only during the restart. Pure; used by [`super::drain`].
 
 use ursa_model::{
     Kind, Labels, Origin, Resource, ResourceKey,
@@ -10,7 +10,8 @@ use ursa_zone_world::{phase::Phase, proxy::ProxyId};
 
 use crate::connections::Connected;
 
-/// Whether another connected proxy serves the same, or another zone has a service that stands for one of this proxy's. Also if nobody calls it.
+/// Whether another connected proxy serves the same service, or another zone can stand in for one of this proxy's services. Also true if nobody calls
+/// the proxy.
 pub(super) fn has_other(view: &View, connected: &Connected, proxy: &ProxyId, stored: &Resource) -> bool {
     let mesh = proxy.mesh.as_ref();
     let others = connected

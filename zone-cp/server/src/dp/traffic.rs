@@ -1,4 +1,5 @@
-//! `POST /traffic`: what a proxy has counted of its calls. Ours; a stock control plane answers 404. The form is in [`ursa_traffic::report`].
+//! `POST /traffic`: receives a proxy's call counts. This is an Ursa extension; a stock control plane answers 404. [`ursa_traffic::report`] has the
+//! format.
 //! In: reports of the programs beside an Envoy, with their dataplane tokens. Out: when the next one is wanted.
 //! Invariant: a proxy reports only calls that begin at itself, and lead to clusters that it was given.
 
@@ -18,14 +19,14 @@ use ursa_model::{Kind, Resource, ResourceKey, labels};
 use ursa_traffic::report::{MAX_BYTES, MAX_CLUSTERS, Received, Report};
 use ursa_zone_world::{proxy::ProxyId, world::World};
 
-use super::{held, registrar::Registrar};
+use super::{long_poll, registrar::Registrar};
 use crate::{connections::Connections, traffic::Traffic};
 
-/// Proxies for each second between two reports of one: 150 reports a second take about 5 % of a core.
+/// Target number of reports per second, from which the report interval follows. 150 take about 5 % of a core.
 const PROXIES_PER_SECOND: usize = 150;
 /// Shortest and longest pause, in seconds.
 const PAUSE: (u64, u64) = (2, 10);
-/// Pause for a proxy whose numbers are not wanted: the longest that it accepts.
+/// Report interval for a proxy whose counts are not needed, in seconds: the longest that it accepts.
 const NEVER_MIND: u64 = 30;
 
 /// What the handler needs.
@@ -69,7 +70,7 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
     if !reports.traffic.is_enabled() {
         return (StatusCode::NOT_FOUND, "this zone counts no calls: traffic.enabled is false").into_response();
     }
-    let report: Report = match held::read(&body) {
+    let report: Report = match long_poll::read(&body) {
         Ok(report) => report,
         Err(answer) => return answer,
     };
@@ -89,7 +90,7 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
         None => reports.registrar.tokens.is_of_mesh(&proxy, token, now),
     };
     if let Err(denied) = allowed {
-        return held::refuse(&reports.connections, "the report of calls", &proxy, &denied);
+        return long_poll::refuse(&reports.connections, "the report of calls", &proxy, &denied);
     }
     match dataplane.and_then(|dataplane| reports.count(&proxy, dataplane, &report)) {
         Some(next) => Json(Received { next }).into_response(),

@@ -1,4 +1,4 @@
-//! Whether the other zones know what this zone changed. Only the global can say: it knows which revision each zone has stored.
+//! Finds out whether the other zones have this zone's changes. Only the global knows which revision each zone has stored.
 
 use std::time::Duration;
 
@@ -7,19 +7,19 @@ use serde::Serialize;
 use ursa_state::GlobalRevision;
 use ursa_sync::client::ZoneAcks;
 
-/// Zones named in an answer.
+/// Maximum number of zones named in an answer.
 const MAX_NAMED: usize = 10;
 
-/// What is known of the other zones. It is in the answer to a drain.
+/// Whether the other zones have a change. It is part of the response to a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Others {
     /// Every zone that is connected has stored the change, as the global says.
     pub confirmed: bool,
-    /// Some of those that have not.
+    /// Some of the zones that have not stored it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub behind: Vec<String>,
-    /// Why it is not known of all.
+    /// Why the change is not confirmed for all zones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }

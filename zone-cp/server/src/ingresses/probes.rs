@@ -1,4 +1,4 @@
-//! When which ingress is probed, and what follows from the answers.
+//! Schedules the probes of ingresses, and evaluates their results.
 //! In: the ingresses that are wanted, answers and misses, the time and a random number. Out: probes to begin, and ingresses that fell silent or
 //! answer again. Pure.
 //! Invariants: an ingress is silent after [`MISSES`] misses in a row, and not any more after one answer; no more than [`AT_ONCE`] probes are under
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use ursa_runtime::backoff;
 use ursa_zone_world::addresses::{Silent, Socket};
 
-/// How often an ingress is probed, at most. Half of it is chance, so that the zones of a mesh do not ask in step.
+/// Maximum interval between probes of an ingress. Half of it is random jitter, so that zones do not probe in step.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
-/// The same after a miss, until it is silent.
+/// Interval after a failed probe, until the ingress counts as unreachable.
 const AGAIN: Duration = Duration::from_secs(1);
-/// So many misses in a row make an ingress silent: one may be a lost packet, or an ingress that was just replaced.
+/// Failed probes in a row after which an ingress is unreachable. One failure may be a lost packet, or an ingress that was just replaced.
 const MISSES: u32 = 3;
 /// Probes under way at once.
 pub(super) const AT_ONCE: usize = 100;
@@ -23,7 +23,7 @@ pub(super) const AT_ONCE: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ingress {
     pub zone: Arc<str>,
-    /// The same machine's address of the other IP family.
+    /// The ingress' address in the other IP family.
     pub other: Option<IpAddr>,
 }
 
@@ -32,7 +32,7 @@ pub(super) type Ingresses = BTreeMap<Socket, Ingress>;
 
 #[derive(Clone, Debug)]
 pub(super) enum Event {
-    /// These ingresses matter now, and no others.
+    /// Sets the ingresses to probe.
     Wanted(Ingresses),
     /// A probe ended.
     Answered(Socket),
@@ -63,7 +63,7 @@ impl Known {
     }
 }
 
-/// See the module's text.
+/// The probe schedule and the results for each ingress, as a pure state machine.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     known: BTreeMap<Socket, Known>,
@@ -112,7 +112,7 @@ impl Probes {
         }
     }
 
-    /// Begins what is due, what has waited longest first.
+    /// Starts the probes that are due, most overdue first.
     fn begin(&mut self, now: Instant) -> Vec<Action> {
         let due = self
             .known
@@ -134,7 +134,7 @@ impl Probes {
 
     fn ended(&mut self, socket: &Socket, answered: bool, now: Instant, random: f64) -> Vec<Action> {
         self.under_way = self.under_way.saturating_sub(1);
-        // It may not matter any more.
+        // The ingress may have been removed in the meantime.
         let Some(known) = self.known.get_mut(socket) else {
             return Vec::new();
         };

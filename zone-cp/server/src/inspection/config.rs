@@ -1,4 +1,4 @@
-//! What this control plane configures a proxy with, as JSON, and how shadow policies would change it. Pure.
+//! Shows a proxy's configuration as JSON, and how shadow policies would change it. Pure.
 //!
 //! ```text
 //! {"xds": {"type.googleapis.com/envoy.config.cluster.v3.Cluster": {"NAME": {..}}, ..}, "diff": [{"op": "replace", "path": "/..", "value": ..}]}
@@ -64,7 +64,7 @@ fn shown(snapshot: &ProxySnapshot) -> Result<Value, String> {
 /// A resource as JSON that may be shown.
 ///
 /// # Errors
-/// It is no message of Envoy.
+/// The resource is not a valid Envoy message.
 pub fn without_keys(kind: XdsType, resource: &XdsResource) -> Result<Value, String> {
     let message = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
     let mut json = envoy::to_json(&envoy::decode(message, &resource.bytes)?)?;
@@ -88,7 +88,7 @@ fn hide_credentials(value: &mut Value) {
     }
 }
 
-/// Of a secret, only certificates are shown.
+/// Redacts the private content of a secret. Certificates stay visible.
 fn hide_key(secret: &mut Value) {
     let Some(fields) = secret.as_object_mut() else { return };
     for (field, value) in fields.iter_mut() {

@@ -20,7 +20,7 @@ use ursa_zone_xds::Generator;
 use crate::{
     connections::{
         Connection, Connections,
-        door::{self, Authority, Door},
+        admin_listener::{self, Authority, AdminListener},
     },
     dp::questions::Desk,
     traffic::Traffic,
@@ -33,7 +33,7 @@ mod redact;
 
 pub use config::without_keys;
 
-/// See the module's text. Clones share the limit.
+/// Answers inspection requests about this zone's proxies. Clones share the concurrency limit.
 #[derive(Clone)]
 pub struct Inspection {
     worlds: watch::Receiver<Arc<World>>,
@@ -43,7 +43,7 @@ pub struct Inspection {
     traffic: Traffic,
     generator: Arc<dyn Generator>,
     places: Arc<Semaphore>,
-    /// Made when the first stock proxy is asked.
+    /// The CA for admin listeners, created at the first request to a stock proxy.
     authority: Arc<Mutex<Option<Authority>>>,
 }
 
@@ -90,7 +90,7 @@ impl Inspection {
         }
         let said = match &connection.new.peer.instance {
             Some(_) => self.desk.ask(proxy, request).await?,
-            None => self.door(proxy, &connection)?.ask(&request).await?,
+            None => self.admin_listener(proxy, &connection)?.ask(&request).await?,
         };
         match question {
             Question::ConfigDump { .. } => redact::tokens(said),
@@ -119,27 +119,27 @@ impl Inspection {
         json.map(Bytes::from).map_err(NoAnswer::unanswered)
     }
 
-    /// The way to the Envoy of a proxy whose program answers no questions.
-    fn door(&self, proxy: &ProxyId, connection: &Connection) -> Result<Arc<Door>, NoAnswer> {
+    /// Returns the admin listener of a proxy that does not forward admin requests itself.
+    fn admin_listener(&self, proxy: &ProxyId, connection: &Connection) -> Result<Arc<AdminListener>, NoAnswer> {
         let world = self.worlds.borrow().clone();
         let mesh = world.mesh(&proxy.mesh);
         let socket = mesh.and_then(|mesh| {
             let networking = &mesh.dataplanes.get(&proxy.name)?.spec.networking;
-            let port = networking.admin.as_ref().map_or(door::PORT, |admin| admin.port);
+            let port = networking.admin.as_ref().map_or(admin_listener::PORT, |admin| admin.port);
             mesh.socket(&networking.address, port)
         });
         let Some(socket) = socket else {
             return Err(NoAnswer::unanswered(format_args!("the address of proxy {proxy} is not known yet")));
         };
         let at = SocketAddr::new(socket.ip, socket.port);
-        let made = connection.door(at, || {
+        let made = connection.admin_listener(at, || {
             let mut authority = self.authority.lock();
             let now = OffsetDateTime::now_utc();
             let authority = match &mut *authority {
                 Some(authority) => authority,
                 none => none.insert(Authority::new(now)?),
             };
-            Door::new(authority, at, now)
+            AdminListener::new(authority, at, now)
         });
         made.map_err(|why| {
             error!(%proxy, why, "there is no certificate for the way to an Envoy");
@@ -164,7 +164,7 @@ impl Respondent for Inspection {
     }
 
     fn traffic(&self, query: Query) -> question::Traffic {
-        // Not within the expression below, which would hold up the next world.
+        // Clone first: a borrow in the expression below would block the next world.
         let world = self.worlds.borrow().clone();
         let traffic = self.traffic.clone();
         Box::pin(async move { vec![traffic.answer(&world, &query).await] })

@@ -1,4 +1,4 @@
-//! What changes of resources would do to the configuration of each proxy. Nothing is stored or served.
+//! Computes how planned changes would alter each proxy's configuration. Nothing is stored or served.
 //!
 //! In: the world, the store's view, the changes. Out: a [`ZonePlan`]. Listeners, routes and clusters are compared. Endpoints and certificates are
 //! not: they change all the time by themselves.
@@ -26,7 +26,7 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
-/// The global control plane waits 11 s.
+/// Time limit of a plan. The global control plane waits 11 s.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Most groups, proxies and resources of a group, and fields of a resource that an answer shows.
 const SHOWN: usize = 20;

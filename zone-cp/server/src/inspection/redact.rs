@@ -1,4 +1,4 @@
-//! Takes the proxy's token out of an Envoy's configuration: it stands in the metadata of the streams to this control plane. Envoy itself leaves out
+//! Removes the proxy's token from an Envoy config dump, where it is part of the metadata of the streams to this control plane. Envoy itself omits
 //! private keys. Source: Kuma, `pkg/envoy/admin/sanitize.go`.
 
 use std::collections::BTreeSet;
@@ -58,11 +58,11 @@ struct Header {
 }
 
 /// # Errors
-/// It cannot be told for certain that no token is left.
+/// The dump may still contain a token.
 pub(super) fn tokens(dump: Bytes) -> Result<Bytes, NoAnswer> {
     let refuse = || NoAnswer::unanswered("the proxy's Envoy answered with something that may hold its token, so it is not shown");
     let parsed: Dump = serde_json::from_slice(&dump).map_err(|why| {
-        // Without its text, which may quote what is secret.
+        // Do not log the error's text, which may quote a secret.
         error!(line = why.line(), column = why.column(), "an Envoy's configuration cannot be read");
         refuse()
     })?;
@@ -78,7 +78,7 @@ pub(super) fn tokens(dump: Bytes) -> Result<Bytes, NoAnswer> {
     }
     let mut text = String::from_utf8(dump.into()).map_err(|_| refuse())?;
     for secret in secrets {
-        // A token has no character that JSON writes otherwise. Anything else may be written in several ways.
+        // JSON escapes no character of a token. Any other value could be encoded in several ways, and be missed.
         if !text.contains(&secret) {
             return Err(refuse());
         }

@@ -1,21 +1,21 @@
-//! What this zone may let through of each quota: taken from the global in advance, given out request by request. Pure.
+//! Tracks this zone's allowance of each quota. It is taken from the global in advance, and spent request by request. Pure.
 //! In: requests, and the global's answers, with the time in milliseconds since the start. Out: verdicts, and what to ask the global for.
 //!
-//! **How much is taken in advance**: what the requests of the last second need in a fifth of one, also for the next window shortly before it begins.
-//! Of a small quota for a long window at most a twentieth, since another zone cannot use what lies here.
+//! **The amount taken in advance** covers a fifth of a second at the last second's request rate. The next window gets its amount shortly before it
+//! begins. For a small quota with a long window it is at most a twentieth, because other zones cannot use it.
 //!
-//! **Without the global** a zone lets through its share of what all zones used lately. One that never asked takes the whole quota.
+//! **Without the global**, a zone allows its share of what all zones recently used. A zone that never reached the global uses the whole quota.
 
 use std::collections::{BTreeSet, HashMap};
 
 use ursa_proto::peer::{QuotaAsk, QuotaGrant};
 use ursa_zone_xds::quotas::Terms;
 
-/// The part of a second for which requests are taken in advance.
+/// The amount taken in advance covers one second divided by this.
 const AHEAD: u32 = 5;
-/// The next window is prepared so long before it begins, or a quarter of a window.
+/// How long before its start the next window is prepared, or a quarter of a window if that is shorter.
 const PREPARE_MS: u64 = 500;
-/// The global is asked again so long after it did not answer.
+/// Delay before the global is asked again after a failure.
 const RETRY_MS: u64 = 1000;
 /// Most quotas in use at once.
 const MAX_QUOTAS: usize = 100_000;
@@ -23,11 +23,11 @@ const MAX_QUOTAS: usize = 100_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Allowed,
-    /// Nothing is left for so long.
+    /// The quota is used up for this many milliseconds.
     Refused {
         again_ms: u64,
     },
-    /// Until the global has answered.
+    /// The request must wait for the global's answer.
     Wait,
 }
 
@@ -36,13 +36,13 @@ pub enum Verdict {
 #[error("more than {MAX_QUOTAS} rate limits are in use")]
 pub struct Full;
 
-/// Of all quotas. See the module's text.
+/// This zone's allowances of all quotas in use.
 #[derive(Debug)]
 pub struct Stocks {
     all: HashMap<String, Stock>,
-    /// Those that may need more.
+    /// The quotas that may need more from the global.
     short: BTreeSet<String>,
-    /// There is a global. `Some`: it did not answer, and is asked again then.
+    /// `shared`: there is a global. `away`: it did not answer, and is asked again at this time.
     shared: bool,
     away: Option<u64>,
     sweep_at: usize,
@@ -55,15 +55,15 @@ struct Stock {
     /// The leader's number of the present window; 0 before it is known.
     window: u64,
     ends: u64,
-    /// What may still be let through in it, and what was got and let through.
+    /// Requests left in this window, granted by the global, and used.
     left: u32,
     got: u32,
     used: u32,
-    /// The same for the next window, once it was asked for.
+    /// The amount granted for the next window, once it was requested.
     next: Option<u32>,
-    /// Nothing more is to be had before.
+    /// The global has nothing more to grant before this time.
     again: u64,
-    /// Thousandths of the quota, without the global.
+    /// This zone's share while the global is unreachable, in thousandths of the quota.
     share: u32,
     waiting: u32,
     demand: Demand,
@@ -91,14 +91,14 @@ impl Demand {
     }
 }
 
-/// A part of a number that fits it.
+/// Returns `of * numerator / denominator`, without overflow.
 fn part(of: u32, numerator: u64, denominator: u64) -> u32 {
     let part = u64::from(of).saturating_mul(numerator) / denominator.max(1);
     u32::try_from(part).unwrap_or(u32::MAX)
 }
 
 impl Stock {
-    /// Turns to the present window, and to the terms that hold now.
+    /// Advances to the current window, and applies the current terms.
     fn turn(&mut self, now: u64, terms: &Terms) {
         self.demand.turn(now);
         if self.window_ms != terms.window_ms {
@@ -126,7 +126,7 @@ impl Stock {
         (self.window, self.left, self.got, self.used, self.again) = (window, left, left, 0, 0);
     }
 
-    /// What would be taken in advance.
+    /// Returns the amount to take in advance.
     fn ahead(&self) -> u32 {
         let most = part(self.requests, 1, 20).max(part(self.requests, 1000, self.window_ms).min(self.requests));
         (self.demand.per_second() / AHEAD).min(most)
@@ -150,7 +150,7 @@ impl Stock {
         (more, next)
     }
 
-    /// Lets a request through if so many were not yet.
+    /// Allows a request if fewer than `most` were allowed in this window.
     fn count_to(&mut self, now: u64, most: u32) -> Verdict {
         if self.used < most {
             self.used += 1;
@@ -214,7 +214,7 @@ impl Stocks {
         Ok(verdict)
     }
 
-    /// A request waits no more: its client has gone.
+    /// Records that a waiting request's client has left.
     pub fn gives_up(&mut self, quota: &str) {
         if let Some(stock) = self.all.get_mut(quota) {
             stock.waiting = stock.waiting.saturating_sub(1);
@@ -225,7 +225,7 @@ impl Stocks {
         !self.short.is_empty()
     }
 
-    /// What the global is to be asked now, and the quota of each question.
+    /// Returns the requests to send to the global now, and the quota of each.
     pub fn asks(&mut self, now: u64, most: usize) -> (Vec<String>, Vec<QuotaAsk>) {
         let (mut names, mut asks) = (Vec::new(), Vec::new());
         let is_away = self.away.is_some();
@@ -234,7 +234,7 @@ impl Stocks {
         {
             let Some(stock) = self.all.get(&quota) else { continue };
             let (more, next) = stock.needs(now);
-            // Who did not answer is asked also when nobody waits.
+            // Retry an unreachable global even if no request waits.
             let more = if is_away { more.max(1) } else { more };
             for (want, ahead) in [(more, false), (next, true)] {
                 if want > 0 {
@@ -269,7 +269,7 @@ impl Stocks {
                 let next = stock.next.take().filter(|_| grant.window.checked_sub(stock.window) == Some(1));
                 stock.enter(grant.window, next.unwrap_or(0));
             }
-            // Not beyond what the window can be, whatever it says.
+            // Limit the remaining time to one window, whatever the global says.
             stock.ends = now + grant.remaining_ms.min(stock.window_ms);
             if ask.ahead {
                 stock.next = Some(grant.granted);
@@ -283,7 +283,7 @@ impl Stocks {
         }
     }
 
-    /// It did not answer.
+    /// Records that the global did not answer.
     pub fn unanswered(&mut self, now: u64) {
         self.away = Some(now + RETRY_MS);
     }

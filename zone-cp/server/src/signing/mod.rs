@@ -1,7 +1,8 @@
 //! Gets the zone's CAs signed by Vault or cert-manager, and renews them at half of their life.
 //!
 //! In: the identities of a world. Out: puts of Secrets, and why a signature is missing. The zone issues the certificates of proxies itself, so
-//! proxies join and control planes restart while the signer is away. Invariant: a stored CA is replaced only by one that proxies will trust.
+//! proxies can join and control planes can restart while the signer is unreachable. Invariant: a stored CA is replaced only by one that proxies will
+//! trust.
 
 use std::{collections::BTreeMap, sync::Arc, task::Poll, time::Duration};
 
@@ -94,7 +95,7 @@ pub struct Signing {
     jobs: BTreeMap<ResourceKey, Job>,
     /// When the next request or renewal is due.
     wake: Option<Deadline>,
-    /// A failure was found or ended in a look, and no world has it yet.
+    /// A failure began or ended during a pass, and no world has that change yet.
     has_news: bool,
 }
 
@@ -114,7 +115,7 @@ impl Signing {
         self.jobs.iter().filter_map(failure).collect()
     }
 
-    /// Begins the requests that are due. Returns the puts of the CAs that were signed since the last look.
+    /// Starts the requests that are due. Returns the puts of the CAs that were signed since the last pass.
     pub fn look(&mut self, world: &World, view: &View, now: OffsetDateTime) -> Vec<Op> {
         let (mut before, mut ops, mut waits) = (std::mem::take(&mut self.jobs), Vec::new(), Vec::new());
         for mesh in world.meshes.values() {
@@ -138,7 +139,7 @@ impl Signing {
         ops
     }
 
-    /// Returns when another look is needed; never if no identity has a signer. Cancel-safe.
+    /// Completes when another pass is needed. It never completes if no identity has a signer. Cancel-safe.
     pub async fn changed(&mut self) {
         if std::mem::take(&mut self.has_news) {
             return;
@@ -169,7 +170,7 @@ impl Job {
         let start = || State::Running(Box::pin(request(sign.clone(), need.config.clone(), need.domain.clone())));
         match &self.state {
             State::Waiting(due) if due.has_passed() => self.state = start(),
-            // It has waited for its MeshTrust until its end.
+            // The CA expired while it waited for its MeshTrust.
             State::Signed(signed) if signed.ca.not_after() <= now => self.state = start(),
             State::Waiting(_) | State::Running(_) => {}
             State::Signed(signed) => {

@@ -1,5 +1,5 @@
-//! A node that stands by passes connections on to the active one, so that proxies and people may use the address of any node. Nothing is read or changed on
-//! the way: the certificate that a client sees is the active node's.
+//! Forwards a standby node's TCP connections to the active node, so that proxies and users may use any node's address. The bytes pass unchanged, so a
+//! client sees the active node's certificate.
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Result;
@@ -19,10 +19,10 @@ use ursa_store::Store;
 /// Largest number of connections on one port: as many as the active node takes. Each takes two descriptors.
 const MAX_CONNECTIONS: usize = 131_072;
 const CONNECT: Duration = Duration::from_secs(5);
-/// For the end of all connections: they are cut.
+/// Timeout for closing all connections.
 const END: Duration = Duration::from_secs(2);
 
-/// Passes on what comes to some ports, while it exists.
+/// Forwards the connections to some ports for as long as it exists.
 pub(crate) struct Relay(Tasks);
 
 impl Relay {
@@ -93,7 +93,7 @@ async fn pass(mut client: TcpStream, from: SocketAddr, host: &str, port: u16) {
             return debug!(host, port, why, "the active node cannot be reached");
         }
     };
-    // For moments after an election two nodes may take each other for the active one, and would pass a connection to and fro.
+    // Just after an election, two nodes may each consider the other active, and would forward a connection in a loop.
     if active.peer_addr().is_ok_and(|active| active.ip() == from.ip()) {
         return debug!(%from, "a connection from the machine that it would be passed on to");
     }

@@ -46,7 +46,7 @@ impl Rows {
         self.sizes.range((tier, 0)..=(tier, u64::MAX)).next().map(|((_, begin), _)| *begin)
     }
 
-    /// Since when a tier has numbers. The oldest hour may be a part of one: its minutes tell that, while they are there.
+    /// Returns the time from which a tier has data. The oldest hour may be partial; its minutes show that while they exist.
     fn since(&self, tier: Tier) -> Option<u64> {
         let oldest = self.oldest(tier)?;
         let minute = self.oldest(Tier::Minutes).filter(|minute| tier.begin(*minute) == oldest);
@@ -184,7 +184,7 @@ impl Archive {
         };
         let oldest_unsaved = unsaved.iter().map(|(begin, _)| *begin).min();
         unsaved.into_iter().for_each(|(begin, flow)| reading.add(begin, flow));
-        // Rows that were deleted, and minutes that the ledger has dropped, are no time without calls.
+        // Deleted rows and dropped minutes must not look like a time without calls.
         let since = match rows.and_then(|rows| rows.since(tier)) {
             Some(saved) => saved,
             None => oldest_unsaved.unwrap_or(0).max(self.started),

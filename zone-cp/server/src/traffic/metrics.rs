@@ -54,7 +54,7 @@ pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
 
 /// A counter of an edge, split by one attribute.
 pub(super) struct Counter {
-    /// As OpenTelemetry has it, with its unit; and as Prometheus has it.
+    /// The OpenTelemetry name, its unit, and the Prometheus name.
     pub name: &'static str,
     pub unit: &'static str,
     prometheus: &'static str,

@@ -1,5 +1,5 @@
 //! Sends the calls of this zone to a collector of OpenTelemetry, as OTLP over HTTP. Each calling workload is a resource.
-//! The sums are cumulative, so a request that fails is not repeated: the next one says the same and more.
+//! The sums are cumulative, so a failed request is not retried: the next one includes its data.
 //! Source: <https://opentelemetry.io/docs/specs/otlp/#otlphttp>, and `opentelemetry/proto/metrics/v1/metrics.proto`.
 
 use std::{sync::Arc, time::Duration};
@@ -35,9 +35,9 @@ use super::{
     settings::Otlp,
 };
 
-/// Edges of one request. Each takes up to 3 KiB, and collectors take 4 MiB or more.
+/// Maximum number of edges in one request. Each takes up to 3 KiB, and collectors accept 4 MiB or more.
 const EDGES: usize = 500;
-/// For one request.
+/// Timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Longest answer of a collector.
 const MAX_ANSWER: usize = 64 * 1024;

@@ -315,13 +315,13 @@ async fn a_run_that_asked_to_drain_stays_withdrawn_when_its_stream_comes_back() 
     assert_eq!(phase_of(&zone, name), Phase::Draining);
 }
 
-/// Other zones, which know what they are told to.
-struct Told {
+/// A stand-in for the other zones, which gives a fixed answer.
+struct FakeZones {
     answer: Others,
     asked: Mutex<Vec<GlobalRevision>>,
 }
 
-impl OtherZones for Told {
+impl OtherZones for FakeZones {
     fn have(&self, own: GlobalRevision, _: Duration) -> BoxFuture<'_, Others> {
         self.asked.lock().push(own);
         let answer = self.answer.clone();
@@ -334,8 +334,8 @@ fn addresses(store: &MemoryStore) -> usize {
 }
 
 /// An ingress that serves, beside zones that say this, and the answer to its drain.
-async fn drained_ingress(answer: Others) -> (TestZone, Arc<Told>, serde_json::Value) {
-    let told = Arc::new(Told {
+async fn drained_ingress(answer: Others) -> (TestZone, Arc<FakeZones>, serde_json::Value) {
+    let told = Arc::new(FakeZones {
         answer,
         asked: Mutex::default(),
     });
@@ -397,7 +397,7 @@ async fn without_the_globals_word_a_drain_takes_its_time_and_says_so() {
 
 #[tokio::test]
 async fn of_a_sidecar_the_other_zones_know_nothing() {
-    let told = Arc::new(Told {
+    let told = Arc::new(FakeZones {
         answer: Others::default(),
         asked: Mutex::default(),
     });

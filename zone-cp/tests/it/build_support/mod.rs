@@ -28,10 +28,10 @@ pub fn ca(zone: &str) -> Arc<CertificateAuthority> {
     made(zone).1
 }
 
-/// The same as it is stored, and ready to issue.
+/// Returns a zone's CA in two forms: as it is stored, and ready to issue.
 fn made(zone: &str) -> (CaMaterial, Arc<CertificateAuthority>) {
-    type Made = BTreeMap<String, (CaMaterial, Arc<CertificateAuthority>)>;
-    static ALL: OnceLock<parking_lot::Mutex<Made>> = OnceLock::new();
+    type Authorities = BTreeMap<String, (CaMaterial, Arc<CertificateAuthority>)>;
+    static ALL: OnceLock<parking_lot::Mutex<Authorities>> = OnceLock::new();
     let all = ALL.get_or_init(parking_lot::Mutex::default);
     all.lock()
         .entry(zone.to_owned())
@@ -240,7 +240,7 @@ impl Zone {
         self.issue_from(&ca(&self.name), proxy, workload);
     }
 
-    /// The same from another CA.
+    /// Gives a proxy a certificate from the given CA.
     pub fn issue_from(&mut self, ca: &CertificateAuthority, proxy: &str, workload: &str) {
         let id = spiffe_id(&self.name, workload);
         let svid = ca
@@ -269,7 +269,7 @@ impl Zone {
         self.put_identity_with(json!({"type": "Bundled", "bundled": bundled}), false);
     }
 
-    /// The same identity with another provider; whether it has been ready before.
+    /// Stores the identity with this provider. `was_ready`: its status says that it has issued before.
     pub fn put_identity_with(&mut self, provider: Value, was_ready: bool) {
         let spec = json!({
             "selector": {"dataplane": {"matchLabels": {}}},
@@ -377,7 +377,7 @@ impl Zone {
         self.put(Kind::MeshZoneAddress, &stored, labels, json!({"address": address, "port": port}));
     }
 
-    /// The same, of a zone that says who its egresses are.
+    /// Stores the ingress address of a zone that also publishes its egress workloads.
     pub fn put_zone_address_with_egress(&mut self, of_zone: &str, address: &str, port: u16) {
         self.put_zone_address(of_zone, address, port);
         let labels = labels([

@@ -102,7 +102,7 @@ pub fn put(kind: Kind, mesh: &str, name: &str, labels: &[(&str, &str)], spec: Va
     })
 }
 
-/// See the module's text.
+/// An in-memory zone control plane that tests connect to as a proxy would.
 pub struct TestZone {
     pub store: MemoryStore,
     pub observed: Observed,
@@ -127,7 +127,7 @@ impl TestZone {
         Self::beside(None).await
     }
 
-    /// The same, beside other zones.
+    /// Starts the zone with `zone_acks` standing in for the other zones.
     pub async fn beside(zone_acks: Option<Arc<dyn OtherZones>>) -> Self {
         let zone: ZoneName = "west".parse().unwrap();
         let (tasks, store, observed) = (Tasks::new(), MemoryStore::new(), Observed::default());
@@ -286,7 +286,7 @@ impl TestZone {
         self.post_for("*/*", path, body).await
     }
 
-    /// The same for an answer of this type.
+    /// Sends one POST with this `Accept` header. Returns status and body.
     pub async fn post_for(&self, accept: &str, path: &str, body: String) -> (u16, String) {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let mut stream = tokio::net::TcpStream::connect(self.address).await.unwrap();

@@ -103,12 +103,12 @@ impl Life {
         Self::start_as(envoy, expiry, None, None).await
     }
 
-    /// The same, in a zone that shares its rate limits.
+    /// Starts a zone that shares its rate limits through `quotas`.
     pub async fn start_with_quotas(envoy: PathBuf, quotas: Arc<dyn Quotas>) -> Self {
         Self::start_as(envoy, "24h", None, Some(quotas)).await
     }
 
-    /// The same, with a control plane that listens at `address` and is called `host`.
+    /// Starts a zone. `named` is the host name of its control plane, and the address on which that listens.
     pub async fn start_as(envoy: PathBuf, expiry: &str, named: Option<(&str, IpAddr)>, quotas: Option<Arc<dyn Quotas>>) -> Self {
         tls::install_provider();
         let subnet = network::next_subnet();
@@ -309,7 +309,7 @@ impl Life {
         self.stock_of(name, workload, self.dataplane(name, workload, host, None)).await
     }
 
-    /// The same with this Dataplane, and without an application.
+    /// Starts a stock proxy with this Dataplane, and without an application.
     pub async fn stock_of(&self, name: &str, workload: &str, dataplane: Value) -> Stock {
         let dir = tempfile::Builder::new().prefix("ursa-dp-").tempdir().unwrap();
         let request = BootstrapRequest {

@@ -81,7 +81,7 @@ pub fn snapshot(config: &Config, revision: u64) -> Arc<ProxySnapshot> {
     Arc::new(snapshot)
 }
 
-/// Those with an even number are had in common with other clients; while they are the same, they are the same object.
+/// Makes the even-numbered resources shared with other clients. While their content is equal, they are the same object.
 fn half_in_common(kind: XdsType, all: impl Iterator<Item = (String, XdsResource)>) -> Resources {
     type Named = BTreeMap<Name, XdsResource>;
     type Content = (XdsType, Vec<(Arc<str>, Arc<str>)>);

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 /// How long an application may remember an address, in seconds. Source: Kuma, `pkg/xds/generator/dns_generator.go`.
 const TTL: u32 = 30;
 
-/// See the module's text.
+/// The hostnames and addresses that a sidecar's DNS resolver serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Records {
     /// Hash of the content.
@@ -34,7 +34,7 @@ impl Records {
         }
     }
 
-    /// What is in both: names that a proxy may have on its way from one to the other.
+    /// Returns the records that are in both tables. They stay valid while a proxy changes from one table to the other.
     pub fn common(&self, other: &Self) -> Self {
         if self.version == other.version {
             return self.clone();

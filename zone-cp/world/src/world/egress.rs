@@ -1,5 +1,5 @@
-//! The egresses of this zone: where its sidecars send what is meant for servers outside of the mesh, and how they are known. Of another zone's, who
-//! they are: a MeshExternalService may be pinned to them.
+//! Finds the zone egresses, through which sidecars call external services. It also computes the identities of other zones' egresses, to which a
+//! MeshExternalService may be pinned.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,7 +19,7 @@ use ursa_policy::{Parsed, identity::selecting};
 use super::MeshWorld;
 use crate::{identity, phase::Phase};
 
-/// See the module's text.
+/// This zone's egress proxies and their SPIFFE IDs.
 #[derive(Clone, Debug, Default)]
 pub struct Egresses {
     /// Sorted by name.
@@ -35,7 +35,7 @@ pub fn is_egress(dataplane: &Parsed<Dataplane>) -> bool {
 }
 
 impl Egresses {
-    /// Takes in that a proxy came, changed or went. `None`: it was no egress and is none.
+    /// Applies the creation, change or deletion of a proxy. Returns `None` if it neither was nor is an egress.
     pub(super) fn change(&self, before: Option<&Arc<Parsed<Dataplane>>>, after: Option<&Arc<Parsed<Dataplane>>>) -> Option<Self> {
         let is_one = |proxy: &&Arc<Parsed<Dataplane>>| is_egress(proxy);
         let (before, after) = (before.filter(is_one), after.filter(is_one));
@@ -49,7 +49,8 @@ impl Egresses {
         })
     }
 
-    /// The workloads of those that serve, for a label that other zones read ([`EGRESS_WORKLOADS`]). `None`: there are none, or they do not fit.
+    /// Returns the workloads of the serving egresses, for a label that other zones read ([`EGRESS_WORKLOADS`]). `None`: there are none, or they do
+    /// not fit.
     pub fn workloads(&self) -> Option<String> {
         let serving = self.proxies.iter().filter(|proxy| Phase::of(&proxy.resource) == Phase::Serving);
         let all: BTreeSet<&str> = serving.filter_map(|proxy| proxy.resource.label(labels::WORKLOAD)).collect();
@@ -57,7 +58,7 @@ impl Egresses {
         (!text.is_empty() && labels::is_label_value(&text)).then_some(text)
     }
 
-    /// The same with the ids that these identities give them.
+    /// Returns a copy with the SPIFFE IDs that these identities give the egresses.
     pub(super) fn identified(&self, zone: &str, identities: &[Arc<Parsed<MeshIdentity>>]) -> Self {
         let ids_of = |proxy: &Arc<Parsed<Dataplane>>| -> Vec<String> {
             let all = selecting(identities, proxy).into_iter();
@@ -78,8 +79,8 @@ pub fn egress_zone<'a>(mesh: &MeshWorld, service: &'a Parsed<MeshExternalService
     service.resource.label(EGRESS_ZONE).filter(|zone| **zone != *mesh.zone)
 }
 
-/// SPIFFE ids of the egresses of another zone. Who they are the zone says with the addresses of its ingresses; their ids follow from the mesh's
-/// identities, which are the same everywhere.
+/// Returns the SPIFFE IDs of another zone's egresses. That zone publishes their workloads with its ingress addresses. The IDs follow from the mesh's
+/// identities, which are the same in all zones.
 ///
 /// # Errors
 /// Why they cannot be called.
@@ -132,7 +133,7 @@ fn ids_of(mesh: &MeshWorld, zone: &str, workload: &str) -> Vec<String> {
         resource: Arc::new(resource),
         spec: Dataplane::default(),
     };
-    // One that a zone made for itself says nothing of the proxies of others.
+    // A zone's own identity does not apply to the proxies of other zones.
     let of_zone = mesh
         .identities
         .iter()

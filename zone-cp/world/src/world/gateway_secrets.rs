@@ -1,4 +1,4 @@
-//! What gateways need of a mesh's Secrets: the certificates that MeshGateways name, and the client secrets of log-ins. Read once for all proxies.
+//! Reads the Secrets that gateways need, once for all proxies: the certificates of MeshGateways, and the client secrets for OpenID Connect.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +90,7 @@ fn found<'a, T>(name: &str, read: Option<&'a Result<T, String>>) -> Result<&'a T
         .map_err(Clone::clone)
 }
 
-/// It must be one word. It is sent to a server that the policy names, so a private key must never pass for one.
+/// Reads a client secret, which must be one word. It is sent to a server that the policy names, so a private key must never be accepted as one.
 fn client_secret(name: &str, mesh: &str, view: &View) -> Result<SecretText, String> {
     let text = authority::secret_text(name, mesh, view)?;
     match (1..=MAX_CLIENT_SECRET).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {

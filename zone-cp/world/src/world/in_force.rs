@@ -24,13 +24,13 @@ impl MeshWorld {
         self.identities_of(dataplane).first().copied().filter(is_spire)
     }
 
-    /// Why an identity is not in force: it cannot issue, and never did in this zone. A mistake in a new identity must not cut off proxies that work, so
-    /// these go on as before it. Once an identity has issued, its proxies are closed rather than in plain text.
+    /// Returns why an identity is not in force: it cannot issue, and never did in this zone. A mistake in a new identity must not cut off working
+    /// proxies, so they continue without it. Once an identity has issued, its proxies refuse traffic rather than use plaintext.
     pub fn why_not_in_force(&self, identity: &Parsed<MeshIdentity>) -> Option<&Failure> {
         let Authority::Failed(failure) = self.authority(identity) else {
             return None;
         };
-        // The zone makes the MeshTrust of an identity before the first certificate, and keeps it. Where the operator makes it, nothing tells.
+        // The zone creates an identity's MeshTrust before the first certificate, and keeps it. If the operator creates it, there is no such evidence.
         let may_have_issued = local_trust(&self.trusts, identity).is_some() || identity.spec.needs_given_trust();
         (!may_have_issued).then_some(failure)
     }

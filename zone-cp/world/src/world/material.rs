@@ -14,12 +14,12 @@ use ursa_state::View;
 use super::{ByName, Credentials};
 use crate::{authority, given::Given};
 
-/// What one external service names.
+/// The TLS material and credentials of one external service.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Material {
-    /// Certificates of those whom the server is believed by, PEM.
+    /// CA certificates that verify the server, PEM.
     pub authorities: Option<String>,
-    /// Certificate and key that the server is shown, PEM.
+    /// Client certificate and key, PEM.
     pub client: Option<(String, String)>,
     /// For a function that names a Secret.
     pub credentials: Option<Credentials>,
@@ -31,7 +31,7 @@ impl fmt::Debug for Material {
     }
 }
 
-/// By the service's name, of those with TLS and of functions; or why it cannot be read.
+/// By service name, the material of each external service with TLS or a function, or why it cannot be read.
 pub type Materials = BTreeMap<Arc<str>, Result<Material, String>>;
 
 pub(super) fn all(services: &ByName<MeshExternalService>, view: &View) -> Materials {

@@ -44,42 +44,42 @@ pub struct MeshWorld {
     pub zone: Arc<str>,
     /// This zone's proxies, zone proxies included.
     pub dataplanes: ByName<Dataplane>,
-    /// Of this zone and of the others, as they are stored.
+    /// The MeshServices of all zones, as they are stored.
     pub services: ByName<MeshService>,
     pub multi_zone_services: List<MeshMultiZoneService>,
     pub external_services: ByName<MeshExternalService>,
-    /// What their TLS is made with.
+    /// The TLS material of the external services.
     pub materials: Arc<Materials>,
-    /// The proxies of this zone through which they are reached.
+    /// This zone's egresses, through which external services are reached.
     pub egresses: Arc<Egresses>,
-    /// Of this zone and of the others.
+    /// The ingress addresses of all zones.
     pub addresses: List<MeshZoneAddress>,
-    /// One whose certificate authority changed is another object, so that whoever compares these by pointer notices.
+    /// An identity gets a new pointer when its CA changes, so that comparisons by pointer notice.
     pub identities: List<MeshIdentity>,
-    /// What became of their certificate authorities in this zone.
+    /// The state of each identity's CA in this zone.
     pub authorities: BTreeMap<ResourceKey, Known>,
     pub trusts: List<MeshTrust>,
     /// Servers that logs and traces go to.
     pub collectors: List<MeshOpenTelemetryBackend>,
     pub policies: Policies,
-    /// The services of all kinds again, indexed. A service that changed in nothing that proxies depend on is here as it was.
+    /// An index of the services of all kinds. A service is replaced here only if something changed that proxies depend on.
     pub destinations: Destinations,
-    /// The proxies again, by workload (label `kuma.io/workload`).
+    /// An index of the proxies by workload (label `kuma.io/workload`).
     pub by_workload: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
-    /// Which of them each service selects.
+    /// The proxies that each service selects.
     pub selection: Selection,
     /// The address of each proxy that gives a hostname instead of an IP address, by the name of the proxy.
     pub hostnames: RedBlackTreeMapSync<String, String>,
-    /// What the trusts come to.
+    /// The merged content of `trusts`.
     pub trusted: Arc<Trusted>,
-    /// What applications call the destinations by.
+    /// The virtual IPs and hostnames of the destinations.
     pub directory: Directory,
     pub generators: Generators,
     /// IP addresses of names.
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<Silent>,
-    /// What becomes of the services behind them.
+    /// How services behind unreachable ingresses are treated.
     pub offline: OfflineZones,
     pub given: Arc<Given>,
     pub key_sets: Arc<KeySets>,
@@ -87,15 +87,15 @@ pub struct MeshWorld {
     pub gateway_secrets: Arc<GatewaySecrets>,
     /// Rules of these policies and destinations, merged for all proxies.
     pub rules: Arc<SharedRules>,
-    /// Another object whenever anything changed that proxies depend on.
+    /// A token whose pointer changes whenever anything changes that proxies depend on.
     pub as_of: Arc<()>,
-    /// The same, but for the proxies of this zone, and for policies, which are compared themselves.
+    /// Like `as_of`, but it ignores changes of this zone's proxies, and of policies, which are compared separately.
     pub surroundings_as_of: Arc<()>,
-    /// The same for each topic.
+    /// A token like `as_of` for each topic.
     pub stamps: Stamps,
-    /// What cannot be read, of the kinds that are read as a whole.
+    /// Parse errors of the kinds that are parsed as a whole list.
     pub unread: BTreeMap<Kind, Vec<String>>,
-    /// The same of the others.
+    /// Parse errors of the kinds that are parsed one resource at a time.
     pub unread_ones: BTreeMap<ResourceKey, String>,
 }
 
@@ -136,7 +136,7 @@ fn same_list<T>(a: &[Arc<Parsed<T>>], b: &[Arc<Parsed<T>>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
-/// Alike in everything that proxies depend on, except for the state. What its status counts changes with every endpoint.
+/// Whether two services are equal in everything that proxies depend on, except for the state. The counts in the status change with every endpoint.
 fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
     let in_same_state = MeshService {
         state: a.spec.state,
@@ -155,7 +155,7 @@ fn workload_of(policy: &Policy) -> Option<&str> {
 }
 
 impl MeshWorld {
-    /// What is around it is what it was made with.
+    /// Whether the mesh was built with these inputs and generators.
     pub(super) fn is_beside(&self, inputs: &Inputs, generators: &Generators) -> bool {
         Arc::ptr_eq(&self.names, &inputs.names)
             && Arc::ptr_eq(&self.silent, &inputs.silent)
@@ -165,7 +165,7 @@ impl MeshWorld {
             && Arc::ptr_eq(&self.generators, generators)
     }
 
-    /// Goes on to `view`. `touched`: what of the mesh changed since, `None` if that may be everything.
+    /// Advances to `view`. `touched` has the resources that changed, or is `None` if any may have.
     pub(super) fn follow(&mut self, inputs: &Inputs, generators: &Generators, view: &View, touched: Option<&Touched>) -> Changes {
         let mut changes = Changes::default();
         let is_touched = |kind| is_touched(kind, touched);
@@ -253,7 +253,7 @@ impl MeshWorld {
         changes
     }
 
-    /// Takes in that it differs from the mesh before it.
+    /// Renews the stamps and tokens for these changes.
     pub(super) fn differs(&mut self, changes: &Changes) {
         self.stamps.follow(changes);
         if !changes.topics.is_empty() {
@@ -264,12 +264,12 @@ impl MeshWorld {
         }
     }
 
-    /// The state of a topic.
+    /// Returns the stamp of a topic.
     pub fn stamp(&self, topic: &Topic) -> Stamp {
         self.stamps.get(topic)
     }
 
-    /// What differs once the mesh is deleted: everything that was in it.
+    /// Returns the changes for the deletion of the whole mesh.
     pub(super) fn gone(&self) -> Changes {
         let dataplanes = self.dataplanes.keys().cloned().map(Topic::Dataplane);
         Changes {
@@ -337,14 +337,14 @@ impl MeshWorld {
         changes
     }
 
-    /// Sorts a Dataplane under its workload and its services, and notes whom its change concerns.
+    /// Indexes a Dataplane by its workload and its services, and records the topics that its change affects.
     fn index(&mut self, before: &Option<Arc<Parsed<Dataplane>>>, after: &Option<Arc<Parsed<Dataplane>>>, changes: &mut Changes) {
         let both = || before.iter().chain(after);
         let Some(name) = both().next().map(|dataplane| dataplane.resource.name().to_owned()) else {
             return;
         };
         changes.topics.insert(Topic::Dataplane(name.as_str().into()));
-        // One that takes no traffic is nobody's endpoint.
+        // A proxy that takes no traffic is not an endpoint.
         let takes_traffic = both().any(|d| d.spec.networking.inbound.iter().any(|inbound| inbound.is_ready()));
         let services = self.selection.change_proxy(before.as_ref(), after.as_ref());
         if takes_traffic {
@@ -377,8 +377,8 @@ impl MeshWorld {
         }
     }
 
-    /// Gives a destination that came or changed its address and names, and takes back those of one that went. Gives the display names of others that
-    /// have another name for it.
+    /// Assigns the address and names of a new or changed destination, and frees those of a deleted one. Returns the display names of other
+    /// destinations whose hostnames changed as a result.
     fn call_by_name(&mut self, before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>) -> BTreeSet<String> {
         let others = self.directory.change(before.map(Arc::as_ref), after.map(Arc::as_ref));
         // Two services may have one KRI, and then one address.
@@ -549,7 +549,7 @@ impl MeshWorld {
         Some(serde_json::json!({"type": "EgressReachable", "status": status, "reason": reason, "message": message}))
     }
 
-    /// The IP address that an address is or, as a name, stands for. `None` for a name that was not resolved yet.
+    /// Parses an IP address, or returns the resolved address of a name. `None`: the name is not resolved yet.
     pub fn ip(&self, address: &str) -> Option<IpAddr> {
         address.parse().ok().or_else(|| self.names.get(address).copied())
     }

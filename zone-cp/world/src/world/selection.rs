@@ -81,7 +81,7 @@ impl Selection {
         near.filter(|(_, service)| selects(&service.spec, proxy)).map(|(name, _)| name)
     }
 
-    /// Takes in that a proxy came, changed or went. Gives the names of the services that select it, or did.
+    /// Applies the creation, change or deletion of a proxy. Returns the names of the services that select it, or did.
     pub(super) fn change_proxy(&mut self, before: Option<&Proxy>, after: Option<&Proxy>) -> Vec<Arc<str>> {
         let Some(name) = before.or(after).map(|proxy| Arc::<str>::from(proxy.resource.name())) else {
             return Vec::new();
@@ -109,7 +109,7 @@ impl Selection {
         affected
     }
 
-    /// Takes in that a service came, changed or went. `all`: the proxies of the mesh.
+    /// Applies the creation, change or deletion of a service. `all` has the proxies of the mesh.
     pub(super) fn change_service(&mut self, before: Option<&Service>, after: Option<&Service>, all: &ByName<Dataplane>) {
         let [before, after] = [before, after].map(|service| service.filter(|service| is_local(&service.resource)));
         if before.map(|service| &service.spec.selector) == after.map(|service| &service.spec.selector) {

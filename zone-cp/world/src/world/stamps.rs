@@ -1,4 +1,4 @@
-//! When each topic of a mesh last changed. What was made from some topics is still right in a later mesh, if their stamps are the same there.
+//! Tracks when each topic of a mesh last changed. A cached result stays valid while the stamps of its topics are unchanged.
 
 use std::sync::Arc;
 
@@ -22,13 +22,13 @@ impl PartialEq for Stamp {
 /// The stamps of one mesh. A copy is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Stamps {
-    /// Of all topics that have not changed since everything did.
+    /// The stamp of every topic that has not changed since [`Topic::Everything`] did.
     everything: Stamp,
     changed: HashTrieMapSync<Topic, Stamp>,
 }
 
 impl Stamps {
-    /// Topics about single proxies have no stamp that lasts: nothing that proxies share is made from them.
+    /// Returns a topic's stamp. Topics about single proxies get a new one each time, because no shared result depends on them.
     pub(super) fn get(&self, topic: &Topic) -> Stamp {
         match topic.is_of_proxies() {
             true => Stamp::default(),

@@ -1,4 +1,4 @@
-//! What is known of one type of resources on a stream: what the client asked for, holds and refused, and what it lacks.
+//! Tracks one resource type on a stream: what the client subscribed to, holds, rejected and lacks.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -16,7 +16,7 @@ pub(super) struct InFlight {
     pub(super) sent: Arc<Sent>,
 }
 
-/// See the module's text.
+/// The subscriptions, known versions and rejections of one resource type on one stream.
 #[derive(Debug, Default)]
 pub(super) struct TypeState {
     /// The first request came.
@@ -26,38 +26,39 @@ pub(super) struct TypeState {
     /// By name, what the client was last told: a version, or that it does not exist. The latter also after a NACK, which leaves
     /// open what it holds.
     pub(super) known: Relative<Option<Arc<str>>>,
-    /// What changed in common with others since what `known` is kept as a difference from.
+    /// The changes in the shared resources since the base of `known`.
     ahead: Arc<Changes>,
-    /// By name, the version that the client refused, alone.
+    /// By name, the version that the client rejected in a response of its own.
     pub(super) refused: BTreeMap<Name, Arc<str>>,
-    /// Those of the refused that lack nothing but a socket.
+    /// The rejected listeners whose only problem is a socket in use.
     pub(super) unbound: BTreeSet<Name>,
-    /// By name, the version that the client refused in company and that is still to be sent again.
+    /// By name, the version that was part of a rejected response and must still be sent again.
     pub(super) suspects: BTreeMap<Name, Arc<str>>,
-    /// The suspects in parts, each of which is a response of its own. Names that are no suspects any more do not count.
+    /// The suspects, split into one part per response. Names that are no longer suspects are ignored.
     parts: VecDeque<Vec<Name>>,
-    /// The last response was such a part: then it is the turn of what is new, so that neither keeps the other waiting.
+    /// The last response was such a part. New resources go next, so that neither starves the other.
     probed: bool,
     pub(super) in_flight: Option<InFlight>,
     /// An answer is due even when empty: the first one of a wildcard, which a starting Envoy waits for.
     pub(super) owes_answer: bool,
     /// Endpoints to send again, because their cluster changed.
     pub(super) again: BTreeSet<Name>,
-    /// The same for all of these clusters.
+    /// A batch of changed clusters whose endpoints must all be sent again.
     pub(super) again_with: Arc<Batch>,
     /// The client is known to lack nothing. Whatever may change that must reset it. Most events concern one type, and leave the others as they are.
     pub(super) has_all: bool,
 }
 
 impl TypeState {
-    /// Takes a NACK in. What was refused alone is refused; of several it is not known which: an Envoy may take none of them (one
-    /// cannot be decoded), or all but those that its message names. So they are sent again in parts: first those that the
-    /// message does not name, then each that it names; without a hint, the two halves. The message is only a hint: whatever it
-    /// says, each part is smaller than the whole, so this ends.
+    /// Handles a NACK. A resource that was sent alone is marked as rejected. With several, the bad one is unknown: Envoy may have accepted none (if
+    /// one cannot be decoded), or all except those that its message names.
+    ///
+    /// So they are sent again in parts: first those that the message does not name, then each named one. Without names, the two halves are sent. Each
+    /// part is smaller than the whole, whatever the message says, so this terminates.
     pub(super) fn refuse(&mut self, kind: XdsType, sent: &Sent, message: &str) {
         let resources: Vec<(Name, Arc<str>)> = sent.iter().filter_map(|(n, v)| Some((n.clone(), v?.clone()))).collect();
         for (name, _) in &resources {
-            // It may hold this, something older or nothing.
+            // The client may hold this version, an older one, or none.
             self.known.insert(name.clone(), None);
         }
         if !resources.is_empty() {
@@ -98,15 +99,15 @@ impl TypeState {
         }
     }
 
-    /// Notes what changed in common with others. A client that holds what they hold is sent all of that at once, when it is its turn.
+    /// Records the changes in the shared resources. A client that holds the previous shared set later gets them as one batch.
     pub(super) fn compare(&mut self, available: &Resources) {
         let common = available.common();
         self.ahead = common.since(self.known.common());
         if self.ahead.is_empty() {
             self.known.rebase(common);
         }
-        // A client that asks for everything, or for nothing yet, has named hardly any. As a difference from what many have in common, that
-        // would be a list of all the others.
+        // A client with a wildcard or no subscription has named few resources. Stored as a difference from the shared set, its names would list all
+        // the others.
         if self.subscribed && !self.wildcard {
             self.names.rebase(common);
         }
@@ -120,8 +121,8 @@ impl TypeState {
         self.has_all && !self.owes_answer && self.ahead.is_empty() && self.again_with.is_empty() && self.suspects.is_empty()
     }
 
-    /// What is to be sent to this client as to many others: all that changed in common, or the endpoints of all clusters that did. Nothing if
-    /// anything is special about this client: then it is found out for each resource what it lacks.
+    /// Returns the batch that this client gets like many others: all changed shared resources, or the endpoints of all changed shared clusters. It is
+    /// empty if this client's state differs; each resource is then checked separately.
     pub(super) fn batch(&mut self, available: &Resources) -> Arc<Batch> {
         let (ahead, clusters) = (mem::take(&mut self.ahead), mem::take(&mut self.again_with));
         let common = available.common();
@@ -144,7 +145,7 @@ impl TypeState {
         Arc::default()
     }
 
-    /// Nothing is known of the client that speaks against sending it all of these.
+    /// Whether the whole batch can be sent to this client.
     fn lacks_all(&self, batch: &Batch, available: &Resources) -> bool {
         let known = self.known.differing().map(|(name, _)| name);
         let asked = self.names.differing().map(|(name, _)| name).filter(|_| !self.wildcard);
@@ -152,7 +153,7 @@ impl TypeState {
         self.suspects.is_empty() && self.refused.is_empty() && !special.any(|name| batch.contains(name))
     }
 
-    /// Endpoints of these clusters, if the client has them.
+    /// Marks the endpoints of these clusters to be sent again, if the client has them.
     pub(super) fn send_again<'a>(&mut self, clusters: impl Iterator<Item = &'a Name>) {
         let held = clusters.filter(|cluster| self.known.get(cluster).flatten().is_some());
         self.again.extend(held.cloned());
@@ -175,7 +176,7 @@ impl TypeState {
         if self.suspects.is_empty() {
             return (missing, false);
         }
-        // Of what changed or went since the NACK, nothing is known.
+        // A resource that changed or was removed since the NACK is no longer a suspect.
         let (current, new): (BTreeSet<Name>, BTreeSet<Name>) = missing.into_iter().partition(|name| {
             self.suspects
                 .get(name)
@@ -199,7 +200,7 @@ impl TypeState {
 
     /// Names that the client holds and that are not available any more.
     pub(super) fn gone(&self, available: &Resources) -> Vec<Name> {
-        // Everything else that is known as it is in common is available.
+        // Every other known name is in the shared set, and so is available.
         let names = self.known.differing().map(|(name, _)| name).chain(&self.ahead.gone);
         let held = names.filter(|name| self.known.contains(name) && !available.contains_key(name));
         held.collect::<BTreeSet<&Name>>().into_iter().cloned().collect()
@@ -219,13 +220,13 @@ impl TypeState {
         names.into_iter().cloned().collect()
     }
 
-    /// The same in any order, some of them twice.
+    /// Yields the names that [`Self::missing`] returns, in any order and with duplicates.
     pub(super) fn lacking<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
         (!self.has_all).then(|| self.find_lacking(available)).into_iter().flatten()
     }
 
     fn find_lacking<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
-        // Of everything else in common it is known that the client has it, and asked for it.
+        // The client has subscribed to all other shared resources, and holds them.
         let known = self.known.differing().map(|(name, _)| name).chain(self.ahead.newer.names());
         let asked = self.names.differing().map(|(name, _)| name);
         let names = known.chain(asked).chain(available.own().keys()).chain(&self.again);
@@ -236,7 +237,7 @@ impl TypeState {
                 self.refused.get(*name) != Some(version)
                     && (self.again.contains(*name) || self.known.get(name).flatten().as_ref() != Some(version))
             }
-            // Told once that it does not exist, so that the client stops waiting.
+            // Tell the client once that the resource does not exist, so that it stops waiting.
             None => !self.wildcard && !self.known.contains(name),
         })
     }

@@ -1,8 +1,8 @@
-//! The way by which an Envoy asks its control plane for quotas: a cluster of its own beside that of ADS. When the control plane does not answer a question,
-//! Envoy stops asking for a few seconds, and requests pass at once. ADS must go on trying meanwhile, so the two cannot share a cluster.
+//! The Envoy cluster for rate limit requests to the control plane. If one gets no answer, Envoy stops sending them for a few seconds, and lets
+//! requests pass at once. ADS must keep retrying meanwhile, so the two cannot share a cluster.
 //!
-//! Invariant: each Envoy asks by one way. Those that were started with an older bootstrap have no such cluster, and go on asking by that of ADS.
-//! Both ways are in every listener; runtime keys, which only the bootstrap sets, say which one is on.
+//! Invariant: each Envoy uses exactly one cluster for them. An Envoy with an older bootstrap lacks this cluster, and uses that of ADS. Every listener
+//! has a filter for both; runtime keys, which only the bootstrap sets, enable one.
 //! Source: Envoy, "Outlier detection" and `extensions/filters/http/ratelimit/v3/rate_limit.proto` (`filter_enabled`).
 
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ pub fn beside(ads: &Value) -> Value {
     let mut cluster = ads.clone();
     cluster["name"] = CLUSTER.into();
     cluster["load_assignment"]["cluster_name"] = CLUSTER.into();
-    // Less than a question waits ([`super::PATIENCE`]): otherwise it is given up first, and nobody is blamed.
+    // Shorter than [`super::PATIENCE`]. Otherwise the request times out first, and the host is not ejected.
     cluster["connect_timeout"] = "0.5s".into();
     cluster["outlier_detection"] = json!({
         "consecutive_gateway_failure": 1,

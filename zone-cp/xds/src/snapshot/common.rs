@@ -10,28 +10,28 @@ use parking_lot::Mutex;
 
 use super::{Name, XdsResource};
 
-/// See the module's text.
+/// A set of resources that many proxies share. It caches its differences from an earlier set.
 #[derive(Debug, Default)]
 pub struct Common {
     resources: BTreeMap<Name, XdsResource>,
-    /// The last answer of [`Self::since`], and what it was about.
+    /// The last argument and result of [`Self::since`].
     changes: Mutex<Option<(Weak<Self>, Arc<Changes>)>>,
-    /// The last answer of [`Self::among`], and what it was about.
+    /// The last argument and result of [`Self::among`].
     named: Mutex<Option<(Weak<Batch>, Arc<Batch>)>>,
 }
 
-/// How resources in common differ from earlier ones.
+/// The differences between two sets of shared resources.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Those that came, or have another version.
+    /// The resources that are new or have a new version.
     pub newer: Arc<Batch>,
-    /// Names that came.
+    /// Names of the new resources.
     pub came: Vec<Name>,
-    /// Names that only the earlier ones have.
+    /// Names of the removed resources.
     pub gone: Vec<Name>,
 }
 
-/// Some resources in common, in the order of their names: one list for all proxies that are sent them.
+/// Shared resources, sorted by name. All proxies that get them share one list.
 #[derive(Debug, Default)]
 pub struct Batch(Vec<(Name, XdsResource)>);
 
@@ -79,7 +79,7 @@ impl Common {
         }
     }
 
-    /// Those with the names of others.
+    /// Returns the resources whose names also occur in `others`.
     pub fn among(&self, others: &Arc<Batch>) -> Arc<Batch> {
         let mut last = self.named.lock();
         if let Some((named, batch)) = last.as_ref()

@@ -11,7 +11,7 @@ use ursa_proto::{
 
 use super::{Name, XdsType};
 
-/// See the module's text. Clones share everything.
+/// One encoded xDS resource with its name and version. Clones share the bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct XdsResource(Arc<Encoded>);
 

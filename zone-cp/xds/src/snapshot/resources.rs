@@ -4,16 +4,16 @@ use std::{collections::BTreeMap, ops::Index, sync::Arc};
 
 use super::{Common, Name, XdsResource};
 
-/// See the module's text. A copy is cheap.
+/// A proxy's resources of one type: its own and the shared ones. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Resources {
-    /// Of two with one name this one counts.
+    /// The proxy's own resources. They override shared ones of the same name.
     own: Arc<BTreeMap<Name, XdsResource>>,
     common: Arc<Common>,
 }
 
 impl Resources {
-    /// Those of one proxy, beside those that it has in common with others.
+    /// Combines a proxy's own resources with shared ones.
     pub fn new(own: BTreeMap<Name, XdsResource>, common: Arc<Common>) -> Self {
         Self { own: own.into(), common }
     }
@@ -52,7 +52,7 @@ impl Resources {
         self.own.is_empty() && self.common.is_empty()
     }
 
-    /// These hold the same as earlier ones.
+    /// Whether these resources have the same names and versions as `earlier`.
     pub(crate) fn same_versions(&self, earlier: &Self) -> bool {
         let same = |(a, b): ((&Name, &XdsResource), (&Name, &XdsResource))| a.0 == b.0 && a.1.version == b.1.version;
         let same_own =

@@ -1,4 +1,4 @@
-//! What the program beside an Envoy is told of metrics.
+//! Metrics settings for the sidecar process.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// See the module's text.
+/// The MeshMetric settings that a sidecar process gets, with their version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Settings {
     /// Hash of the content; empty for nothing.
@@ -26,7 +26,7 @@ impl Settings {
     /// Kuma's form, with the version. Source: Kuma, `pkg/plugins/policies/meshmetric/dpapi/api.go`.
     pub fn json(&self) -> Value {
         let metrics = match &self.content {
-            // Without a MeshMetric there is nothing to say, and still an object.
+            // Without a MeshMetric, send an empty object.
             Value::Null => json!({}),
             content => content.clone(),
         };

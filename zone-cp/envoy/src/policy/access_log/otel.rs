@@ -1,4 +1,4 @@
-//! Access logs for OpenTelemetry: what Envoy is told to send, from what people wrote.
+//! Translates a policy's OpenTelemetry backend into Envoy's access log configuration.
 
 use envoy_types::{
     pb::{
@@ -29,7 +29,7 @@ struct Otel {
     attributes: Vec<(String, String)>,
 }
 
-/// `None`: it says nothing of where to.
+/// Returns `None` if the backend names no collector.
 pub(super) fn sink(backend: &OtelBackend, traffic: &Traffic, default: &str) -> Option<Extension> {
     let said: &[Field] = backend.attributes.as_deref().unwrap_or_default();
     let own = OWN.iter().filter(|(key, _)| !said.iter().any(|field| field.key == *key));
@@ -68,7 +68,7 @@ fn text(text: &str) -> AnyValue {
     }
 }
 
-/// Reads protobuf's JSON form of an `AnyValue`. What is none is a text: itself, or its JSON.
+/// Parses protobuf's JSON form of an `AnyValue`. Any other value becomes a string: itself, or its JSON.
 fn any_value(value: &Value) -> AnyValue {
     let list = |value: &Value| value.get("values").and_then(Value::as_array).cloned().unwrap_or_default();
     let read = |name: &str, value: &Value| {

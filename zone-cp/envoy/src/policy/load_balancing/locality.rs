@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// In percent, where a policy gives no threshold: the next endpoints have their turn once half are unwell.
+/// Default overprovisioning factor, in percent: failover begins when half of the endpoints are unhealthy.
 const OVERPROVISIONING: u64 = 200;
 /// For thresholds near 0. Envoy multiplies this by the number of hosts, in 32 bits.
 const MOST_OVERPROVISIONING: u64 = 100_000;
@@ -42,7 +42,7 @@ struct Near {
     weight: u32,
 }
 
-/// When the endpoints of other zones have their turn.
+/// When the endpoints of other zones are used.
 #[derive(Clone, Debug, PartialEq)]
 enum Far {
     /// After the own zone's, as without a policy.
@@ -142,7 +142,7 @@ impl Order {
         }
     }
 
-    /// Of a group of another zone. Its ingresses that do not answer come after all that do. `None`: it is never called.
+    /// Returns the priority of another zone's group, or `None` if it is never called. Unreachable ingresses come after all reachable ones.
     fn priority(&self, group: &Group) -> Option<u32> {
         let is_silent = group.priority == SILENT_PRIORITY;
         match &self.far {
@@ -173,7 +173,7 @@ fn default_weight(after: usize) -> u32 {
     power.and_then(|power| power.checked_mul(9)).unwrap_or(u32::MAX / 2)
 }
 
-/// By which Envoy multiplies the share of endpoints that are well, in percent: below 100 the next ones get a part of the requests.
+/// Returns the factor, in percent, by which Envoy multiplies the share of healthy endpoints. If the product is below 100 %, some requests fail over.
 fn overprovisioning(cross: Option<&CrossZone>) -> u32 {
     let threshold = cross.and_then(|cross| cross.failover_threshold.as_ref());
     let millionths = threshold.and_then(|threshold| u64::try_from(threshold.percentage.millionths()?).ok());

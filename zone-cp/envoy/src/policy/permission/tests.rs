@@ -13,7 +13,7 @@ fn id(name: &str) -> Value {
     json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default.east.mesh.local/workload/{name}")}})
 }
 
-/// Of a TCP inbound; those of an HTTP inbound's routes are the same.
+/// Returns the permissions of a TCP inbound. The routes of an HTTP inbound have the same ones.
 fn of(policies: &Policies) -> Permissions {
     let Handler::Tcp(tcp) = made::inbound(policies, None).chain.handler else {
         panic!("it speaks TCP")

@@ -14,7 +14,7 @@ fn rule(path: &str, more: Value) -> Value {
     rule
 }
 
-fn conditions(route: &DynamicObject, made: &Made) -> Vec<Value> {
+fn conditions(route: &DynamicObject, made: &TranslatedRoute) -> Vec<Value> {
     let status = made.status(route, "2026-01-01T00:00:00Z").unwrap();
     status[0]["conditions"].as_array().unwrap().clone()
 }

@@ -33,7 +33,7 @@ use crate::{
     traffic,
 };
 
-/// Missing parts of a configuration that are told.
+/// Maximum number of configuration warnings in one report.
 const MAX_LEFT_OUT_SHOWN: usize = 10;
 
 /// One stream while it runs.
@@ -42,7 +42,7 @@ pub(super) struct StreamTask<'a> {
     proxy: &'a ProxyId,
     responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
     registration: &'a Registration,
-    /// Where a stock `kuma-dp` asks its Envoy for hostnames, and for what is said of metrics, and where that has its admin interface.
+    /// The files of a stock `kuma-dp`: where it polls its Envoy for hostnames and metrics settings, and where Envoy's admin socket is.
     told_at: Option<Arc<Files>>,
     machine: Machine,
     built: Option<Built>,
@@ -52,7 +52,7 @@ pub(super) struct StreamTask<'a> {
     certificate: String,
     /// KRIs of the MeshTrusts shown last.
     trusts: Vec<String>,
-    /// What was missing in the configuration when that was told last.
+    /// The configuration warnings that were last reported.
     left_out: Vec<String>,
     progress: Progress,
 }
@@ -60,7 +60,7 @@ pub(super) struct StreamTask<'a> {
 /// What was built last.
 struct Built {
     snapshot: Arc<ProxySnapshot>,
-    /// The revision that it was built because of. `None`: it is the first one.
+    /// The revision that caused the build. `None` for the first build.
     change: Option<Revision>,
 }
 
@@ -119,7 +119,7 @@ impl<'a> StreamTask<'a> {
                         info!("proxy left");
                         return Ok(Left::Orderly("the proxy left"));
                     }
-                    // An Envoy that ends closes the connection, not the stream. Whether it meant to, its drain tells.
+                    // A stopping Envoy closes the connection, not the stream. An earlier drain shows that the stop was intended.
                     Err(_) if self.drained() => {
                         info!("proxy left");
                         return Ok(Left::Orderly("the proxy left, as it had said"));
@@ -135,7 +135,7 @@ impl<'a> StreamTask<'a> {
 
     /// Brings the proxy up to the newest world, if something of it concerns the proxy.
     async fn news(&mut self) -> Result<(), Status> {
-        // In this order: whatever changed up to that revision has left its mark by now.
+        // Read the revision first: every change up to it has then already marked this stream.
         let (revision, global) = self.server.connections.published();
         let stale = self.registration.take_stale();
         if stale == Stale::Nothing
@@ -146,7 +146,7 @@ impl<'a> StreamTask<'a> {
                 self.look();
                 return Ok(());
             }
-            // Another revision of the global only has to be told.
+            // A new global revision needs no rebuild, only a report.
             built.snapshot = Arc::new(ProxySnapshot {
                 zone_revision: revision,
                 global,
@@ -189,16 +189,16 @@ impl<'a> StreamTask<'a> {
         self.handle(Event::Snapshot(snapshot)).await
     }
 
-    /// Builds the whole configuration, and tells what is new in it.
+    /// Builds the whole configuration, and reports what is new in it.
     fn build(&mut self, world: &World, mesh: &MeshWorld) -> Result<ProxySnapshot, Status> {
         let before = self.built.as_ref().map(|built| &*built.snapshot);
         let Some((mut snapshot, reads)) = self.server.generator.generate(world, self.proxy, before) else {
-            // Deleted under a connected proxy, whose next stream brings it again if it may.
+            // The Dataplane was deleted while its proxy was connected. The next stream registers it again, if it may.
             return Err(Status::unavailable("the Dataplane of this proxy is gone, connect again"));
         };
         if let Some(files) = &self.told_at {
             self.server.generator.tell_program(&mut snapshot, &files.workdir);
-            if let Some(Err(why)) = self.registration.door().map(|door| door.add_to(&mut snapshot, &files.workdir)) {
+            if let Some(Err(why)) = self.registration.admin_listener().map(|admin| admin.add_to(&mut snapshot, &files.workdir)) {
                 warn!(why, "the proxy's Envoy cannot be asked");
             }
         }
@@ -225,7 +225,7 @@ impl<'a> StreamTask<'a> {
         Ok(snapshot)
     }
 
-    /// Logs and reports what is missing in the configuration, whenever that is something else than before.
+    /// Logs and reports the configuration's warnings when they change.
     fn tell_left_out(&mut self, warnings: &[String]) {
         if self.left_out == warnings {
             return;
@@ -249,7 +249,7 @@ impl<'a> StreamTask<'a> {
         );
     }
 
-    /// Tells how far its Envoy is.
+    /// Publishes Envoy's progress.
     fn look(&mut self) {
         let Some(built) = &self.built else { return };
         if !self.progress.unanswered.is_empty() {
@@ -261,7 +261,7 @@ impl<'a> StreamTask<'a> {
         } else if self.machine.refuses() {
             self.registration.answered(self.progress.revision, Some(self.progress.refusal()));
         }
-        // What it refuses concerns single listeners: a call to one that is missing ends at once.
+        // A rejection affects single listeners, and a call to a missing one fails at once.
         if self.machine.runs_all() || self.machine.refuses() {
             self.registration.has_names(built.snapshot.names.as_ref());
             self.registration.has_metrics(&built.snapshot.metrics);
@@ -272,14 +272,14 @@ impl<'a> StreamTask<'a> {
         }
     }
 
-    /// It was told to end.
+    /// Whether the proxy is draining.
     fn drained(&self) -> bool {
         let world = self.server.worlds.borrow();
         let dataplane = world.mesh(&self.proxy.mesh).and_then(|m| m.dataplanes.get(&self.proxy.name));
         dataplane.is_some_and(|d| Phase::of(&d.resource) == Phase::Draining)
     }
 
-    /// Notes what a change does to this proxy's calls, for whoever looks for the reason of trouble.
+    /// Records which of this proxy's calls a change affects, so that an alarm can name its cause.
     fn touched(&self, kind: XdsType, sent: &Sent) {
         let Some(Built {
             snapshot,
@@ -289,7 +289,7 @@ impl<'a> StreamTask<'a> {
         else {
             return;
         };
-        // A copy: who waits here must not hold up the next world.
+        // Clone the world, so that waiting here does not block the next one.
         let world = self.server.worlds.borrow().clone();
         let dataplane = world.mesh(&self.proxy.mesh).and_then(|mesh| mesh.dataplanes.get(&self.proxy.name));
         if let Some(dataplane) = dataplane {

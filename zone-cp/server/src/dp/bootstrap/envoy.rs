@@ -11,10 +11,10 @@ use ursa_zone_xds::quotas::cluster;
 use super::{Bootstrap, Request, stats_tags};
 use crate::dp::{ads::Registered, metadata};
 
-/// The proxy's program keeps the token in a file for Envoy, and a new one as well.
+/// Feature of a sidecar that keeps Envoy's token in a file, and updates it there.
 const TOKEN_SECRET: &str = "feature-token-secret";
 
-/// What the proxy's access logs say of it.
+/// Returns the proxy's own values for its access logs.
 fn about(registered: &Registered) -> Value {
     let label = |name: &str| registered.labels.get(name).map(String::as_str).unwrap_or_default();
     let kri = |kind: Kind, name: &str| Kri {
@@ -35,7 +35,7 @@ fn about(registered: &Registered) -> Value {
     })
 }
 
-/// The token as Envoy keeps it.
+/// Name of the Envoy secret with the token.
 const TOKEN: &str = "dataplane_token";
 
 /// Puts the token into each request to the control plane, also where a filter makes it. `from`: the work folder of a proxy whose program keeps the
@@ -136,7 +136,7 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     json!({
         "name": "system_ads",
         "type": kind,
-        // Envoy ends at an IPv6 address where the kernel has no IPv6. Programs that are not ours do not always say whether it has.
+        // Envoy fails on an IPv6 address if the kernel has no IPv6. Other sidecars do not always report whether it has.
         "dns_lookup_family": lookup,
         // Handshakes of many proxies at once, after a restart, take a control plane seconds. Kuma has 1s.
         "connect_timeout": "10s",
@@ -162,7 +162,7 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     })
 }
 
-/// The number in Envoy's own example of an edge proxy.
+/// Connection limit of a gateway, from Envoy's own example of an edge proxy.
 const MAX_GATEWAY_CONNECTIONS: u32 = 50_000;
 
 /// Envoy's bootstrap. YAML is asked for; JSON is YAML.
@@ -197,7 +197,7 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
     if !token.is_null() {
         grpc["initial_metadata"] = json!([token]);
     }
-    // Ours tell by themselves when they drain, and what they call; of others their Envoy tells.
+    // Ursa's sidecars report their drain and their traffic themselves. For other sidecars, Envoy reports them.
     let hds = (!request.dynamic_metadata.contains_key(metadata::INSTANCE)).then(|| {
         json!({
             "api_type": "GRPC",

@@ -1,5 +1,5 @@
-//! Keeps the mesh as the HTTPRoutes and GRPCRoutes of the Gateway API say ([`super::routes`]), and tells in their status what became of them. A cluster without the Gateway
-//! API has none, and may get it later.
+//! Watches the HTTPRoutes and GRPCRoutes that are attached to Services, applies them to the mesh ([`super::routes`]), and writes their status. The
+//! Gateway API's CRDs may be missing, and may be installed later.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -18,33 +18,33 @@ use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
 use ursa_state::{Change, Op, View, events::Recorder};
 
 use super::{
-    made,
-    objects::Place,
+    generated,
+    objects::Installation,
     routes::{
-        self, Made, OWNER, Services,
+        self, TranslatedRoute, OWNER, Services,
         rules::{GRPC_ROUTE, HTTP_ROUTE},
     },
-    watch::{Told, Watch},
+    watch::{Update, Watch},
 };
 
 const GROUP: &str = "gateway.networking.k8s.io";
-/// The object was changed meanwhile, and is looked at again.
+/// The object changed in the meantime. The next pass handles it.
 const CONFLICT: u16 = 409;
 const GONE: u16 = 404;
 
 type Objects = BTreeMap<(String, String), DynamicObject>;
 
 enum Heard {
-    HttpRoutes(Told<DynamicObject>),
-    GrpcRoutes(Told<DynamicObject>),
-    Grants(Told<DynamicObject>),
+    HttpRoutes(Update<DynamicObject>),
+    GrpcRoutes(Update<DynamicObject>),
+    Grants(Update<DynamicObject>),
 }
 
 fn resource(version: &str, kind: &str, plural: &str) -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GROUP, version, kind), plural)
 }
 
-/// Routes, and who may refer to what is in another namespace.
+/// The routes and ReferenceGrants of the cluster.
 /// Each is `None` until its first list has arrived.
 #[derive(Default)]
 struct Gateway {
@@ -67,9 +67,9 @@ impl Gateway {
         let all = all.get_or_insert_default();
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
         match told {
-            Told::All(objects, _) => *all = objects.into_iter().map(|object| (name(&object), object)).collect(),
-            Told::There(object) => drop(all.insert(name(&object), *object)),
-            Told::Gone(object) => drop(all.remove(&name(&object))),
+            Update::Listed(objects, _) => *all = objects.into_iter().map(|object| (name(&object), object)).collect(),
+            Update::Applied(object) => drop(all.insert(name(&object), *object)),
+            Update::Deleted(object) => drop(all.remove(&name(&object))),
         }
     }
 
@@ -78,8 +78,8 @@ impl Gateway {
         self.http_routes.is_some() && self.grpc_routes.is_some() && self.grants.is_some()
     }
 
-    /// What brings the mesh to what the routes say, and what follows from each.
-    fn wanted(&self, view: &View, place: &Place) -> (Vec<Op>, Vec<(&DynamicObject, Made)>) {
+    /// Returns the ops that make the mesh match the routes, and the translation of each route.
+    fn wanted(&self, view: &View, place: &Installation) -> (Vec<Op>, Vec<(&DynamicObject, TranslatedRoute)>) {
         let grants: Vec<&DynamicObject> = self.grants.iter().flat_map(BTreeMap::values).collect();
         // Most clusters have no routes, and services change often.
         let mut services = None;
@@ -93,14 +93,14 @@ impl Gateway {
         routes::settle(&mut made);
         let stored = view.list(Kind::MeshHTTPRoute);
         let ours = stored.filter(|stored| stored.label(OWNER).is_some() && stored.zone() == Some(&place.zone));
-        (made::changes(view, ours, made.iter().flat_map(|(_, made)| &made.policies)), made)
+        (generated::changes(view, ours, made.iter().flat_map(|(_, made)| &made.policies)), made)
     }
 }
 
 /// Starts to follow the routes of the cluster.
-pub(super) fn start(client: &Client, place: Place, host: &Host) {
+pub(super) fn start(client: &Client, place: Installation, host: &Host) {
     let (to, heard) = mpsc::channel(256);
-    let follow = |task: &'static str, resource: ApiResource, tell: fn(Told<DynamicObject>) -> Heard| {
+    let follow = |task: &'static str, resource: ApiResource, tell: fn(Update<DynamicObject>) -> Heard| {
         let watch = Watch::<DynamicObject> {
             what: resource.kind.clone(),
             api: Api::all_with(client.clone(), &resource),
@@ -132,10 +132,11 @@ struct Keeper {
     client: Client,
     plane: Plane,
     events: Recorder,
-    place: Place,
+    place: Installation,
 }
 
-/// A route may refer to it, or it was made of one. Which proxies are behind a service changes often, and says nothing of its ports.
+/// Whether a change affects routes: the resource is generated from a route, or a route may refer to it. A service counts only with its ports, because
+/// its proxies change often.
 pub(super) fn concerns(change: &Change) -> bool {
     match change.key.kind() {
         Kind::MeshHTTPRoute => true,
@@ -165,7 +166,7 @@ impl Keeper {
                 let mut failed = false;
                 if is_stale && gateway.is_complete() {
                     let (ops, made) = gateway.wanted(&view, &self.place);
-                    failed = !made::store(&self.plane, &self.events, &ops).await;
+                    failed = !generated::store(&self.plane, &self.events, &ops).await;
                     for (route, made) in made {
                         failed |= !self.tell(route, &made).await;
                     }
@@ -182,7 +183,7 @@ impl Keeper {
                     changed = views.changed() => if changed.is_err() { return } else { continue },
                 };
                 let Some(mut next) = next else { return };
-                // What came together is looked at together.
+                // Handle all queued events in one pass.
                 loop {
                     gateway.hear(next);
                     is_stale = true;
@@ -195,8 +196,8 @@ impl Keeper {
         })
     }
 
-    /// Writes the status of a route, if it says something else. `false`: try again.
-    async fn tell(&self, route: &DynamicObject, made: &Made) -> bool {
+    /// Writes the status of a route if it changed. Returns `false` if the caller must retry.
+    async fn tell(&self, route: &DynamicObject, made: &TranslatedRoute) -> bool {
         match made.status(route, &routes::status::now()) {
             Some(parents) => write_status(&self.client, &route_resource(made.kind), route, json!({"parents": parents})).await,
             None => true,
@@ -210,7 +211,7 @@ pub(super) async fn write_status(client: &Client, resource: &ApiResource, object
         Some(namespace) => Api::namespaced_with(client.clone(), &namespace, resource),
         None => Api::all_with(client.clone(), resource),
     };
-    // With the version that was read, so that entries of others are not lost.
+    // Send the version that was read, so that the entries of other controllers are not overwritten.
     let patch = json!({"metadata": {"resourceVersion": object.resource_version()}, "status": status});
     match api
         .patch_status(&object.name_any(), &PatchParams::default(), &Patch::Merge(&patch))

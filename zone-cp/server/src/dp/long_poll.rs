@@ -1,4 +1,4 @@
-//! What those requests have in common that the program beside an Envoy keeps open until there is news for it: [`super::names`], [`super::questions`].
+//! Shared code for the long-poll requests of sidecars: [`super::names`] and [`super::questions`].
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ use crate::connections::Connections;
 /// How long a request is held at most. Shorter than a minute, after which firewalls forget a silent connection.
 pub(super) const HOLD: Duration = Duration::from_secs(55);
 
-/// Reads a request; the error is the answer.
+/// Parses a request. The error is the response to send.
 #[allow(clippy::result_large_err, reason = "it is sent at once")]
 pub(super) fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Response> {
     serde_json::from_slice(body).map_err(|why| (StatusCode::BAD_REQUEST, format!("the request is no valid JSON: {why}")).into_response())
 }
 
-/// Says why a proxy is refused, and logs it once a minute. `what` it asked for.
+/// Builds the response for a refused proxy, and logs it once a minute. `what` names the request.
 pub(super) fn refuse(connections: &Connections, what: &str, proxy: &ProxyId, denied: &Denied) -> Response {
     let reason = Chain(denied).to_string();
     if connections.refusals().pass(&format!("{what}\n{proxy}\n{reason}")).is_some() {

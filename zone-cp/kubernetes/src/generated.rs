@@ -1,5 +1,5 @@
-//! What is made of objects of the cluster: the labels by which it is recognised, and how it is stored. What the zone's store does not take is told, for
-//! it would be tried again without anybody's notice.
+//! Labels and stores the resources that are generated from Kubernetes objects. A resource that the store rejects is reported, because it would
+//! otherwise be retried unnoticed.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,13 +15,13 @@ use ursa_state::{
     pieces,
 };
 
-use super::{inject::INJECTION, objects::Place};
+use super::{inject::INJECTION, objects::Installation};
 
 /// Largest changeset, as for derived resources.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 
-/// Labels of what is made from an object of a namespace.
-pub(super) fn labels_of(kind: Kind, mesh: &str, name: &str, namespace: &str, own: &Labels, more: &[(&str, &str)], place: &Place) -> Labels {
+/// Returns the labels of a resource that is generated from a namespaced object.
+pub(super) fn labels_of(kind: Kind, mesh: &str, name: &str, namespace: &str, own: &Labels, more: &[(&str, &str)], place: &Installation) -> Labels {
     let mut given: Labels = own
         .iter()
         .filter(|(_, value)| is_label_value(value))
@@ -45,12 +45,12 @@ pub(super) fn labels_of(kind: Kind, mesh: &str, name: &str, namespace: &str, own
     computed(Site::Zone(&place.zone), kind, mesh, name, given, listeners)
 }
 
-/// It was made of a Pod or Service here.
-pub(super) fn is_ours(resource: &Resource, place: &Place) -> bool {
+/// Whether this zone generated the resource from a Pod or Service.
+pub(super) fn is_ours(resource: &Resource, place: &Installation) -> bool {
     resource.label(labels::MANAGED_BY) == Some(OF_CLUSTER) && resource.zone() == Some(&place.zone)
 }
 
-/// What turns the resources that were made into those that are wanted.
+/// Returns the ops that turn the existing generated resources into the desired ones.
 pub(super) fn changes<'a>(view: &View, made: impl Iterator<Item = &'a Arc<Resource>>, wanted: impl Iterator<Item = &'a Put>) -> Vec<Op> {
     let wanted: BTreeMap<&ResourceKey, &Put> = wanted.map(|put| (&put.key, put)).collect();
     let gone = made
@@ -64,7 +64,7 @@ pub(super) fn changes<'a>(view: &View, made: impl Iterator<Item = &'a Arc<Resour
         .collect()
 }
 
-/// `false`: try again.
+/// Stores the ops. Returns `false` if the caller must retry.
 pub(super) async fn store(plane: &Plane, events: &Recorder, ops: &[Op]) -> bool {
     let mut is_done = true;
     for part in pieces(ops.iter().cloned(), MAX_ENTRY) {

@@ -1,7 +1,7 @@
-//! The way to the Envoy of a proxy whose program answers no questions, such as a stock `kuma-dp`: a listener at the proxy's address that leads to its
-//! admin interface. It is opened when somebody asks for the first time, and stays as long as the proxy's stream.
-//! In: a question for Envoy. Out: its answer.
-//! Invariant: nobody but this process comes in, by mutual TLS with an authority that is in its memory alone; and nobody gets further than [`PATHS`].
+//! Reaches the Envoy admin interface of a proxy that does not forward admin requests itself, such as a stock `kuma-dp`. The first request adds a
+//! listener at the proxy's address, which stays as long as the proxy's stream.
+//! In: an admin request. Out: Envoy's response.
+//! Invariant: only this process can connect, by mutual TLS with a CA that exists only in its memory. Only [`PATHS`] are reachable.
 //!
 //! The port must be reachable from here, as under a Kuma control plane. Source: Kuma, `pkg/xds/generator/admin_proxy_generator.go`.
 
@@ -27,20 +27,20 @@ use ursa_runtime::{Backoff, CancellationToken, lease::within};
 use ursa_state::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_PATIENCE};
 use ursa_zone_xds::snapshot::{ProxySnapshot, XdsResource, XdsType};
 
-/// Of a Dataplane that names no other (`networking.admin.port`). Kuma's.
+/// Default admin port of a Dataplane (`networking.admin.port`), as in Kuma.
 pub const PORT: u32 = 9901;
 /// Kuma's name for the listener and the cluster behind it.
 const NAME: &str = "system_envoy_admin";
-/// What of the admin interface can be reached.
+/// The admin paths that the listener forwards.
 const PATHS: [&str; 5] = ["/config_dump", "/stats", "/clusters", "/certs", "/logging"];
-/// Between two attempts to connect: a new listener opens within milliseconds.
+/// First and longest delay between connection attempts. A new listener opens within milliseconds.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-/// This process, as its certificate names it.
+/// Node ID in the certificate of this process.
 const ASKER: u64 = 1;
-/// The proxy, likewise.
+/// Node ID in the certificate of the proxy.
 const PROXY: u64 = 2;
 
-/// Certifies this process towards Envoys, and Envoys towards this process.
+/// The in-memory CA for mutual TLS between this process and the admin listeners.
 pub struct Authority {
     ca: ClusterCa,
     ca_pem: String,
@@ -76,27 +76,27 @@ impl Authority {
     }
 }
 
-/// See the module's text.
-pub struct Door {
+/// An Envoy listener that gives this process access to the proxy's admin interface, and the client for it.
+pub struct AdminListener {
     at: SocketAddr,
-    /// Of the resources: another one for each door.
+    /// Version of the xDS resources. Each admin listener has its own.
     version: Arc<str>,
     listener: Value,
     tls: Arc<ClientConfig>,
 }
 
-impl fmt::Debug for Door {
+impl fmt::Debug for AdminListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Never the listener, which holds a private key.
-        write!(f, "Door({})", self.at)
+        write!(f, "AdminListener({})", self.at)
     }
 }
 
-impl Door {
-    /// For a proxy at this address. Nothing listens there before its Envoy has what [`Door::add_to`] adds.
+impl AdminListener {
+    /// Creates the listener for a proxy at this address. It opens once Envoy has the resources from [`AdminListener::add_to`].
     ///
     /// # Errors
-    /// There is no certificate for it.
+    /// The listener's certificate cannot be issued.
     pub fn new(authority: &Authority, at: SocketAddr, now: OffsetDateTime) -> Result<Self, String> {
         let certificate = authority
             .ca
@@ -144,15 +144,15 @@ impl Door {
         })
     }
 
-    /// Where it is.
+    /// Returns the listener's address.
     pub fn at(&self) -> SocketAddr {
         self.at
     }
 
-    /// Adds the door to a proxy's configuration. `workdir`: of the proxy's program, where the socket of Envoy's admin interface is.
+    /// Adds the listener and its cluster to a proxy's configuration. `workdir` is the directory of Envoy's admin socket.
     ///
     /// # Errors
-    /// Envoy has no such resources.
+    /// The resources are not valid Envoy messages.
     pub fn add_to(&self, snapshot: &mut ProxySnapshot, workdir: &str) -> Result<(), String> {
         let socket = format!("{}/kuma-envoy-admin.sock", workdir.trim_end_matches('/'));
         let cluster = json!({
@@ -175,10 +175,10 @@ impl Door {
         Ok(())
     }
 
-    /// Asks the Envoy behind the door, once it is open.
+    /// Sends an admin request to Envoy, and waits for the listener to open if necessary.
     ///
     /// # Errors
-    /// It cannot be reached in time, or refuses.
+    /// Envoy is not reachable in time, or refuses the request.
     pub async fn ask(&self, request: &EnvoyRequest) -> Result<Bytes, NoAnswer> {
         let (mut pause, never) = (Backoff::new(PAUSE.0, PAUSE.1), CancellationToken::new());
         let mut last = "nobody listens there".to_owned();

@@ -1,4 +1,4 @@
-//! Alarms as events: each is told once when it begins, with its reason, and once when it is over. Pure.
+//! Turns alarms into events: one with the cause when an alarm begins, and one when it ends. Pure.
 use std::collections::BTreeMap;
 
 use ursa_model::Timestamp;
@@ -9,11 +9,11 @@ use ursa_traffic::{
     cause::Cause,
 };
 
-/// What to tell of these alarms, after those in `told`. Notices are for the page alone: most of them are nothing.
-/// `subject`: the resource that an alarm is about, as it is called here.
+/// Returns the events for these alarms, given those already reported in `told`. Notices get no event, because most are harmless; only the page shows
+/// them. `subject` returns the local resource that an alarm is about.
 pub(super) fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>, subject: impl Fn(&Alarm) -> Subject) -> Vec<Report> {
     let mut now: BTreeMap<Key, Alarm> = alarms.into_iter().map(|alarm| (alarm.key(), alarm)).collect();
-    // What was told stays told until nothing of it is left, not even a notice.
+    // A reported alarm ends only when not even a notice of it is left.
     let over: Vec<Key> = told.keys().filter(|key| !now.contains_key(*key)).cloned().collect();
     let mut reports: Vec<Report> = over
         .iter()
