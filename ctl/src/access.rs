@@ -91,7 +91,7 @@ impl Access {
                 let only = all.next().filter(|_| all.next().is_none());
                 contexts.current().or(only).cloned().ok_or_else(|| {
                     Error::usage(
-                        "no control plane is chosen: `ursactl login HOST:PORT --ca-file FILE --token-file FILE` adds one, `ursactl context use NAME` chooses one",
+                        "no control plane is selected: `ursactl login HOST:PORT --ca-file FILE --token-file FILE` adds one, `ursactl context use NAME` chooses one",
                     )
                 })?
             }
@@ -126,7 +126,7 @@ impl InMesh {
         let mesh = self.mesh.clone().or(Some(context.mesh.clone()).filter(|mesh| !mesh.is_empty()));
         let mesh = mesh.unwrap_or_else(|| MESH.to_owned());
         if mesh.trim().is_empty() || mesh.contains('/') {
-            return Err(Error::usage(format!("--mesh: {mesh:?} is no name of a mesh")));
+            return Err(Error::usage(format!("--mesh: {mesh:?} is not a valid mesh name")));
         }
         Ok((Client::new(&context)?, mesh))
     }
@@ -157,7 +157,7 @@ pub(crate) fn addresses(written: &[String]) -> Result<Vec<String>> {
     };
     let all = all.map(parse).collect::<Result<Vec<_>>>()?;
     if all.is_empty() {
-        return Err(Error::usage("there is no address of a control plane"));
+        return Err(Error::usage("no control plane address was given"));
     }
     Ok(all)
 }

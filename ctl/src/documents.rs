@@ -80,7 +80,7 @@ impl Files {
             }
         }
         if all.is_empty() {
-            return Err(Error::usage("there is no resource in what was given"));
+            return Err(Error::usage("the input contains no resource"));
         }
         let mut seen = BTreeMap::new();
         for document in &all {
@@ -119,7 +119,7 @@ fn texts(path: &Path, recursive: bool) -> Result<Vec<(String, String)>> {
     if path.is_dir() {
         walk(path, recursive, 0, &mut files)?;
         if files.is_empty() {
-            let hint = if recursive { "" } else { "; -R looks into the folders in it too" };
+            let hint = if recursive { "" } else { "; -R also reads subfolders" };
             return Err(Error::usage(format!(
                 "there is no file with .yaml, .yml or .json in {}{hint}",
                 path.display()
@@ -265,7 +265,7 @@ fn parse(text: &str) -> std::result::Result<Value, String> {
 
 fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Document> {
     let Value::Object(map) = value else {
-        return Err(Error::usage("this is no resource: it has no fields such as `type` and `name`"));
+        return Err(Error::usage("found no resource: the document has no fields such as `type` and `name`"));
     };
     if map.contains_key("apiVersion") && map.contains_key("kind") {
         let told = document::for_kubernetes("`type`, `mesh`, `name`", "`spec` stays as it is");

@@ -48,7 +48,7 @@ pub(crate) fn connection(insight: &Value) -> Option<(&Value, bool)> {
 fn offline(insight: &Value, never: &str) -> Option<Health> {
     let reason = match connection(insight) {
         Some((_, true)) => return None,
-        Some((last, false)) => format!("it left {} ago", age(text(last, "/disconnectTime"))),
+        Some((last, false)) => format!("it disconnected {} ago", age(text(last, "/disconnectTime"))),
         None => never.to_owned(),
     };
     Some(Health {
@@ -83,7 +83,7 @@ pub(crate) fn of_proxy(overview: &Value) -> Health {
     }
     let ends = parse(text(insight, "/mTLS/certificateExpirationTime"));
     if ends.is_some_and(|ends| ends < OffsetDateTime::now_utc()) {
-        reasons.push("its certificate has ended".to_owned());
+        reasons.push("its certificate has expired".to_owned());
     }
     let state = match reasons.is_empty() {
         true => State::Online,
@@ -152,7 +152,7 @@ mod tests {
             json!([{"connectTime": "2026-01-01T00:00:00Z", "disconnectTime": "2026-01-02T00:00:00Z"}]),
             json!([good]),
         );
-        assert!(gone.state == State::Offline && gone.reason.starts_with("it left"), "{gone:?}");
+        assert!(gone.state == State::Offline && gone.reason.starts_with("it disconnected"), "{gone:?}");
         assert_eq!(of_proxy(&json!({})).reason, "it was never connected");
     }
 

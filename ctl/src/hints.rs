@@ -6,7 +6,7 @@ const HINTS: [(&[&str], &str); 13] = [
     (
         &["logs", "log"],
         "the log of a proxy is where it runs: `journalctl` or `kubectl logs`. `ursactl events proxy NAME` says what the control plane knows, \
-         `ursactl inspect proxy NAME --log-level debug` makes Envoy say more",
+         `ursactl inspect proxy NAME --log-level debug` makes Envoy log more",
     ),
     (
         &["metrics", "stats"],
@@ -20,14 +20,14 @@ const HINTS: [(&[&str], &str); 13] = [
         &["explain", "api-versions"],
         "`ursactl types` lists the types, and `ursactl get TYPE NAME -o yaml` shows one as it is written",
     ),
-    (&["create", "replace"], "`ursactl apply -f FILE` makes a resource, or changes it"),
+    (&["create", "replace"], "`ursactl apply -f FILE` creates or updates a resource"),
     (
         &["patch", "set", "label", "annotate", "scale"],
         "`ursactl edit TYPE NAME` changes a resource",
     ),
     (
         &["undo"],
-        "`ursactl history` shows what was changed, and `ursactl rollback REVISION` takes it back",
+        "`ursactl history` shows what was changed, and `ursactl rollback REVISION` rolls it back",
     ),
     (
         &["proxy-config", "pc"],
@@ -39,7 +39,7 @@ const HINTS: [(&[&str], &str); 13] = [
     ),
     (
         &["exec", "port-forward", "proxy"],
-        "ursactl asks control planes alone; `ursactl why CALLER SERVICE` says whether a call works",
+        "ursactl talks only to control planes; `ursactl why CALLER SERVICE` says whether a call works",
     ),
     (&["cluster-info"], "`ursactl cluster status` shows the nodes of the control plane"),
     (

@@ -128,7 +128,7 @@ pub(crate) fn warn(text: &str) {
 
 /// Asks a yes/no question. Without a terminal it fails, and tells the user to pass `flag`.
 pub(crate) fn confirm(question: &str, flag: &str) -> Result<bool> {
-    ask(question)?.ok_or_else(|| Error::usage(format!("{question} Nobody can be asked here: confirm it with {flag}")))
+    ask(question)?.ok_or_else(|| Error::usage(format!("{question} There is no terminal to ask on: confirm it with {flag}")))
 }
 
 /// Asks a question that is answered with yes or no; `None` if there is nobody to ask.

@@ -26,7 +26,7 @@ mod upgrade;
 mod workload;
 
 const EXITS: &str = "\
-Exit codes: 0 done, or nothing to do; 1 failed, and what was there before is in place; 2 wrong use; 3 a check refused, and nothing was changed;
+Exit codes: 0 done, or nothing to do; 1 failed and rolled back; 2 usage error; 3 a check failed, and nothing was changed;
 4 installed, but not ready in time.";
 
 #[derive(Subcommand)]

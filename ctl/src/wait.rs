@@ -57,7 +57,7 @@ impl Wait {
             );
             let zones = client
                 .get(&path)
-                .map_err(|error| error.about("the change is made, but it cannot be followed to the zones"))?;
+                .map_err(|error| error.about("the change is made, but its delivery to the zones cannot be checked"))?;
             let zones = items(&zones, "/zones");
             let behind = names(zones, |zone| is(zone, "online") && is(zone, "reports") && !is(zone, "applied"));
             if behind.is_empty() {
@@ -68,7 +68,7 @@ impl Wait {
             if deadline.has_passed() {
                 drop(progress);
                 let message = format!(
-                    "revision {} is not in {} yet; it gets there by itself",
+                    "revision {} is not in {} yet; delivery continues in the background",
                     change.revision,
                     behind.join(", ")
                 );
@@ -96,11 +96,11 @@ fn told(zones: &[Value], revision: u64) {
     });
     let offline = names(zones, |zone| !is(zone, "online") && !is(zone, "applied"));
     if !offline.is_empty() {
-        note(&format!("Not connected, and served when they are back: {}.", offline.join(", ")));
+        note(&format!("These zones are offline, and get the change when they reconnect: {}.", offline.join(", ")));
     }
     let silent = names(zones, |zone| is(zone, "online") && !is(zone, "reports"));
     if !silent.is_empty() {
-        note(&format!("These do not report what they have: {}.", silent.join(", ")));
+        note(&format!("These zones do not report their revision: {}.", silent.join(", ")));
     }
 }
 

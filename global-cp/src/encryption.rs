@@ -47,7 +47,7 @@ pub fn run(command: &Command) -> BoxFuture<'_, Result<()>> {
                     now = admin.call(Method::GET, "/encryption?wait=20s", None).await?;
                     if let Some(problem) = now["problem"].as_str() {
                         print!("{}", shown(&now));
-                        bail!("it does not get on ({problem}); the node tries it again, `global-cp encryption status` shows how far it is");
+                        bail!("the rotation is stuck ({problem}); the node keeps trying, `global-cp encryption status` shows how far it is");
                     }
                     if now["key"] != key {
                         bail!("somebody has asked for another new key meanwhile; `global-cp encryption status` shows how far it is");
@@ -74,7 +74,7 @@ fn shown(now: &Value) -> String {
         lines.push_str("Everything on disk is encrypted with this key; there is no other.\n");
     } else {
         lines.push_str(&format!(
-            "Being encrypted anew: {} files of the log and {} snapshots are left.\n",
+            "Re-encrypting: {} files of the log and {} snapshots are left.\n",
             now["logFilesLeft"], now["snapshotsLeft"]
         ));
     }

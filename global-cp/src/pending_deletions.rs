@@ -66,8 +66,8 @@ fn shown(pending: &Value) -> String {
         let text = |field: &str| item[field].as_str();
         let when = match (text("ends"), item["kept"] == true, item["connected"] == true) {
             (_, true, _) => "kept".to_owned(),
-            (Some(ends), ..) => format!("goes at {ends}"),
-            (None, _, false) => "time stands still: not connected".to_owned(),
+            (Some(ends), ..) => format!("deleted at {ends}"),
+            (None, _, false) => "timer paused: not connected".to_owned(),
             (None, ..) => "waits for confirm".to_owned(),
         };
         let names = item["names"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -103,7 +103,7 @@ mod tests {
         };
         assert_eq!(
             item(json!({"ends": "E"})),
-            "east MeshService 2: since S, goes at E, at node 1: default/a default/b\n"
+            "east MeshService 2: since S, deleted at E, at node 1: default/a default/b\n"
         );
         assert!(item(json!({})).contains("waits for confirm"));
         assert!(item(json!({"connected": false})).contains("not connected"));

@@ -99,7 +99,7 @@ pub fn run(args: &Args) -> BoxFuture<'_, Result<Outcome>> {
         ),
     }
         if !objections.is_empty() && !args.force {
-            bail!("{}\nNothing was changed. --force does it all the same.", objections.join("\n"));
+            bail!("{}\nNothing was changed. --force recovers anyway.", objections.join("\n"));
         }
         for objection in &objections {
             println!("\n{objection} (--force)");
@@ -126,7 +126,7 @@ pub fn run(args: &Args) -> BoxFuture<'_, Result<Outcome>> {
 /// The message for a folder that cannot be read.
 fn unreadable(dir: &Path) -> String {
     format!(
-        "{} cannot be used, and nothing was changed. It may be the last copy: whatever is advised below to a node that has a group, remove nothing in it before there is a copy",
+        "{} cannot be used, and nothing was changed. It may be the last copy: copy it before you remove anything in it, even if the advice below says otherwise",
         dir.display()
     )
 }
@@ -216,7 +216,7 @@ fn loss(mine: &Survey) -> String {
     let doubtful = match mine.doubtful {
         0 => "Every entry here is known to be committed.".to_owned(),
         count => format!(
-            "{count} changesets here, up to revision {}, are not known to be committed: they are taken for it, although whoever sent them may have been told nothing.",
+            "{count} changesets here, up to revision {}, are not known to be committed: they are treated as committed, although their senders may not have got a confirmation.",
             mine.all.revision
         ),
     };

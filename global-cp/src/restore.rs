@@ -60,7 +60,7 @@ pub fn run(args: &Args) -> BoxFuture<'_, Result<()>> {
             origin.begins
         );
         println!(
-            "Start it with `global-cp run`. Tokens and keys of the old control plane are those of this one; what is left of the old one must not run any more."
+            "Start it with `global-cp run`. It has the tokens and keys of the old control plane, whose remaining nodes must not run any more."
         );
         let key = config.data_dir.join(ursa_store::seal::KEK_FILE);
         if key.exists() {

@@ -48,7 +48,7 @@ Example:
   zone-ingress run --cp-address https://zone-cp:5678 --ca-cert-file ca.crt --dataplane-token-file token \\
     --address 10.0.0.2 --advertised-address ingress.east.example.com --advertised-port 443
 
-When Envoy ends by itself this program ends too, with exit code 1 and Envoy's last words: let systemd restart it (Restart=always).";
+If Envoy exits, this program exits too, with code 1 and Envoy's last log lines: let systemd restart it (Restart=always).";
 
 /// Why the program cannot start.
 #[derive(Debug, thiserror::Error)]

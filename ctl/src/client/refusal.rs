@@ -30,7 +30,7 @@ pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, t
         StatusCode::NOT_FOUND => Exit::NotFound,
         StatusCode::UNAUTHORIZED => {
             message = format!(
-                "{address} does not accept the token: it has expired, is revoked, or is another control plane's; `ursactl login` takes a new one"
+                "{address} does not accept the token: it has expired, is revoked, or belongs to another control plane; run `ursactl login` with a new one"
             );
             Exit::Denied
         }

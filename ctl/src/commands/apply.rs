@@ -365,7 +365,7 @@ impl Diff {
             for step in &all {
                 if let Some(rollout) = &step.rollout {
                     warn(&format!(
-                        "rollout {rollout} is changing {}: this compares the stored resource, and some zones have another one",
+                        "rollout {rollout} is changing {}: this compares the stored resource, but some zones have another version",
                         step.title()
                     ));
                 }

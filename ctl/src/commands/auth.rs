@@ -68,7 +68,7 @@ impl Whoami {
             return Ok(());
         };
         if access["admin"] == true {
-            note("An administrator, who may do everything.");
+            note("You are an administrator, and may do everything.");
             return Ok(());
         }
         let mut table = Table::new(["ACCESS", "TYPES", "MESH", "NAMES", "WHEN"]);
@@ -87,7 +87,7 @@ impl Whoami {
             ]);
         }
         if table.is_empty() {
-            note("No role: most things can be read, nothing can be changed.");
+            note("You have no role: you can read most things, but change nothing.");
             return Ok(());
         }
         print(&table.without_empty().render(width(), Paint::stdout()))

@@ -112,7 +112,7 @@ impl Status {
         if self.json {
             return print_data(&resource::json(&answer)?);
         }
-        let mut table = Table::new(["IDENTITY", "ZONE", "CA", "ENDS", "PROXIES", "DETAILS"]).with_text();
+        let mut table = Table::new(["IDENTITY", "ZONE", "CA", "EXPIRES", "PROXIES", "DETAILS"]).with_text();
         for zone in items(&answer, "/zones") {
             for facts in items(zone, "/identities") {
                 let first = |pointer: &str, length| Cell::from(text(facts, pointer).chars().take(length).collect::<String>());
@@ -165,7 +165,7 @@ impl Rotate {
         if self.dry_run {
             let waits: Vec<&str> = items(&answer, "/waitsFor").iter().filter_map(Value::as_str).collect();
             return print(&match waits.is_empty() {
-                true => "Nothing is in the way of a rotation.\n".to_owned(),
+                true => "Nothing blocks a rotation.\n".to_owned(),
                 false => safe(&format!("A rotation would wait:\n  {}\n", waits.join("\n  "))),
             });
         }
@@ -173,7 +173,7 @@ impl Rotate {
             return self.follow(&mut client, &mesh);
         }
         print(&lines(&self.identity, &answer))?;
-        note(&format!("It goes on by itself. Watch it with `ursactl ca status --mesh {mesh}`."));
+        note(&format!("The rotation continues in the background. Watch it with `ursactl ca status --mesh {mesh}`."));
         Ok(())
     }
 

@@ -111,7 +111,7 @@ impl Cluster {
         };
         let mut client = access.open()?;
         if let Self::Remove { id, yes: false, .. } = self
-            && !confirm(&format!("Remove node {id} for good?"), "--yes")?
+            && !confirm(&format!("Remove node {id} permanently?"), "--yes")?
         {
             return Ok(());
         }
@@ -138,7 +138,7 @@ fn status(cluster: &Value) -> String {
             None => "",
         };
         let state = match (member["healthy"] == true, why) {
-            (false, _) => Cell::from("away").colour(Colour::Red),
+            (false, _) => Cell::from("unreachable").colour(Colour::Red),
             (true, "") => Cell::from("healthy").colour(Colour::Green),
             (true, _) => Cell::from("degraded").colour(Colour::Yellow),
         };
@@ -178,9 +178,9 @@ fn status(cluster: &Value) -> String {
         .as_i64()
         .and_then(|ends| OffsetDateTime::from_unix_timestamp(ends).ok())
     {
-        field("Certificate", &format!("ends in {}", short(ends - OffsetDateTime::now_utc())));
+        field("Certificate", &format!("expires in {}", short(ends - OffsetDateTime::now_utc())));
     }
-    out + "\n* answered this\n"
+    out + "\n* the node that answered\n"
 }
 
 #[cfg(test)]
@@ -197,6 +197,6 @@ mod tests {
         let shown = status(&cluster);
         let rows: Vec<Vec<&str>> = shown.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[1], ["1*", "healthy", "leader", "a:1", "7"]);
-        assert_eq!(rows[2], ["2", "away", "b:1", "refused"]);
+        assert_eq!(rows[2], ["2", "unreachable", "b:1", "refused"]);
     }
 }

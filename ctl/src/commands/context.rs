@@ -139,7 +139,7 @@ fn check(context: &Context) -> Result<String> {
             let rights = if is_admin { ", an administrator" } else { "" };
             Ok(format!("as {}{rights}", text(&user, "/name")))
         }
-        Err(error) if error.exit() == Exit::NotFound => Ok("as somebody whom it does not name".to_owned()),
+        Err(error) if error.exit() == Exit::NotFound => Ok("as an unknown user".to_owned()),
         Err(error) => Err(error),
     }
 }
@@ -176,7 +176,7 @@ impl ContextCommand {
             Self::Add(login) => login.run(),
             Self::Remove(named) => {
                 Contexts::read(named.place.config.as_deref())?.remove(named.name())?;
-                note(&format!("{} is forgotten.", named.name()));
+                note(&format!("The context {} is removed.", named.name()));
                 Ok(())
             }
             Self::Current(place) => match Contexts::read(place.config.as_deref())?.current() {

@@ -118,7 +118,7 @@ impl Delete {
         match ask(&format!("Delete {titles}, and with it {others}?"))? {
             Some(answer) => Ok(answer),
             None => {
-                warn(&format!("with {titles} go {others}; --yes says that this is meant"));
+                warn(&format!("deleting {titles} also deletes {others}; pass --yes to confirm this"));
                 Ok(true)
             }
         }

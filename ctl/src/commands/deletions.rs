@@ -60,10 +60,10 @@ impl Deletions {
             ]);
         }
         for node in items(&answer, "/unreachableNodes") {
-            note(&format!("Node {node} did not answer: what waits there is missing here."));
+            note(&format!("Node {node} did not respond: its pending deletions are not listed."));
         }
         if table.is_empty() {
-            note("Nothing waits to be deleted.");
+            note("No deletion is pending.");
             return Ok(());
         }
         print(&table.render(width(), Paint::stdout()))
@@ -74,7 +74,7 @@ impl Deletions {
 fn when(item: &Value) -> String {
     match (item["kept"] == true, text(item, "/ends"), item["connected"] == true) {
         (true, ..) => "never: kept".to_owned(),
-        (_, "", false) => "not while it is away".to_owned(),
+        (_, "", false) => "not while the zone is offline".to_owned(),
         (_, "", true) => "when confirmed".to_owned(),
         (_, ends, _) => format!("at {ends}"),
     }
@@ -91,7 +91,7 @@ mod tests {
         for (item, wanted) in [
             (json!({"kept": true, "ends": "t"}), "never: kept"),
             (json!({"connected": true}), "when confirmed"),
-            (json!({"connected": false}), "not while it is away"),
+            (json!({"connected": false}), "not while the zone is offline"),
             (json!({"connected": true, "ends": "t"}), "at t"),
         ] {
             assert_eq!(when(&item), wanted);

@@ -196,7 +196,7 @@ fn connected(page: &mut Page, insight: &Value) {
     if !matches!(rejected, "" | "0") {
         page.field(
             "Refused",
-            &format!("{rejected} configurations since it is connected: the events say which"),
+            &format!("{rejected} configurations since it connected: see the events"),
         );
     }
     page.field(

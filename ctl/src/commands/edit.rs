@@ -18,7 +18,7 @@ use crate::terminal::{Paint, note, print_step, safe};
 use crate::wait::Wait;
 
 const MAX_FILE: u64 = 8 * 1024 * 1024;
-const HEAD: &str = "# Save and close to change it; an empty file, or one without a change, leaves everything as it is.\n";
+const HEAD: &str = "# Save and close to apply your changes. An empty or unchanged file changes nothing.\n";
 
 #[derive(Args, Clone, Debug)]
 pub struct Edit {

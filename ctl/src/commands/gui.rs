@@ -89,12 +89,12 @@ impl Gui {
                 client: Client::builder(TokioExecutor::new()).build(connector.wrap_connector(tcp)),
                 nodes: context.addresses,
                 best: AtomicUsize::new(0),
-                token: token.map_err(|_| Error::usage("the token has characters that no token has"))?,
+                token: token.map_err(|_| Error::usage("the token contains invalid characters"))?,
                 key: key.clone(),
                 host: host.clone(),
             };
             print(&format!("http://{host}/gui/#key={key}\n"))?;
-            note("Open this address in a browser on this machine; it is as good as your token. Ctrl-C ends it.");
+            note("Open this address in a browser on this machine; keep it as secret as your token. Press Ctrl-C to stop.");
             let app = Router::new().fallback(forward).with_state(Arc::new(forwarder));
             serve::http(listener, app, serve::Limits::default(), Tasks::new(), CancellationToken::new()).await;
             Ok(())

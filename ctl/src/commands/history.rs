@@ -76,7 +76,7 @@ impl History {
         let mut changes = client.list(&path.replace("?&", "?"), self.limit as usize)?;
         changes.reverse();
         if changes.is_empty() {
-            note("There is no change that is still kept.");
+            note("The history has no matching changes.");
             return Ok(());
         }
         let mut table = Table::new(["REVISION", "AGO", "BY", "CHANGES"]).with_text();

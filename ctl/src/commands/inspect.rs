@@ -92,7 +92,7 @@ impl Inspect {
         let overview = client.get(&format!("{path}/_overview"))?;
         let certified = !text(&overview, "/dataplaneInsight/mTLS/issuedBackend").is_empty();
         let identity = match text(&layout, "/spiffeId") {
-            "" if certified => "it has a certificate; the control plane of its zone says of which identity",
+            "" if certified => "it has a certificate; ask the control plane of its zone for the identity",
             "" => "none: its traffic is in plain text",
             id => id,
         };
@@ -108,15 +108,15 @@ impl Inspect {
         let nobody = if !certified {
             "Everybody: it has no identity that could be checked."
         } else {
-            "Nobody: no MeshTrafficPermission lets anybody in."
+            "Nobody: no MeshTrafficPermission allows any caller."
         };
         out += &section("Who may call it", callers(&rules), nobody);
         let outbounds = items(&layout, "/outbounds");
         let services: Vec<&str> = outbounds.iter().map(|outbound| text(outbound, "/kri")).collect();
         let verdicts = Some(services.as_slice()).filter(|services| services.len() <= SERVICES);
         let verdicts = verdicts.and_then(|services| verdicts_of(client, &target.mesh, text(&overview, "/name"), services));
-        out += &section("What it has a way to", destinations(outbounds, verdicts.as_deref()), "Nothing.");
-        out += &section("Policies that hold", policies(&rules), "None.");
+        out += &section("Destinations", destinations(outbounds, verdicts.as_deref()), "Nothing.");
+        out += &section("Policies that apply", policies(&rules), "None.");
         print(&out)?;
         for warning in items(&rules, "/warnings") {
             crate::terminal::warn(warning.as_str().unwrap_or_default());
@@ -161,7 +161,7 @@ impl Inspect {
             return print_data(&as_json(&json!({"total": proxies.len(), "items": proxies}))?);
         }
         if proxies.is_empty() {
-            note(&format!("{title} is for no proxy at the moment."));
+            note(&format!("{title} applies to no proxy at the moment."));
             return Ok(());
         }
         let mut table = Table::new(["PROXY", "ZONE", "WORKLOAD"]);

@@ -195,7 +195,7 @@ fn follow(client: &mut Client, mesh: &str, name: &str) -> Result<()> {
 }
 
 fn ways_on(name: &str, mesh: &str) -> String {
-    format!("Go on with `ursactl rollout resume {name} --mesh {mesh}`, or with `promote` or `abort` in place of `resume`.")
+    format!("Continue with `ursactl rollout resume {name} --mesh {mesh}`, or with `promote` or `abort` in place of `resume`.")
 }
 
 impl Rollout {

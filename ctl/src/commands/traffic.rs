@@ -253,7 +253,7 @@ fn sentence(alarm: &Value, paint: Paint) -> String {
             };
             let changes = items(alarm, "/cause/changes").iter().map(|change| {
                 let parts = ["/type", "/name"].map(|field| line(text(change, field)));
-                format!("\n    {0}\n      take it back: ursactl rollback {before} {0}", parts.join(" "))
+                format!("\n    {0}\n      roll it back: ursactl rollback {before} {0}", parts.join(" "))
             });
             let changes: String = changes.collect();
             format!("  most likely because of revision {revision}{of}; see it: ursactl diff --from {before} --to {revision}{changes}")
@@ -362,7 +362,7 @@ mod tests {
         let expected = [
             "calls to payments in west fail: 31%, usually 0.1%, since 14:02:11 UTC",
             "most likely because of revision 840; see it: ursactl diff --from 839 --to 840",
-            "take it back: ursactl rollback 839 MeshTimeout slow",
+            "roll it back: ursactl rollback 839 MeshTimeout slow",
             "maybe: calls to a\\u{1b}[2J are slow: p95 840 ms, usually 95 ms",
             "no change of configuration fits",
             "12 calls/s, <0.1% failed, 0% refused, in the last 60 seconds",

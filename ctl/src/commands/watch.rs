@@ -58,7 +58,7 @@ fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<WatchEvent>>
         // The receiver is gone, so the program is exiting.
         news.send(Ok(told)).map_err(|_| Error::failed("the output was closed"))
     });
-    ended.err().unwrap_or_else(|| Error::failed("the control plane tells no changes"))
+    ended.err().unwrap_or_else(|| Error::failed("the control plane sends no changes"))
 }
 
 /// Prints the selected resources, and then every change.

@@ -71,7 +71,7 @@ impl Zone {
             given => given.to_vec(),
         };
         if addresses.iter().all(|address| address.starts_with("https://localhost:")) {
-            note("This log-in is at localhost, which other machines cannot reach: add --reached-at https://HOST:5682.");
+            note("This context uses localhost, which other machines cannot reach: add --reached-at https://HOST:5682.");
         }
         let body = json!({"name": enroll.zone, "validFor": format!("{}s", enroll.valid_for.as_secs()), "replace": enroll.replace, "addresses": addresses});
         let answer = Client::new(&context)?.call(Method::POST, "/enrolments", Some(&body))?.body;

@@ -98,7 +98,7 @@ pub(crate) fn doctor(arguments: &Doctor) -> Result<()> {
         nodes(&mut findings, &record, node::standing().as_ref());
         firewall(&mut findings, &[5682, 5685], &record);
     } else if record.workloads.is_empty() {
-        findings.failure("this machine has no part in a mesh", "ursactl vm install --token-file FILE");
+        findings.failure("this machine is not part of a mesh", "ursactl vm install --token-file FILE");
     }
     for workload in &record.workloads {
         service(&mut findings, &workload.unit(), workload.readiness_port());
@@ -134,7 +134,7 @@ fn tell(findings: &[Finding], output: Output) -> Result<()> {
     match findings.iter().filter(|finding| finding.state == State::Failure).count() {
         0 => Ok(()),
         count => Err(Stop::failed(format!(
-            "{count} of {} things that were looked at are wrong",
+            "{count} of {} checks failed",
             findings.len()
         ))),
     }
@@ -150,11 +150,11 @@ fn service(findings: &mut Findings, unit: &str, port: u16) {
         .is_ok_and(|program| program.to_string_lossy().ends_with("(deleted)"));
     match system::ask(port, "/ready") {
         Some((200, _)) if version_is_old => {
-            findings.warning(format!("{unit} still runs the version before"), format!("systemctl restart {unit}"))
+            findings.warning(format!("{unit} still runs the previous version"), format!("systemctl restart {unit}"))
         }
         Some((200, _)) => match property(unit, "NRestarts").as_str() {
             "0" | "" => findings.ok(format!("{unit} is ready")),
-            times => findings.warning(format!("{unit} is ready, and has ended and been started again {times} times"), log),
+            times => findings.warning(format!("{unit} is ready, but has been restarted {times} times"), log),
         },
         Some((_, why)) => findings.failure(format!("{unit} runs and is not ready: {}", why.trim()), log),
         None => findings.failure(format!("{unit} runs, and does not answer at port {port}"), log),
@@ -187,8 +187,8 @@ fn global(findings: &mut Findings, record: &Record) {
         return findings.ok(format!("the zone {zone} is connected to {global}"));
     }
     findings.failure(
-        format!("the zone {zone} is not connected to {global}; it goes on with what it has"),
-        format!("is the way there open? journalctl -u {CONTROL_PLANE}"),
+        format!("the zone {zone} is not connected to {global}; it keeps its last configuration"),
+        format!("check the network path and the log: journalctl -u {CONTROL_PLANE}"),
     );
 }
 
@@ -196,8 +196,8 @@ fn global(findings: &mut Findings, record: &Record) {
 fn nodes(findings: &mut Findings, record: &Record, standing: Option<&node::Standing>) {
     match standing.and_then(|standing| standing.active) {
         Some(_) if record.node == 0 => findings.warning(
-            "this machine alone is the global control plane: nothing can be changed while it is away",
-            "two more: ursactl vm invite-node ADDRESS",
+            "this machine is the only node of the global control plane: nothing can be changed while it is down",
+            "add two more nodes: ursactl vm invite-node ADDRESS",
         ),
         Some(leader) => findings.ok(format!(
             "this machine is node {} of the global control plane; node {leader} leads",
@@ -221,20 +221,20 @@ fn token(findings: &mut Findings, path: &str, reader: Reader) {
     let group = reader.id().unwrap_or_default();
     if (file.mode() & 0o7777, file.uid(), file.gid()) != (reader.mode(), 0, group) {
         findings.failure(
-            format!("{path} has another owner or mode than it should"),
+            format!("{path} has the wrong owner or mode"),
             format!("chown 0:{group} {path}; chmod {:o} {path}", reader.mode()),
         );
     }
     let text = fs::read_to_string(path).unwrap_or_default();
     match remaining(&claims(&text), OffsetDateTime::now_utc().unix_timestamp()) {
         Some((left, _)) if left <= 0 => findings.failure(
-            format!("the token {path} has ended"),
-            "have the machine enrolled again, by a new token",
+            format!("the token {path} has expired"),
+            "enrol the machine again with a new token",
         ),
         // It is renewed when a third is left.
         Some((left, life)) if left < life / 4 => {
             findings.warning(
-                format!("the token {path} ends in {} days, and was not renewed", left / 86_400),
+                format!("the token {path} expires in {} days, and was not renewed", left / 86_400),
                 "ursactl vm renew says why",
             );
         }
@@ -260,7 +260,7 @@ fn redirection(findings: &mut Findings, shown: Option<&Value>) {
     }
     if state != "absent" && !is_active(REDIRECT) {
         findings.warning(
-            format!("{REDIRECT} does not run: whoever loads a firewall anew removes the redirection for good"),
+            format!("{REDIRECT} does not run: a firewall reload would remove the redirection permanently"),
             format!("systemctl start {REDIRECT}"),
         );
     }
@@ -299,7 +299,7 @@ fn machine(findings: &mut Findings) {
     }
     match system::free_mebibytes("/var/lib") {
         Some(free) if free < FREE_MEBIBYTES => {
-            findings.failure(format!("/var/lib has {free} MiB left"), "make room: a full disk refuses writes")
+            findings.failure(format!("/var/lib has {free} MiB left"), "free some space: a full disk refuses writes")
         }
         Some(free) => findings.ok(format!("/var/lib has {free} MiB left")),
         None => {}
@@ -307,7 +307,7 @@ fn machine(findings: &mut Findings) {
     let clock = system::run("timedatectl", &["show", "--value", "--property", "NTPSynchronized"]);
     if clock.is_ok_and(|state| state.trim() == "no") && !Path::new("/run/systemd/container").exists() {
         findings.warning(
-            "the clock is not synchronised; certificates need it right within a minute",
+            "the clock is not synchronised; certificates need it to be accurate to one minute",
             "timedatectl set-ntp true",
         );
     }

@@ -36,7 +36,7 @@ impl Issuer {
     /// Connects to the token's control plane. Changes nothing on either side.
     pub(crate) fn find(token: &Token) -> Result<Self> {
         if token.has_expired() {
-            return Err(Stop::refused(format!("the token ended at {}: have a new one made", token.expires)));
+            return Err(Stop::refused(format!("the token expired at {}: ask for a new one", token.expires)));
         }
         let context = Context {
             addresses: addresses(&token.addresses).map_err(|why| Stop::usage(format!("the token is damaged: {why}")))?,
@@ -45,7 +45,7 @@ impl Issuer {
         };
         let unreachable = |why: Error| {
             Stop::refused(format!(
-                "the control plane of the token cannot be reached: {why}\nOpen the way from this machine to {}, and look whether the clocks agree",
+                "the control plane of the token cannot be reached: {why}\nAllow connections from this machine to {}, and check that the clocks agree",
                 token.addresses.join(" or ")
             ))
         };
@@ -68,7 +68,7 @@ fn refusal(why: &Error) -> Stop {
     match why.exit() {
         // The token may have been redeemed, and only the response lost.
         Exit::Unreachable => Stop::failed(format!(
-            "the control plane did not take the token: {why}\nThe same command again may use it still"
+            "the token could not be redeemed: {why}\nRun the same command again: the token may still work"
         )),
         _ => Stop::refused(format!("the control plane refuses the token: {why}")),
     }

@@ -51,7 +51,7 @@ pub(crate) fn further_node(arguments: &Install, mut record: Record, token: Token
 fn check(record: &Record) -> Result<()> {
     if record.is_zone() {
         return Err(Stop::refused(format!(
-            "this machine is the zone {} already, and the ports of both are the same: take another machine, or first `ursactl vm uninstall`",
+            "this machine is the zone {} already, and a global control plane needs the same ports: use another machine, or first run `ursactl vm uninstall`",
             record.zone
         )));
     }
@@ -97,7 +97,7 @@ fn finish(arguments: &Install, mut record: Record, address: IpAddr) -> Result<()
             journal.undo();
             record.is_global = known;
             record.write()?;
-            return Err(Stop::failed(format!("{why}\nWhat was there before is in place again")));
+            return Err(Stop::failed(format!("{why}\nThe changes were rolled back")));
         }
     }
     login(&record)?;
@@ -120,7 +120,7 @@ fn start(journal: &mut Journal, arguments: &Install, file: &File, record: &Recor
         let promoted = Local::of(Plane::Global).and_then(|mut local| local.promote_node(record.node));
         promoted.map_err(|why| {
             Stop::late(format!(
-                "{why}\nIt goes on copying: `ursactl vm install --global` finishes when it has all data"
+                "{why}\nIt keeps copying: `ursactl vm install --global` finishes when it has all data"
             ))
         })?;
     }
@@ -137,7 +137,7 @@ fn tell(record: &Record) {
     } else {
         println!(
             "This machine is the global control plane.\n\n\
-            Let the first zone in:\n  \
+            Add the first zone:\n  \
             sudo ursactl zone enroll east > token         here\n  \
             sudo ./install.sh --token-file token          on the machine that becomes the zone, in the unpacked bundle, with that file\n\n\
             Others must reach {hosts} at:\n  5682, 5685  from zones; people need 5682 alone, for ursactl\n\n\

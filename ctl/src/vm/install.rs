@@ -109,7 +109,7 @@ pub(crate) fn install(arguments: &Install) -> Result<()> {
     }
     if record.is_global && matches!(token.kind, Kind::Zone | Kind::Node) {
         return Err(Stop::refused(
-            "this machine is a global control plane, and the ports of a zone are the same: take another machine for the zone",
+            "this machine is a global control plane, and a zone needs the same ports: use another machine for the zone",
         ));
     }
     match token.kind {
@@ -134,7 +134,7 @@ pub(crate) fn own_address(given: Option<IpAddr>, record: &Record, control_plane:
             Ok(address)
         } else {
             Err(Stop::refused(format!(
-                "--address: {address} is no address of this machine: `ip address` lists them"
+                "--address: {address} is not an address of this machine: `ip address` lists them"
             )))
         };
     }
@@ -200,7 +200,7 @@ fn further_node(arguments: &Install, mut record: Record, mut token: Token) -> Re
     let share = token
         .share
         .take()
-        .ok_or_else(|| Stop::usage("the token is damaged: have a new one made"))?;
+        .ok_or_else(|| Stop::usage("the token is damaged: ask for a new one"))?;
     if token.kind == Kind::GlobalNode {
         if record.enrolment != token.id {
             Issuer::find(&token)?;
@@ -241,7 +241,7 @@ fn finish(arguments: &Install, mut record: Record, address: IpAddr) -> Result<()
         Err(why) => {
             journal.undo();
             return Err(Stop::failed(format!(
-                "{why}\nWhat was there before is in place again. The machine stays enrolled: `ursactl vm install` goes on from here"
+                "{why}\nThe changes were rolled back. The machine stays enrolled: `ursactl vm install` continues from here"
             )));
         }
     }
@@ -301,7 +301,7 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
     }
     if wait_for(ONLINE, online).is_none() {
         return Err(Stop::late(format!(
-            "the zone runs, and was not online at its global control plane after {} s. It goes on trying; `ursactl vm install` finishes when it is\n{}",
+            "the zone runs, and was not online at its global control plane after {} s. It keeps trying; `ursactl vm install` finishes when it is\n{}",
             ONLINE.as_secs(),
             recent_log_lines(CONTROL_PLANE)
         )));
@@ -347,7 +347,7 @@ pub(crate) fn ready(unit: &str, port: u16) -> Result<()> {
     }
     let log = recent_log_lines(unit);
     if restarts() > 0 || !is_active(unit) {
-        return Err(Stop::failed(format!("{unit} ends by itself\n{log}")));
+        return Err(Stop::failed(format!("{unit} keeps exiting\n{log}")));
     }
     Err(Stop::late(format!("{unit} was not ready after {} s\n{log}", READY.as_secs())))
 }
@@ -393,7 +393,7 @@ fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()
                     ca: admission.ca,
                 }
             }
-            (None, None) => return Err(Stop::refused("the credentials of this machine are gone: have a new token made")),
+            (None, None) => return Err(Stop::refused("the credentials of this machine are missing: ask for a new token")),
         };
         join(&mut record, planned, credentials, arguments.force)
     })

@@ -23,7 +23,7 @@ pub(crate) fn invite(arguments: &Invite) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     if !record.is_zone() {
-        return Err(Stop::refused("this machine is no zone: invite from the one that is"));
+        return Err(Stop::refused("this machine is not a zone: run this command on the zone's machine"));
     }
     let mut zone = Local::of(Plane::Zone)?;
     // Ask the control plane, because local files do not list nodes that joined later.
@@ -33,7 +33,7 @@ pub(crate) fn invite(arguments: &Invite) -> Result<()> {
     let text = |field: &str| made.get(field).and_then(serde_json::Value::as_str).unwrap_or_default();
     println!("{}", text("token"));
     eprintln!(
-        "It lets in one machine, until {}. There, in the unpacked bundle, with the token in a file:\n  sudo ./install.sh --token-file FILE --port PORT",
+        "One machine can join with this token, until {}. On that machine, in the unpacked bundle, with the token in a file:\n  sudo ./install.sh --token-file FILE --port PORT",
         text("expires")
     );
     Ok(())

@@ -67,7 +67,7 @@ pub(crate) fn tell_problems(record: &Record) {
     let context = contexts.and_then(|contexts| contexts.all().find(|known| known.name == name(record, plane)).cloned());
     match context.map(check::problems) {
         Some(Ok(found)) => println!("\nursactl check: {}", found.trim_start()),
-        Some(Err(_)) | None => println!("\nWhether all is well:  sudo ursactl check"),
+        Some(Err(_)) | None => println!("\nTo check the installation:  sudo ursactl check"),
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn logout(record: &Record) -> Result<()> {
     if !file.exists() {
         return Ok(());
     }
-    let failed = |why: Error| Stop::failed(format!("the log-in of ursactl stays: {why}"));
+    let failed = |why: Error| Stop::failed(format!("cannot remove the context of ursactl: {why}"));
     let mut contexts = Contexts::read(Some(&file)).map_err(failed)?;
     let name = name(record, plane);
     if contexts.all().any(|known| known.name == name) {

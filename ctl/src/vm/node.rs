@@ -141,7 +141,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
     let mut record = Record::read()?;
     let plane = record
         .plane()
-        .ok_or_else(|| Stop::refused("this machine has no control plane: invite from one that has"))?;
+        .ok_or_else(|| Stop::refused("this machine has no control plane: run this command on one of the control plane's nodes"))?;
     let node_already = || {
         Stop::refused(format!(
             "{} is a node of this control plane already: `curl localhost:{DIAGNOSTICS}/cluster` shows them",
@@ -204,7 +204,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
         }))
     );
     eprintln!(
-        "It makes one machine, {}, node {id} of {what}. It holds keys of the control plane: keep it secret, and delete it when that machine runs.\n\
+        "This token makes the machine {} node {id} of {what}. It holds keys of the control plane: keep it secret, and delete it when that machine runs.\n\
          There, in the unpacked bundle, with the token in a file:\n  sudo ./install.sh --token-file FILE\n\
          The nodes must reach each other at port {PORT}. Two nodes do not survive the loss of one, three do.",
         arguments.address
@@ -225,7 +225,7 @@ fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &Ca
             "{path} has a section `cluster` already, which this command did not write"
         )));
     }
-    eprintln!("The control plane starts anew, as the first of several nodes. Traffic goes on meanwhile");
+    eprintln!("Restarting the control plane as the first of several nodes. Traffic continues meanwhile");
     let members = BTreeMap::from([(1, host_port(address, PORT))]);
     let (certificate, key) = certificate(ca, 1, &[vec![address.to_string()], names_in(&text)].concat())?;
     let mut journal = Journal::default();
@@ -241,7 +241,7 @@ fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &Ca
     if let Err(why) = changed {
         journal.undo();
         system::run("systemctl", &["restart", unit])?;
-        return Err(Stop::failed(format!("{why}\nWhat was there before is in place again")));
+        return Err(Stop::failed(format!("{why}\nThe changes were rolled back")));
     }
     (record.node, record.members) = (1, members);
     record.write()

@@ -63,7 +63,7 @@ fn await_lock(path: &str) -> Result<fs::File> {
     eprintln!("Waiting until another program has installed its packages: `fuser -v {path}` shows it");
     system::wait_for(PATIENCE, || take(path).transpose()).unwrap_or_else(|| {
         Err(Stop::refused(format!(
-            "another program has installed packages for {} minutes: `fuser -v {path}` shows it",
+            "another program has been installing packages for {} minutes: `fuser -v {path}` shows it",
             PATIENCE.as_secs() / 60
         )))
     })

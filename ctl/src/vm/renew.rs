@@ -64,7 +64,7 @@ pub(crate) fn renew(arguments: &Renew) -> Result<()> {
     match failures.is_empty() {
         true => Ok(()),
         false => Err(Stop::failed(format!(
-            "{}\nThe tokens that are there stay in use.",
+            "{}\nThe existing tokens stay in use.",
             failures.join("\n")
         ))),
     }
@@ -106,7 +106,7 @@ impl Credential {
         let asked = |why: Error| Stop::failed(why.to_string());
         if self.control_planes.is_empty() {
             return Err(Stop::failed(
-                "it is not known where this machine was let in: have it enrolled again, by a new token",
+                "the control plane that enrolled this machine is not known: enrol the machine again with a new token",
             ));
         }
         let ca = std::fs::read_to_string(&self.ca).map_err(|error| Stop::because(format_args!("cannot read {}", self.ca), &error))?;

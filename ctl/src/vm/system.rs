@@ -151,7 +151,7 @@ pub(crate) fn is_root() -> bool {
 /// Checks for root and systemd, which every command that changes the machine needs.
 pub(crate) fn check_rights() -> Result<()> {
     if !is_root() {
-        return Err(Stop::refused("this takes root: run it with sudo"));
+        return Err(Stop::refused("this command needs root: run it with sudo"));
     }
     if !Path::new("/run/systemd/system").is_dir() {
         return Err(Stop::refused("systemd does not run here, and the services of Ursa need it"));

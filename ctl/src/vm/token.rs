@@ -73,7 +73,7 @@ impl Token {
         };
         Self::parse(&text)
             .map(Some)
-            .map_err(|why| Stop::usage(format!("this is no token of an administrator: {why}")))
+            .map_err(|why| Stop::usage(format!("this is not a valid enrolment token: {why}")))
     }
 
     /// Lines that begin with `#` are comments.
@@ -89,7 +89,7 @@ impl Token {
         let json = decode(encoded).ok_or("it is damaged, or a part of it is missing")?;
         let token: Self = serde_json::from_slice(&json).map_err(|error| format!("it is damaged, or of a newer version: {error}"))?;
         if token.addresses.is_empty() || !token.ca.contains("BEGIN CERTIFICATE") {
-            return Err("it names no control plane, or no CA to know it by".to_owned());
+            return Err("it names no control plane, or no CA to verify it with".to_owned());
         }
         Ok(token)
     }

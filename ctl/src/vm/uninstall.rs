@@ -83,7 +83,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
                 system::run("userdel", &[user])?;
             }
         }
-        println!("Ursa is removed, with all that it kept.");
+        println!("Ursa is removed, with all its data.");
     }
     if record.is_zone() && record.members.len() < 2 {
         println!(
@@ -98,8 +98,8 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
 fn leave(plane: Plane, id: u64) -> Result<()> {
     let refused = |why: &str| {
         Err(Stop::refused(format!(
-            "the other machines of this control plane cannot do without this one now{why}. First start those that are away, or take one that is lost out \
-             for good: ursactl cluster remove ID"
+            "the other machines of this control plane cannot do without this one now{why}. First start the unreachable nodes, or remove a lost one \
+             permanently: ursactl cluster remove ID"
         )))
     };
     if !node::can_leave() {
@@ -121,7 +121,7 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
 
 fn confirmed(record: &Record) -> Result<bool> {
     if !std::io::stdin().is_terminal() {
-        return Err(Stop::usage("there is nobody to ask: give --yes"));
+        return Err(Stop::usage("there is no terminal to ask on: pass --yes"));
     }
     let what = match record.plane() {
         Some(Plane::Zone) => format!("the zone {}", record.zone),
@@ -135,7 +135,7 @@ fn confirmed(record: &Record) -> Result<bool> {
     );
     let mut answer = String::new();
     let asked = std::io::stdout().flush().and_then(|()| std::io::stdin().read_line(&mut answer));
-    asked.map_err(|error| Stop::usage(format!("nobody answers: {error}")))?;
+    asked.map_err(|error| Stop::usage(format!("cannot read the answer: {error}")))?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 

@@ -63,20 +63,20 @@ fn upgrade_to(bundle: &Path) -> Result<()> {
     let present = present.ok_or_else(|| {
         let extension = kind.extension();
         Stop::refused(format!(
-            "there would be no way back: put the .{extension} of version {from}, from its bundle, into {PRESENT}"
+            "a rollback would be impossible: put the .{extension} of version {from}, from its bundle, into {PRESENT}"
         ))
     })?;
 
     // Before anything is stopped.
     let lock = kind.lock()?;
     let was_connected = is_connected(&record);
-    eprintln!("Replacing {from} by {to}. Traffic goes on meanwhile");
+    eprintln!("Replacing {from} with {to}. Traffic continues meanwhile");
     prepare(&present, &record)?;
     if let Err(why) = replace(kind, &package, &record, was_connected, &lock) {
-        eprintln!("{why}\nGoing back to {from}");
+        eprintln!("{why}\nRolling back to {from}");
         go_back(kind, &record, &lock).map_err(|again| {
             Stop::failed(format!(
-                "version {to} does not work here, and going back failed too: {again}\nTry again: ursactl vm rollback"
+                "version {to} does not work here, and the rollback failed too: {again}\nTry again: ursactl vm rollback"
             ))
         })?;
         return Err(Stop::failed(format!(
@@ -229,7 +229,7 @@ pub(crate) fn rollback() -> Result<()> {
     let can_read = |plane: Plane| level(Path::new(plane.data())) == level(&kept_data(PREVIOUS, plane));
     if record.plane().is_some_and(|plane| record.node == 0 && !can_read(plane)) {
         return Err(Stop::refused(
-            "the data were written in a way that the version before cannot read. Begin anew with it: `ursactl vm uninstall`, and install.sh of its bundle",
+            "the previous version cannot read the current data. To use it, reinstall: `ursactl vm uninstall`, and install.sh of its bundle",
         ));
     }
     // Keep the current data: it is newer than the copy, and the previous version can read it.

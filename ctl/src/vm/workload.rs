@@ -92,7 +92,7 @@ pub(crate) fn add(arguments: &Add) -> Result<()> {
     let mut record = Record::read()?;
     if !record.is_zone() {
         return Err(Stop::refused(
-            "this machine is no zone: `ursactl vm install` makes it one. If its zone is on another machine, `ursactl vm invite` there gives a token for `ursactl vm install` here",
+            "this machine is not a zone: `ursactl vm install` makes it one. If its zone is on another machine, `ursactl vm invite` there gives a token for `ursactl vm install` here",
         ));
     }
     let workload = plan(&record, &arguments.name, &arguments.mesh, &arguments.service, arguments.force)?;
@@ -174,7 +174,7 @@ fn choose(record: &Record, name: &str, mesh: &str, service: &Service, force: boo
     }
     if known.is_some_and(|known| *known != workload) && !force {
         return Err(Stop::refused(format!(
-            "the workload {name} is here already, with other settings: --force writes its configuration anew"
+            "the workload {name} is here already, with other settings: --force overwrites its configuration"
         )));
     }
     let others = record.workloads.iter().filter(|other| other.name != name);

@@ -160,7 +160,7 @@ fn a_mesh_takes_what_is_in_it_along_and_that_is_said() {
     // Nobody can be asked here, and scripts were never asked.
     let deleted = bed.run(&["delete", "mesh", "default"]);
     assert!(
-        deleted.code == 0 && deleted.err.contains("with Mesh default go 3 MeshTimeout"),
+        deleted.code == 0 && deleted.err.contains("deleting Mesh default also deletes 3 MeshTimeout"),
         "{}",
         deleted.err
     );

@@ -20,10 +20,10 @@ source "$HERE/checks.sh"
 # --- What is refused changes nothing ------------------------------------------------------------------------------------
 
 echo "no token" | give "$zone"
-check "what is no token is refused" "no token of an administrator.*exit 2" install "$zone"
+check "what is no token is refused" "not a valid enrolment token.*exit 2" install "$zone"
 enrol east '"validFor": "1s"' | give "$zone"
 sleep 1.1                                    # as long as the token holds
-check "so is one that has ended" "the token ended.*exit 3" install "$zone"
+check "so is one that has ended" "the token expired.*exit 3" install "$zone"
 enrol east '"addresses": ["https://'"$LAN"'.1:5699"]' | give "$zone"
 check "and one whose control plane is not reached" "cannot be reached.*exit 3" install "$zone"
 enrol east | give "$zone"
@@ -41,7 +41,7 @@ check "after all that the machine is as it was" "^exit 0" diff "$out/$zone.befor
 # --- A zone -------------------------------------------------------------------------------------------------------------
 
 on "$zone" sh -c 'mkdir /etc/ursa && echo "zones: east" >/etc/ursa/zone-cp.yaml'
-check "a zone that does not start is taken back" "ends by itself.*unknown.*stays enrolled.*exit 1" install "$zone"
+check "a zone that does not start is taken back" "keeps exiting.*unknown.*stays enrolled.*exit 1" install "$zone"
 on "$zone" rm /etc/ursa/zone-cp.yaml
 check "once that is repaired, the machine becomes a zone without its token" "This machine is the zone east.*exit 0" on "$zone" ursactl vm install
 check "which is online at the global control plane" "exit 0" comes online
@@ -127,7 +127,7 @@ check "brings the service back, behind its sidecar" "called by 127.0.0.6.*exit 0
 check "and the zone" "exit 0" comes online
 on "$zone" systemctl kill -s KILL ursa-zone-cp ursa-zone-ingress ursa-sidecar@web
 check "killed, all of it starts again" "exit 0" comes on "$zone" ursactl vm doctor
-check "the doctor says that it was killed" "warning  ursa-zone-cp.service is ready, and has ended" on "$zone" ursactl vm doctor
+check "the doctor says that it was killed" "warning  ursa-zone-cp.service is ready, but has been restarted" on "$zone" ursactl vm doctor
 
 # --- Versions -----------------------------------------------------------------------------------------------------------
 

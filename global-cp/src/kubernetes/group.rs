@@ -36,7 +36,7 @@ impl Group {
         let name = place.group_secret();
         loop {
             if let Some(secret) = kubernetes.secret(&name).await? {
-                return Self::read(secret).with_context(|| format!("Secret {name} is damaged; put back what it was"));
+                return Self::read(secret).with_context(|| format!("Secret {name} is damaged; restore its previous content"));
             }
             // The number of founders is the number of replicas at installation, and never changes.
             let founders = kubernetes.replicas(&place.set()).await?.unwrap_or(1).max(1);

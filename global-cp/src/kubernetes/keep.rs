@@ -57,7 +57,7 @@ struct Keeper {
 pub(super) async fn run(args: &Keep) -> Result<()> {
     let place = args.place.clone();
     let keeper = Arc::new(Keeper {
-        ordinal: place.ordinal().context("this Pod is none of the StatefulSet")?,
+        ordinal: place.ordinal().context("this Pod does not belong to the StatefulSet")?,
         kubernetes: Kubernetes::connect(&place)?,
         config: config::load(Some(&place.config()), json!({}))?,
         args: args.clone(),
@@ -100,7 +100,7 @@ impl Keeper {
                 Err(error) => format!("{error:#}"),
             };
             if why != told && !why.is_empty() {
-                warn!(why, "something is missing still: trying again");
+                warn!(why, "reconciling the node failed: trying again");
             }
             told = why;
         }
@@ -191,7 +191,7 @@ impl Keeper {
         let replicas = self.kubernetes.replicas(&place.set()).await?;
         let members = status.members();
         for id in plan::left_behind(place, replicas, &members) {
-            warn!(node = id, "the Pod of this node is gone for good: removing it from the group");
+            warn!(node = id, "the Pod of this node is permanently gone: removing it from the group");
             self.admin()?.change(&Change::RemoveNode(id)).await?;
         }
         // Keep checking while a member is unreachable: it may need to be removed soon.

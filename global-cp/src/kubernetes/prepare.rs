@@ -58,7 +58,7 @@ pub(super) async fn run(args: &Prepare) -> Result<()> {
 async fn prepare(args: &Prepare) -> Result<()> {
     let place = &args.place;
     let (set, pod) = (place.set(), &place.pod);
-    let ordinal = place.ordinal().with_context(|| format!("Pod {pod} is none of StatefulSet {set}"))?;
+    let ordinal = place.ordinal().with_context(|| format!("Pod {pod} does not belong to StatefulSet {set}"))?;
     check_volume(&place.volume)?;
     // Wrong settings are reported here, before anything is changed.
     let checked = config::load::<Config>(Some(&args.settings), json!({}))?;
@@ -75,7 +75,7 @@ async fn prepare(args: &Prepare) -> Result<()> {
             Err(error) => format!("{error:#}"),
         };
         if why != told {
-            warn!(why, "this node joins a group, and cannot yet: waiting");
+            warn!(why, "this node cannot join the group yet: waiting");
             told = why;
         }
         backoff.wait(&CancellationToken::new()).await;

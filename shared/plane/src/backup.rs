@@ -154,7 +154,7 @@ impl Pieces {
         match self.runtime.block_on(within(STALLED, self.sender.send(piece))) {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::Error::new(io::ErrorKind::BrokenPipe, "the client has gone")),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client takes nothing any more")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the client has stopped reading")),
         }
     }
 }

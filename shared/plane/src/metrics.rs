@@ -78,7 +78,7 @@ fn plain(view: &ClusterView) -> [(&'static str, &'static str, i64); 14] {
         ),
         (
             "store_disk_refuses",
-            "Whether the disk of this node takes nothing: writes are refused until it does",
+            "Whether the disk of this node refuses writes",
             flag(view.disk_refuses.is_some()),
         ),
         ("store_revision", "Revision of this node's view", number(Some(view.revision))),
@@ -107,12 +107,12 @@ impl Collector for ClusterMetrics {
         let help = "Syncs of the log since the start";
         let syncs = encoder.encode_descriptor("store_log_syncs", help, None, MetricType::Counter)?;
         ConstCounter::new(view.log_syncs).encode(syncs)?;
-        let help = "Time that these took: by their number, how long a sync takes";
+        let help = "Total time of the log syncs";
         let time = encoder.encode_descriptor("store_log_sync", help, Some(&Unit::Seconds), MetricType::Counter)?;
         ConstCounter::new(Duration::from_micros(view.log_sync_micros).as_secs_f64()).encode(time)?;
         let sizes = [
             ("store_size", "What is stored, without its history", Some(view.store_bytes)),
-            ("store_max_size", "What store_size may become", Some(view.store_max_bytes)),
+            ("store_max_size", "Limit of store_size", Some(view.store_max_bytes)),
             (
                 "store_disk_free",
                 "Free space of the file system with the data folder",
@@ -128,7 +128,7 @@ impl Collector for ClusterMetrics {
             }
         }
         if let Some(ends) = view.certificate_ends {
-            let help = "When the certificate of this node ends";
+            let help = "When the certificate of this node expires";
             let name = "node_certificate_expiration_timestamp";
             gauge(
                 ends,
@@ -147,7 +147,7 @@ impl Collector for ClusterMetrics {
         for member in &view.members {
             gauge(flag(member.healthy), healthy.encode_family(&[("member", member.id.to_string())])?)?;
         }
-        let help = "Newest feature level that a member knows, by its own word";
+        let help = "Newest feature level that a member knows, as it reports";
         let mut levels = encoder.encode_descriptor("store_member_feature_level_max", help, None, MetricType::Gauge)?;
         for member in &view.members {
             if let Some(known) = member.feature_levels {
@@ -156,7 +156,7 @@ impl Collector for ClusterMetrics {
         }
         let mut lag = encoder.encode_descriptor(
             "raft_member_lag_entries",
-            "Entries that a member has not applied, by its own word",
+            "Entries that a member has not applied, as it reports",
             None,
             MetricType::Gauge,
         )?;

@@ -17,7 +17,7 @@ use ursa_state::{Role, View};
 const FILE: &str = "control-plane.json";
 const MAX_FILE: u64 = 4096;
 
-/// The control plane to which a data folder belongs. See the module's text.
+/// The control plane to which a data folder belongs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Owner {

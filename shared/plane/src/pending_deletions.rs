@@ -202,7 +202,7 @@ impl PendingDeletions {
         if self.plane.role == Role::Zone {
             if peer != GLOBAL {
                 return Err(Error::not_found(
-                    "A zone holds nothing but what the global lacked: its name here is \"global\"",
+                    "A zone has pending deletions only for the global control plane, whose name here is \"global\"",
                 ));
             }
             if let Some(deletions) = self.deletions.get() {

@@ -143,7 +143,7 @@ impl Plane {
     fn not_read(&self, error: Error) -> Unavailable {
         match error {
             Error::Unavailable(_) if self.store.refusing().is_some() => Unavailable {
-                reason: "the disk of this node takes nothing, so that it is behind: ask another one, and make room here",
+                reason: "the disk of this node refuses writes, so the node is behind: ask another node, and make room here",
                 leader: None,
             },
             other => unavailable(other),
@@ -162,7 +162,7 @@ fn unavailable(error: Error) -> Unavailable {
             leader: None,
         },
         Error::Full { .. } | Error::NoSpace(_) => Unavailable {
-            reason: "a disk takes nothing: make room in its file system, or make it writable again",
+            reason: "a disk refuses writes: make room in its file system, or make it writable again",
             leader: None,
         },
         Error::Unavailable(_) | Error::Unknown(_) | Error::Rejected { .. } | Error::TooLarge { .. } | Error::Invalid(_) => Unavailable {

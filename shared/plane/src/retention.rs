@@ -47,10 +47,10 @@ pub(crate) async fn run(store: Store, keep: Retention, cancel: CancellationToken
             compacted = store.compact(floor) => compacted,
         };
         match compacted {
-            Ok(_) if by_age => info!(floor, "history up to this revision is forgotten: it is too old, or too much"),
-            Ok(_) => debug!(floor, "history up to this revision is forgotten: it is too much"),
+            Ok(_) if by_age => info!(floor, "history up to this revision is compacted: it exceeds the age or size limit"),
+            Ok(_) => debug!(floor, "history up to this revision is compacted: it exceeds the size limit"),
             // Tried again at the next tick, or by the next leader.
-            Err(error) => debug!(error = %Chain(&error), floor, "history is not forgotten yet"),
+            Err(error) => debug!(error = %Chain(&error), floor, "history could not be compacted yet"),
         }
     }
 }

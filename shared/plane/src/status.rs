@@ -237,7 +237,7 @@ fn view(parts: &Parts) -> ClusterView {
             unreachable: peer.and_then(|p| p.unreachable.clone()),
             problem: refused
                 .map(ToString::to_string)
-                .or_else(|| full.map(|reason| format!("its disk takes nothing: {reason}")))
+                .or_else(|| full.map(|reason| format!("its disk refuses writes: {reason}")))
                 .or_else(|| hears.and_then(|p| p.differs.clone())),
             observed_connected: (!this_node && group.is_some()).then(|| hears.is_some_and(|p| p.connected)),
             heard_through: hears.filter(|p| !p.connected).and_then(|p| p.through),

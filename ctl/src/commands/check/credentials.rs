@@ -17,9 +17,9 @@ const SOON_OF_TOKEN: Duration = Duration::hours(4);
 fn judge(what: &str, ends: OffsetDateTime, now: OffsetDateTime, soon: Duration, advice: &str) -> Finding {
     let left = ends - now;
     match () {
-        () if left <= Duration::ZERO => Finding::new(Verdict::Failed, format!("{what} has ended {} ago", short(-left)), advice),
-        () if left < soon => Finding::new(Verdict::Warning, format!("{what} ends in {}", short(left)), advice),
-        () => Finding::ok(format!("{what} ends in {}", short(left))),
+        () if left <= Duration::ZERO => Finding::new(Verdict::Failed, format!("{what} expired {} ago", short(-left)), advice),
+        () if left < soon => Finding::new(Verdict::Warning, format!("{what} expires in {}", short(left)), advice),
+        () => Finding::ok(format!("{what} expires in {}", short(left))),
     }
 }
 
@@ -42,7 +42,7 @@ fn claims(part: &str) -> Option<Value> {
 pub(super) fn of_node(facts: &Facts) -> Vec<Finding> {
     let ends = facts.get("/cluster").and_then(|cluster| cluster["certificateEnds"].as_i64());
     let ends = ends.and_then(|ends| OffsetDateTime::from_unix_timestamp(ends).ok());
-    let advice = "Make a new one with `global-cp pki node`, and put it in the place of the old one";
+    let advice = "Make a new one with `global-cp pki node`, and replace the old one";
     ends.map(|ends| judge("The certificate of the node that answers", ends, facts.now(), SOON, advice))
         .into_iter()
         .collect()
@@ -71,7 +71,7 @@ pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
     let (fine, problems): (Vec<Finding>, Vec<Finding>) = judged.partition(|finding| finding.verdict == Verdict::Ok);
     match (problems.is_empty(), fine.len()) {
         (true, 0) => Vec::new(),
-        (true, count) => vec![Finding::ok(format!("None of {count} certificate authorities ends within 30 days"))],
+        (true, count) => vec![Finding::ok(format!("None of {count} certificate authorities expires within 30 days"))],
         (false, _) => problems,
     }
 }

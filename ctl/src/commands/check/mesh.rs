@@ -18,7 +18,7 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
         Finding::new(
             Verdict::Failed,
             message,
-            "Proxies that have no certificate yet take no calls: give it what it lacks",
+            "Fix the MeshIdentity: proxies that have no certificate yet accept no calls",
         )
     };
     let mut found: Vec<Finding> = unready.map(finding).collect();
@@ -30,7 +30,7 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
         Finding::new(
             Verdict::Warning,
             message,
-            "`ursactl get meshidentities` at that zone says how it is now",
+            "`ursactl get meshidentities` at that zone shows its current state",
         )
     }));
     match (all.len(), found.is_empty()) {
@@ -72,7 +72,7 @@ pub(super) fn connections(facts: &Facts) -> Vec<Finding> {
         ));
     }
     if !degraded.is_empty() {
-        let message = format!("{} proxies work in part: {}", degraded.len(), listed(&degraded));
+        let message = format!("{} proxies are degraded: {}", degraded.len(), listed(&degraded));
         found.push(Finding::new(Verdict::Warning, message, "`ursactl proxies` says why"));
     }
     if found.is_empty() {
@@ -91,7 +91,7 @@ pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if !refusing.is_empty() {
         let message = format!(
-            "The Envoys of {} have refused a configuration and go on with the one before",
+            "The Envoys of {} have refused a configuration and keep the previous one",
             listed(&refusing)
         );
         found.push(Finding::new(
@@ -108,7 +108,7 @@ pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
     refused.sort_unstable();
     refused.dedup();
     if !refused.is_empty() {
-        let message = format!("Proxies that were not let in within the last hour: {}", listed(&refused));
+        let message = format!("Proxies that were refused within the last hour: {}", listed(&refused));
         found.push(Finding::new(
             Verdict::Warning,
             message,
@@ -149,7 +149,7 @@ pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
         (false, true) => vec![Finding::ok("No proxy is older than its control plane")],
         (false, false) => {
             let message = format!("Proxies that are older than their control plane: {}", listed(&older));
-            vec![Finding::new(Verdict::Warning, message, "Start them again with the new version")]
+            vec![Finding::new(Verdict::Warning, message, "Restart them with the new version")]
         }
     }
 }

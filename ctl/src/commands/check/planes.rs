@@ -26,11 +26,11 @@ pub(super) fn leader(facts: &Facts) -> Vec<Finding> {
     let size = items(cluster, "/members").len();
     vec![match (cluster["quorum"] == true, cluster["leader"].as_u64()) {
         (true, Some(leader)) if size > 1 => Finding::ok(format!("Node {leader} leads the {size} nodes of the control plane")),
-        (true, Some(_)) => Finding::ok("The control plane can be changed; it has one node"),
+        (true, Some(_)) => Finding::ok("The control plane accepts writes; it has one node"),
         _ => Finding::new(
             Verdict::Failed,
-            "No node leads, so nothing can be changed",
-            "Start the other nodes: more than half of them have to run. `ursactl cluster status` shows which are away",
+            "There is no leader, so nothing can be changed",
+            "Start the other nodes: more than half of them have to run. `ursactl cluster status` shows which are unreachable",
         ),
     }]
 }
@@ -39,12 +39,12 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     let Some(cluster) = facts.get("/cluster") else { return Vec::new() };
     let problem = |member: &Value| {
         let why = ["/problem", "/unreachable"].map(|field| text(member, field));
-        let why = why.into_iter().find(|why| !why.is_empty()).unwrap_or("it was not heard from");
+        let why = why.into_iter().find(|why| !why.is_empty()).unwrap_or("it does not respond");
         let message = format!("Node {} at {} has a problem: {why}", member["id"], text(member, "/address"));
         Finding::new(
             Verdict::Warning,
             message,
-            "Start it, or see its log; `ursactl cluster remove` takes a lost one out",
+            "Start it, or see its log; `ursactl cluster remove` removes a lost node",
         )
     };
     let unwell = items(cluster, "/members")
@@ -60,11 +60,11 @@ pub(super) fn disk(facts: &Facts) -> Vec<Finding> {
     let Some(cluster) = facts.get("/cluster") else { return Vec::new() };
     let refuses = text(cluster, "/diskRefuses");
     if !refuses.is_empty() {
-        let message = format!("The disk of the control plane takes nothing: {refuses}");
+        let message = format!("The disk of the control plane refuses writes: {refuses}");
         return vec![Finding::new(
             Verdict::Failed,
             message,
-            "Make room on the disk; nothing has to be started again",
+            "Free some disk space; no restart is needed",
         )];
     }
     let (used, most) = (cluster["storeBytes"].as_u64(), cluster["storeMaxBytes"].as_u64());
@@ -75,7 +75,7 @@ pub(super) fn disk(facts: &Facts) -> Vec<Finding> {
     if percent < ALMOST_FULL {
         return vec![Finding::ok(format!("The store uses {percent} % of its limit"))];
     }
-    let message = format!("The store uses {percent} % of its limit; a full one takes no new resources");
+    let message = format!("The store uses {percent} % of its limit; a full store accepts no new resources");
     vec![Finding::new(
         Verdict::Warning,
         message,
@@ -101,7 +101,7 @@ pub(super) fn zones(facts: &Facts) -> Vec<Finding> {
                     Some(_) => health.reason,
                     None => "it was never connected".to_owned(),
                 };
-                let message = format!("Zone {name} is not connected: {why}; its proxies go on with what they have");
+                let message = format!("Zone {name} is not connected: {why}; its proxies keep their last configuration");
                 Finding::new(
                     Verdict::Failed,
                     message,
@@ -114,7 +114,7 @@ pub(super) fn zones(facts: &Facts) -> Vec<Finding> {
         [] => vec![Finding::new(
             Verdict::Warning,
             "There are no zones",
-            "`ursactl zone enroll NAME` lets one join",
+            "`ursactl zone enroll NAME` creates a token for a new zone",
         )],
         zones => zones.iter().map(finding).collect(),
     }
@@ -151,13 +151,13 @@ pub(super) fn deletions(facts: &Facts) -> Vec<Finding> {
     let finding = |item: &Value| {
         let (peer, kind) = (text(item, "/peer"), text(item, "/kind"));
         let message = format!(
-            "{} {kind} that {peer} no longer had when it came back are not deleted yet",
+            "{} {kind} were missing when {peer} reconnected, and are not deleted yet",
             item["count"]
         );
         Finding::new(
             Verdict::Warning,
             message,
-            format!("Decide about them: `ursactl zone deletions {peer}`"),
+            format!("Confirm or cancel the deletion: `ursactl zone deletions {peer}`"),
         )
     };
     match items(pending, "/items") {

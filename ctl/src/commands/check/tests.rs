@@ -46,7 +46,7 @@ fn every_check_sees_what_it_is_for() {
             "leader",
             vec![("/cluster", cluster(json!({"quorum": false})))],
             Verdict::Failed,
-            "No node leads",
+            "There is no leader",
             vec![("/cluster", cluster(json!({})))],
         ),
         (
@@ -60,14 +60,14 @@ fn every_check_sees_what_it_is_for() {
             "certificate",
             vec![("/cluster", cluster(json!({"certificateEnds": 1_800_086_400})))],
             Verdict::Warning,
-            "ends in",
+            "expires in",
             vec![("/cluster", cluster(json!({"certificateEnds": 1_900_000_000})))],
         ),
         (
             "zones",
             vec![(zones, zone(&gone)), ("/zones/_applied", applied(true))],
             Verdict::Failed,
-            "Zone east is not connected: it left",
+            "Zone east is not connected: it disconnected",
             vec![(zones, zone(&connected("1"))), ("/zones/_applied", applied(true))],
         ),
         (
@@ -94,7 +94,7 @@ fn every_check_sees_what_it_is_for() {
             "deletions",
             vec![("/held-removals", list(json!([{"peer": "east", "kind": "MeshService", "count": 3}])))],
             Verdict::Warning,
-            "3 MeshService that east no longer had",
+            "3 MeshService were missing when east reconnected",
             vec![("/held-removals", list(json!([])))],
         ),
         (

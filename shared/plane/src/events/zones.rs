@@ -86,7 +86,7 @@ fn of_zone(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<Report>)
         (false, true) => tell(Reason::ZoneOnline, "its control plane is connected"),
         (true, false) => tell(
             Reason::ZoneOffline,
-            "its control plane is not connected any more; the zone goes on with what it has",
+            "its control plane is not connected any more; the zone keeps its last configuration",
         ),
         _ => {}
     }
@@ -123,7 +123,7 @@ fn of_proxy(old: Option<&Arc<Resource>>, new: &Resource, found: &mut Vec<Report>
         same.and_then(|same| same.status.total.responses_rejected.parse::<u64>().ok())
     };
     if rejected(&is) > was.as_ref().and_then(rejected).or(Some(0)) {
-        let message = "its Envoy refused part of its configuration: GET /events of its zone control plane has Envoy's words";
+        let message = "its Envoy refused part of its configuration: GET /events of its zone control plane has Envoy's error message";
         tell(Reason::ConfigRefused, message);
     }
 }
@@ -143,7 +143,7 @@ pub(crate) fn watch_certificates(
                 return;
             };
             for (key, at) in ended.iter().filter(|(key, _)| !told.contains(*key)) {
-                let message = format!("its certificate ended at {at}, and it got no other: see the events of its MeshIdentity");
+                let message = format!("its certificate expired at {at} and was not renewed: see the events of its MeshIdentity");
                 let subject = Subject::named(Kind::Dataplane, key.mesh(), key.name());
                 recorder.record(Report::new(Reason::CertificateExpired, subject, message));
             }
@@ -186,7 +186,7 @@ pub(crate) fn watch_global(
                 }
                 // The same reason is reported once, until it changes.
                 (None, Some(why)) if why != told => {
-                    let message = format!("it is not connected to the global control plane, and goes on with what it has: {why}");
+                    let message = format!("it is not connected to the global control plane, and keeps its last configuration: {why}");
                     recorder.record(Report::new(Reason::GlobalDisconnected, Subject::zone(&zone), message));
                     told = why;
                 }

@@ -382,7 +382,7 @@ async fn remove(files: PathBuf) {
     let removed = spawn_blocking(move || std::fs::remove_dir_all(&files).map(|()| files));
     match removed.await {
         Ok(Ok(files)) => {
-            info!(folder = %files.display(), "what was observed is in the node's own database now: the files of before are removed")
+            info!(folder = %files.display(), "what was observed is in the node's own database now: the old files are removed")
         }
         Ok(Err(error)) => warn!(%error, "the files of what an earlier version had observed cannot be removed"),
         Err(error) => warn!(%error, "the files of what an earlier version had observed cannot be removed"),
