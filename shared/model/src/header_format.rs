@@ -321,9 +321,9 @@ pub fn refusal(command: &str) -> String {
     }
     let with_argument = [OF_HEADERS, OF_NAMES, OTHERS].iter().any(|names| names.contains(&name));
     if with_argument || PLAIN.contains(&name) {
-        return format!("{command} has not the form that Envoy's command operator {name} has");
+        return format!("{command} does not match the syntax of Envoy's command operator {name}");
     }
-    format!("{command} is no command operator of Envoy that is known here")
+    format!("{command} is not a known command operator of Envoy")
 }
 
 #[cfg(test)]
@@ -394,9 +394,9 @@ mod tests {
         }
         for (command, reason) in [
             ("%START_TIME(%Q)%", "strftime"),
-            ("%REQ%", "has not the form"),
-            ("%PROTOCOL:3%", "has not the form"),
-            ("%NO_SUCH%", "is no command operator"),
+            ("%REQ%", "does not match the syntax"),
+            ("%PROTOCOL:3%", "does not match the syntax"),
+            ("%NO_SUCH%", "is not a known command operator"),
         ] {
             assert!(refusal(command).contains(reason), "{}", refusal(command));
         }

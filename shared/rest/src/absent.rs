@@ -46,7 +46,7 @@ pub(crate) fn explain(path: &str) -> Error {
     };
     if let Some((_, name, now)) = KUMA_2.iter().find(|(p, ..)| *p == segment) {
         return Error::no_kind(format!(
-            "{name} is a kind of Kuma 2, in whose place is {now}; GET /_resources lists all kinds of this version"
+            "{name} is a kind of Kuma 2 that was replaced by {now}; GET /_resources lists all kinds of this version"
         ));
     }
     Error::no_route()
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn what_is_not_here_is_named() {
         for (path, says) in [
-            ("/meshes/default/circuit-breakers/x", "in whose place is MeshCircuitBreaker"),
+            ("/meshes/default/circuit-breakers/x", "replaced by MeshCircuitBreaker"),
             ("/zoneingresses/x", "ZoneIngress is a kind of Kuma 2"),
             ("/meshes/default/nonsense", "nothing at this path"),
             ("/meshes/meshmetrics", "nothing at this path"),

@@ -80,7 +80,7 @@ pub(crate) fn token_issued(
     events: &Recorder,
 ) {
     let message = format!(
-        "{} got a {kind} token made for {subject}, with id {jti}, which ends at {expires}",
+        "{} created a {kind} token for {subject}, with id {jti}, which expires at {expires}",
         caller.user.name
     );
     let report = Report::new(Reason::TokenIssued, Subject::user(&caller.user.name), message);

@@ -46,7 +46,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The end reason for a client that does not read.
 pub(crate) const SLOW: &str = "the messages were not read in time";
-const STOPPING: &str = "the control plane is stopping: ask another node, or again";
+const STOPPING: &str = "the control plane is stopping: ask another node, or try again";
 
 /// The client's credentials, checked again during the stream.
 pub(crate) struct Permission {

@@ -52,7 +52,7 @@ impl Point {
             None => Err(Error::compacted(
                 field,
                 format!(
-                    "what there was at that time is no longer kept: the oldest that can be read is {}",
+                    "the state at that time is no longer kept: the oldest that can be read is {}",
                     past.oldest()
                 ),
             )),
@@ -121,7 +121,7 @@ pub(crate) fn require_history(call: &Call, asked: &str) -> Result<(), Error> {
     if asked.is_empty() || asked == ours.to_string() {
         return Ok(());
     }
-    let reason = format!("this control plane is at history {ours}, to which revisions of another do not belong");
+    let reason = format!("this control plane is at history {ours}, and cannot use revisions of another history");
     Err(Error::invalid_field(TITLE, "history", reason))
 }
 

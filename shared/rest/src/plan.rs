@@ -75,7 +75,7 @@ impl Plan {
     pub(crate) async fn differs(call: &Call, changes: &[Change], wanted: &str) -> Result<Option<String>, Error> {
         let now = Self::of(call, changes).await?;
         Ok((!now.hash.eq_ignore_ascii_case(wanted.trim())).then(|| {
-            "the plan is not true any more: the files, the stored resources or the proxies of a zone have changed. Nothing was changed. \
+            "the plan is out of date: the files, the stored resources or the proxies of a zone have changed. Nothing was changed. \
              Make a new plan with `ursactl apply --plan`"
                 .to_owned()
         }))

@@ -76,7 +76,7 @@ enum NoKeys {
     Discovery(String),
     #[error("{at} names the issuer {named:?}: set login.oidc.issuer_url to it, in place of {configured:?}")]
     Issuer { at: String, named: String, configured: String },
-    #[error("{0} is no set of keys")]
+    #[error("{0} is not a JSON Web Key Set")]
     Set(String, #[source] serde_json::Error),
 }
 
@@ -166,7 +166,7 @@ impl Provider {
         next.early = Deadline::after(PAUSE);
         match self.fetch().await {
             Ok(keys) => {
-                info!(issuer = self.settings.issuer_url, "has the keys of the identity provider");
+                info!(issuer = self.settings.issuer_url, "fetched the keys of the identity provider");
                 *self.keys.write() = keys;
                 self.logged.lock().clear();
                 next.regular = Deadline::after(REFRESH);
@@ -204,7 +204,7 @@ impl Provider {
         if let Some(reason) = without_groups(settings, &claims) {
             let mut logged = self.logged.lock();
             if logged.len() < MAX_LOGGED_USERS && logged.insert(user.name.clone()) {
-                info!(user = user.name, reason, "somebody has logged in without groups");
+                info!(user = user.name, reason, "a user has logged in without groups");
             }
         }
         Ok(user)

@@ -142,7 +142,7 @@ fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Optio
         return Some("it belongs to another control plane and can only be changed there".to_owned());
     }
     if !credentials_too && is_credential(key) {
-        return Some("tokens depend on it: roll it back by its name if that is meant".to_owned());
+        return Some("tokens depend on it: to roll it back, name it explicitly".to_owned());
     }
     None
 }

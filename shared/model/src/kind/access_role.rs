@@ -352,7 +352,7 @@ impl Condition {
             if self.target_ref.is_some() || self.to.is_some() {
                 out.add(
                     format!("{at}.dpToken"),
-                    "must stand alone: it is about tokens, the others about policies",
+                    "cannot be combined with targetRef or to: it applies to tokens, and they apply to policies",
                 );
             }
             if token.tags.is_empty() {

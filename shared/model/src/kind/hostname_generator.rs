@@ -43,7 +43,7 @@ pub struct Selector {
 pub enum Error {
     #[error(transparent)]
     Template(#[from] template::Error),
-    #[error("{0:?} is no DNS name: lower-case letters, digits and '-', in parts that are joined by dots, 253 characters at most")]
+    #[error("{0:?} is not a DNS name: lower-case letters, digits and '-', in parts that are joined by dots, 253 characters at most")]
     NoName(String),
 }
 

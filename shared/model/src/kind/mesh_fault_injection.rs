@@ -145,7 +145,7 @@ impl Spec for MeshFaultInjection {
     }
 
     fn warn(&self, out: &mut Vec<String>) {
-        let instead = "the proxies that are called make the faults, so select those with targetRef of kind Dataplane, and write rules";
+        let instead = "the called proxies inject the faults, so select those with targetRef of kind Dataplane, and write rules";
         if !self.to.is_empty() {
             out.push(format!("to has no effect: {instead}"));
         } else if self.rules.is_empty() {

@@ -105,7 +105,7 @@ impl Spec for MeshGlobalRateLimit {
             Some(target) => validate_target_ref("targetRef", target, &[TargetKind::Dataplane], true, out),
             None => out.add(
                 "targetRef",
-                "must be defined: kind Dataplane, with the labels of one service, for all proxies that it selects share one count",
+                "must be defined: kind Dataplane, with the labels of one service, because all proxies that it selects share one count",
             ),
         }
         if self.rules.is_empty() {

@@ -342,7 +342,7 @@ impl Spec for MeshJwt {
         for (i, _) in self.rules.iter().enumerate().filter(|(_, rule)| !rule.matches.is_empty()) {
             out.add(
                 format!("rules[{i}].matches"),
-                "must be left out: who calls makes no difference, MeshTrafficPermission decides about that",
+                "must be left out: MeshJWT applies to all callers; use a MeshTrafficPermission to restrict them",
             );
         }
     }

@@ -204,7 +204,7 @@ impl Spec for MeshRateLimit {
     fn warn(&self, out: &mut Vec<String>) {
         if !self.to.is_empty() {
             out.push(
-                "to has no effect: the proxies that are called count, so select those with targetRef of kind Dataplane, and write rules"
+                "to has no effect: the called proxies enforce the limit, so select those with targetRef of kind Dataplane, and write rules"
                     .to_owned(),
             );
         }

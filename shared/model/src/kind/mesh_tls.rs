@@ -104,13 +104,13 @@ impl Conf {
         let newest = self.tls_version.and_then(|version| version.max);
         match newest {
             Some(TlsVersion::V10 | TlsVersion::V11) => {
-                let reason = "must be at least TLS12: there is no cipher for less";
+                let reason = "must be at least TLS12: no cipher supports older versions";
                 out.add(format!("{at}.tlsVersion.max"), reason);
             }
             Some(TlsVersion::V12) => {
                 let ciphers = self.tls_ciphers.as_deref().unwrap_or_default();
                 if !ciphers.is_empty() && !ciphers.iter().any(|cipher| cipher.is_for_ecdsa()) {
-                    let reason = "must have one with ECDSA, as the keys of workloads are";
+                    let reason = "must include an ECDSA cipher, because workloads have ECDSA keys";
                     out.add(format!("{at}.tlsCiphers"), reason);
                 }
             }

@@ -148,7 +148,7 @@ impl<'de> Fault<'de> {
 impl fmt::Display for Fault<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.why {
-            Why::Unfit => f.write_str("has a form that it cannot have"),
+            Why::Unfit => f.write_str("has an invalid type or format"),
             Why::Missing(_) => f.write_str("is required"),
             Why::NotAmong(values) => f.write_str(&one_of(values.iter().copied())),
             Why::Message(reason) => f.write_str(reason),

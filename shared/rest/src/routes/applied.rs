@@ -31,7 +31,7 @@ pub(super) async fn get(call: Call) -> Answer {
             TITLE,
             "history",
             format!(
-                "this control plane is at history {}, to which revisions of another do not belong",
+                "this control plane is at history {}, and cannot use revisions of another history",
                 newest.history
             ),
         ));

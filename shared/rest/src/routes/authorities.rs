@@ -64,7 +64,7 @@ pub(super) async fn get(call: Call) -> Answer {
             let (identity, zone) = (&facts.identity, &zone.zone);
             warnings.extend(aging.map(|ca| {
                 format!(
-                    "the CA of {identity} in zone {zone} has passed half of its life, and ends at {}",
+                    "the CA of {identity} in zone {zone} has passed half of its lifetime, and expires at {}",
                     ca.not_after
                 )
             }));

@@ -246,7 +246,7 @@ fn changed_since(call: &Call, ops: &[Op]) -> Result<Option<ResourceKey>, Error> 
         .map_err(|_| Error::bad_request("unchangedSince must be a revision, as answers name it in the header ursa-revision"))?;
     let changes = call.catalog.durable.changes_since(since).map_err(|_| {
         Error::precondition_failed(format!(
-            "nobody knows any more what has changed since revision {since}: read the resources again"
+            "the changes since revision {since} are not available any more: read the resources again"
         ))
     })?;
     let changed: BTreeSet<&ResourceKey> = changes.flat_map(|revision| &revision.changes).map(|change| &change.key).collect();

@@ -217,7 +217,7 @@ fn follows(call: &Call) -> Result<bool, Error> {
     };
     let of_pages = ["offset", "until"].into_iter().find(|name| !call.query.first(name).is_empty());
     match of_pages {
-        Some(name) if follows => Err(invalid(name, "does not go with follow: who follows gets what comes")),
+        Some(name) if follows => Err(invalid(name, "cannot be used with follow, which streams new events")),
         _ => Ok(follows),
     }
 }

@@ -67,7 +67,7 @@ pub(super) async fn get(kind: Kind, overview: bool, call: Call) -> Answer {
 
 async fn list_past(kind: Kind, point: Point, call: Call) -> Answer {
     if !call.query.first("after").is_empty() {
-        return Err(Error::invalid_field(TITLE, "after", "does not go with revision: use offset"));
+        return Err(Error::invalid_field(TITLE, "after", "cannot be used with revision: use offset"));
     }
     let size = call.query.size()?;
     let filter = Filter::parse(kind, &call.query, &call.route)?;

@@ -135,7 +135,7 @@ pub(super) async fn renew(call: Call, body: Body) -> Answer {
     let mut fields = Fields::read(&call, body).await?;
     let shown = fields.text("token");
     fields.end()?;
-    let claimed = Claimed::of(shown.trim()).ok_or_else(|| Error::invalid_field(INVALID, "token", "is no token of a zone or proxy"))?;
+    let claimed = Claimed::of(shown.trim()).ok_or_else(|| Error::invalid_field(INVALID, "token", "is not a zone or proxy token"))?;
     match claimed.kind {
         token::Kind::Zone => renewed::<ZoneClaims>(&call, shown.trim(), Family::zone(), claimed, |claims| claims.zone.clone()).await,
         _ => {

@@ -24,7 +24,7 @@ use crate::{
     shared::Shared,
 };
 
-const AGAIN: &str = "watch without revision and Last-Event-ID to begin with all that there is";
+const AGAIN: &str = "watch without revision and Last-Event-ID to start again with the full list";
 /// Maximum number of watching clients. Administrators have a separate limit of the same size. Each client takes some tens of KiB.
 pub(crate) const MAX_WATCHERS: usize = 4096;
 /// Target size in bytes of one chunk of the initial list. A single resource may be larger.
@@ -70,7 +70,7 @@ fn resumed(call: &Call, kind: Kind) -> Result<Option<Position>, Error> {
     }
     if before(position) < view.floor() {
         let reason = format!(
-            "the changes after revision {} are not at hand any more, those after {} are: {AGAIN}",
+            "the changes after revision {} are not available any more, only those after {}: {AGAIN}",
             position.revision,
             view.floor()
         );
@@ -100,14 +100,14 @@ pub(super) fn start(kind: Kind, overview: bool, call: &Call) -> Answer {
         return Err(Error::invalid_field(
             TITLE,
             name,
-            "does not go with watch: who watches gets everything",
+            "cannot be used with watch, which streams the whole list",
         ));
     }
     let filter = Filter::parse(kind, &call.query, &call.route)?;
     let mesh = call.mesh()?;
     call.require_read(kind)?;
     let resumed = resumed(call, kind)?;
-    let no_feed = || Error::not_yet("this control plane cannot tell the changes of lists");
+    let no_feed = || Error::not_yet("this control plane does not support watching lists");
     let place = call.watcher_permit().ok_or_else(Error::too_many_watchers)?;
     let (_, tasks) = call.api().backend.views().ok_or_else(no_feed)?;
     let feed = call.shared.feeds.join(kind, call.api(), &call.catalog).ok_or_else(no_feed)?;
@@ -316,7 +316,7 @@ impl Source for Watcher {
     const NAME: &'static str = "list-watcher";
 
     async fn next(&mut self) -> Result<Option<Bytes>, WhyEnded> {
-        const LATE: &str = "the changes that come next are not at hand any more";
+        const LATE: &str = "the next changes are not available any more";
         // Before the read, so that what comes during it causes another read.
         self.newest.mark_unchanged();
         while let Stage::Listing(listing) = &self.stage {
@@ -347,7 +347,7 @@ impl Source for Watcher {
 
     async fn changed(&mut self) -> Result<(), WhyEnded> {
         let changed = self.newest.changed().await;
-        changed.map_err(|_| "the control plane is stopping: ask another node, or again".into())
+        changed.map_err(|_| "the control plane is stopping: ask another node, or try again".into())
     }
 
     fn alive(&mut self) -> Bytes {

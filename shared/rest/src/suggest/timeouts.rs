@@ -45,7 +45,7 @@ fn timeout(counts: &Counts) -> Result<(u32, String), String> {
     // A request that timed out has no time.
     if counts.timeouts > answers / 1000 {
         return Err(format!(
-            "{} requests timed out, so nobody knows how long they take; raise the present timeout first",
+            "{} requests timed out, so their duration is unknown; raise the present timeout first",
             counts.timeouts
         ));
     }

@@ -150,7 +150,7 @@ async fn bad_questions_get_reasons() {
         "no position", "/events?offset=x" => 400, title, "the id of an event";
         "no size", "/events?size=0" => 400, "Could not retrieve resources", "greater than 0";
         "neither", "/events?follow=yes" => 400, title, "true or false";
-        "pages of a stream", "/events?follow=true&offset=3" => 400, title, "does not go with follow";
+        "pages of a stream", "/events?follow=true&offset=3" => 400, title, "cannot be used with follow";
         "secrets", "/events?subject=Secret/default/x" => 403, "Access Denied", "Secret";
     }
     let bad = Request::get("/events?follow=true").header("last-event-id", "x");

@@ -348,5 +348,5 @@ async fn resources_as_objects_of_kubernetes() {
 async fn kinds_that_are_not_here_say_so() {
     let server = Server::global().await;
     let got = server.get("/meshes/default/traffic-routes").await.is(404);
-    assert!(got.text().contains("in whose place is MeshHTTPRoute"));
+    assert!(got.text().contains("replaced by MeshHTTPRoute"));
 }

@@ -224,7 +224,7 @@ async fn what_cannot_be_watched_is_refused_with_the_way_out() {
     let mut table = Table::of(&server);
     gets! { table;
         "neither", &format!("{LIST}?watch=maybe") => 400, title, "true or false";
-        "a page", &format!("{LIST}?watch&size=3") => 400, title, "does not go with watch";
+        "a page", &format!("{LIST}?watch&size=3") => 400, title, "cannot be used with watch";
         "an overview", "/zones/_overview?watch" => 400, title, "without _overview";
         "a single one", &format!("{LIST}/a?watch") => 400, title, "watch the list";
         "no mesh", "/meshes/none/meshtimeouts?watch" => 404, "Failed to retrieve Mesh", "";

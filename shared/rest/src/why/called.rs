@@ -149,8 +149,8 @@ fn connected(target: &Target<'_>, offline: &[Connected<'_>], present: &[Connecte
     let first = offline.first().map(|(proxy, _)| proxy.resource.display_name()).unwrap_or_default();
     let advice = format!("Start the sidecar again; `ursactl describe proxy {first}` says what happened to it");
     if present.iter().any(|(_, connection)| *connection == Connection::Unknown) {
-        let message = format!("Zone {zone} is not connected, so nobody knows here how the proxies of {title} are");
-        let advice = format!("Ask the control plane of zone {zone}, or find out why the zone is away: `ursactl describe zone {zone}`");
+        let message = format!("Zone {zone} is not connected, so the state of the proxies of {title} is unknown here");
+        let advice = format!("Ask the control plane of zone {zone}, or find out why the zone is unreachable: `ursactl describe zone {zone}`");
         return Finding::unknown(Step::Proxies, message, advice);
     }
     match (offline, present) {

@@ -35,8 +35,8 @@ pub(super) fn find(state: &MeshState<'_>, name: &str) -> (Option<Arc<Parsed<Data
         Connection::Online => Finding::ok(Step::Caller, message + " is connected"),
         Connection::Unknown => Finding::unknown(
             Step::Caller,
-            format!("{message}; zone {zone} is not connected, so nobody knows here whether its proxies are"),
-            format!("Ask the control plane of zone {zone}, or find out why the zone is away: `ursactl describe zone {zone}`"),
+            format!("{message}; zone {zone} is not connected, so the state of its proxies is unknown here"),
+            format!("Ask the control plane of zone {zone}, or find out why the zone is unreachable: `ursactl describe zone {zone}`"),
         ),
         Connection::Offline(since) => Finding::failed(
             Step::Caller,

@@ -71,7 +71,7 @@ fn certified(state: &MeshState<'_>, id: &str, caller: &Parsed<Dataplane>, target
     }
     let ids = target.backend.destination.spiffe_ids();
     if ids.is_empty() {
-        let message = format!("{title} has no identity, and nobody is called from another zone without one");
+        let message = format!("{title} has no identity, which calls from another zone require");
         return Finding {
             example: Some(an_identity(state)),
             ..Finding::failed(Step::Identity, message, NO_IDENTITY)
@@ -90,7 +90,7 @@ fn certified(state: &MeshState<'_>, id: &str, caller: &Parsed<Dataplane>, target
     let missing: Vec<&str> = domains.into_iter().filter(|domain| !trusted.contains(*domain)).collect();
     if !missing.is_empty() {
         let message = format!(
-            "There is no MeshTrust for the trust domain {}, so its certificates are not believed",
+            "There is no MeshTrust for the trust domain {}, so its certificates are not trusted",
             listed(missing.into_iter())
         );
         return Finding::failed(

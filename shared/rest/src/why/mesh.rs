@@ -154,7 +154,7 @@ impl<'a> MeshState<'a> {
         };
         let ends = issued.certificate_expiration_time.unwrap_or_default();
         if Timestamp::parse_rfc3339(&ends).is_some_and(|ends| ends < self.now) {
-            return Security::Missing(format!("its certificate has ended at {ends}"));
+            return Security::Missing(format!("its certificate expired at {ends}"));
         }
         let issuer = selecting
             .iter()

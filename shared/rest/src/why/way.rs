@@ -36,7 +36,7 @@ fn way_out(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found
     let (name, networking) = (caller.resource.display_name(), &caller.spec.networking);
     let (kri, destinations) = (found.backend.kri(), &state.picture.destinations);
     if caller.spec.is_zone_proxy() {
-        let message = format!("{name} is an ingress or egress of its zone: it calls nobody by itself");
+        let message = format!("{name} is an ingress or egress of its zone: it makes no calls of its own");
         return Finding::failed(Step::Outbound, message, "Name the proxy of an application as the caller");
     }
     let namespace = caller.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
@@ -95,7 +95,7 @@ pub(super) fn gateway(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target:
         return Some(finding);
     }
     if !state.knows_proxies_of(zone) {
-        let message = format!("The egress of zone {zone} stands for it, which is not known here");
+        let message = format!("It is reached through the egress of zone {zone}, which is not known here");
         return Some(Finding::unknown(Step::Gateway, message, "Ask the global control plane"));
     }
     let names = listed(target.proxies.iter().map(|proxy| proxy.resource.display_name()));
