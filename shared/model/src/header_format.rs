@@ -181,7 +181,7 @@ pub enum Reading<'a> {
     Formatted,
     /// The percent signs are literal, and must be doubled for Envoy.
     Literal,
-    /// It has the form of a command that Envoy does not know.
+    /// The value contains a command that Envoy does not know.
     Unknown(&'a str),
 }
 

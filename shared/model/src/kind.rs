@@ -144,13 +144,13 @@ pub enum Tier {
 /// The parts that a target-ref policy has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PolicyInfo {
-    /// It has `to` items (outbound).
+    /// Whether the policy has `to` items (outbound).
     pub to: bool,
-    /// It has `rules` (inbound).
+    /// Whether the policy has `rules` (inbound).
     pub rules: bool,
-    /// Its `to` items are lists of routes, which are merged by what they match. Other configurations are merged field by field.
+    /// Whether the `to` items are lists of routes, which are merged by their matches. Other configurations are merged field by field.
     pub routes: bool,
-    /// It has one `default`, for the proxy as a whole.
+    /// Whether the policy has a single `default` for the proxy as a whole.
     pub proxy: bool,
 }
 
@@ -204,11 +204,11 @@ pub struct Descriptor {
     pub admin_only: bool,
     /// Never writable over REST.
     pub read_only: bool,
-    /// It has no REST path at all.
+    /// The kind has no REST path.
     pub internal: bool,
     /// The display name must be an RFC 1035 label.
     pub label_name: bool,
-    /// It shows `snis` in REST.
+    /// The kind is a destination of calls, and shows `snis` in REST.
     pub destination: bool,
     /// The kind exists only in Ursa. It is never requested from or sent to Kuma.
     pub is_ours: bool,

@@ -7,7 +7,7 @@ use crate::{
     validate::Violations,
 };
 
-/// What Kuma's own commands stand for.
+/// A `%KUMA_…%` placeholder in a log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placeholder {
     SourceAddress,
@@ -34,7 +34,7 @@ const PLACEHOLDERS: [(&str, Placeholder); 8] = [
 /// A piece of a log format: text for Envoy, or one of Kuma's placeholders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part<'a> {
-    /// What Envoy reads.
+    /// Text that is passed to Envoy.
     Text(&'a str),
     Placeholder(Placeholder),
 }

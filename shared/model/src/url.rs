@@ -13,7 +13,7 @@ pub struct HttpsUrl {
     /// A DNS name in lower case, or an IP address without brackets.
     pub host: String,
     pub port: u16,
-    /// With the query; at least `/`.
+    /// The path with the query. At least `/`.
     pub path: String,
 }
 

@@ -22,10 +22,10 @@ use crate::{
 /// The merged policies that apply to one proxy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Matched {
-    /// By section name and kind of policy. Every inbound and every listener of the proxy has an entry, and in it every kind with `rules`.
+    /// The inbound rules by section name and policy kind. Every inbound and listener has an entry, which contains every kind that has `rules`.
     pub inbound: BTreeMap<String, BTreeMap<Kind, Arc<InboundRules>>>,
-    /// By kind of policy; every kind with `to` has an entry. Destinations are KRIs of services with their port as section; routes are KRIs of
-    /// policies.
+    /// The outbound rules by policy kind. Every kind that has `to` has an entry. Destinations are KRIs of services with the port as section; routes
+    /// are KRIs of policies.
     pub outbound: BTreeMap<Kind, Arc<ResourceRules>>,
     /// The configuration for the proxy as a whole, by kind of policy. Kinds without any have no entry.
     pub proxy: BTreeMap<Kind, ProxyRule>,
@@ -48,7 +48,7 @@ pub fn match_proxy(policies: &Policies, destinations: &Destinations, dataplane: 
     match_proxy_with(policies, destinations, dataplane, mesh, Shadow::Ignored)
 }
 
-/// As [`match_proxy`], for an inspection that wants to see the shadow policies' effect too.
+/// Like [`match_proxy`], but can include shadow policies, for inspection.
 pub fn match_proxy_with(
     policies: &Policies,
     destinations: &Destinations,

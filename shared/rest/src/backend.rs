@@ -17,7 +17,7 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// How new a view must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Freshness {
-    /// It contains every write that any node had acknowledged before the request.
+    /// The view contains every write that any node had acknowledged before the request.
     #[default]
     Linearizable,
     /// The newest view of this node, which may be behind the others.
@@ -39,7 +39,7 @@ pub struct Unavailable {
 pub enum ProposeError {
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
-    /// It may still be committed. A retry with the same request id gets the first result.
+    /// The changeset may still be committed. A retry with the same request id gets the first result.
     #[error("the outcome of the proposal is unknown")]
     Unknown,
     #[error("the changeset has {bytes} bytes, more than {limit}")]

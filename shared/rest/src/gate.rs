@@ -80,8 +80,8 @@ fn refuse_write(shared: &Shared, request: &Request, catalog: &Catalog, why: Stri
     }
 }
 
-/// As [`gate`], but may pass a provisional view. For routes whose handlers replace it by the newest view where they need that, which all
-/// handlers that take a [`crate::call::Call`] do. A caller who is refused on the provisional view is checked again on the newest one.
+/// Like [`gate`], but may pass a provisional view. The handlers must switch to the newest view where they need it; extracting a [`crate::call::Call`]
+/// does so. A caller who is rejected on the provisional view is checked again on the newest one.
 pub(crate) async fn gate_early(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     if changes_one(&request)
         && freshness(&request).is_ok()

@@ -114,7 +114,7 @@ struct Total {
     total: u32,
 }
 
-/// One mesh.
+/// The statistics of one mesh.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct MeshInsight {

@@ -80,7 +80,7 @@ pub enum Site {
     Global,
     Zone {
         name: ZoneName,
-        /// It has a global control plane, which owns the meshes.
+        /// Whether the zone has a global control plane, which then owns the meshes.
         federated: bool,
     },
 }
@@ -189,7 +189,7 @@ pub struct Entrance {
 }
 
 impl Api {
-    /// With the default access rules and limits.
+    /// Creates an API with the default access rules and limits.
     pub fn new(site: Site, backend: Arc<dyn Backend>, info: Info, config: Value, stages: Stages) -> Self {
         Self {
             site,

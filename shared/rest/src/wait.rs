@@ -43,15 +43,15 @@ pub(crate) struct ZoneState {
     pub(crate) name: String,
     /// Connected and not disabled.
     online: bool,
-    /// It reports what it has stored. Stock zones do not.
+    /// Whether the zone reports what it has stored. Kuma's zones do not.
     reports: bool,
     /// Everything up to this revision was sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     sent: Option<u64>,
-    /// It has stored everything up to this revision.
+    /// The zone has stored everything up to this revision.
     #[serde(skip_serializing_if = "Option::is_none")]
     stored: Option<u64>,
-    /// It has stored the revision that was asked for.
+    /// Whether the zone has stored the requested revision.
     applied: bool,
 }
 
@@ -62,7 +62,7 @@ impl ZoneState {
     }
 }
 
-/// The wait that a request asks for. Whoever can write something may wait. Takes a permit.
+/// Parses the wait that a request asks for, and takes a permit. Only administrators and users with a role may wait.
 pub(crate) fn asked(call: &Call) -> Result<Option<Wait>, Error> {
     let text = match call.headers.get(WAIT_HEADER) {
         Some(value) => value.to_str().unwrap_or("?"),

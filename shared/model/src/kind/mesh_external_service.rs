@@ -103,7 +103,7 @@ impl Version {
     }
 }
 
-/// In rising order.
+/// A TLS protocol version. The variants are in rising order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TlsVersion {
     #[serde(rename = "TLSAuto")]

@@ -199,7 +199,7 @@ impl Listener {
 /// Why a connection to a port could be for either of two listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// One expects TLS, and the other does not.
+    /// One listener expects TLS, and the other does not.
     Protocol,
     Hostname,
 }

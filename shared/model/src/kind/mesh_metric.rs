@@ -169,9 +169,9 @@ pub struct Tls {
 pub enum TlsMode {
     #[default]
     Disabled,
-    /// With the certificate that the proxy's program was given.
+    /// Serve metrics with the certificate that was given to the proxy's process.
     ProvidedTLS,
-    /// With the proxy's identity, for callers of the mesh.
+    /// Serve metrics with the proxy's mesh identity, for scrapers inside the mesh.
     ActiveMTLSBackend,
 }
 

@@ -1,4 +1,4 @@
-//! Workload: the proxies of a zone whose Dataplanes have one value of the label `kuma.io/workload`. A zone makes them, and nobody else.
+//! Workload: the proxies of a zone whose Dataplanes share a value of the label `kuma.io/workload`. Only zones create Workloads.
 //! Source: Kuma, `pkg/core/resources/apis/workload`.
 
 use serde::{Deserialize, Serialize};

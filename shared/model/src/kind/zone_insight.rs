@@ -68,7 +68,7 @@ pub struct KdsSubscriptionStatus {
     pub last_update_time: Option<String>,
     #[serde(default)]
     pub total: KdsStats,
-    /// By kind.
+    /// The counters by resource kind.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stat: BTreeMap<String, KdsStats>,
 }

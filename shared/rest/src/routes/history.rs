@@ -84,7 +84,7 @@ impl<'a> Valued<'a> {
     }
 }
 
-/// What every answer about a range of revisions begins with.
+/// The fields that all responses about a range of revisions share.
 #[derive(Serialize)]
 struct Range<T> {
     history: String,

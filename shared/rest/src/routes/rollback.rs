@@ -217,7 +217,7 @@ fn done<'a, T>(
     }
 }
 
-/// For the audit log.
+/// Describes the scope of a rollback for the audit log.
 fn subject(kind: &str, mesh: &str, name: &str) -> String {
     let parts: Vec<&str> = [kind, mesh, name].into_iter().filter(|part| !part.is_empty()).collect();
     match parts.is_empty() {

@@ -41,7 +41,7 @@ pub(crate) struct Suggestion {
 pub(crate) struct Unused {
     pub policy: String,
     pub field: String,
-    /// Whom it allows.
+    /// The caller that the item allows.
     pub caller: String,
 }
 

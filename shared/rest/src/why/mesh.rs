@@ -35,7 +35,7 @@ pub(super) enum Security {
     None,
     /// The proxy has a certificate with this SPIFFE id.
     Certificate(String),
-    /// It should have a certificate and has none, for this reason.
+    /// The proxy should have a certificate but has none, for this reason.
     Missing(String),
 }
 
