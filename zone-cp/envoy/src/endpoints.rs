@@ -36,7 +36,7 @@ use super::{
 const PROTOCOL: &str = "kuma.io/protocol";
 /// Own zone first.
 pub(super) const LOCAL_PRIORITY: u32 = 0;
-/// All other zones together.
+/// Priority of all other zones.
 const REMOTE_PRIORITY: u32 = 1;
 /// Ingresses of other zones that do not answer, as long as others do.
 pub(super) const SILENT_PRIORITY: u32 = 2;
@@ -262,7 +262,7 @@ fn call_silent_ones_too(groups: &mut Groups) {
 fn remote(mesh: &MeshWorld, service: &Parsed<MeshService>, groups: &mut Groups, warnings: &mut Vec<String>) {
     match service.resource.zone() {
         Some(zone) => ingresses(mesh, zone, &service.resource, groups, warnings),
-        None => warnings.push(format!("{} is of another zone and does not say which", service.resource.key)),
+        None => warnings.push(format!("{} belongs to another zone, but has no zone label", service.resource.key)),
     }
 }
 
@@ -272,7 +272,7 @@ fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, groups: &mut Grou
     for (address, port) in mesh.zone_addresses(zone) {
         let Some(socket) = mesh.socket(address, port) else {
             warnings.push(format!(
-                "ingress {address}:{port} of zone {zone} is left out: not an IP address or a name that resolves, and a port"
+                "ingress {address}:{port} of zone {zone} is left out: it needs a port, and an IP address or a name that resolves"
             ));
             continue;
         };
@@ -291,7 +291,7 @@ fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, groups: &mut Grou
     }
     if answering.is_empty() && !silent.is_empty() && mesh.offline == OfflineZones::Withdraw {
         warnings.push(format!(
-            "{} is withdrawn: no ingress of zone {zone} answers, and the Mesh says so by its label {OFFLINE_ZONES}",
+            "{} is withdrawn: no ingress of zone {zone} answers, and the Mesh's label {OFFLINE_ZONES} asks for this",
             service.key
         ));
         silent.clear();
@@ -360,7 +360,7 @@ pub(super) fn inbound_socket(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>, in
 
 pub(super) fn unresolved(dataplane: &Parsed<Dataplane>) -> String {
     format!(
-        "the address {:?} of {} is no IP address and no name that resolves",
+        "the address {:?} of {} is neither an IP address nor a name that resolves",
         dataplane.spec.networking.address, dataplane.resource.key
     )
 }

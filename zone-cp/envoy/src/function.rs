@@ -174,7 +174,7 @@ impl Signer {
             service_name: self.service.clone(),
             region: self.region.clone(),
             host_rewrite: self.host.clone(),
-            // With those that AWS requires. Envoy changes others after it has signed, such as those of traces.
+            // Sign only this header and those that AWS requires. Envoy changes others after signing, such as trace headers.
             match_included_headers: vec![text(&TextMatch::Exact("content-type".into()))],
             credential_provider: self.key.as_ref().map(provider),
             ..AwsRequestSigning::default()

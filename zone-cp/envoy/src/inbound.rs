@@ -205,7 +205,7 @@ fn asks_for_sni(inbound: &policy::Inbound) -> bool {
     by_route || permissions.take(1).any(Permissions::needs_sni) || policy::access_log::asks_for_sni(&inbound.chain.handler)
 }
 
-/// Where the application behind an inbound listens. `own`: where the proxy does.
+/// Returns the address of the application behind an inbound. `own` is the proxy's address.
 ///
 /// By default that is the inbound's address: an application that is bound to loopback alone is published only if `serviceAddress` says so. Where
 /// connections are redirected the application keeps its port, and the proxy has no socket there.
@@ -218,16 +218,16 @@ fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Resul
         inbound.service_port
     };
     let port = u16::try_from(port).ok().filter(|p| *p != 0);
-    let port = port.ok_or_else(|| format!("servicePort {} is no port", inbound.service_port))?;
+    let port = port.ok_or_else(|| format!("servicePort {} is not a valid port", inbound.service_port))?;
     let ip = match inbound.service_address.as_str() {
         "" if port == own.port && redirected.inbound.is_none() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         "" => own.ip,
-        given => given.parse().map_err(|_| format!("serviceAddress {given:?} is no IP address"))?,
+        given => given.parse().map_err(|_| format!("serviceAddress {given:?} is not an IP address"))?,
     };
     let application = Socket { ip, port };
     if application == *own && redirected.inbound.is_none() {
         return Err(format!(
-            "its application would be at {own}, where the proxy itself listens; give the application another port, and say it as servicePort"
+            "its application would be at {own}, where the proxy itself listens; give the application another port, and set servicePort to it"
         ));
     }
     Ok(application)

@@ -212,7 +212,7 @@ impl Builder<'_> {
     /// Adds a listener. `false` when another has its name or socket.
     fn listen(&mut self, name: &str, listener: Listener) -> bool {
         if self.plan.listeners.contains_key(name) {
-            self.plan.warn(format!("{name} is left out: there is one of this name"));
+            self.plan.warn(format!("{name} is left out: another listener has this name"));
             return false;
         }
         let is_free = self.take(name, &listener.socket, listener.source);

@@ -74,7 +74,7 @@ pub fn unified(name: &str) -> BTreeMap<String, String> {
 /// Longest path of a unix socket without its ending, which the kernel takes. Source: Kuma, `pkg/core/xds/sockets.go`.
 const MAX_PATH: usize = 98;
 
-/// A unix socket in the folder of a proxy's program, at the path that the program works out too.
+/// Returns the path of a unix socket in a sidecar's work directory. The sidecar computes the same path.
 pub fn socket(workdir: &str, name: &str) -> String {
     let mut path = format!("{}/{name}", workdir.trim_end_matches('/'));
     let end = (0..=MAX_PATH.min(path.len())).rev().find(|end| path.is_char_boundary(*end));

@@ -100,11 +100,11 @@ pub(super) struct TokenServer {
 impl TokenServer {
     /// Puts its cluster into the plan. Its certificate is checked by the authorities of the proxy's machine.
     pub(super) fn connect(builder: &mut Builder<'_>, address: &str) -> Result<Self, String> {
-        let url = HttpsUrl::parse(address).ok_or_else(|| format!("{address} is no address that begins with https://"))?;
+        let url = HttpsUrl::parse(address).ok_or_else(|| format!("{address} is not an https:// URL"))?;
         let authorities = builder
             .system_ca
             .as_deref()
-            .ok_or("the proxy's machine trusts no authorities: install ca-certificates there")?;
+            .ok_or("the proxy's machine has no CA bundle: install ca-certificates there")?;
         let tls = ServerTls {
             sni: dns_name(&url.host).unwrap_or_default().to_owned(),
             oldest: TlsVersion::V12,
@@ -196,7 +196,7 @@ fn server_tls(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, 
                 builder
                     .system_ca
                     .as_deref()
-                    .ok_or("the egress does not say which authorities its machine trusts; write tls.verification.caCert")?
+                    .ok_or("the egress reports no system CA bundle; set tls.verification.caCert")?
                     .to_owned(),
             ),
         }),

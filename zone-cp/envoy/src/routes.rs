@@ -21,7 +21,7 @@ use super::{
     },
 };
 
-/// All of something, in millionths.
+/// 100 %, in millionths.
 const WHOLE: u32 = 1_000_000;
 
 /// The route configuration of a destination. Every cluster that the routes name is in the plan already.
@@ -129,7 +129,7 @@ fn failing_share(route: &PolicyRoute, nowhere: bool) -> Option<u32> {
     Some(u32::try_from(share).unwrap_or(WHOLE))
 }
 
-/// How a path was matched, for what replaces it.
+/// Which part of a path a match covers. A rewrite replaces that part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Matched {
     /// The whole path.
@@ -248,7 +248,7 @@ pub(super) fn percentage(percent: Option<&IntOrString>) -> u32 {
     u32::try_from(millionths_of_percent / 100).unwrap_or(0).min(WHOLE)
 }
 
-/// What replaces a path, by how it was matched; `None` when the rewrite lacks its value.
+/// Builds the rewrite for a path that was matched this way. `None`: the rewrite lacks its value.
 fn to_rewrite(rewrite: &ModelRewrite, matched: Matched) -> Option<PathRewrite> {
     match rewrite.kind {
         PathRewriteType::ReplaceFullPath => {

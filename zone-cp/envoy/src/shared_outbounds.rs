@@ -39,20 +39,20 @@ pub struct Outbounds {
     /// Listeners, clusters and routes. They stay when only endpoints change.
     fixed: Arc<Part>,
     endpoints: Arc<EndpointsPart>,
-    /// What they were made from.
+    /// The topics that the outbounds depend on.
     reads: Reads,
 }
 
-/// What everything but the endpoints is made from.
+/// The inputs of everything except the endpoints.
 #[derive(Clone, Debug)]
 struct Basis {
     caller: Caller,
     tracer: Option<Tracer>,
-    /// What is not an endpoint of this zone.
+    /// A token for the state of the mesh, except for this zone's endpoints.
     surroundings: Arc<()>,
 }
 
-/// What the clusters and routes of a proxy's outbounds take from the proxy itself.
+/// The properties of a proxy that its outbound clusters and routes depend on.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     rules: BTreeMap<Kind, Arc<ResourceRules>>,
@@ -120,7 +120,7 @@ impl Basis {
 }
 
 impl Outbounds {
-    /// What [`Encoder`] makes of it, by type.
+    /// Returns the encoded resources by type, and encodes them with the [`Encoder`] on first use.
     pub(super) fn encoded(&self, encoder: &Encoder) -> impl Iterator<Item = (XdsType, &Arc<Common>)> {
         let fixed = self.fixed.encoded.get_or_init(|| {
             let resources = encoder.resources(&self.fixed.plan).into_iter();

@@ -40,11 +40,11 @@ pub(super) enum Security {
     None,
     /// Mutual TLS with this certificate.
     Mutual(MeshTls),
-    /// It should have an identity and has none that works, for this reason.
+    /// The proxy needs an identity and has no usable one, for this reason.
     Broken(String),
 }
 
-/// What every TLS context of a proxy with an identity has.
+/// The settings that all TLS contexts of a proxy with an identity share.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct MeshTls {
     /// Name of the secret with its certificate.
@@ -213,7 +213,7 @@ pub(super) fn upstream(security: &Security, mesh: &MeshWorld, to: &Backend<'_>) 
     let members = to.destination.members();
     let has_local = members.iter().any(|service| is_local(&service.resource));
     let has_remote = members.iter().any(|service| !is_local(&service.resource));
-    // Where some are in other zones, those of this zone that take no TLS yet are left out.
+    // If other zones have endpoints, use TLS, and omit the local endpoints that do not accept it yet.
     let terminates = has_remote || members.iter().all(|service| takes_tls(service));
     let own = match security {
         _ if members.is_empty() => return Upstream::Closed("no MeshService has its labels".into()),
@@ -243,7 +243,7 @@ pub(super) fn ids_of(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Vec<Str
     ids.map(|id| id.to_string()).collect()
 }
 
-/// To sidecars of this zone with these IDs, at their own addresses. They need no SNI.
+/// Decides how to call this zone's sidecars with these IDs at their own addresses. They need no SNI.
 pub(super) fn to_sidecars(security: &Security, ids: BTreeSet<String>) -> Upstream {
     match security {
         Security::None => Upstream::Plain,
@@ -263,7 +263,7 @@ fn own_egresses(egresses: &Egresses) -> Result<Vec<String>, String> {
     Ok(egresses.spiffe_ids.clone())
 }
 
-/// To an external service, which a zone egress with one of these ids stands for.
+/// Decides how to call an external service through a zone egress with one of these IDs.
 fn to_egress(security: &Security, egresses: Result<Vec<String>, String>, to: &Backend<'_>) -> Upstream {
     let ids = match egresses {
         Ok(ids) => ids,

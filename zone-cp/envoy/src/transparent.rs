@@ -99,7 +99,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         });
     }
     if let Some(port) = outbound.filter(|_| builder.outbounds == Some(Source::HandedOver)) {
-        // Only loopback: a packet of this machine that is redirected goes there, and nobody else has a way in.
+        // Listen only on loopback: this machine's redirected packets arrive there, and other machines cannot.
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         let said = passthrough::of(builder.matched);
         redirected(builder, Direction::Outbound, port, loopback, ipv6, |plan, family, name| {

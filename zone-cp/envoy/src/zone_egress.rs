@@ -44,7 +44,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     }
     let reason = match &builder.security {
         _ if !is_egress(builder.dataplane) => {
-            "its token does not make it one; it needs the tag kuma.io/listener-zoneegress: enabled".to_owned()
+            "its token does not allow that; it needs the tag kuma.io/listener-zoneegress: enabled".to_owned()
         }
         Security::Mutual(own) => {
             let tls = own.downstream();
@@ -71,7 +71,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         let (Some(service), [port]) = (destination.outside(), destination.ports()) else {
             continue;
         };
-        // It leaves through another zone, and nowhere else.
+        // The service is pinned to another zone's egress.
         if egress_zone(builder.mesh, service).is_some() {
             continue;
         }
@@ -118,7 +118,7 @@ fn chain(
     tls: &DownstreamTls,
 ) -> FilterChain {
     let name = &to.kri().to_string();
-    // One without a server stays, so that calls fail here and at once.
+    // Keep a cluster without servers, so that calls fail here at once.
     let cluster = outside::cluster(builder, service, name).unwrap_or_else(|reason| {
         builder.plan.warn(format!("{name} leads nowhere: {reason}"));
         Cluster::new(Members::Nobody, CONNECT_TIMEOUT)

@@ -57,7 +57,7 @@ pub(super) fn socket(builder: &mut Builder<'_>, model: &ModelListener, name: &st
         (Some(ip), Ok(port)) if port != 0 => Some(Socket { ip, port }),
         _ => {
             builder.plan.warn(format!(
-                "{name} is left out: {address:?} port {} is no IP address (or name that resolves) and port",
+                "{name} is left out: {address:?} port {} is not a valid port with an IP address or a name that resolves",
                 model.port
             ));
             None

@@ -317,7 +317,7 @@ impl Active {
                     }
                     Ok(Ok(false)) => return,
                     Ok(Err(error)) if is_refused(&error) && until.borrow().has_passed() => {
-                        warn!(error = %Chain(&error), "the Lease has run out, and this Pod may not renew it: another one takes it");
+                        warn!(error = %Chain(&error), "the Lease has expired, and this Pod may not renew it: another Pod takes over");
                         return;
                     }
                     Ok(Err(error)) => Chain(&error).to_string(),
@@ -357,7 +357,7 @@ impl Active {
             Ok(Err(error)) => Chain(&error).to_string(),
             Err(late) => late.to_string(),
         };
-        warn!(error, "the Lease is not given up; another Pod takes it once it has run out");
+        warn!(error, "the Lease could not be released; another Pod takes it when it expires");
     }
 }
 

@@ -238,7 +238,7 @@ fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View)
     // A user's copy of a synced object belongs to the user, whatever its labels say.
     let known = old.as_ref().and_then(|old| objects::read(kind, old, place).ok().flatten());
     if is_person && known.is_some_and(|known| Origin::of(&known.put.labels) == Some(Origin::Global)) {
-        return refused("it comes from the global control plane, which would put it back: change it there");
+        return refused("it comes from the global control plane, which would restore it: change it there");
     }
     let Some(new) = new else {
         let mesh = text("/name");
@@ -248,11 +248,11 @@ fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View)
         };
     };
     if is_person && is_federated && old.is_none() && !kind.descriptor().flags.provided_by_zone() {
-        return refused("resources of this kind belong to the global control plane: make it there, and it comes here by itself");
+        return refused("resources of this kind belong to the global control plane: create it there, and it is synced to this zone");
     }
     let marked = |object: &DynamicObject| object.metadata.labels.as_ref().is_some_and(objects::is_made);
     if is_person && marked(&new) && !old.as_ref().is_some_and(marked) {
-        return refused("label kuma.io/managed-by marks what the control plane makes of Services and Pods: leave it out");
+        return refused("label kuma.io/managed-by is reserved for resources generated from Services and Pods: remove it");
     }
     match objects::read(kind, &new, place) {
         Ok(_) => {

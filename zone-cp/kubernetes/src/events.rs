@@ -61,7 +61,7 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> 
     let key = ResourceKey::new(kind, &subject.mesh, &subject.name).ok()?;
     let stored = view.get(&key);
     let made_of = match kind {
-        // One that was refused is not stored.
+        // A rejected Dataplane is not stored.
         Kind::Dataplane if stored.is_none_or(|r| r.zone() == Some(&place.zone)) => Some(ApiResource::erase::<Pod>(&())),
         Kind::MeshService if stored.is_some_and(|r| is_ours(r, place)) => Some(ApiResource::erase::<Service>(&())),
         _ => None,
@@ -129,7 +129,7 @@ fn tell(
                     posted = post(&client, &about, &event) => posted,
                 };
                 if let Err(error) = posted {
-                    debug!(error = %Chain(&error), name = about.name, "an event is not in the cluster");
+                    debug!(error = %Chain(&error), name = about.name, "a Kubernetes event could not be posted");
                 }
             }
             if through > told {

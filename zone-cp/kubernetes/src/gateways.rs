@@ -177,7 +177,7 @@ impl Keeper {
             let failed = |error: kube::Error| refused(Chain(&error).to_string());
             let there = api.get_metadata_opt(name).await.map_err(failed)?;
             if there.is_some_and(|there| !there.labels().contains_key(OWNER)) {
-                return Err(refused("there is another one of this name; give the Gateway another name".into()));
+                return Err(refused("another object has this name; give the Gateway another name".into()));
             }
             api.patch(name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(object))
                 .await

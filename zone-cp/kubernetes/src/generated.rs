@@ -81,7 +81,7 @@ pub(super) async fn store(plane: &Plane, events: &Recorder, ops: &[Op]) -> bool 
                 }
             }
             Err(error) => {
-                warn!(%error, "what the objects of the cluster are in the mesh could not be stored");
+                warn!(%error, "resources generated from Kubernetes objects could not be stored");
                 is_done = false;
             }
         }

@@ -67,7 +67,7 @@ async fn answer(State(identity): State<Arc<Identity>>, Json(request): Json<Reque
     match identity.token(&request).await {
         Ok(token) => Json(json!({"token": token})).into_response(),
         Err((status, why)) => {
-            warn!(mesh = request.mesh, name = request.name, %status, why, "no token for a Pod");
+            warn!(mesh = request.mesh, name = request.name, %status, why, "a Pod's token request failed");
             (status, why).into_response()
         }
     }
@@ -93,7 +93,7 @@ impl Identity {
         let reviewed = self.reviews.create(&PostParams::default(), &review).await;
         let unavailable = |why: String| (StatusCode::SERVICE_UNAVAILABLE, why);
         let status = reviewed
-            .map_err(|error| unavailable(format!("the cluster does not say whose the token is: {}", Chain(&error))))?
+            .map_err(|error| unavailable(format!("the TokenReview failed: {}", Chain(&error))))?
             .status;
         // An API server without support for audiences accepts any token, and returns no audience.
         let is_for_us = |status: &TokenReviewStatus| status.audiences.iter().flatten().any(|audience| audience == AUDIENCE);
@@ -105,7 +105,7 @@ impl Identity {
             let whose = name.unwrap_or_else(|| "nobody".into());
             return Err((
                 StatusCode::UNAUTHORIZED,
-                format!("the account's token is of {whose}, not of {}", request.name),
+                format!("the ServiceAccount token belongs to {whose}, not to {}", request.name),
             ));
         };
         let view = self.views.borrow().clone();
@@ -123,7 +123,7 @@ impl Identity {
             if !ResourceKey::mesh_itself(&request.mesh).is_ok_and(|mesh| view.get(&mesh).is_some()) {
                 return Err(unavailable(format!("there is no mesh {}; the Pod waits for it", request.mesh)));
             }
-            let stored = view.get(&key).ok_or_else(|| unavailable(format!("{key} is not there yet")))?;
+            let stored = view.get(&key).ok_or_else(|| unavailable(format!("{key} does not exist yet")))?;
             claims.workload = stored.label(labels::WORKLOAD).unwrap_or_default().to_owned();
         }
         // Signing takes a millisecond.

@@ -107,7 +107,7 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     }
     let gateway = annotation(pod, GATEWAY);
     if gateway.is_some_and(|value| !GATEWAYS.contains(&value)) {
-        return Err(format!("annotation {GATEWAY} must be enabled, or not be there"));
+        return Err(format!("annotation {GATEWAY} must be enabled, or absent"));
     }
     let probe_port = probe_port(pod)?;
     let of_pod = pod.pointer("/spec/securityContext/runAsUser");
@@ -357,7 +357,7 @@ pub(super) fn warnings(pod: &Value) -> Vec<String> {
         });
         all.extend(encrypted.map(|hook| {
             let (name, hook) = (&container["name"], hook.trim_start_matches("/lifecycle/"));
-            format!("container {name}: {hook} asks by HTTPS, which does not pass the sidecar of a Pod with an identity: use exec instead")
+            format!("container {name}: {hook} uses HTTPS, which does not pass the sidecar of a Pod with an identity: use exec instead")
         }));
     }
     all

@@ -88,7 +88,7 @@ impl Cluster {
     pub fn join<'a>(config: &'a Config, tls_dir: &'a Path, diagnostics: SocketAddr) -> BoxFuture<'a, Result<Result<Self, ExitStatus>>> {
         Box::pin(async move {
             let mut client =
-                ClientConfig::incluster().context("kubernetes.enabled: this is no Pod that has a token of a ServiceAccount")?;
+                ClientConfig::incluster().context("kubernetes.enabled: this program does not run in a Pod with a ServiceAccount token")?;
             client.read_timeout = Some(PATIENCE);
             let client = Client::try_from(client).context("the client of the Kubernetes API")?;
             let active = match active::stand_by(Candidate::new(&client, config), diagnostics).await? {

@@ -137,7 +137,7 @@ pub(super) async fn start(client: &Client, place: Installation, until: Option<wa
             biased;
             next = told.recv() => next.context("told to stop before the cluster was read")?,
             () = deadline.passed(), if !view.is_empty() => {
-                warn!("the cluster does not answer: going on with what this Pod knows");
+                warn!("the Kubernetes API does not respond: continuing with this Pod's stored resources");
                 break;
             }
         };
@@ -332,7 +332,7 @@ impl Mirror {
             let name = [object.metadata.namespace.as_deref(), object.metadata.name.as_deref()];
             let name = name.into_iter().flatten().collect::<Vec<_>>().join("/");
             warn!(%kind, name, %why, "an object of the cluster cannot be used");
-            let message = format!("it is not used as it is: {why}");
+            let message = format!("it is invalid, and is not applied: {why}");
             self.events
                 .record(Report::new(Reason::ResourceRefused, Subject::named(kind, "", &name), message));
             None
@@ -341,7 +341,7 @@ impl Mirror {
 
     async fn store_or_tell(&self, ops: Vec<Op>) {
         if let Err(error) = self.store(ops, None).await {
-            warn!(error = %format!("{error:#}"), "what the cluster has could not be stored");
+            warn!(error = %format!("{error:#}"), "resources from the cluster could not be stored");
         }
     }
 
@@ -500,7 +500,7 @@ async fn now(api: &Api<DynamicObject>, name: &str, kind: Kind, place: &Installat
     Ok(match objects::read(kind, &object, place) {
         Ok(Some(seen)) => Written::Changed(Some(Box::new(seen))),
         Ok(None) => Written::Refused(format!("there is another object {name}: rename one of them")),
-        Err(why) => Written::Refused(format!("object {name} is there, but cannot be used: {why}")),
+        Err(why) => Written::Refused(format!("object {name} exists, but cannot be used: {why}")),
     })
 }
 

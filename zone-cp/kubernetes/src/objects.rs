@@ -314,7 +314,7 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
                 return Err(wrong(
                     "metadata.namespace",
                     &format!(
-                        "it is about the whole mesh, or names its Secrets: write it in namespace {}",
+                        "it affects the whole mesh, or names its Secrets: write it in namespace {}",
                         place.namespace
                     ),
                 ));

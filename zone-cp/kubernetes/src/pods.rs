@@ -149,7 +149,7 @@ impl Cluster {
         match told {
             Update::Listed(nodes, _) => self.nodes = nodes.iter().map(read).collect(),
             Update::Applied(node) => self.nodes.extend([read(&node)]),
-            // Its Pods go soon, and stay as they are until then.
+            // The node's Pods are deleted soon. They keep their labels until then.
             Update::Deleted(_) => {}
         }
         match before == self.nodes {
@@ -305,7 +305,7 @@ fn is_ingress(service: &Service) -> bool {
     service.labels().get(ZONE_PROXY).is_some_and(|value| value == INGRESS)
 }
 
-/// It has a sidecar and an address, and its containers have not ended.
+/// Whether the Pod has a sidecar and an address, and its containers have not ended.
 fn is_there(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     let has_ended = status
@@ -411,7 +411,7 @@ fn keep(
                     ops.extend(wanted.ops);
                     let before = known.remove(namespace).unwrap_or_default();
                     for (key, (reason, why)) in wanted.wrong.iter().filter(|(key, wrong)| before.get(*key) != Some(*wrong)) {
-                        warn!(%key, why, "a Pod is not in the mesh as it ought to be");
+                        warn!(%key, why, "a Pod is not correctly in the mesh");
                         events.record(Report::new(*reason, Subject::from(key), why.clone()));
                     }
                     if !wanted.wrong.is_empty() {

@@ -143,7 +143,8 @@ pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &
     }
 }
 
-/// One Pod behind a headless Service, at the Pod's own address. It answers at the ports of the Service and, as without a mesh, at those of its containers.
+/// Builds the MeshService of one Pod behind a headless Service, at the Pod's address. It has the Service's ports and, as without a mesh, the
+/// containers' ports.
 fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) -> Option<Put> {
     let (service_name, pod_name, namespace) = (service.name_any(), pod.name_any(), service.namespace()?);
     let address = pod.status.as_ref()?.pod_ip.clone()?;

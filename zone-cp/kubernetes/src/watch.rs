@@ -69,7 +69,7 @@ where
                                         warn!(
                                             objects = self.what,
                                             why = status.message,
-                                            "going on without them: `helm upgrade` lets this account read them"
+                                            "continuing without these objects: run `helm upgrade` to let this account read them"
                                         );
                                     }
                                     let _ = to.send(tell(Update::Listed(Vec::new(), 0))).await;

@@ -39,7 +39,7 @@ impl Aging {
                 ),
                 (None, false) => "replace it with a new certificate and key".to_owned(),
             };
-            let message = format!("its CA has passed half of its life, and ends at {}: {advice}", ca.end());
+            let message = format!("its CA has passed half of its life, and expires at {}: {advice}", ca.end());
             reports.push(Report::new(Reason::CaAging, Subject::from(&identity.resource.key), message));
         }
         reports

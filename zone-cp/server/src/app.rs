@@ -421,7 +421,7 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
         }
         // The default port is optional, and proxies do not need it.
         Err(error) if config.monitoring.is_none() => {
-            warn!(%address, %error, "Prometheus cannot ask here for the proxies of this zone; monitoring.address names another place");
+            warn!(%address, %error, "cannot listen for Prometheus service discovery; set monitoring.address to another address");
         }
         Err(error) => return Err(error).with_context(|| format!("monitoring.address: cannot listen on {address}")),
     }

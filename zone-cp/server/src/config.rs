@@ -30,12 +30,12 @@ pub struct Config {
     pub history: History,
     pub events: Events,
     pub traffic: traffic::Settings,
-    /// For MeshIdentities with the extension `vault`.
+    /// Vault settings, for MeshIdentities with the extension `vault`.
     pub vault: vault::Settings,
     pub store: Store,
     pub api: Listen,
     pub login: Login,
-    /// For proxies: bootstrap and xDS.
+    /// The server for proxies: bootstrap and xDS.
     pub dp_server: Listen,
     /// Service discovery for Prometheus, plain HTTP. Default: port 5676 at the address of `dp_server`; off in Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,7 +111,7 @@ impl Config {
         if let Some(cluster) = &self.cluster {
             cluster.validate(self.node.id, &mut problems);
             problems.check(!self.kubernetes.enabled, || {
-                "cluster does not go with kubernetes.enabled: there the cluster keeps the resources, and Pods take turns by themselves"
+                "cluster does not go with kubernetes.enabled: Kubernetes stores the resources, and the Pods elect the active one"
                     .into()
             });
         }

@@ -201,7 +201,7 @@ async fn exchange(post: &Post, request: &Request) -> Result<SecretText, String> 
 }
 
 fn assertion(Request { account, audience }: &Request) -> Result<String, String> {
-    let unusable = |_| format!("the private_key of {} is no RSA key in PEM", account.email);
+    let unusable = |_| format!("the private_key of {} is not an RSA key in PEM", account.email);
     let key = EncodingKey::from_rsa_pem(account.key_pem.expose().as_bytes()).map_err(unusable)?;
     let header = Header {
         kid: account.key_id.clone(),

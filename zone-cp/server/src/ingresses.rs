@@ -146,7 +146,7 @@ impl Prober {
             Reason::IngressSilent => {
                 warn!(other = zone, %socket, "an ingress of another zone does not answer");
                 format!(
-                    "its ingress {socket} does not answer the control plane of this zone; label {OFFLINE_ZONES} of a Mesh says what follows from it"
+                    "its ingress {socket} does not answer the control plane of this zone; label {OFFLINE_ZONES} of a Mesh sets how its services are treated"
                 )
             }
             _ => {

@@ -54,7 +54,7 @@ pub struct Fetcher {
     file: Option<PathBuf>,
     wanted: BTreeSet<String>,
     sets: Arc<KeySets>,
-    /// By address, why there is nothing newer.
+    /// The last error for each URL that cannot be fetched.
     failures: BTreeMap<String, Failure>,
     /// What [`Fetcher::problems`] said after the last round.
     told: Vec<String>,
@@ -96,12 +96,12 @@ impl Fetcher {
         }
     }
 
-    /// What is known now.
+    /// Returns the current key sets.
     pub fn sets(&self) -> Arc<KeySets> {
         self.sets.clone()
     }
 
-    /// Takes note of the addresses that a world's policies name.
+    /// Updates the set of URLs from a world's policies.
     pub fn want(&mut self, world: &World) {
         let policies = world.meshes.values().flat_map(|mesh| mesh.policies.of(Kind::MeshJWT));
         let confs = policies.flat_map(|policy| &policy.rules).filter_map(|rule| {
@@ -204,7 +204,7 @@ fn endpoints(document: String) -> Result<String, String> {
 fn checked(document: String) -> Result<String, String> {
     const READ: [&str; 8] = ["kty", "kid", "alg", "crv", "x", "y", "n", "e"];
     if !mesh_jwt::has_key(&document) {
-        return Err("the answer is no set of keys that Envoy can use".to_owned());
+        return Err("the answer is not a key set that Envoy can use".to_owned());
     }
     let set: Value = serde_json::from_str(&document).map_err(|error| error.to_string())?;
     let read = |key: &Value| {
@@ -272,7 +272,7 @@ mod tests {
         fetcher.wanted = ["https://good/keys", "https://bad/keys"].map(str::to_owned).into();
         fetcher.changed().await;
         assert_eq!(fetcher.sets().keys().collect::<Vec<_>>(), ["https://good/keys"]);
-        assert!(fetcher.problems().any(|problem| problem.contains("no set of keys")));
+        assert!(fetcher.problems().any(|problem| problem.contains("not a key set")));
         AWAY.store(true, Ordering::Relaxed);
         fetcher.changed().await;
         let told = |fetcher: &Fetcher| (fetcher.sets().len(), fetcher.problems().count());

@@ -120,9 +120,9 @@ impl Leases {
             .chain(ended.map(|(proxy, _)| (proxy, false)))
         {
             let why = if in_order {
-                "it left in order"
+                "its proxy shut down normally"
             } else {
-                "its proxy has been away for too long"
+                "its proxy has been disconnected for too long"
             };
             info!(%proxy, "{why}, the Dataplane is removed");
             let Ok(key) = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name) else {

@@ -35,7 +35,7 @@ pub struct XdsMetrics {
 }
 
 impl XdsMetrics {
-    /// Registers all of them. Counters show as zero from the start: a missing one cannot be told from one that is not counted.
+    /// Registers all metrics. Counters start at zero, because a missing series looks like one that is not counted.
     pub fn register(&self, registry: &mut Registry) {
         for kind in XdsType::ALL {
             let label = TypeLabel { type_url: kind.type_url() };
@@ -55,12 +55,12 @@ impl XdsMetrics {
         registry.register("xds_connected_proxies", "Proxies connected now", self.connected.clone());
         registry.register(
             "xds_configurations_built",
-            "Configurations of proxies that were worked out, because something that they depend on changed",
+            "Proxy configurations built because an input changed",
             self.built.clone(),
         );
         registry.register(
             "xds_endpoint_only_builds",
-            "Configurations of proxies of which only the endpoints were worked out; they also count as built",
+            "Proxy configurations in which only the endpoints were rebuilt; they also count as built",
             self.only_endpoints.clone(),
         );
     }

@@ -78,7 +78,7 @@ async fn handle(
 ) -> Response {
     let request: Request = match serde_json::from_slice(&body) {
         Ok(request) => request,
-        Err(why) => return (StatusCode::BAD_REQUEST, format!("the request is no DiscoveryRequest: {why}")).into_response(),
+        Err(why) => return (StatusCode::BAD_REQUEST, format!("the request is not a DiscoveryRequest: {why}")).into_response(),
     };
     let wait = match wait.fetch_timeout.as_deref().map(str::parse::<GoDuration>) {
         None => USUAL_WAIT,

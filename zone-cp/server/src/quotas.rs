@@ -120,7 +120,7 @@ impl RateLimiter {
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "global_rate_limit_requests",
-            "Requests that a MeshGlobalRateLimit is about: allowed, limited, or shadow if they were only counted",
+            "Requests to which a MeshGlobalRateLimit applies: allowed, limited, or shadow if they were only counted",
             self.inner.requests.clone(),
         );
     }
@@ -180,11 +180,11 @@ impl Inner {
                 if !was_away {
                     warn!(
                         why,
-                        "the global control plane does not say how much of its rate limits this zone may use: it keeps to its last share"
+                        "the global control plane does not answer rate limit requests: this zone keeps its last share"
                     );
                 }
             }
-            None if was_away => info!("the global control plane counts for the rate limits of all zones again"),
+            None if was_away => info!("the global control plane answers rate limit requests again"),
             None => {}
         }
     }

@@ -46,7 +46,7 @@ pub struct Resolver {
     /// The wanted names that only a zone egress connects to.
     outside: BTreeSet<String>,
     names: Arc<Names>,
-    /// By name, why it has no newer address.
+    /// The last error for each name that does not resolve.
     failures: BTreeMap<String, String>,
     /// The names that were looked up at least once since they were added.
     tried: BTreeSet<String>,
@@ -83,12 +83,12 @@ impl Resolver {
         }
     }
 
-    /// What is known now.
+    /// Returns the current addresses.
     pub fn names(&self) -> Arc<Names> {
         self.names.clone()
     }
 
-    /// Takes note of the names that a world holds.
+    /// Updates the set of names from a world.
     pub fn want(&mut self, world: &World) {
         let of_proxies = names_in(world);
         let outside: BTreeSet<String> = names_outside(world).difference(&of_proxies).cloned().collect();

@@ -63,7 +63,7 @@ pub async fn turn(host: &Host, ports: &[SocketAddr], serving: ReadinessGuard) ->
                 }
                 serving = None;
             }
-            leader.changed().await.context("the store has ended")?;
+            leader.changed().await.context("the store has stopped")?;
             continue;
         }
         match store.read().await {

@@ -27,7 +27,7 @@ impl ToStore {
         let refused = Counter::default();
         registry.register(
             "derived_resources_not_stored",
-            "Resources of this zone's own that its store did not take, each time that they were tried",
+            "Rejected attempts to store one of this zone's own resources",
             refused.clone(),
         );
         Self { plane, events, refused }

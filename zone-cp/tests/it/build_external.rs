@@ -1,4 +1,4 @@
-//! External services: what a sidecar and a zone egress are built for them, without Envoy.
+//! The configuration of a sidecar and a zone egress for external services, without Envoy.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, kind::hostname_generator, labels};

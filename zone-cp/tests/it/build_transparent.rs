@@ -1,4 +1,4 @@
-//! What a proxy is built whose machine redirects connections to it.
+//! The configuration of a proxy whose machine redirects connections to it.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, kind::hostname_generator, labels};

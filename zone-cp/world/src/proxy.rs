@@ -98,7 +98,7 @@ impl fmt::Display for ProxyProcess {
     }
 }
 
-/// Files that an Envoy shares with the program that runs it.
+/// Files that an Envoy shares with its sidecar process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
     /// The folder of their sockets.

@@ -41,7 +41,7 @@ impl Trusted {
             }
         }
         for (domain, _) in bundles.iter().filter(|(_, bundle)| !bundle.has_root()) {
-            problems.push(format!("nobody of trust domain {domain} is believed: {}", trust::Error::NoRoot));
+            problems.push(format!("no certificate of trust domain {domain} is trusted: {}", trust::Error::NoRoot));
         }
         Self {
             domains: bundles

@@ -114,7 +114,7 @@ impl World {
             // A newer global may know more values.
             let offline = OfflineZones::of(&mesh.labels).unwrap_or_else(|why| {
                 problems.push(format!(
-                    "{}: the label {OFFLINE_ZONES} {why}; it is deprioritize until then",
+                    "{}: the label {OFFLINE_ZONES} {why}; deprioritize applies until then",
                     mesh.key
                 ));
                 OfflineZones::default()

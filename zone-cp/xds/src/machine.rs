@@ -356,7 +356,7 @@ impl Machine {
             part.push((name, version.cloned()));
         }
         if kind == XdsType::Listener {
-            // In one response, of which Envoy does the removals first: a listener may take over the address of one that goes.
+            // Send both in one response. Envoy applies removals first, so a listener can take over the address of a removed one.
             for name in state.gone(snapshot.of(kind)) {
                 state.known.remove(&name);
                 removed.push((name, None));

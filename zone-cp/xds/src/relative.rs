@@ -38,7 +38,7 @@ impl Meaning for Option<Arc<str>> {
 #[derive(Clone, Debug)]
 pub(super) struct Relative<V> {
     common: Arc<Common>,
-    /// What differs. `None`: it is not in this map.
+    /// The entries that differ from the base. `None`: the name is not in this map.
     own: BTreeMap<Name, Option<V>>,
 }
 

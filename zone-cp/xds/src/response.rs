@@ -17,7 +17,7 @@ pub struct Sent {
 }
 
 impl Sent {
-    /// By name the version sent, or none if it is removed. Those that are removed come last.
+    /// Yields each name with the version sent, or `None` for a removal. Removals come last.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, Option<&Arc<str>>)> {
         let batch = self.batch.iter().map(|(name, resource)| (name, Some(&resource.version)));
         batch.chain(self.others.iter().map(|(name, version)| (name, version.as_ref())))

@@ -27,7 +27,7 @@ const PREFIX: usize = 5;
 /// Size of each piece of a response except the last: one HTTP/2 frame.
 const PIECE: usize = 16 * 1024;
 
-/// What gRPC has escaped in a message. tonic escapes spaces and quotes as well, and Envoy writes the message into its log as it comes.
+/// The characters that gRPC requires to be escaped in a status message. tonic also escapes spaces and quotes, which Envoy would log unchanged.
 /// <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md#responses>
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 

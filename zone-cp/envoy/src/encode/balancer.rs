@@ -1,4 +1,4 @@
-//! How a host is chosen.
+//! Encodes load balancing algorithms and hash policies.
 
 use envoy_types::pb::{
     envoy::config::{

@@ -1,4 +1,4 @@
-//! What a gateway's listeners have beyond those of a sidecar.
+//! Encodes the settings that a gateway's listeners have in addition to a sidecar's.
 //! Source: Envoy, "Configuring Envoy as an edge proxy", <https://www.envoyproxy.io/docs/envoy/latest/configuration/best_practices/edge>.
 
 use std::time::Duration;
@@ -37,7 +37,7 @@ const CONNECTION_BUFFER: u32 = 32 * 1024;
 const STREAM_WINDOW: u32 = 64 * 1024;
 const CONNECTION_WINDOW: u32 = 1024 * 1024;
 const MAX_STREAMS: u32 = 100;
-/// For the handshake of TLS, and for the headers of a request unless a MeshTimeout says otherwise.
+/// Timeout of the TLS handshake, and of the request headers unless a MeshTimeout sets that.
 const SLOW_CLIENT: Duration = Duration::from_secs(10);
 const IDLE_CONNECTION: Duration = Duration::from_secs(3600);
 

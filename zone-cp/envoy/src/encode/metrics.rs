@@ -35,7 +35,7 @@ use crate::plan::metrics::{Tls, Way};
 
 /// The path at which the program is asked. Source: Kuma, `PrometheusDataplaneStatsPath` in `pkg/plugins/policies/meshmetric/plugin/v1alpha1/plugin.go`.
 const PROGRAM: &str = "/meshmetric";
-/// The program has at most a minute for its sources.
+/// Route timeout. The sidecar process takes at most a minute to read its sources.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) fn encode(name: &str, way: &Way) -> Listener {

@@ -59,7 +59,7 @@ fn of(name: &str, input: Any, matcher: single_predicate::Matcher) -> Predicate {
     }
 }
 
-/// What is done when a condition holds.
+/// Builds the action of a matcher.
 pub(super) fn act(name: &str, action: Any) -> OnMatch {
     OnMatch {
         on_match: Some(on_match::OnMatch::Action(extension(name, action))),

@@ -66,7 +66,7 @@ fn enforced(permissions: &Permissions) -> impl Iterator<Item = (&Permission, Ver
     deny.chain(permissions.allow.iter().map(|p| (p, Verdict::Allow)))
 }
 
-/// What would be decided if shadow denials counted; Envoy only logs and counts it.
+/// Builds the shadow matcher, in which shadow denials apply. Envoy only logs and counts its decisions.
 fn shadow(permissions: &Permissions) -> Option<Matcher> {
     if permissions.shadow_deny.is_empty() {
         return None;

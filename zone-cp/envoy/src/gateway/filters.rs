@@ -31,7 +31,7 @@ const CHAIN: &str = "envoy.filters.http.filter_chain";
 /// Seconds; the Gateway API's default.
 const MAX_AGE: u32 = 5;
 
-/// They are switched off until a route configures them. CORS comes first, so that browsers can read a refusal by another filter.
+/// Returns the listener's filters, which are off until a route configures them. CORS comes first, so that browsers can read another filter's refusal.
 pub(super) fn of_listener() -> [Extension; 2] {
     [
         Extension::new(CORS, (), |()| pack_any(CorsFilter {})),

@@ -28,8 +28,8 @@ const FORWARDED: [&str; 5] = [
 /// Seconds for which a browser remembers that the host speaks HTTP/3.
 const HTTP3_KNOWN_FOR: u32 = 86_400;
 
-/// One chain for `listeners`, which are one of HTTPS, or all of a port of HTTP. Access logs and limits of connections are those of the first.
-/// The routes go into the plan under `name`.
+/// Builds one chain for `listeners`: either one HTTPS listener, or all HTTP listeners of a port. The first one's access logs and connection limits
+/// apply. The routes go into the plan under `name`.
 pub(super) fn chain(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
@@ -64,7 +64,7 @@ pub(super) fn chain(
             ..answering("", Vec::new())
         };
         for (domain, mut routes) in routes::by_host(builder, backends, port, listener) {
-            // With a route, limits and log-in apply to these requests too.
+            // A 404 route makes rate limits and authentication apply to unmatched requests too.
             routes.push(respond(404));
             hosts.push(VirtualHost {
                 domain,

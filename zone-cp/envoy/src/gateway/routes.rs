@@ -69,7 +69,7 @@ pub(super) fn by_host(
     let rules = rules::<Rule>(builder.matched, Kind::MeshHTTPRoute, port, listener);
     let mut hosts = BTreeSet::from([listener.host()]);
     let mut all: Vec<Vec<Route>> = Vec::new();
-    // By the host name of the route: places in `all`.
+    // Indexes into `all`, by the route's host name.
     let mut named: BTreeMap<&str, Vec<(Precedence, usize)>> = BTreeMap::new();
     for (rule, origin) in &rules {
         let own = rule.hosts(port, listener);

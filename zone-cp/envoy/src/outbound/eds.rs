@@ -24,7 +24,7 @@ pub(crate) struct EdsCluster {
     port: Port,
     reach: Reach,
     order: Option<Order>,
-    /// What its endpoints are made from.
+    /// The topics that its endpoints depend on.
     topics: Vec<Topic>,
     last: Mutex<Option<Last>>,
 }
@@ -35,7 +35,7 @@ struct Last {
     /// The state of the mesh at that time.
     as_of: Arc<()>,
     made: Arc<CachedEndpoints>,
-    /// In the order of the cluster.
+    /// The endpoints with this cluster's locality order applied.
     endpoints: Shared<Endpoints>,
 }
 

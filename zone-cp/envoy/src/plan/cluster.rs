@@ -70,7 +70,7 @@ pub struct Server {
 }
 
 impl Cluster {
-    /// Without limits and without TLS.
+    /// Returns a cluster without limits and without TLS.
     pub fn new(members: Members, connect_timeout: Duration) -> Self {
         Self {
             members,
@@ -114,7 +114,7 @@ pub struct Pings {
 }
 
 impl UpstreamHttp {
-    /// Without timeouts beyond Envoy's own.
+    /// Returns the options for this version, with Envoy's default timeouts.
     pub fn plain(version: HttpVersion) -> Self {
         Self {
             version,

@@ -1,4 +1,4 @@
-//! What the listeners and routes of a gateway have beyond those of a sidecar. Their clients are not of the mesh, and are not trusted.
+//! The settings that a gateway's listeners and routes have in addition to a sidecar's. Their clients are outside of the mesh, and are not trusted.
 
 use serde::Serialize;
 
@@ -25,7 +25,7 @@ pub struct PublicTls {
     pub carries: Carried,
 }
 
-/// What is spoken inside of TLS.
+/// The protocol inside of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Carried {
     Bytes,

@@ -83,7 +83,7 @@ pub enum Ports {
 /// Conditions that a connection must all meet. At least one is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Traffic {
-    /// To one of these addresses. Empty: to any.
+    /// The destination address must be in one of these ranges. Empty: any address.
     pub to: Vec<Prefix>,
     pub port: Option<u16>,
     pub speaks: Option<Speaks>,
@@ -92,9 +92,9 @@ pub struct Traffic {
 /// The protocol that the first bytes of a connection reveal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Speaks {
-    /// With this SNI, where `*.` stands for any beginning. Absent: with any, or none.
+    /// TLS with this SNI, where `*.` matches any prefix. `None`: any SNI, or none.
     Tls(Option<String>),
-    /// Without TLS, in any version.
+    /// Plaintext HTTP of any version.
     Http,
 }
 
@@ -140,7 +140,7 @@ pub struct AccessLog {
     /// Logs only entries for which this CEL expression is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub only: Option<String>,
-    /// Where it goes, and what is in it.
+    /// The log's destination and format.
     pub sink: Extension,
 }
 
@@ -158,7 +158,7 @@ pub struct DownstreamTls {
 }
 
 impl FilterChain {
-    /// Takes all connections, as they come.
+    /// Returns a chain that takes all connections, without TLS or filters.
     pub fn new(handler: Handler) -> Self {
         Self {
             name: None,
@@ -183,7 +183,7 @@ pub struct Tracing {
     pub client: Option<i64>,
     pub random: Option<i64>,
     pub tags: Vec<Tag>,
-    /// Where they go.
+    /// The tracer that exports the spans.
     pub provider: Extension,
 }
 
@@ -247,7 +247,7 @@ impl HttpManager {
 }
 
 impl TcpProxy {
-    /// To one cluster, without limits.
+    /// Returns a TCP proxy to one cluster, without limits.
     pub fn to(cluster: &str) -> Self {
         Self {
             stat_prefix: cluster.into(),
@@ -271,8 +271,7 @@ pub struct HttpManager {
     /// Name of the route configuration.
     pub routes: String,
     pub normalize_path: bool,
-    /// For rules that protect paths: a request is refused if its path has an escaped slash, since many servers read it as a plain one. Slashes that
-    /// follow each other become one.
+    /// Rejects paths with an escaped slash, which many servers read as a plain one, and merges repeated slashes. Rules that protect paths need this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub clear_paths_only: bool,
     /// Tell the application who called, in `x-forwarded-client-cert`, and drop what a caller wrote there itself.

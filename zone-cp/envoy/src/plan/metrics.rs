@@ -10,7 +10,7 @@ use crate::snapshot::Settings;
 /// The listeners that export a proxy's metrics, and the settings for the sidecar process that collects them.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Metrics {
-    /// By name, which their clusters have too.
+    /// The listeners by name. Each has a cluster of the same name.
     pub listeners: BTreeMap<String, Way>,
     pub settings: Arc<Settings>,
 }

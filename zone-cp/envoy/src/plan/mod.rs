@@ -74,7 +74,7 @@ pub enum TextMatch {
     Regex(String),
 }
 
-/// A timeout that Envoy may be told is off: zero means none.
+/// An Envoy timeout. Zero disables it.
 pub type Timeout = Option<Duration>;
 
 impl Plan {

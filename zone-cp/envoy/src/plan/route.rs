@@ -118,9 +118,9 @@ pub enum Action {
 pub struct Forward {
     /// Never empty.
     pub targets: Vec<Target>,
-    /// For the whole request; zero means none. Absent: Envoy's 15 s.
+    /// Timeout of the whole request; zero disables it. `None`: Envoy's 15 s.
     pub timeout: Timeout,
-    /// For a stream without traffic; zero means none. Absent: the listener's.
+    /// Timeout of an idle stream; zero disables it. `None`: the listener's.
     pub idle_timeout: Timeout,
     pub retry: Option<RetryPolicy>,
     pub host_rewrite: Option<String>,
@@ -129,7 +129,7 @@ pub struct Forward {
     pub host_of_server: bool,
     pub path_rewrite: Option<PathRewrite>,
     pub mirrors: Vec<Mirror>,
-    /// For clusters whose [`Balancer`](crate::policy::load_balancing::Balancer) chooses by hash.
+    /// Hash policies, for clusters whose [`Balancer`](crate::policy::load_balancing::Balancer) chooses by hash.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hash: Vec<HashPolicy>,
     /// Largest body that a filter may hold, in bytes. Absent: Envoy's 1 MiB.
@@ -148,7 +148,7 @@ pub enum PathRewrite {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Mirror {
     pub cluster: String,
-    /// In millionths.
+    /// Share of the requests that is mirrored, in millionths.
     pub share: u32,
 }
 

@@ -38,7 +38,7 @@ impl fmt::Debug for Secret {
 }
 
 impl Secret {
-    /// It holds a private key: never kept in a shared cache.
+    /// Whether the secret holds a private key or token, and so must stay out of shared caches.
     pub fn is_private(&self) -> bool {
         matches!(self, Self::Identity { .. } | Self::Text(_))
     }

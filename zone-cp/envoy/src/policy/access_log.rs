@@ -123,7 +123,7 @@ pub(crate) fn asks_for_sni(handler: &Handler) -> bool {
 /// What an inbound or a chain of a zone proxy leads to, by its name: the Dataplane's port, or a service.
 fn destination(handler: &Handler) -> String {
     match handler.stat_prefix().strip_prefix(&names::inbound("")) {
-        // One without a name is known by its number.
+        // An unnamed port has its number as its section.
         Some(section) if section.parse::<u16>().is_ok() => OWN_SERVICE.into(),
         Some(section) => format!("{}{section}", of_node("dataplane")),
         None => handler
@@ -138,7 +138,7 @@ fn of_node(field: &str) -> String {
     format!("%CEL(xds.node.metadata['{PROXY}'].{field})%")
 }
 
-/// What Kuma's commands stand for.
+/// The values of Kuma's format commands.
 struct Traffic {
     direction: &'static str,
     source: String,
@@ -148,7 +148,7 @@ struct Traffic {
 }
 
 impl Traffic {
-    /// What the application beside the proxy sends.
+    /// Returns the values for the application's outgoing traffic.
     fn own(destination: String) -> Self {
         Self {
             direction: "OUTBOUND",
@@ -159,7 +159,7 @@ impl Traffic {
         }
     }
 
-    /// What others send. Their certificate says who they are, if it can be read.
+    /// Returns the values for incoming traffic. The caller's certificate names the source, if it can be read.
     fn of_others(direction: &'static str, destination: String) -> Self {
         Self {
             direction,

@@ -85,7 +85,7 @@ impl Collector {
                 renegotiates: false,
                 offers_http2: false,
             }),
-            (true, None) => return Err("the proxy does not say which authorities its machine trusts".into()),
+            (true, None) => return Err("the proxy reports no system CA bundle".into()),
         };
         Ok(Cluster {
             http: Some(UpstreamHttp::plain(self.version)),

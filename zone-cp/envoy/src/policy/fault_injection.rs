@@ -31,7 +31,7 @@ use crate::{
     routes::percentage,
 };
 
-/// One filter injects one fault, so there is one for each that a list may have.
+/// Filter names. Each filter injects one fault, so there are as many as a list may have faults.
 const FILTERS: [&str; MAX_FAULTS] = [
     "envoy.filters.http.fault",
     "envoy.filters.http.fault.2",

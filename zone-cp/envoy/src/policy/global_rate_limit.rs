@@ -1,4 +1,5 @@
-//! MeshGlobalRateLimit: a proxy asks its control plane before it takes a request, and answers 429 if that says so. Who counts: [`ursa_zone_cp::quotas`].
+//! MeshGlobalRateLimit: a proxy asks its control plane about each request, and answers 429 if it is over the limit. `zone-cp/server/src/quotas.rs`
+//! counts the requests.
 //! Source: Envoy, `extensions/filters/http/ratelimit/v3/rate_limit.proto`.
 
 use envoy_types::{
@@ -127,7 +128,7 @@ fn sets_rate(conf: &Value) -> bool {
     conf.pointer("/http/requestRate").is_some_and(|rate| !rate.is_null())
 }
 
-/// What a route asks before it takes a request.
+/// The limit that a route checks for each request.
 #[derive(Clone, Debug, Serialize)]
 struct Limit {
     mesh: String,

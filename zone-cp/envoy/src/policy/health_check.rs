@@ -77,7 +77,7 @@ pub enum Question {
         send: Option<String>,
         receive: Vec<String>,
     },
-    /// In the version that the cluster speaks.
+    /// An HTTP request in the cluster's HTTP version.
     Http {
         path: String,
         headers: HeaderEdits,

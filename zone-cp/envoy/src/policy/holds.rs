@@ -29,12 +29,12 @@ use crate::{
     plan::{Extension, TextMatch},
 };
 
-/// Not Envoy's usual name, which a MeshProxyPatch may use for real authorization.
+/// Filter name. It differs from Envoy's usual one, which a MeshProxyPatch may use for real authorization.
 const FILTER: &str = "ursa.scale_from_zero";
 /// The control plane answers before Envoy gives up.
 const PATIENCE: Duration = LONGEST.saturating_add(Duration::from_secs(5));
 
-/// It is switched off until a route configures it.
+/// Returns the listener's filter, which is off until a route configures it.
 pub(crate) fn of_listener() -> Extension {
     Extension::new(FILTER, (), |()| {
         pack_any(ExtAuthz {

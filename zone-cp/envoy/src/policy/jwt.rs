@@ -46,7 +46,7 @@ const FILTER: &str = "envoy.filters.http.jwt_authn";
 /// The point of an Ed25519 key that is on no curve, so nothing can be signed for it. It is in every set, since Envoy refuses a listener with a set of
 /// which it can read no key, and leaves out what it cannot read of the others.
 const NO_KEY: &str = "AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-/// Its id. With an id and an algorithm of its own it is no other token's key, and Envoy says of a token with an unknown key that the key is missing.
+/// Key ID of [`NO_KEY`]. With its own ID and algorithm it matches no token, so Envoy still reports a token's unknown key as missing.
 const NO_KEY_ID: &str = "nobody's key";
 /// An audience for which no token is issued, and the name of its provider.
 const NOBODY: &str = "nobody: the provider is missing";
@@ -54,7 +54,7 @@ const NOBODY: &str = "nobody: the provider is missing";
 /// knows `..` alone, and has taken it out before it looks at rules.
 const UNCLEAR_PATH: &str = r".*/\.\.?;.*";
 
-/// Takes headers away before [`FILTER`] writes them. It does so itself since Envoy 1.40 only.
+/// The filter that removes headers before [`FILTER`] sets them. Only Envoy 1.40 and newer do that themselves.
 const HEADER_FILTER: &str = "envoy.filters.http.header_mutation";
 
 /// Makes an inbound require the tokens that policies ask for. Returns warnings.
@@ -62,7 +62,7 @@ pub(crate) fn require(matched: &Matched, sets: &KeySets, section: &str, inbound:
     conf(matched, section).map_or_else(Vec::new, |conf| require_by(conf, sets, section, inbound))
 }
 
-/// What policies say of a section, merged.
+/// Returns the merged MeshJWT of a section.
 pub(crate) fn conf(matched: &Matched, section: &str) -> Option<Conf> {
     matched.inbound.get(section)?.get(&Kind::MeshJWT)?.for_all()
 }
@@ -71,7 +71,7 @@ pub(crate) fn conf(matched: &Matched, section: &str) -> Option<Conf> {
 pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
     let Handler::Http(http) = &mut inbound.chain.handler else {
         return vec![format!(
-            "inbound {section} takes connections without a token: a MeshJWT is about HTTP"
+            "inbound {section} takes connections without a token: a MeshJWT applies only to HTTP"
         )];
     };
     let mut problems = Vec::new();
@@ -171,7 +171,7 @@ fn readable(set: &str) -> String {
 
 #[derive(Debug, Serialize)]
 struct Authentication {
-    /// With the keys of each.
+    /// The providers, each with its key set.
     providers: Vec<(Provider, String)>,
     /// The first that a request fits decides: whose tokens count. Nobody: all.
     rules: Vec<(RouteMatch, TokenNeed, Vec<String>)>,

@@ -67,7 +67,7 @@ pub enum Balancer {
     },
     RingHash {
         is_murmur: bool,
-        /// Not above the largest.
+        /// Minimum ring size; at most `largest`.
         smallest: Option<u32>,
         largest: Option<u32>,
     },
@@ -114,7 +114,7 @@ impl Balancer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HashPolicy {
     pub of: Hashed,
-    /// With a hash at this point, no others follow.
+    /// If this policy yields a hash, the following ones are skipped.
     pub terminal: bool,
 }
 

@@ -44,9 +44,9 @@ pub(crate) fn takes_plain_text(matched: &Matched) -> bool {
 pub struct TlsTerms {
     /// TLS 1.2 or 1.3.
     pub oldest: TlsVersion,
-    /// Not below the oldest.
+    /// Maximum version; at least `oldest`.
     pub newest: TlsVersion,
-    /// For TLS 1.2. Empty: Envoy's own.
+    /// Cipher suites for TLS 1.2. Empty: Envoy's defaults.
     pub ciphers: Vec<Cipher>,
 }
 
@@ -73,7 +73,7 @@ impl TlsTerms {
             .values()
             .find_map(|kinds| kinds.get(&Kind::MeshTLS)?.for_all::<Conf>());
         let Some(conf) = of_inbound else {
-            // One without inbounds has no rules about them. It only calls, and takes what the others say.
+            // A proxy without inbounds has no inbound rules. It only calls, so it uses the mesh-wide policies.
             let is_of_all = |policy: &Arc<Policy>| policy.target.as_ref().is_none_or(|target| target.kind == TargetKind::Mesh);
             let only_calls = matched.inbound.is_empty() && policies.of(Kind::MeshTLS).iter().any(is_of_all);
             return Self {

@@ -32,9 +32,9 @@ use crate::{
 /// Prefixes of listener and cluster names.
 pub(super) const PROMETHEUS: &str = "system_meshmetric_prometheus_";
 pub(super) const COLLECTOR: &str = "system_meshmetric_otel_";
-/// The secret with the certificate that the proxy's program was given.
+/// Name of the secret with the certificate that the sidecar was started with.
 const CERTIFICATE: &str = "system_meshmetric_certificate";
-/// Between two reports to a collector, if nothing is said. Source: Kuma.
+/// Default interval of reports to a collector. Source: Kuma.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Adds what the proxy's MeshMetrics ask for.
@@ -97,7 +97,7 @@ fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, other
     let address = &builder.dataplane.spec.networking.address;
     let (Some(ip), Ok(port)) = (builder.mesh.ip(address), u16::try_from(backend.port)) else {
         return Err(format!(
-            "{name} is left out: {address:?} port {} is nowhere to listen",
+            "{name} is left out: {address:?} port {} is not a valid listen address",
             backend.port
         ));
     };
@@ -112,7 +112,7 @@ fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, other
         // Do not fall back to plaintext: the user asked for TLS.
         (TlsMode::ProvidedTLS, None, _) => {
             return Err(format!(
-                "{name} is left out: it needs a certificate, and the proxy's program was given none"
+                "{name} is left out: it needs a certificate, and the sidecar was given none"
             ));
         }
         (TlsMode::ActiveMTLSBackend, ..) => return Err(format!("{name} is left out: the proxy has no identity")),
@@ -146,7 +146,7 @@ fn sent(builder: &mut Builder<'_>, files: &Files, backend: &OpenTelemetry) -> Ba
     builder.plan.clusters.insert(name.clone(), cluster);
     let pipe = socket(&files.workdir, &format!("kuma-otel-{short}"));
     let interval = backend.refresh_interval.map_or(INTERVAL, |interval| interval.0);
-    // Whole seconds: every program can read them.
+    // Round up to whole seconds, which every sidecar can parse.
     let seconds = interval.as_secs().saturating_add(u64::from(interval.subsec_nanos() > 0)).max(1);
     let mut otel = json!({"endpoint": pipe, "refreshInterval": format!("{seconds}s")});
     if collector.version == HttpVersion::Http1 {

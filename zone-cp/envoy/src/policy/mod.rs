@@ -219,7 +219,7 @@ mod made {
         *,
     };
 
-    /// One whose callers have certificates.
+    /// Builds an inbound with mutual TLS.
     pub(super) fn inbound(policies: &Policies, protocol: Option<HttpProtocol>) -> Inbound {
         let tls = DownstreamTls {
             identity: "identity".into(),

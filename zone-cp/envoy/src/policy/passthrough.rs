@@ -161,7 +161,7 @@ fn http(name: &str) -> Handler {
     Handler::Http(HttpManager::new(name))
 }
 
-/// What these matches let through, over IPv6 or IPv4.
+/// Builds the chains that pass these matches, for IPv6 or IPv4.
 pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
     let mut ways: Vec<Way<'_>> = matches.iter().filter_map(Way::read).filter(|way| way.is_in(ipv6)).collect();
     // A whole name before a part of one. Two policies may say the same.
@@ -181,7 +181,7 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
         out.add(&way.name, way.traffic(Some(Speaks::Http)), http(&way.name));
         out.requests(&way.name, &[way]);
     }
-    // Hosts are told apart by routes, so they share a chain. One that has its port comes first and knows those without a port too.
+    // Routes distinguish hosts, so hosts share a chain. A chain with a port comes first, and also has the hosts without a port.
     let ports: BTreeSet<Option<u16>> = to_hosts.iter().map(|way| way.port).collect();
     for port in ports.into_iter().rev() {
         let name = name("http", None, port.map(u32::from));

@@ -57,7 +57,7 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// From the rules of an inbound, in order.
+    /// Builds the lists from an inbound's rules, in order.
     fn new(rules: &InboundRules) -> Self {
         let mut out = Self::default();
         for rule in rules.iter() {

@@ -30,7 +30,7 @@ const OWN: &str = "mesh-proxy-patch";
 /// With at most this many modifications of a resource, the fallbacks omit one at a time before they omit all.
 const MAX_ALONE: usize = 8;
 
-/// What policies say of a proxy.
+/// Returns the modifications that apply to a proxy.
 pub(crate) fn of(matched: &Matched) -> Vec<Modification> {
     let said = matched.proxy.get(&Kind::MeshProxyPatch).and_then(|rule| rule.conf::<Conf>());
     said.and_then(|conf| conf.append_modifications).unwrap_or_default()
@@ -42,9 +42,9 @@ struct Original<'a> {
     name: String,
     origin: &'static str,
     message: DynamicMessage,
-    /// As it was encoded. `None`: a modification added it.
+    /// The original encoding. `None`: a modification added the resource.
     encoded: Option<XdsResource>,
-    /// As a modification has it.
+    /// The text with which a modification added the resource.
     added: Option<&'a str>,
     /// The modification after which it is there.
     since: usize,
@@ -108,7 +108,7 @@ pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<Stri
     (fallbacks, problems.into_iter().collect())
 }
 
-/// What modifications add, as they add it.
+/// Returns the resources that modifications add.
 fn added<'a>(all: &[(usize, &'a Modification)], problems: &mut BTreeSet<String>) -> Vec<Original<'a>> {
     let mut out: Vec<Original<'a>> = Vec::new();
     for (index, modification) in all {
@@ -145,7 +145,7 @@ fn added<'a>(all: &[(usize, &'a Modification)], problems: &mut BTreeSet<String>)
     out
 }
 
-/// What a resource is for, in Kuma's words.
+/// Returns Kuma's `origin` of a resource.
 fn origin(plan: &Plan, kind: XdsType, name: &str) -> &'static str {
     if name.starts_with("self_transparentproxy_") {
         return "transparent";
@@ -188,7 +188,7 @@ fn fits(wanted: Option<&String>, is: &str) -> bool {
     wanted.is_none_or(|wanted| wanted == is)
 }
 
-/// Whether a modification may change this resource. What is in it is not looked at.
+/// Whether a modification matches this resource. Its content is not checked.
 fn is_about(plan: &Plan, modification: &Modification, kind: XdsType, name: &str, origin: &str) -> bool {
     let tagged = |wanted: Option<&ursa_model::Labels>| {
         let tags = plan.listeners.get(name).map(|listener| &listener.tags);

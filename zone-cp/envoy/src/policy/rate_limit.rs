@@ -125,7 +125,7 @@ impl Bucket {
     }
 }
 
-/// How many requests a route takes, and what it answers to others.
+/// A route's rate limit, and its response to requests above it.
 #[derive(Debug, Serialize)]
 struct RequestLimit {
     bucket: Bucket,

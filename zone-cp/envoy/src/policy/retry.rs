@@ -123,7 +123,7 @@ fn retry_policy(conf: &Conf, protocol: &str) -> Option<Option<RetryPolicy>> {
 
 fn back_off(conf: Option<&mesh_retry::BackOff>) -> Option<BackOff> {
     let conf = conf?;
-    // Merged from several policies the interval may end up above the maximum, or come from nobody; Envoy would refuse both.
+    // After merging policies, the base interval may be missing or above the maximum. Envoy would reject both.
     let base = conf.base_interval.map(|d| d.0).filter(|d| !d.is_zero()).unwrap_or(BASE_INTERVAL);
     Some(BackOff {
         base,

@@ -15,7 +15,7 @@ use ursa_policy::{Backend, Destinations, Matched, resolve_backend};
 
 use super::http_route::RouteBackend;
 
-/// Where connections go.
+/// The weighted backends of TCP connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Split {
     /// None has weight 0.

@@ -133,7 +133,7 @@ impl Backends<'_> {
         let number = named.port.ok_or("needs a port in the backendRef")?;
         let mut ports = spec["ports"].as_array().into_iter().flatten();
         let port = ports.find(|port| port["port"] == number && port["protocol"].as_str().unwrap_or("TCP") == "TCP");
-        let port = port.ok_or("has no such port of TCP")?;
+        let port = port.ok_or("has no such TCP port")?;
         let listed = self.context.slices.endpoints(service, port);
         let has_selector = spec["selector"].as_object().is_some_and(|selector| !selector.is_empty());
         let endpoints = match spec["clusterIP"].as_str().unwrap_or_default() {
@@ -154,7 +154,7 @@ impl Backends<'_> {
         if !self.direct.contains_key(&name) {
             let backend = GatewayBackend { name, http2, endpoints };
             if !is_valid(&backend) {
-                return Err("has too many endpoints, or one whose address is not that of a server");
+                return Err("has too many endpoints, or one with an invalid server address");
             }
             self.direct.insert(backend.name.clone(), backend);
         }

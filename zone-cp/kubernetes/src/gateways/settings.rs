@@ -96,7 +96,7 @@ fn unsupported(gateway: &DynamicObject) -> Result<(), Why> {
         ));
     }
     if spec["tls"].as_object().is_some_and(|tls| !tls.is_empty()) {
-        return invalid("spec.tls is not supported: this gateway neither asks for client certificates nor shows one".into());
+        return invalid("spec.tls is not supported: this gateway neither requests client certificates nor presents one".into());
     }
     Ok(())
 }

@@ -221,7 +221,7 @@ impl<'a> Gateway<'a> {
         json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: workload::name(name), labels::K8S_NAMESPACE: namespace}})
     }
 
-    /// Its Secrets, its MeshGateway, the record of its listeners, and its routes.
+    /// Returns the Gateway's Secrets, its MeshGateway, the record of its listeners, and its routes.
     fn resources(&mut self, place: &Installation) -> Result<Vec<Put>, Why> {
         let settings = self.settings.as_ref().map_err(Clone::clone)?;
         if self.listeners.iter().all(|listener| listener.accepted.is_err()) {

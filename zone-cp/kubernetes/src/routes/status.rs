@@ -14,7 +14,7 @@ pub(crate) struct Why(pub(crate) &'static str, pub(crate) String);
 /// A service or a gateway to which a route is attached, or wants to be.
 #[derive(Debug)]
 pub(crate) struct Parent {
-    /// As the route names it.
+    /// The route's reference to this parent.
     pub(crate) reference: Value,
     /// `Ok`: the route is attached, and the text names the fields that have no effect.
     pub(crate) accepted: Result<String, Why>,

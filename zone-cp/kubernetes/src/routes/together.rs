@@ -61,7 +61,7 @@ pub(crate) fn settle(made: &mut [(&DynamicObject, TranslatedRoute)]) {
                 }
             }
             if is_older {
-                made.note("an older route has some of its matches, and is followed there");
+                made.note("an older route has some of its matches, and takes precedence for them");
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Two proxies that claim one name. The newer one gets it, but only so many times within a while: otherwise both would lose their streams for ever.
+//! Handles two proxies that claim one name. The newer one wins, but only a limited number of times in a period. Otherwise both would keep losing
+//! their streams.
 
 use std::{
     collections::{BTreeMap, VecDeque},

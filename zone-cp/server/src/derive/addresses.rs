@@ -18,7 +18,7 @@ use ursa_zone_world::{
     world::{MeshWorld, World},
 };
 
-/// Who made a derived MeshZoneAddress (value of label `kuma.io/managed-by`).
+/// Value of the label `kuma.io/managed-by` on a derived MeshZoneAddress.
 pub const MANAGED_BY: &str = "zone-ingress";
 
 /// Ops that publish what connected ingresses advertise. Empty when they already agree.

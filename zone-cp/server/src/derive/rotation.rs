@@ -152,7 +152,7 @@ pub fn wanted(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, 
         Some(next) if secrets.cert.made_by() == Some(next.rotation) => secrets.replace(world, next.rotation),
         Some(next) if prepares && next.rotation == rotation.id => match rotation.issuing.get(zone) {
             Some(trusted) if *trusted == fingerprint(&next.ca) => {
-                info!(mesh = %mesh.mesh, identity = identity.resource.name(), ca = trusted, "the next certificate authority issues");
+                info!(mesh = %mesh.mesh, identity = identity.resource.name(), ca = trusted, "switching to the next certificate authority");
                 secrets.replace(world, next.rotation)
             }
             _ => trust::publish(world, mesh, identity, &next.ca).into_iter().collect(),

@@ -26,7 +26,7 @@ use ursa_zone_world::{
     world::{MeshWorld, World},
 };
 
-/// Who made a derived MeshService (value of label `kuma.io/managed-by`).
+/// Value of the label `kuma.io/managed-by` on a derived MeshService.
 pub const MANAGED_BY: &str = "meshservice-generator";
 
 /// A service without proxies stays this long, Unavailable, before it is removed: a redeployment must not make other zones

@@ -39,7 +39,7 @@ pub(crate) fn served<'a>(world: &World, connected: impl Iterator<Item = (&'a Pro
         let stored = &dataplane.resource;
         let why = match (Phase::of(stored), connection.new.peer.instance.as_deref()) {
             (Phase::Starting, _) => "its Envoy listens",
-            (Phase::Draining, Some(run)) if !phase::is_drained_by(stored, run) => "it was not this run that asked to drain",
+            (Phase::Draining, Some(run)) if !phase::is_drained_by(stored, run) => "another run of the proxy requested the drain",
             (Phase::Draining | Phase::Serving, _) => continue,
         };
         info!(%proxy, "{why}: traffic may be sent to it");

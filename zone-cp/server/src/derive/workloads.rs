@@ -16,7 +16,7 @@ use ursa_zone_world::{proxy::ProxyId, world::World};
 
 use crate::connections::Connected;
 
-/// Who made them (value of label `kuma.io/managed-by`).
+/// Value of the label `kuma.io/managed-by` on Workloads.
 const GENERATOR: &str = "workload-generator";
 
 /// Numbers of a workload's proxies; `None`: it has no Dataplane.

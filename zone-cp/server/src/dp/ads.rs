@@ -74,7 +74,7 @@ impl DeltaAds for AdsServer {
         let token = match request.metadata().get("authorization").map(|v| v.to_str()) {
             None => None,
             Some(Ok(text)) => Some(text.to_owned()),
-            Some(Err(_)) => return Err(Status::unauthenticated("metadata `authorization` is no text")),
+            Some(Err(_)) => return Err(Status::unauthenticated("metadata `authorization` is not text")),
         };
         let address = request.extensions().get::<serve::ConnectionInfo>().map(|peer| peer.addr);
         let requests = request.into_inner();

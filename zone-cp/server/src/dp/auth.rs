@@ -37,7 +37,7 @@ pub enum Denied {
         "the token is not bound to a workload, but MeshIdentity {identity} derives the proxy's SPIFFE ID from label kuma.io/workload; generate the token with --workload {workload}"
     )]
     Unbound { identity: String, workload: String },
-    #[error("a Dataplane of this name exists, and the token could not be its own: {0}")]
+    #[error("a Dataplane of this name exists, and the token is not valid for it: {0}")]
     Taken(#[source] Box<Denied>),
     #[error("the Dataplane has no label kuma.io/workload, which the SPIFFE ID of MeshIdentity {identity} is made of")]
     NoWorkload { identity: String },

@@ -33,7 +33,7 @@ mod stats_tags;
 /// Largest request, in bytes: a Dataplane and a CA bundle.
 const MAX_BODY: usize = 1024 * 1024;
 
-/// What the handler needs.
+/// State of the handler for `POST /bootstrap`.
 #[derive(Clone)]
 pub struct Bootstrap {
     pub registrar: Registrar,
@@ -158,7 +158,7 @@ pub fn router(bootstrap: Bootstrap) -> Router {
 struct Refused {
     status: StatusCode,
     body: String,
-    /// For our log, when the body must be empty.
+    /// The reason for the log, if the body must be empty.
     reason: Option<String>,
 }
 
@@ -226,10 +226,10 @@ fn subject(body: &[u8]) -> Subject {
 
 /// Parses the request, and runs the checks that need no stored state.
 fn parse(body: &[u8]) -> Result<Request, Refused> {
-    let bad = |e: serde_json::Error| Refused::new(StatusCode::BAD_REQUEST, format!("the request is no valid JSON: {e}"));
+    let bad = |e: serde_json::Error| Refused::new(StatusCode::BAD_REQUEST, format!("the request is not valid JSON: {e}"));
     let value: Value = serde_json::from_slice(body).map_err(bad)?;
     if !value.is_object() {
-        return Err(Refused::new(StatusCode::BAD_REQUEST, "the request is no JSON object"));
+        return Err(Refused::new(StatusCode::BAD_REQUEST, "the request is not a JSON object"));
     }
     let request: Request = serde_json::from_value(value).map_err(bad)?;
     if !matches!(request.proxy_type.as_str(), "" | "dataplane") {
@@ -244,7 +244,7 @@ fn parse(body: &[u8]) -> Result<Request, Refused> {
     if !request.ca_cert.is_empty() {
         let bundle = Bundle::parse(&request.ca_cert).map_err(|e| Refused::new(StatusCode::BAD_REQUEST, format!("caCert: {e}")))?;
         if !bundle.certificates().iter().any(TrustedCa::is_ca) {
-            return Err(Refused::new(StatusCode::BAD_REQUEST, "caCert: it is no certificate authority"));
+            return Err(Refused::new(StatusCode::BAD_REQUEST, "caCert: it is not a certificate authority"));
         }
     }
     if request.dataplane_token.as_deref().is_none_or(str::is_empty) && request.dataplane_token_path.as_deref().is_none_or(str::is_empty) {
@@ -274,14 +274,14 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
             registered.redirect(settings);
         } else if registered.spec.networking.transparent_proxying.is_none() {
             warnings.push(
-                "the proxy is to take redirected connections, and its Dataplane has no networking.transparentProxying: add redirectPortInbound and redirectPortOutbound there"
+                "connections are redirected to the proxy, but its Dataplane has no networking.transparentProxying: add redirectPortInbound and redirectPortOutbound there"
                     .into(),
             );
         }
     }
     let mesh = &registered.proxy.mesh;
     if !bootstrap.registrar.mesh_exists(mesh) {
-        // It may be on its way from the global. An empty 404 would be taken for an unknown Dataplane.
+        // The mesh may still arrive from the global. An empty 404 would be read as an unknown Dataplane.
         let text = format!("mesh {mesh} does not exist in this zone, or not yet");
         return Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }
@@ -327,13 +327,13 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
     {
         let command = admission::token_command(&registered);
         warnings.push(format!(
-            "other zones are not told the address of this ingress, for its token does not let it publish one; a token that does: {command}"
+            "other zones are not told the address of this ingress, because its token does not let it publish one; a token that does: {command}"
         ));
     }
     if registered.spec.zone_listeners().1 && claims.as_ref().is_some_and(|claims| !auth::may_be_egress(claims)) {
         let command = admission::token_command(&registered);
         warnings.push(format!(
-            "it is no egress of this zone, for its token does not let it be one; a token that does: {command}"
+            "it is not an egress of this zone, because its token does not let it be one; a token that does: {command}"
         ));
     }
     let config = envoy::config(bootstrap, &request, &registered, &hosts);

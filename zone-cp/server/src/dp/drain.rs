@@ -60,7 +60,7 @@ const KEEP_LAST: &str = "keep_last=true";
 /// Maximum number of proxies named in an answer.
 const MAX_NAMED: usize = 10;
 
-/// What the handler needs.
+/// State of the handler for `POST /drain`.
 #[derive(Clone)]
 pub struct Drain {
     pub registrar: Registrar,
@@ -145,7 +145,7 @@ async fn handle(
 impl Drain {
     async fn run(&self, body: &[u8], address: Option<std::net::SocketAddr>, keeps_last: bool) -> Result<Answer, Refused> {
         let request: Request =
-            serde_json::from_slice(body).map_err(|e| Refused(StatusCode::BAD_REQUEST, format!("the request is no valid JSON: {e}")))?;
+            serde_json::from_slice(body).map_err(|e| Refused(StatusCode::BAD_REQUEST, format!("the request is not valid JSON: {e}")))?;
         let key = ResourceKey::new(Kind::Dataplane, &request.mesh, &request.name)
             .map_err(|e| Refused(StatusCode::UNPROCESSABLE_ENTITY, e.to_string()))?;
         let proxy = ProxyId::new(&request.mesh, &request.name);
@@ -167,7 +167,7 @@ impl Drain {
         self.check_run(&proxy, &asking)?;
         let view = self.registrar.view();
         if keeps_last && !has_other(&view, &self.connections.now(), &proxy, stored) {
-            info!(%proxy, "proxy ends, and nobody else can take its calls: it gets them until then");
+            info!(%proxy, "proxy stops, and no other proxy can take its calls: it serves them until it exits");
             return Ok(Answer {
                 revision: view.revision(),
                 applied: true,
@@ -198,15 +198,15 @@ impl Drain {
         if answer.behind.is_empty() {
             info!(%proxy, revision, proxies = answer.proxies, "proxy drains, nothing new is sent to it");
         } else {
-            warn!(%proxy, revision, behind = ?answer.behind, "proxy drains, but some proxies do not take the news within {MAX_WAIT:?}");
+            warn!(%proxy, revision, behind = ?answer.behind, "proxy drains, but some proxies did not apply the change within {MAX_WAIT:?}");
         }
         for (refusing, why) in applied.refused.iter().take(MAX_NAMED) {
-            warn!(%proxy, revision, %refusing, %why, "this one refuses part of what it is sent; it is not waited for");
+            warn!(%proxy, revision, %refusing, %why, "this proxy refuses part of its configuration; the drain does not wait for it");
         }
         match &answer.zone_acks {
             Some(others) if others.confirmed => info!(%proxy, revision, "the other zones do not send to this ingress any more"),
             Some(Others { behind, reason, .. }) => {
-                warn!(%proxy, revision, ?behind, reason, "ingress drains, but it is not known that all other zones have the news; it had {MAX_WAIT:?} to reach them");
+                warn!(%proxy, revision, ?behind, reason, "ingress drains, but not all other zones confirmed the change within {MAX_WAIT:?}");
             }
             None => {}
         }

@@ -64,7 +64,7 @@ impl HdsServer {
             match (live, hds::is_live(&report)) {
                 (_, Some(_)) if !self.connections.is_of_host(&proxy, peer) => {
                     // Another process with the same name must neither drain this proxy nor end its drain.
-                    info!(%proxy, peer = peer.map(tracing::field::display), "its health is reported from elsewhere than it is connected from: ignored");
+                    info!(%proxy, peer = peer.map(tracing::field::display), "health report ignored: it comes from another host than the proxy's stream");
                 }
                 (Some(true), Some(false)) => {
                     info!(%proxy, "its Envoy fails its own health check: it drains");

@@ -42,7 +42,7 @@ struct Counts {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// Without the metadata.
+    /// The insight without its metadata.
     insight: DataplaneInsight,
     /// The metadata of the proxy's node as JSON text, which takes a third of the memory.
     metadata: Option<Box<RawValue>>,

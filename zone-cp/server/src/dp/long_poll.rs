@@ -21,7 +21,7 @@ pub(super) const HOLD: Duration = Duration::from_secs(55);
 /// Parses a request. The error is the response to send.
 #[allow(clippy::result_large_err, reason = "it is sent at once")]
 pub(super) fn read<T: DeserializeOwned>(body: &Bytes) -> Result<T, Response> {
-    serde_json::from_slice(body).map_err(|why| (StatusCode::BAD_REQUEST, format!("the request is no valid JSON: {why}")).into_response())
+    serde_json::from_slice(body).map_err(|why| (StatusCode::BAD_REQUEST, format!("the request is not valid JSON: {why}")).into_response())
 }
 
 /// Builds the response for a refused proxy, and logs it once a minute. `what` names the request.

@@ -13,7 +13,7 @@ const MAX_DATAPLANE: usize = 256 * 1024;
 const MAX_KEPT: usize = 256 * 1024;
 /// Key that marks truncated metadata.
 const CUT: &str = "ursa.io/cut";
-/// In the dynamic metadata: tells runs of our own proxy programs apart.
+/// Key in the dynamic metadata: the ID of one run of Ursa's sidecar or ingress.
 pub(super) const INSTANCE: &str = "ursa.io/instance";
 /// In the dynamic metadata: where other zones reach this ingress.
 pub(super) const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
@@ -32,7 +32,7 @@ pub struct NodeMetadata {
     pub dataplane: Option<String>,
     pub proxy_type: Option<String>,
     pub advertised: Option<Advertised>,
-    /// Which run of its program this is; stock proxies say nothing.
+    /// ID of this run of the sidecar. Stock proxies send none.
     pub instance: Option<Arc<str>>,
     /// Path of the system CA bundle on the proxy's machine.
     pub system_ca: Option<Arc<str>>,
@@ -53,7 +53,7 @@ pub struct NodeMetadata {
 pub enum Error {
     #[error("the Dataplane in the node's metadata is larger than {MAX_DATAPLANE} bytes")]
     TooLarge,
-    #[error("advertised port {0:?} is no port")]
+    #[error("advertised port {0:?} is not a valid port")]
     Port(String),
     #[error("the instance in the node's metadata is longer than {MAX_INSTANCE} bytes")]
     Instance,

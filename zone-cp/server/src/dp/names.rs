@@ -34,7 +34,7 @@ use crate::connections::Connections;
 /// Largest request, in bytes: two names, a version and a token.
 const MAX_BODY: usize = 64 * 1024;
 
-/// What the handler needs.
+/// State of the handlers for `POST /names` and `POST /meshmetric`.
 #[derive(Clone)]
 pub struct Names {
     pub registrar: Registrar,

@@ -54,7 +54,7 @@ struct Waiting {
     /// The newest request of each proxy.
     proxies: BTreeMap<ProxyId, oneshot::Sender<Asked>>,
     questions: BTreeMap<ProxyId, VecDeque<Asked>>,
-    /// By the question's id.
+    /// The waiting askers, by question ID.
     askers: BTreeMap<u128, oneshot::Sender<EnvoyReply>>,
 }
 
@@ -122,7 +122,7 @@ impl Waiting {
 }
 
 impl Desk {
-    /// Asks the program beside a proxy's Envoy.
+    /// Sends an admin request to a proxy's Envoy through its sidecar.
     ///
     /// # Errors
     /// It does not answer in time, or refuses.
@@ -142,7 +142,7 @@ impl Desk {
                 String::from_utf8_lossy(&why).trim()
             ))),
             Ok(Err(_)) | Err(_) => Err(NoAnswer::unanswered(format_args!(
-                "the program beside the proxy's Envoy did not answer within {PROXY_PATIENCE:?}: it is overloaded, has just lost its connection, or is of an earlier version"
+                "the proxy's sidecar process did not answer within {PROXY_PATIENCE:?}: it is overloaded, has just lost its connection, or is of an earlier version"
             ))),
         }
     }
@@ -171,7 +171,7 @@ impl Desk {
     }
 }
 
-/// What the handlers need.
+/// State of the handlers for `POST /questions` and `POST /answers/ID`.
 #[derive(Clone)]
 pub struct Questions {
     pub registrar: Registrar,

@@ -93,7 +93,7 @@ impl Registered {
 /// Why a Dataplane cannot be registered.
 #[derive(Debug, thiserror::Error)]
 pub enum Unregistered {
-    #[error("the Dataplane is no valid JSON or YAML: {0}")]
+    #[error("the Dataplane is not valid JSON or YAML: {0}")]
     Syntax(String),
     #[error("the resource has type {0:?}, not Dataplane")]
     Type(String),
@@ -115,7 +115,7 @@ pub struct Registrar {
 }
 
 impl Registrar {
-    /// For a zone of machines.
+    /// Creates a registrar for a zone of machines, outside of Kubernetes.
     pub fn new(zone: ZoneName, views: watch::Receiver<View>, store: Arc<dyn Propose>) -> Self {
         Self {
             zone,

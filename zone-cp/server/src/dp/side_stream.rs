@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The server's messages on such a stream.
 pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-/// Where the server puts them.
+/// The sending half of [`Answers`].
 pub(super) type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
 /// Runs `serve` as a task, until it ends or the control plane stops. Its error is the stream's last message.

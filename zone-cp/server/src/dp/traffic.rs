@@ -29,7 +29,7 @@ const PAUSE: (u64, u64) = (2, 10);
 /// Report interval for a proxy whose counts are not needed, in seconds: the longest that it accepts.
 const NEVER_MIND: u64 = 30;
 
-/// What the handler needs.
+/// State of the handler for `POST /traffic`.
 #[derive(Clone)]
 pub struct Reports {
     pub registrar: Registrar,

@@ -142,8 +142,8 @@ impl Inspection {
             AdminListener::new(authority, at, now)
         });
         made.map_err(|why| {
-            error!(%proxy, why, "there is no certificate for the way to an Envoy");
-            NoAnswer::unanswered("there is no way to the proxy's Envoy: the log of the zone control plane says why")
+            error!(%proxy, why, "cannot issue a certificate for an Envoy's admin listener");
+            NoAnswer::unanswered("the proxy's Envoy cannot be reached: the log of the zone control plane says why")
         })
     }
 }

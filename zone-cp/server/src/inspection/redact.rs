@@ -8,7 +8,7 @@ use serde::Deserialize;
 use tracing::error;
 use ursa_state::question::NoAnswer;
 
-/// As Kuma and Envoy write it.
+/// The placeholder that Kuma and Envoy use.
 const REDACTED: &str = "[redacted]";
 
 /// The parts of a configuration that are looked at; all others are skipped.

@@ -77,7 +77,7 @@ enum State {
     /// The next request begins when this has passed.
     Waiting(Deadline),
     Running(BoxFuture<'static, Result<Box<Signed>, String>>),
-    /// Not stored yet.
+    /// The CA is signed, but not stored yet.
     Signed(Box<Signed>),
 }
 

@@ -95,7 +95,7 @@ async fn pass(mut client: TcpStream, from: SocketAddr, host: &str, port: u16) {
     };
     // Just after an election, two nodes may each consider the other active, and would forward a connection in a loop.
     if active.peer_addr().is_ok_and(|active| active.ip() == from.ip()) {
-        return debug!(%from, "a connection from the machine that it would be passed on to");
+        return debug!(%from, "a connection from the active node is not forwarded back to it");
     }
     for stream in [&client, &active] {
         let _ = stream.set_nodelay(true);

@@ -1,4 +1,4 @@
-//! Who is let in, and what garbage gets.
+//! Which proxies are admitted, and how invalid requests are answered.
 
 use std::time::Duration;
 

@@ -22,9 +22,9 @@ async fn a_bad_bootstrap_request_gets_a_reason() {
     };
     assert_eq!(zone.post("/bootstrap", good().to_string()).await.0, 200);
     let cases = [
-        ("[]".to_owned(), 400, "no JSON object"),
-        ("{".to_owned(), 400, "no valid JSON"),
-        ("null".to_owned(), 400, "no JSON object"),
+        ("[]".to_owned(), 400, "not a JSON object"),
+        ("{".to_owned(), 400, "not valid JSON"),
+        ("null".to_owned(), 400, "not a JSON object"),
         (with("caCert", json!("junk")).to_string(), 400, "caCert"),
         (
             with("caCert", json!("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")).to_string(),

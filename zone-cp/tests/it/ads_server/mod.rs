@@ -1,4 +1,4 @@
-//! The data-plane server as proxies meet it: who is let in, what garbage gets, what a stream leaves behind.
+//! The data-plane server from a proxy's side: admission, invalid requests, and the state after a stream.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod admission;

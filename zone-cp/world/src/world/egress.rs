@@ -24,12 +24,12 @@ use crate::{identity, phase::Phase};
 pub struct Egresses {
     /// Sorted by name.
     pub proxies: Vec<Arc<Parsed<Dataplane>>>,
-    /// SPIFFE ids that they may have, sorted. A sidecar speaks to nobody else.
+    /// The SPIFFE IDs that the egresses may have, sorted. A sidecar accepts no other.
     pub spiffe_ids: Vec<String>,
 }
 
-/// Whether a proxy may be an egress. The label is computed: a proxy that brings its Dataplane gets it only if its token says so, for an egress
-/// reads what all others send outside.
+/// Whether a proxy may be an egress. An egress reads all traffic to external services, so a proxy that sends its own Dataplane gets the label only if
+/// its token allows it.
 pub fn is_egress(dataplane: &Parsed<Dataplane>) -> bool {
     dataplane.spec.zone_listeners().1 && dataplane.resource.label(labels::LISTENER_ZONE_EGRESS) == Some("enabled")
 }

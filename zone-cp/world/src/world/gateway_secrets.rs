@@ -16,7 +16,7 @@ use crate::{authority, given::SecretText};
 /// Longest client secret, in bytes. Providers make some of 30 to 100.
 const MAX_CLIENT_SECRET: usize = 1024;
 
-/// By the name of the Secret: its content, or why it cannot be used.
+/// The Secrets that gateways use, by name: each one's content, or why it cannot be used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GatewaySecrets {
     certificates: BTreeMap<String, Certificate>,

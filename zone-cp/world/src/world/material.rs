@@ -21,7 +21,7 @@ pub struct Material {
     pub authorities: Option<String>,
     /// Client certificate and key, PEM.
     pub client: Option<(String, String)>,
-    /// For a function that names a Secret.
+    /// Credentials for a function that names a Secret.
     pub credentials: Option<Credentials>,
 }
 
@@ -92,5 +92,5 @@ fn text(service: &Parsed<MeshExternalService>, source: &SecureDataSource, view: 
         return Err("it is a file or variable of the control plane, which an external service may not read; use a Secret".into());
     }
     let content = authority::content(source, service.resource.mesh(), view, &Given::new())?;
-    String::from_utf8(content).map_err(|_| "it is no text; certificates and keys are in PEM".into())
+    String::from_utf8(content).map_err(|_| "it is not text; certificates and keys must be PEM".into())
 }

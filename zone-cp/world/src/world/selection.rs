@@ -63,7 +63,7 @@ fn within<T>(all: &Scoped<T>, scope: Scope) -> impl Iterator<Item = (&Arc<str>, 
 pub struct Selection {
     services: Scoped<Service>,
     proxies: Scoped<Proxy>,
-    /// By the name of the service.
+    /// The selected proxies, by service name.
     behind: HashTrieMapSync<Arc<str>, List<Dataplane>>,
 }
 

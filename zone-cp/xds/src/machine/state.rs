@@ -23,8 +23,7 @@ pub(super) struct TypeState {
     pub(super) subscribed: bool,
     pub(super) wildcard: bool,
     pub(super) names: Relative<()>,
-    /// By name, what the client was last told: a version, or that it does not exist. The latter also after a NACK, which leaves
-    /// open what it holds.
+    /// By name, the version last sent to the client. `None`: it was told that the resource does not exist, or a NACK left its version unknown.
     pub(super) known: Relative<Option<Arc<str>>>,
     /// The changes in the shared resources since the base of `known`.
     ahead: Arc<Changes>,
@@ -171,7 +170,7 @@ impl TypeState {
         }
     }
 
-    /// What of `missing` goes into the next response, and whether that is a part of a NACKed one.
+    /// Returns the names from `missing` for the next response, and whether they are part of a NACKed one.
     pub(super) fn next_part(&mut self, missing: Vec<Name>, newest: &Resources) -> (Vec<Name>, bool) {
         if self.suspects.is_empty() {
             return (missing, false);

@@ -1,4 +1,4 @@
-//! Resources that many proxies have. What changed since earlier ones is worked out once, however many proxies are told of it.
+//! Resources that many proxies share. Their changes are computed once for all of these proxies.
 
 use std::{
     collections::BTreeMap,

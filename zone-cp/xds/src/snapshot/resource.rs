@@ -1,4 +1,4 @@
-//! One encoded resource, in the form in which every proxy that has it is sent it.
+//! One encoded resource, ready to be sent to every proxy that has it.
 
 use std::{fmt, ops::Deref, sync::Arc};
 

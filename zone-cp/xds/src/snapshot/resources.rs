@@ -30,7 +30,7 @@ impl Resources {
         self.get(name).is_some()
     }
 
-    /// Its own ones, then the others.
+    /// Yields the proxy's own resources, then the shared ones.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, &XdsResource)> {
         let others = self.common.iter().filter(|(name, _)| !self.own.contains_key(*name));
         self.own.iter().chain(others)
@@ -83,6 +83,6 @@ impl<N: AsRef<str> + ?Sized> Index<&N> for Resources {
     type Output = XdsResource;
 
     fn index(&self, name: &N) -> &XdsResource {
-        self.get(name.as_ref()).expect("whoever indexes knows that it is there")
+        self.get(name.as_ref()).expect("the indexed resource exists")
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     policy::{collectors, trace::grpc},
 };
 
-/// What is known of the proxy, unless a policy gives the same attribute.
+/// Default attributes that describe the proxy. A policy may override them.
 const OWN: [(&str, &str); 3] = [("kuma.mesh", "mesh"), ("kuma.zone", "zone"), ("kuma.workload", "workload")];
 
 #[derive(Debug, Serialize)]

@@ -1,4 +1,4 @@
-//! What is written of which traffic.
+//! Tests which access logs apply to which traffic.
 
 use serde_json::{Value as Json, json};
 use ursa_policy::Policies;

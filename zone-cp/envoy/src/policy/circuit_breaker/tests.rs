@@ -1,4 +1,4 @@
-//! Envoy's words for a MeshCircuitBreaker.
+//! Tests the Envoy settings for a MeshCircuitBreaker.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Which faults befall whose requests.
+//! Tests which faults apply to which callers.
 
 use serde_json::{Value, json};
 use ursa_policy::Policies;

@@ -1,4 +1,4 @@
-//! Which hosts are asked what.
+//! Tests which health check applies to which port.
 
 use serde_json::{Value, json};
 

@@ -30,10 +30,10 @@ use crate::{
     plan::{Extension, TextMatch},
 };
 
-/// Not the name of the filter for permissions, whose routes would replace these rules.
+/// Filter name. It differs from that of the permission filter, whose per-route rules would replace these.
 const FILTER: &str = "ursa.jwt_claims";
 
-/// By provider and claim, the values that count.
+/// The accepted values, by provider and claim.
 type Claims = BTreeMap<String, BTreeMap<String, Vec<String>>>;
 
 pub(super) fn guard<'a>(providers: impl Iterator<Item = &'a Provider>) -> Option<Extension> {

@@ -20,7 +20,7 @@ use crate::{
 
 /// Default overprovisioning factor, in percent: failover begins when half of the endpoints are unhealthy.
 const OVERPROVISIONING: u64 = 200;
-/// For thresholds near 0. Envoy multiplies this by the number of hosts, in 32 bits.
+/// Upper limit of the factor, for thresholds near 0. Envoy multiplies it by the number of hosts, in 32 bits.
 const MOST_OVERPROVISIONING: u64 = 100_000;
 
 /// What one caller prefers among the endpoints of one destination.

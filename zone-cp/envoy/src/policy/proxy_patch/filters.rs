@@ -38,7 +38,7 @@ pub(super) fn of_http(listener: &mut DynamicMessage, change: &Change<FilterMatch
     Ok(())
 }
 
-/// What is packed in a filter.
+/// Unpacks a filter's `typed_config`.
 fn unpack(filter: &DynamicMessage) -> Result<DynamicMessage, String> {
     let config = filter.get_field_by_name("typed_config");
     envoy::unpack(

@@ -1,4 +1,4 @@
-//! How a part of a message is written over another one: as YAML, merged as Kuma does, or as JSON patches.
+//! Applies a patch to a message: either YAML that is merged as in Kuma, or JSON patches.
 //! Source: protobuf, `proto.Merge`; Kuma, `pkg/util/proto/google_proto.go`.
 
 use ursa_model::json_patches;

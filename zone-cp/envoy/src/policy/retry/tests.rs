@@ -1,4 +1,4 @@
-//! Envoy's words for a MeshRetry.
+//! Tests the Envoy settings for a MeshRetry.
 
 use serde_json::{Value, json};
 

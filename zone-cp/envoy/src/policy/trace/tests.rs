@@ -1,4 +1,4 @@
-//! What listeners are told of spans.
+//! Tests the tracing settings of listeners.
 
 use serde_json::{Value, json};
 use ursa_policy::Policies;

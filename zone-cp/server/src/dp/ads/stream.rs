@@ -36,7 +36,7 @@ use crate::{
 /// Maximum number of configuration warnings in one report.
 const MAX_LEFT_OUT_SHOWN: usize = 10;
 
-/// One stream while it runs.
+/// The task that serves one stream.
 pub(super) struct StreamTask<'a> {
     server: &'a AdsServer,
     proxy: &'a ProxyId,
@@ -122,7 +122,7 @@ impl<'a> StreamTask<'a> {
                     // A stopping Envoy closes the connection, not the stream. An earlier drain shows that the stop was intended.
                     Err(_) if self.drained() => {
                         info!("proxy left");
-                        return Ok(Left::Orderly("the proxy left, as it had said"));
+                        return Ok(Left::Orderly("the proxy left after its drain"));
                     }
                     Err(status) => {
                         info!(code = ?status.code(), reason = status.message(), "proxy's stream broke");
@@ -199,7 +199,7 @@ impl<'a> StreamTask<'a> {
         if let Some(files) = &self.told_at {
             self.server.generator.tell_program(&mut snapshot, &files.workdir);
             if let Some(Err(why)) = self.registration.admin_listener().map(|admin| admin.add_to(&mut snapshot, &files.workdir)) {
-                warn!(why, "the proxy's Envoy cannot be asked");
+                warn!(why, "the admin listener cannot be added to the proxy's configuration");
             }
         }
         self.registration.built(reads, world.number);
@@ -367,10 +367,10 @@ impl<'a> StreamTask<'a> {
                     };
                     let mut refusal = in_words(kind, &names, &message);
                     if names.len() == 1 && names.iter().all(has_other) {
-                        refusal += "; it is sent this without what a MeshProxyPatch or MeshAccessLog added";
+                        refusal += "; it is sent again without what a MeshProxyPatch or MeshAccessLog added";
                     }
                     self.server.tell(self.proxy, Reason::ConfigRefused, refusal);
-                    warn!(type_url = kind.type_url(), ?names, %message, "proxy refused configuration; it keeps what it had; of several resources the good ones are sent again, and what is refused alone only once it changes, or, for want of a socket, after a while");
+                    warn!(type_url = kind.type_url(), ?names, %message, "proxy refused configuration and keeps the previous one; valid resources are sent again, a refused one when it changes, and a listener whose port is in use after a delay");
                 }
                 Action::Report(Report::Settled { global, refused, .. }) => {
                     if !refused {

@@ -38,8 +38,8 @@ fn about(registered: &Registered) -> Value {
 /// Name of the Envoy secret with the token.
 const TOKEN: &str = "dataplane_token";
 
-/// Puts the token into each request to the control plane, also where a filter makes it. `from`: the work folder of a proxy whose program keeps the
-/// newest token there; otherwise it is the one that Envoy started with.
+/// Builds the filters that add the token to each request to the control plane, including requests from other filters. `from` is the work directory in
+/// which the sidecar keeps the newest token. Without it, Envoy uses the token that it started with.
 fn token_filters(from: Option<&str>) -> Value {
     let mut secret = json!({"name": TOKEN});
     if let Some(workdir) = from {
@@ -68,7 +68,7 @@ fn token_filters(from: Option<&str>) -> Value {
     ])
 }
 
-/// What Envoy's node says of the proxy.
+/// Builds the metadata of Envoy's node.
 fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Value {
     let mut metadata = json!({
         "version": request.version,
@@ -121,7 +121,7 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     let endpoint = |host: &String| json!({"endpoint": {"address": {"socket_address": {"address": host, "port_value": port}}}});
     let http2 = match hosts {
         [_] => json!({}),
-        // Where another node can take over, the loss of a machine is seen soon.
+        // With several nodes, detect a lost machine quickly, so that another node takes over.
         _ => json!({"connection_keepalive": {"interval": "1s", "timeout": "2s"}}),
     };
     let mut protocol = json!({
