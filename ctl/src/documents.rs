@@ -265,7 +265,9 @@ fn parse(text: &str) -> std::result::Result<Value, String> {
 
 fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Document> {
     let Value::Object(map) = value else {
-        return Err(Error::usage("found no resource: the document has no fields such as `type` and `name`"));
+        return Err(Error::usage(
+            "found no resource: the document has no fields such as `type` and `name`",
+        ));
     };
     if map.contains_key("apiVersion") && map.contains_key("kind") {
         let told = document::for_kubernetes("`type`, `mesh`, `name`", "`spec` stays as it is");

@@ -152,7 +152,10 @@ mod tests {
             json!([{"connectTime": "2026-01-01T00:00:00Z", "disconnectTime": "2026-01-02T00:00:00Z"}]),
             json!([good]),
         );
-        assert!(gone.state == State::Offline && gone.reason.starts_with("it disconnected"), "{gone:?}");
+        assert!(
+            gone.state == State::Offline && gone.reason.starts_with("it disconnected"),
+            "{gone:?}"
+        );
         assert_eq!(of_proxy(&json!({})).reason, "it was never connected");
     }
 

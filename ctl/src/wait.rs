@@ -96,7 +96,10 @@ fn told(zones: &[Value], revision: u64) {
     });
     let offline = names(zones, |zone| !is(zone, "online") && !is(zone, "applied"));
     if !offline.is_empty() {
-        note(&format!("These zones are offline, and get the change when they reconnect: {}.", offline.join(", ")));
+        note(&format!(
+            "These zones are offline, and get the change when they reconnect: {}.",
+            offline.join(", ")
+        ));
     }
     let silent = names(zones, |zone| is(zone, "online") && !is(zone, "reports"));
     if !silent.is_empty() {

@@ -224,8 +224,8 @@ async fn a_damaged_token_ends_the_program_before_anybody_is_asked() {
     let cp = site.control_plane(Reply::new(500, "")).await;
     let (half, rest) = TOKEN.split_at(30);
     for (text, reason) in [
-        (half.to_owned(), "not whole"),
-        (rest.to_owned(), "it is no token"),
+        (half.to_owned(), "is incomplete"),
+        (rest.to_owned(), "it is not a token"),
         (format!("{TOKEN}\n{TOKEN}\n"), "more than one token"),
         (format!("token={TOKEN}\n"), "in front of the token"),
         (String::new(), "there is nothing in it"),

@@ -47,7 +47,9 @@ pub fn run(command: &Command) -> BoxFuture<'_, Result<()>> {
                     now = admin.call(Method::GET, "/encryption?wait=20s", None).await?;
                     if let Some(problem) = now["problem"].as_str() {
                         print!("{}", shown(&now));
-                        bail!("the rotation is stuck ({problem}); the node keeps trying, `global-cp encryption status` shows how far it is");
+                        bail!(
+                            "the rotation is stuck ({problem}); the node keeps trying, `global-cp encryption status` shows how far it is"
+                        );
                     }
                     if now["key"] != key {
                         bail!("somebody has asked for another new key meanwhile; `global-cp encryption status` shows how far it is");

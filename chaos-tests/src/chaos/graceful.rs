@@ -196,8 +196,11 @@ pub async fn sidecars(demo: &mut Demo) -> anyhow::Result<()> {
 fn ended(demo: &mut Demo, ending: &Ending) {
     demo.report.did(&format!("SIGTERM to {}: {}", ending.name, ending.how), ending.took);
     if !ending.clean {
-        demo.report
-            .check(&format!("{} shuts down gracefully on SIGTERM", ending.name), false, ending.how.clone());
+        demo.report.check(
+            &format!("{} shuts down gracefully on SIGTERM", ending.name),
+            false,
+            ending.how.clone(),
+        );
     }
 }
 

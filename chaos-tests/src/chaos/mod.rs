@@ -138,12 +138,7 @@ pub const SCENARIOS: [Scenario; 18] = [
         (64, 160),
         "all 64 directed partitions of three nodes; rounds: how many of them",
     ),
-    scenario(
-        "flapping",
-        Needs::Links,
-        (1, 45),
-        "flapping links: a follower's, the leader's, all",
-    ),
+    scenario("flapping", Needs::Links, (1, 45), "flapping links: a follower's, the leader's, all"),
     scenario(
         "pause",
         Needs::Links,

@@ -20,7 +20,7 @@ use crate::harness::wait::pause_until;
 use crate::harness::{POLL, Poll, wait_through};
 use crate::oracles;
 use crate::oracles::caps::{self, Watch};
-use crate::oracles::leadership::{self, Expected, Return, Observation, Tries};
+use crate::oracles::leadership::{self, Expected, Observation, Return, Tries};
 use crate::oracles::replicas;
 use crate::report::milliseconds;
 use crate::traffic::probe::WriteProbe;

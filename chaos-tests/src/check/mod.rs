@@ -22,7 +22,7 @@ use crate::oracles::registers::History;
 use crate::oracles::streams::{Acknowledged, Excused, Story};
 use crate::oracles::{self, standings};
 use crate::report::{Report, Row, milliseconds, page};
-use crate::traffic::follow::{Followers, FollowedHistory};
+use crate::traffic::follow::{FollowedHistory, Followers};
 use crate::traffic::registers::{self, Costs, Registers, Retry};
 use crate::traffic::sightings::Sightings;
 use crate::traffic::views::Views;

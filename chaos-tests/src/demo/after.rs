@@ -284,8 +284,11 @@ pub async fn stop(demo: &mut Demo, check: bool) {
             .filter(|e| !e.clean)
             .map(|e| format!("{}: {}", e.name, e.how))
             .collect();
-        demo.report
-            .check("every process shuts down gracefully on SIGTERM", unclean.is_empty(), unclean.join("; "));
+        demo.report.check(
+            "every process shuts down gracefully on SIGTERM",
+            unclean.is_empty(),
+            unclean.join("; "),
+        );
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::steps::bring_up;
 use super::topology::port;
-use super::{Demo, Options, SOON, Stop, after, describe, names, echo_reply};
+use super::{Demo, Options, SOON, Stop, after, describe, echo_reply, names};
 use crate::client::Api;
 use crate::harness::wait::{POLL, Poll, wait_through, wait_until};
 use crate::report::Report;

@@ -73,7 +73,11 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
     for path in &pages {
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let page = Page::read(&fs::read_to_string(path)?);
-        let commands = if TEST_BED_PAGES.contains(&&*name) { "" } else { page.commands.as_str() };
+        let commands = if TEST_BED_PAGES.contains(&&*name) {
+            ""
+        } else {
+            page.commands.as_str()
+        };
         if commands.is_empty() && page.resources.is_empty() {
             continue;
         }

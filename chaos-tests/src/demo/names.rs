@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::programs::OUTSIDE;
 use super::topology::Topology;
-use super::{Demo, Options, SOON, answered, conduct, describe, greet, echo_reply, steps};
+use super::{Demo, Options, SOON, answered, conduct, describe, echo_reply, greet, steps};
 use crate::client::{Api, Mode, Target};
 use crate::harness::{POLL, Poll, wait_through};
 use crate::traffic::RequestTemplate;

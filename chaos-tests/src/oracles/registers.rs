@@ -283,7 +283,10 @@ mod tests {
 
     /// 1 is acknowledged at 10, 2 at 30, 3 is sent at 40 and never acknowledged.
     fn three() -> HistoryBuilder {
-        HistoryBuilder::new().write(1, 0, Some(10)).write(2, 20, Some(30)).write(3, 40, None)
+        HistoryBuilder::new()
+            .write(1, 0, Some(10))
+            .write(2, 20, Some(30))
+            .write(3, 40, None)
     }
 
     #[test]
@@ -313,7 +316,10 @@ mod tests {
     fn a_value_from_nowhere_is_found() {
         assert_eq!(three().read("a", 2, 11, 19).wrongs(), [Wrong::Invented { attempted: 1 }]);
         assert_eq!(three().read("a", 4, 50, 60).wrongs(), [Wrong::Invented { attempted: 3 }]);
-        assert_eq!(HistoryBuilder::new().read("a", 1, 0, 1).wrongs(), [Wrong::Invented { attempted: 0 }]);
+        assert_eq!(
+            HistoryBuilder::new().read("a", 1, 0, 1).wrongs(),
+            [Wrong::Invented { attempted: 0 }]
+        );
     }
 
     #[test]

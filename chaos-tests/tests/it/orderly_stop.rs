@@ -219,7 +219,10 @@ impl World {
         let api = Api::new(Target::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port))).with_mode(Mode::NewConnection);
         wait_through(&format!("an answer of {instance}"), patience::deadline(), POLL, async || {
             let said = match api.get("/").await {
-                Ok(answer) => answer.json::<EchoReply>().map(|said| said.instance).unwrap_or_else(|_| answer.text()),
+                Ok(answer) => answer
+                    .json::<EchoReply>()
+                    .map(|said| said.instance)
+                    .unwrap_or_else(|_| answer.text()),
                 Err(error) => error.to_string(),
             };
             Ok(Poll::when(said == instance, (), || said.clone()))

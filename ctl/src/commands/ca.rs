@@ -173,7 +173,9 @@ impl Rotate {
             return self.follow(&mut client, &mesh);
         }
         print(&lines(&self.identity, &answer))?;
-        note(&format!("The rotation continues in the background. Watch it with `ursactl ca status --mesh {mesh}`."));
+        note(&format!(
+            "The rotation continues in the background. Watch it with `ursactl ca status --mesh {mesh}`."
+        ));
         Ok(())
     }
 

@@ -194,10 +194,7 @@ fn connected(page: &mut Page, insight: &Value) {
     page.field("Version", &versions.join(", "));
     let rejected = text(connection, "/status/total/responsesRejected");
     if !matches!(rejected, "" | "0") {
-        page.field(
-            "Refused",
-            &format!("{rejected} configurations since it connected: see the events"),
-        );
+        page.field("Refused", &format!("{rejected} configurations since it connected: see the events"));
     }
     page.field(
         "Certificate",

@@ -133,10 +133,7 @@ fn tell(findings: &[Finding], output: Output) -> Result<()> {
     }
     match findings.iter().filter(|finding| finding.state == State::Failure).count() {
         0 => Ok(()),
-        count => Err(Stop::failed(format!(
-            "{count} of {} checks failed",
-            findings.len()
-        ))),
+        count => Err(Stop::failed(format!("{count} of {} checks failed", findings.len()))),
     }
 }
 
@@ -149,9 +146,10 @@ fn service(findings: &mut Findings, unit: &str, port: u16) {
     let version_is_old = fs::read_link(format!("/proc/{}/exe", property(unit, "MainPID")))
         .is_ok_and(|program| program.to_string_lossy().ends_with("(deleted)"));
     match system::ask(port, "/ready") {
-        Some((200, _)) if version_is_old => {
-            findings.warning(format!("{unit} still runs the previous version"), format!("systemctl restart {unit}"))
-        }
+        Some((200, _)) if version_is_old => findings.warning(
+            format!("{unit} still runs the previous version"),
+            format!("systemctl restart {unit}"),
+        ),
         Some((200, _)) => match property(unit, "NRestarts").as_str() {
             "0" | "" => findings.ok(format!("{unit} is ready")),
             times => findings.warning(format!("{unit} is ready, but has been restarted {times} times"), log),
@@ -227,10 +225,9 @@ fn token(findings: &mut Findings, path: &str, reader: Reader) {
     }
     let text = fs::read_to_string(path).unwrap_or_default();
     match remaining(&claims(&text), OffsetDateTime::now_utc().unix_timestamp()) {
-        Some((left, _)) if left <= 0 => findings.failure(
-            format!("the token {path} has expired"),
-            "enrol the machine again with a new token",
-        ),
+        Some((left, _)) if left <= 0 => {
+            findings.failure(format!("the token {path} has expired"), "enrol the machine again with a new token")
+        }
         // It is renewed when a third is left.
         Some((left, life)) if left < life / 4 => {
             findings.warning(
@@ -298,9 +295,10 @@ fn machine(findings: &mut Findings) {
         findings.failure("an upgrade was interrupted", "ursactl vm rollback");
     }
     match system::free_mebibytes("/var/lib") {
-        Some(free) if free < FREE_MEBIBYTES => {
-            findings.failure(format!("/var/lib has {free} MiB left"), "free some space: a full disk refuses writes")
-        }
+        Some(free) if free < FREE_MEBIBYTES => findings.failure(
+            format!("/var/lib has {free} MiB left"),
+            "free some space: a full disk refuses writes",
+        ),
         Some(free) => findings.ok(format!("/var/lib has {free} MiB left")),
         None => {}
     }

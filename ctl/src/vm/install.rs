@@ -22,7 +22,7 @@ use super::renew;
 use super::stop::{Left, Result, Stop};
 use super::system::{self, is_active, is_ready, property, wait_for};
 use super::token::{Kind, Token, VARIABLE};
-use super::workload::{Credentials, READY, Service, join, recent_log_lines, plan};
+use super::workload::{Credentials, READY, Service, join, plan, recent_log_lines};
 
 pub(crate) const CONTROL_PLANE: &str = "ursa-zone-cp.service";
 pub(crate) const INGRESS_UNIT: &str = "ursa-zone-ingress.service";

@@ -63,10 +63,7 @@ pub(crate) fn renew(arguments: &Renew) -> Result<()> {
     }
     match failures.is_empty() {
         true => Ok(()),
-        false => Err(Stop::failed(format!(
-            "{}\nThe existing tokens stay in use.",
-            failures.join("\n")
-        ))),
+        false => Err(Stop::failed(format!("{}\nThe existing tokens stay in use.", failures.join("\n")))),
     }
 }
 

@@ -239,5 +239,8 @@ async fn a_taken_port_is_explained() {
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let error = Sockets::bind(taken.local_addr().unwrap().port(), false).await.err().unwrap();
     let message = ursa_runtime::error::Chain(&error).to_string();
-    assert!(message.contains("--dns-proxy-port") && message.contains("another process"), "{message}");
+    assert!(
+        message.contains("--dns-proxy-port") && message.contains("another process"),
+        "{message}"
+    );
 }

@@ -58,7 +58,9 @@ pub(super) async fn run(args: &Prepare) -> Result<()> {
 async fn prepare(args: &Prepare) -> Result<()> {
     let place = &args.place;
     let (set, pod) = (place.set(), &place.pod);
-    let ordinal = place.ordinal().with_context(|| format!("Pod {pod} does not belong to StatefulSet {set}"))?;
+    let ordinal = place
+        .ordinal()
+        .with_context(|| format!("Pod {pod} does not belong to StatefulSet {set}"))?;
     check_volume(&place.volume)?;
     // Wrong settings are reported here, before anything is changed.
     let checked = config::load::<Config>(Some(&args.settings), json!({}))?;
@@ -108,7 +110,13 @@ fn check_volume(volume: &Path) -> Result<()> {
 }
 
 /// Finds out which node this is. `None`: it must join a group that is not there yet.
-async fn find(place: &PodIdentity, ordinal: u64, group: &Group, kubernetes: &Kubernetes, settings: (&Path, &Config)) -> Result<Option<Node>> {
+async fn find(
+    place: &PodIdentity,
+    ordinal: u64,
+    group: &Group,
+    kubernetes: &Kubernetes,
+    settings: (&Path, &Config),
+) -> Result<Option<Node>> {
     let data_dir = place.data_dir();
     let folder = ursa_store::node_in(&data_dir).with_context(|| format!("the data folder {}", data_dir.display()))?;
     let folder = folder.map(|(id, formed)| Found { id, formed });

@@ -130,7 +130,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
     };
     let refuse = |more: &[&str], words: &str| refused(&take(more).iter().map(String::as_str).collect::<Vec<_>>(), words);
     refuse(&["--out", &file], "--recipient or --recipient-file is needed");
-    refuse(&["--out", &file, "--recipient", "ssh-ed25519 AAAA"], "is no age recipient");
+    refuse(&["--out", &file, "--recipient", "ssh-ed25519 AAAA"], "is not an age recipient");
     refuse(&["--recipient", &recipient], "--out is needed");
     let wrong = path("wrong-token");
     std::fs::write(&wrong, foreign_token()).unwrap();
@@ -220,7 +220,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
     std::fs::write(&bad, changed).unwrap();
     refuse_restore(&bad, &key, &fresh, "use another copy");
     refuse_restore(&file, &other, &fresh, "none of them belongs to the identities");
-    refuse_restore(&config, &key, &fresh, "it is no backup");
+    refuse_restore(&config, &key, &fresh, "it is not a backup");
     refuse_restore(&file, &config, &fresh, "there is no age identity in it");
     refuse_restore(&file, &key, &path("data1"), "is not empty, there is");
     assert!(!Path::new(&fresh).exists(), "nothing was made");
@@ -350,7 +350,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     refused(&["recover", "--config", &config, "--compare", &other], "has more than this one");
     refused(
         &["recover", "--config", &config, "--compare", &cluster.path("ca")],
-        "is no data folder of a node",
+        "is not the data folder of a node",
     );
     assert!(content(&data(&cluster, 1, "")) == untouched, "looking changes nothing");
     let second = cluster.path("node2.yaml");

@@ -250,8 +250,8 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
     };
     let token = cluster.token(1);
     for (text, wanted) in [
-        ("nonsense".to_owned(), "it is no token"),
-        (token[..100].to_owned(), "the token is not whole"),
+        ("nonsense".to_owned(), "it is not a token"),
+        (token[..100].to_owned(), "the token is incomplete"),
         (format!("{token}\n{token}\n"), "there is more than one token in it"),
         (format!("token={token}"), "in front of the token"),
         (foreign_token(), "it was signed by another control plane"),

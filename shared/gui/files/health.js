@@ -23,7 +23,7 @@ export function proxyHealth({ dataplane = {}, dataplaneInsight, lost }) {
   const { unready, all } = closed(dataplane);
   const ends = dataplaneInsight.mTLS?.certificateExpirationTime;
   const reasons = unready.map((place) => `port ${place.port} is not ready`);
-  if (ends && Date.parse(ends) < Date.now()) reasons.push('its certificate has ended');
+  if (ends && Date.parse(ends) < Date.now()) reasons.push('its certificate has expired');
   if (!reasons.length) return { kind: 'good', word: 'online', why: '' };
   const isClosed = all > 0 && unready.length === all;
   return { kind: isClosed ? 'bad' : 'fair', word: isClosed ? 'offline' : 'degraded', why: reasons.join(', ') };

@@ -39,9 +39,7 @@ pub enum Error {
     #[error("more than {MAX_CERTIFICATES} certificates")]
     TooMany,
     /// The bundle has only intermediate CAs. See [`TrustedCa::is_root`].
-    #[error(
-        "none of the certificates is self-signed: Envoy does not trust an intermediate CA alone; add the certificate of their root"
-    )]
+    #[error("none of the certificates is self-signed: Envoy does not trust an intermediate CA alone; add the certificate of their root")]
     NoRoot,
 }
 

@@ -285,7 +285,7 @@ mod tests {
                 &[(1, "http://a:1")],
                 "\"http://a:1\" of node 1 is not host:port: it names another protocol",
             ),
-            (&[(1, "https://a:1/x")], "leave out what stands behind the port"),
+            (&[(1, "https://a:1/x")], "remove everything after the port"),
             (&[(1, "a:1"), (2, "https://a:1")], "two nodes have the same address"),
             (&[(1, "a:1"), (2, "a:1")], "two nodes have the same address"),
             (&[(1, "a:1"), (0, "b:1")], "an id is 1 or greater"),

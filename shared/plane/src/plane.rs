@@ -10,7 +10,7 @@ use ursa_rest::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, U
 use ursa_runtime::{CancellationToken, Tasks};
 use ursa_state::{
     Applied, Catalog, Changeset, Observed, ObservedView, Revision, Role, View,
-    observed::{Holder, Shown},
+    observed::{Holder, ReaderViews},
     question::Respondent,
 };
 use ursa_store::{Error, Store};
@@ -38,7 +38,7 @@ pub struct Plane {
     copies: Arc<OnceLock<Box<dyn Copies>>>,
     respondent: Arc<OnceLock<Arc<dyn Respondent>>>,
     /// The newest view of the observed tier, as readers see it.
-    shown: Arc<Mutex<Shown>>,
+    shown: Arc<Mutex<ReaderViews>>,
     shown_changes: Arc<watch::Sender<ObservedView>>,
 }
 

@@ -77,7 +77,8 @@ fn operation(id: String, tag: &str, about: String, path: &str, query: &[&str], o
     let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = names.map(|name| json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}}));
     let in_query = query.iter().map(|name| parameter(name));
-    let mut answers = json!({"default": {"description": "The request failed; `detail` says why", "content": body(reference("Error"), None)}});
+    let mut answers =
+        json!({"default": {"description": "The request failed; `detail` says why", "content": body(reference("Error"), None)}});
     answers[ok.0] = ok.1;
     json!({
         "operationId": id,

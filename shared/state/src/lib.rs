@@ -46,7 +46,7 @@ pub use change::{
 pub use history::{Kept, MAX_BYTES, MAX_REVISIONS, RECENT};
 pub use observed::{Authority, Observed, ObservedView};
 pub use origin::{By, HistoryOrigin};
-pub use past::{LogEntry, Operation, Past, PastError, Retention, KeyFilter};
+pub use past::{KeyFilter, LogEntry, Operation, Past, PastError, Retention};
 pub use recovery::{GAP, RecoveryOrigin};
 pub use requests::{MAX_REQUESTS, MIN_REQUESTS, REQUEST_MILLIS};
 pub use snapshot::SnapshotError;

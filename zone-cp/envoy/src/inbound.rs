@@ -222,7 +222,9 @@ fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Resul
     let ip = match inbound.service_address.as_str() {
         "" if port == own.port && redirected.inbound.is_none() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         "" => own.ip,
-        given => given.parse().map_err(|_| format!("serviceAddress {given:?} is not an IP address"))?,
+        given => given
+            .parse()
+            .map_err(|_| format!("serviceAddress {given:?} is not an IP address"))?,
     };
     let application = Socket { ip, port };
     if application == *own && redirected.inbound.is_none() {

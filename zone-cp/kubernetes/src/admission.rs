@@ -52,7 +52,14 @@ struct Webhooks {
 ///
 /// # Errors
 /// The port is taken.
-pub(super) async fn serve(client: &Client, config: &Config, sidecar: Sidecar, place: Installation, is_federated: bool, host: &Host) -> Result<()> {
+pub(super) async fn serve(
+    client: &Client,
+    config: &Config,
+    sidecar: Sidecar,
+    place: Installation,
+    is_federated: bool,
+    host: &Host,
+) -> Result<()> {
     let webhooks = Webhooks {
         patches: ContainerPatches::new(client, &config.namespace, &config.container_patches),
         place,

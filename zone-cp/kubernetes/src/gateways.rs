@@ -36,12 +36,11 @@ use self::{
     translate::{Gateway, Zone},
 };
 use super::{
-    MANAGER,
-    service_routes::{self, write_status},
+    MANAGER, generated,
     inject::Sidecar,
-    generated,
     objects::Installation,
     routes::status::now,
+    service_routes::{self, write_status},
 };
 
 /// `controllerName` of a GatewayClass.

@@ -21,7 +21,15 @@ use super::{inject::INJECTION, objects::Installation};
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 
 /// Returns the labels of a resource that is generated from a namespaced object.
-pub(super) fn labels_of(kind: Kind, mesh: &str, name: &str, namespace: &str, own: &Labels, more: &[(&str, &str)], place: &Installation) -> Labels {
+pub(super) fn labels_of(
+    kind: Kind,
+    mesh: &str,
+    name: &str,
+    namespace: &str,
+    own: &Labels,
+    more: &[(&str, &str)],
+    place: &Installation,
+) -> Labels {
     let mut given: Labels = own
         .iter()
         .filter(|(_, value)| is_label_value(value))

@@ -32,8 +32,8 @@ use ursa_state::{
 
 use super::{
     MANAGER,
-    objects::{self, Address, Installation, ClusterResource, content},
-    sides::{ObjectState, News, Sides, Write, Written},
+    objects::{self, Address, ClusterResource, Installation, content},
+    sides::{News, ObjectState, Sides, Write, Written},
     watch::{Update, Watch},
 };
 

@@ -24,8 +24,8 @@ use ursa_state::{
 use ursa_zone_world::phase::{self, Phase};
 
 use super::{
-    inject::{self, INJECTED, MESH, is_gateway, mesh_of},
     generated::{self, is_ours, labels_of},
+    inject::{self, INJECTED, MESH, is_gateway, mesh_of},
     objects::Installation,
     services::{self, is_of_mesh, ports, protocol, selects, target},
     watch::{Update, Watch},

@@ -21,7 +21,7 @@ use super::{
     generated,
     objects::Installation,
     routes::{
-        self, TranslatedRoute, OWNER, Services,
+        self, OWNER, Services, TranslatedRoute,
         rules::{GRPC_ROUTE, HTTP_ROUTE},
     },
     watch::{Update, Watch},
@@ -93,7 +93,10 @@ impl Gateway {
         routes::settle(&mut made);
         let stored = view.list(Kind::MeshHTTPRoute);
         let ours = stored.filter(|stored| stored.label(OWNER).is_some() && stored.zone() == Some(&place.zone));
-        (generated::changes(view, ours, made.iter().flat_map(|(_, made)| &made.policies)), made)
+        (
+            generated::changes(view, ours, made.iter().flat_map(|(_, made)| &made.policies)),
+            made,
+        )
     }
 }
 

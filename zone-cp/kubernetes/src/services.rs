@@ -16,8 +16,8 @@ use ursa_model::{
 use ursa_state::{Expect, Put, View};
 
 use super::{
-    inject::{is_gateway, mesh_of},
     generated::{is_ours, labels_of},
+    inject::{is_gateway, mesh_of},
     objects::Installation,
 };
 

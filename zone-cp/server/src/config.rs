@@ -111,8 +111,7 @@ impl Config {
         if let Some(cluster) = &self.cluster {
             cluster.validate(self.node.id, &mut problems);
             problems.check(!self.kubernetes.enabled, || {
-                "cluster does not go with kubernetes.enabled: Kubernetes stores the resources, and the Pods elect the active one"
-                    .into()
+                "cluster does not go with kubernetes.enabled: Kubernetes stores the resources, and the Pods elect the active one".into()
             });
         }
         self.tls.validate(&mut problems);

@@ -29,17 +29,17 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
 
-mod contests;
-pub mod admin_listener;
 mod admin_access;
+pub mod admin_listener;
+mod contests;
 mod interests;
 mod program;
 mod reached;
 mod stale;
 
+use admin_listener::AdminListener;
 use contests::Contests;
 pub use contests::{Contested, MAX_SWAPS, SWAP_WINDOW};
-use admin_listener::AdminListener;
 use interests::{Interests, Streams};
 use reached::Reached;
 pub(crate) use stale::Stale;

@@ -37,11 +37,11 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
+mod alarm_events;
 mod archive;
 mod metrics;
 mod otlp;
 mod settings;
-mod alarm_events;
 
 pub use otlp::Exporter;
 pub use settings::Settings;

@@ -41,7 +41,10 @@ impl Trusted {
             }
         }
         for (domain, _) in bundles.iter().filter(|(_, bundle)| !bundle.has_root()) {
-            problems.push(format!("no certificate of trust domain {domain} is trusted: {}", trust::Error::NoRoot));
+            problems.push(format!(
+                "no certificate of trust domain {domain} is trusted: {}",
+                trust::Error::NoRoot
+            ));
         }
         Self {
             domains: bundles

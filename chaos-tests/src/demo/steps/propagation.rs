@@ -20,7 +20,7 @@ use crate::harness::stages::Stages;
 use crate::report::{Row, milliseconds};
 use crate::traffic::RequestTemplate;
 use crate::traffic::stats::Times;
-use crate::traffic::switch::{Probe, SwitchOutcome, Side};
+use crate::traffic::switch::{Probe, Side, SwitchOutcome};
 
 /// Limit for the 99th percentile of the time to the first answer under the new rule.
 const LIMIT: Duration = Duration::from_millis(500);

@@ -20,8 +20,11 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     demo.report.did("the rollout has ended", began.elapsed());
     let message = status["message"].as_str().unwrap_or_default();
     let is_back = status["phase"] == "TakenBack" && status["wave"] == 1 && message.contains("calls from frontend in east to backend");
-    demo.report
-        .check("it was rolled back in its first wave, because of the frontend's calls", is_back, message);
+    demo.report.check(
+        "it was rolled back in its first wave, because of the frontend's calls",
+        is_back,
+        message,
+    );
     let stored = global.get(&crate::demo::programs::path_of(&timeout)?).await?.status;
     demo.report.check("the timeout was never stored", stored == 404, stored.to_string());
     let frontend = crate::client::Api::new(demo.call().target);

@@ -89,15 +89,20 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
         Ok(told.map_or_else(|| Poll::NotYet(events.to_string()), Poll::Ready))
     })
     .await?;
-    demo.report
-        .check("the event names a revision as the cause", told.contains("because of revision"), told);
+    demo.report.check(
+        "the event names a revision as the cause",
+        told.contains("because of revision"),
+        told,
+    );
 
     match browser::driver() {
         Some(driver) => {
             let began = Instant::now();
             roll_back(demo, &driver).await.context("in the browser")?;
-            demo.report
-                .did("the Traffic page shows the alarm, and its button rolls the change back", began.elapsed());
+            demo.report.did(
+                "the Traffic page shows the alarm, and its button rolls the change back",
+                began.elapsed(),
+            );
             let status = global.get(POLICY).await?.status;
             demo.report.check("the wrong timeout is gone", status == 404, status.to_string());
         }

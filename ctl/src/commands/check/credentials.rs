@@ -71,7 +71,9 @@ pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
     let (fine, problems): (Vec<Finding>, Vec<Finding>) = judged.partition(|finding| finding.verdict == Verdict::Ok);
     match (problems.is_empty(), fine.len()) {
         (true, 0) => Vec::new(),
-        (true, count) => vec![Finding::ok(format!("None of {count} certificate authorities expires within 30 days"))],
+        (true, count) => vec![Finding::ok(format!(
+            "None of {count} certificate authorities expires within 30 days"
+        ))],
         (false, _) => problems,
     }
 }

@@ -61,11 +61,7 @@ pub(super) fn disk(facts: &Facts) -> Vec<Finding> {
     let refuses = text(cluster, "/diskRefuses");
     if !refuses.is_empty() {
         let message = format!("The disk of the control plane refuses writes: {refuses}");
-        return vec![Finding::new(
-            Verdict::Failed,
-            message,
-            "Free some disk space; no restart is needed",
-        )];
+        return vec![Finding::new(Verdict::Failed, message, "Free some disk space; no restart is needed")];
     }
     let (used, most) = (cluster["storeBytes"].as_u64(), cluster["storeMaxBytes"].as_u64());
     let (Some(used), Some(most @ 1..)) = (used, most) else {

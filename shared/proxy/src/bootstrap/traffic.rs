@@ -183,7 +183,9 @@ impl Exchange for Traffic {
                     Err(why) => return why,
                 },
             };
-            let next = next.clamp(INTERVAL, MAX_INTERVAL).max(read.saturating_mul(READ_TIME_FACTOR).min(MAX_INTERVAL));
+            let next = next
+                .clamp(INTERVAL, MAX_INTERVAL)
+                .max(read.saturating_mul(READ_TIME_FACTOR).min(MAX_INTERVAL));
             // Sleeps for `next`: the future never completes, so the timeout always fires.
             let _time_is_over = within(next, std::future::pending::<()>()).await.is_err();
         }

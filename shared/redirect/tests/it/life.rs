@@ -1,5 +1,5 @@
 //! Install, change and uninstall: what happens to open connections, and what remains.
-use crate::lab::{APP, OpenConnection, Lab};
+use crate::lab::{APP, Lab, OpenConnection};
 
 const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";
 

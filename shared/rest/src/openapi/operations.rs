@@ -162,7 +162,12 @@ pub(super) const OPERATIONS: &[Operation] = &[
         CHANGES,
         "The state of a rollout, with the numbers of its calls",
     ),
-    plain("post", "/meshes/{mesh}/rollouts/{name}/_pause", CHANGES, "Pause a rollout: start no further wave"),
+    plain(
+        "post",
+        "/meshes/{mesh}/rollouts/{name}/_pause",
+        CHANGES,
+        "Pause a rollout: start no further wave",
+    ),
     plain(
         "post",
         "/meshes/{mesh}/rollouts/{name}/_resume",
@@ -236,7 +241,11 @@ pub(super) const OPERATIONS: &[Operation] = &[
         INSPECT,
         "Whether a call works, and if not, at which step it fails and what to do",
     ),
-    get("/global-insight", INSIGHTS, "Counts and health of all meshes, zones, services and proxies"),
+    get(
+        "/global-insight",
+        INSIGHTS,
+        "Counts and health of all meshes, zones, services and proxies",
+    ),
     Operation {
         is_old: true,
         ..get("/global-insights", INSIGHTS, "Resource counts in the format of Kuma 2")
@@ -383,8 +392,18 @@ pub(super) const OPERATIONS: &[Operation] = &[
         CHANGES,
         "Held removals: resources that a peer lacked when it reconnected, and that are not deleted yet",
     ),
-    plain("post", "/held-removals/{peer}/confirm", CHANGES, "Confirm a peer's held removals: delete the resources"),
-    plain("post", "/held-removals/{peer}/keep", CHANGES, "Reject a peer's held removals: keep the resources"),
+    plain(
+        "post",
+        "/held-removals/{peer}/confirm",
+        CHANGES,
+        "Confirm a peer's held removals: delete the resources",
+    ),
+    plain(
+        "post",
+        "/held-removals/{peer}/keep",
+        CHANGES,
+        "Reject a peer's held removals: keep the resources",
+    ),
 ];
 
 /// Parameters of queries: name, type, what they do.
@@ -431,7 +450,11 @@ pub(super) const PARAMETERS: &[(&str, &str, &str)] = &[
         "string",
         "Change nothing if one of the resources has changed after this revision",
     ),
-    ("from", "string", "After this revision or time. For traffic: calls from this workload"),
+    (
+        "from",
+        "string",
+        "After this revision or time. For traffic: calls from this workload",
+    ),
     (
         "to",
         "string",

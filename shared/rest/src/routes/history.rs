@@ -6,7 +6,7 @@
 use http::StatusCode;
 use serde::{Serialize, Serializer};
 use ursa_model::{Resource, ResourceKey};
-use ursa_state::{Change, LogEntry, Operation, Wanted};
+use ursa_state::{Change, KeyFilter, LogEntry, Operation};
 
 use super::{Answer, list::Page};
 use crate::{
@@ -114,7 +114,7 @@ pub(super) async fn changes(call: Call) -> Answer {
         in_order(from, to)?;
         let has = |key: &ResourceKey| wanted.has(key);
         let one = wanted.key();
-        let all = one.as_ref().map_or(Wanted::Those(&has), Wanted::Key);
+        let all = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);
         let past = view.past();
         past.diff(to, to, all).map_err(|error| past::failed("to", error))?;
         Ok((from, to, past.diff(from, to, all).map_err(|error| past::failed("from", error))?))
@@ -152,7 +152,7 @@ pub(super) async fn log(call: Call) -> Answer {
         in_order(from, to)?;
         let has = |key: &ResourceKey| wanted.has(key);
         let one = wanted.key();
-        let all = one.as_ref().map_or(Wanted::Those(&has), Wanted::Key);
+        let all = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);
         past.diff(to, to, all).map_err(|error| past::failed("to", error))?;
         let found = past.log(from, to, all, !wanted.is_everything(), size + 1);
         Ok((from, to, found.map_err(|error| past::failed("from", error))?))

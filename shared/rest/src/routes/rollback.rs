@@ -12,7 +12,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use ursa_model::{Kind, ResourceKey};
 use ursa_rollout::Active;
-use ursa_state::{Applied, Catalog, Change, LogEntry, Op, OpResult, Wanted};
+use ursa_state::{Applied, Catalog, Change, KeyFilter, LogEntry, Op, OpResult};
 
 use super::{
     Answer,
@@ -160,7 +160,7 @@ fn undo_rollouts(plan: &mut Plan, catalog: &Catalog, selection: &Selection, to: 
 /// What differs between now and `to`, as far as the caller may read it.
 fn differences(catalog: &Catalog, selection: &Selection, to: u64) -> Result<Vec<Change>, Error> {
     let (has, one) = (|key: &ResourceKey| selection.has(key), selection.key());
-    let wanted = one.as_ref().map_or(Wanted::Those(&has), Wanted::Key);
+    let wanted = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);
     let view = &catalog.durable;
     let found = view.past().diff(to, view.revision(), wanted);
     found.map_err(|error| past::failed("to", error))
@@ -184,7 +184,10 @@ pub(super) fn recorded(after: &Catalog, applied: &Applied) -> Option<LogEntry> {
     }
     let shown = |key: &ResourceKey| !key.kind().descriptor().internal;
     let before = applied.revision.saturating_sub(1);
-    let log = after.durable.past().log(before, applied.revision, Wanted::Those(&shown), false, 1);
+    let log = after
+        .durable
+        .past()
+        .log(before, applied.revision, KeyFilter::Matching(&shown), false, 1);
     log.ok()?.pop()
 }
 

@@ -238,7 +238,7 @@ async fn sizes_and_formats() {
         bomb.push_str(&format!("a{i}: &a{i} [{}]\n", vec![format!("*a{}", i - 1); 10].join(",")));
     }
     rows! { t;
-        "a YAML bomb", As::Admin, "PUT", MESHES, yaml, bomb => 400, BAD, "its aliases stand for too much";
+        "a YAML bomb", As::Admin, "PUT", MESHES, yaml, bomb => 400, BAD, "its aliases expand to too much data";
     }
     let mut chain = String::from("type: Mesh\nname: m-1\n");
     for i in 0..60 {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use proptest::prelude::*;
 use ursa_model::Timestamp;
-use ursa_state::{Wanted, observed::Observation};
+use ursa_state::{KeyFilter, observed::Observation};
 
 use super::{
     history::{P, permission},
@@ -345,7 +345,7 @@ async fn who_writes_in_between_wins() {
     let api = Api::new(Site::Global, Arc::new(server.memory.clone()), info, json!({}), Stages::default());
     let catalog = server.memory.now();
     let view = &catalog.durable;
-    let differences = view.past().diff(one, view.revision(), Wanted::Those(&|_| true)).unwrap();
+    let differences = view.past().diff(one, view.revision(), KeyFilter::Matching(&|_| true)).unwrap();
     let plan = rollback::plan(&api, &catalog, &[], differences, false);
     server.put_p("three").await;
     let set = Changeset::atomic(RequestId(1), Timestamp(1), plan.ops);

@@ -150,7 +150,8 @@ fn connected(target: &Target<'_>, offline: &[Connected<'_>], present: &[Connecte
     let advice = format!("Start the sidecar again; `ursactl describe proxy {first}` says what happened to it");
     if present.iter().any(|(_, connection)| *connection == Connection::Unknown) {
         let message = format!("Zone {zone} is not connected, so the state of the proxies of {title} is unknown here");
-        let advice = format!("Ask the control plane of zone {zone}, or find out why the zone is unreachable: `ursactl describe zone {zone}`");
+        let advice =
+            format!("Ask the control plane of zone {zone}, or find out why the zone is unreachable: `ursactl describe zone {zone}`");
         return Finding::unknown(Step::Proxies, message, advice);
     }
     match (offline, present) {

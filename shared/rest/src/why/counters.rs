@@ -97,8 +97,7 @@ struct Statistic {
 type Counted = BTreeMap<String, u64>;
 
 fn read(answer: &[u8]) -> Result<Counted, String> {
-    let all: Statistics =
-        serde_json::from_slice(answer).map_err(|_| "its Envoy did not return valid statistics".to_owned())?;
+    let all: Statistics = serde_json::from_slice(answer).map_err(|_| "its Envoy did not return valid statistics".to_owned())?;
     let counted = all.stats.into_iter().filter_map(|one| Some((one.name, one.value.as_u64()?)));
     Ok(counted.filter(|(_, value)| *value > 0).collect())
 }

@@ -7,7 +7,8 @@ use ursa_model::{Kind, Labels, Resource, ResourceKey, Timestamp};
 
 use super::*;
 use crate::{
-    Changeset, Command, Expect, HistoryId, Mode, Op, Operation, PastError, Put, RequestId, Retention, State, KeyFilter, change::GlobalRevision,
+    Changeset, Command, Expect, HistoryId, KeyFilter, Mode, Op, Operation, PastError, Put, RequestId, Retention, State,
+    change::GlobalRevision,
 };
 
 /// Small enough for a script to run through all of it.
@@ -186,7 +187,10 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
             for change in &found {
                 prop_assert_eq!(change.before.as_ref(), content.get(&change.key));
                 prop_assert_eq!(change.after.as_ref(), later.get(&change.key));
-                prop_assert_eq!(&past.diff(at, to, KeyFilter::Key(&change.key)).unwrap(), std::slice::from_ref(change));
+                prop_assert_eq!(
+                    &past.diff(at, to, KeyFilter::Key(&change.key)).unwrap(),
+                    std::slice::from_ref(change)
+                );
             }
         }
         compare_log(model, state, at)?;

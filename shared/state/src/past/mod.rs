@@ -268,7 +268,14 @@ impl Past<'_> {
     ///
     /// # Errors
     /// See [`PastError`].
-    pub fn log(&self, from: Revision, to: Revision, wanted: KeyFilter<'_>, touching: bool, most: usize) -> Result<Vec<LogEntry>, PastError> {
+    pub fn log(
+        &self,
+        from: Revision,
+        to: Revision,
+        wanted: KeyFilter<'_>,
+        touching: bool,
+        most: usize,
+    ) -> Result<Vec<LogEntry>, PastError> {
         self.check(from)?;
         self.check(to)?;
         let mut found = Vec::new();

@@ -6,7 +6,7 @@ use std::{
 
 use ursa_model::{Resource, ResourceKey, Timestamp};
 
-use super::{Operation, PastError, KeyFilter};
+use super::{KeyFilter, Operation, PastError};
 use crate::{
     change::{GlobalRevision, Revision, RevisionChanges},
     history::{Block, Damaged, Packed, PackedChange, Run, hash},
@@ -116,7 +116,9 @@ pub(super) fn visit(
 ) -> Result<ControlFlow<()>, PastError> {
     let block = match run {
         Run::Packed(block) => block,
-        Run::Recent(recent) => return each(VisitedRevision::of_recent(recent, wanted)).map_err(|d| at(recent.revision, recent.revision, d)),
+        Run::Recent(recent) => {
+            return each(VisitedRevision::of_recent(recent, wanted)).map_err(|d| at(recent.revision, recent.revision, d));
+        }
     };
     let inside = || -> Flow {
         let unpacked = block.unpack()?;

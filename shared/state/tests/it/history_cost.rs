@@ -5,7 +5,7 @@ use std::{fs, time::Instant};
 
 use serde_json::json;
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
-use ursa_state::{Changeset, Command, Expect, HistoryId, Op, Put, RequestId, State, KeyFilter};
+use ursa_state::{Changeset, Command, Expect, HistoryId, KeyFilter, Op, Put, RequestId, State};
 
 const RESOURCES: u64 = 100_000;
 const REVISIONS: u64 = 1_000_000;

@@ -17,7 +17,7 @@ use ursa_runtime::lease::Deadline;
 
 use super::Error;
 use crate::disk::is_refusal;
-use crate::seal::{DataKey, KeyId, Keys, OVERHEAD, Location};
+use crate::seal::{DataKey, KeyId, Keys, Location, OVERHEAD};
 
 /// Memory that sled may use for pages, bytes.
 const PAGE_CACHE: u64 = 16 << 20;

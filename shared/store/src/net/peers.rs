@@ -390,7 +390,9 @@ impl Shared {
     /// This leader is muted.
     pub(crate) fn may_lead(&self) -> Result<(), CallError> {
         if self.muted.load(Ordering::Acquire) {
-            return Err(CallError::Unreachable("this leader is muted, because no majority answers it".to_owned()));
+            return Err(CallError::Unreachable(
+                "this leader is muted, because no majority answers it".to_owned(),
+            ));
         }
         Ok(())
     }

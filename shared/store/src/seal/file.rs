@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{DataKey, Error, KeyId, Keys, OVERHEAD, Location};
+use super::{DataKey, Error, KeyId, Keys, Location, OVERHEAD};
 use crate::disk::DiskFile;
 
 const MAGIC: &[u8; 8] = b"URSASEAL";

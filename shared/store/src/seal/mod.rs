@@ -34,7 +34,7 @@ pub(crate) mod tests;
 use std::path::PathBuf;
 
 pub use kek::{BadKek, Kek};
-pub(crate) use key::{DataKey, OVERHEAD, Location};
+pub(crate) use key::{DataKey, Location, OVERHEAD};
 pub use key::{KeyId, Sealed};
 pub use ring::Keys;
 

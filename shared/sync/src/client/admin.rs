@@ -176,7 +176,11 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
         let dataplane = dataplane.ok_or_else(|| format!("the zone has no Dataplane {name:?} in mesh {mesh:?}"))?;
         let answer = respondent.ask(&dataplane, question).await.map_err(|why| why.to_string())?;
         // A stock global ends the connection over a message that is too large for it.
-        let limit = if session.is_ours() { MAX_ANSWER } else { MAX_MESSAGE_BYTES - MESSAGE_OVERHEAD };
+        let limit = if session.is_ours() {
+            MAX_ANSWER
+        } else {
+            MAX_MESSAGE_BYTES - MESSAGE_OVERHEAD
+        };
         match answer.len() <= limit {
             true => Ok(answer),
             false => Err(format!(

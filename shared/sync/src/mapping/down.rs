@@ -17,7 +17,7 @@ use ursa_pki::token::VerifyingKey;
 use ursa_proto::kds::KumaResource;
 use ursa_state::Catalog;
 
-use super::{Context, Draft, Entry, Provenance, Problem, hashed_name, provenance_of, trust::Verdict};
+use super::{Context, Draft, Entry, Problem, Provenance, hashed_name, provenance_of, trust::Verdict};
 use crate::{
     auth::SIGNING_KEY_PREFIX,
     peer::{Features, ReleaseLine},

@@ -54,7 +54,10 @@ pub fn tell_program(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &s
         return;
     }
     let path = socket(workdir, SOCKET);
-    let versions: Vec<(&str, &str)> = documents.iter().map(|document| (document.name, document.version.as_str())).collect();
+    let versions: Vec<(&str, &str)> = documents
+        .iter()
+        .map(|document| (document.name, document.version.as_str()))
+        .collect();
     let routes = encoder.shared(None, XdsType::Route, NAME, &versions, || routes(&documents));
     let listener = encoder.shared(None, XdsType::Listener, NAME, &(&path, "http_listener"), || {
         let routes = Rds {
@@ -76,7 +79,10 @@ fn routes(documents: &[Document]) -> RouteConfiguration {
         virtual_hosts: vec![VirtualHost {
             name: NAME.into(),
             domains: vec!["*".into()],
-            routes: documents.iter().flat_map(|document| [unchanged(document), changed(document)]).collect(),
+            routes: documents
+                .iter()
+                .flat_map(|document| [unchanged(document), changed(document)])
+                .collect(),
             ..VirtualHost::default()
         }],
         ..RouteConfiguration::default()

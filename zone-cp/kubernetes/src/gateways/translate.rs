@@ -18,8 +18,8 @@ use super::{
     workload,
 };
 use crate::{
-    inject::Sidecar,
     generated::{self, is_ours},
+    inject::Sidecar,
     objects::Installation,
     routes::{Services, Why, owner, put},
 };

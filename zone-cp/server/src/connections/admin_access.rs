@@ -7,7 +7,11 @@ use crate::connections::admin_listener::AdminListener;
 
 impl Connection {
     /// Returns the admin listener at this address. If there is none, creates it and wakes the stream to send it to Envoy.
-    pub(crate) fn admin_listener(&self, at: SocketAddr, make: impl FnOnce() -> Result<AdminListener, String>) -> Result<Arc<AdminListener>, String> {
+    pub(crate) fn admin_listener(
+        &self,
+        at: SocketAddr,
+        make: impl FnOnce() -> Result<AdminListener, String>,
+    ) -> Result<Arc<AdminListener>, String> {
         let mut slot = self.state.admin_listener.lock();
         if let Some(known) = slot.as_ref().filter(|known| known.at() == at) {
             return Ok(known.clone());

@@ -40,7 +40,8 @@ impl OtherZones for ZoneAcks {
                     let silent = zones.silent.iter().take(MAX_NAMED).map(ToString::to_string).collect::<Vec<_>>();
                     Others {
                         confirmed: behind.is_empty() && silent.is_empty(),
-                        reason: (!silent.is_empty()).then(|| format!("zones that do not report their stored revision: {}", silent.join(", "))),
+                        reason: (!silent.is_empty())
+                            .then(|| format!("zones that do not report their stored revision: {}", silent.join(", "))),
                         behind,
                     }
                 }

@@ -20,7 +20,7 @@ use ursa_zone_xds::Generator;
 use crate::{
     connections::{
         Connection, Connections,
-        admin_listener::{self, Authority, AdminListener},
+        admin_listener::{self, AdminListener, Authority},
     },
     dp::questions::Desk,
     traffic::Traffic,

@@ -181,7 +181,10 @@ mod tests {
     #[test]
     fn the_wildcard_and_an_ingress_s_outbounds_are_told_and_places_of_their_own_are_not() {
         let wildcard = told("192.0.2.1", json!({"inbound": [{"port": 80, "address": "0.0.0.0"}]}));
-        assert!(wildcard.len() == 1 && wildcard[0].contains("0.0.0.0 is not an address"), "{wildcard:?}");
+        assert!(
+            wildcard.len() == 1 && wildcard[0].contains("0.0.0.0 is not an address"),
+            "{wildcard:?}"
+        );
         let ingress = told(
             "192.0.2.1",
             json!({"listeners": [{"type": "ZoneIngress", "port": 10001}], "outbound": [{"port": 1}, {"port": 1}]}),

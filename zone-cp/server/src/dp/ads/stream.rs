@@ -198,7 +198,11 @@ impl<'a> StreamTask<'a> {
         };
         if let Some(files) = &self.told_at {
             self.server.generator.tell_program(&mut snapshot, &files.workdir);
-            if let Some(Err(why)) = self.registration.admin_listener().map(|admin| admin.add_to(&mut snapshot, &files.workdir)) {
+            if let Some(Err(why)) = self
+                .registration
+                .admin_listener()
+                .map(|admin| admin.add_to(&mut snapshot, &files.workdir))
+            {
                 warn!(why, "the admin listener cannot be added to the proxy's configuration");
             }
         }
