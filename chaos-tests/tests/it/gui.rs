@@ -145,10 +145,10 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     tab.visit(&format!("{base}#/history/MeshTimeout/default/by-somebody-else")).await?;
     tab.shows("changed MeshTimeout by-somebody-else").await?;
     tab.click("//ol/li[1]/button").await?;
-    tab.shows("Take it back…").await?;
-    tab.click("//button[.='Take it back…']").await?;
+    tab.shows("Roll back…").await?;
+    tab.click("//button[.='Roll back…']").await?;
     tab.shows("This would change 1 resource").await?;
-    tab.click("//button[.='Take it back now']").await?;
+    tab.click("//button[.='Roll back now']").await?;
     tab.shows("All connected zones have it").await?;
     let now = other
         .get("/meshes/default/meshtimeouts/by-somebody-else")
@@ -269,7 +269,7 @@ async fn roll_out(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> 
         ("Promote…", "Promote now"),
         ("Promote now", "wave 2 of 4"),
         ("Pause", "paused in wave 2"),
-        ("Take it back", "aborted in wave 2"),
+        ("Roll back", "aborted in wave 2"),
     ] {
         tab.click(&format!("//button[.='{button}']")).await?;
         tab.shows(text).await?;

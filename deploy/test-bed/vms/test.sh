@@ -41,7 +41,7 @@ check "after all that the machine is as it was" "^exit 0" diff "$out/$zone.befor
 # --- A zone -------------------------------------------------------------------------------------------------------------
 
 on "$zone" sh -c 'mkdir /etc/ursa && echo "zones: east" >/etc/ursa/zone-cp.yaml'
-check "a zone that does not start is taken back" "keeps exiting.*unknown.*stays enrolled.*exit 1" install "$zone"
+check "a zone that does not start is rolled back" "keeps exiting.*unknown.*stays enrolled.*exit 1" install "$zone"
 on "$zone" rm /etc/ursa/zone-cp.yaml
 check "once that is repaired, the machine becomes a zone without its token" "This machine is the zone east.*exit 0" on "$zone" ursactl vm install
 check "which is online at the global control plane" "exit 0" comes online
@@ -143,7 +143,7 @@ check "an upgrade that was interrupted is seen" "an upgrade was interrupted.*urs
 check "and undone" "is undone: version 1.0.0 runs.*exit 0" on "$zone" ursactl vm rollback
 check "an upgrade waits for the lock of dpkg" "Waiting until another.*Version 1.1.0 runs.*exit 0" beside_apt "$zone" /var/lib/dpkg/lock-frontend on "$zone" ursactl vm upgrade /root/1.1.0.tar.gz
 check "leaves the service in the mesh" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8080
-check "a version that does not work is taken back" "1.1.0 runs again.*exit 1" on "$zone" ursactl vm upgrade /root/1.2.0.tar.gz
+check "a version that does not work is rolled back" "1.1.0 runs again.*exit 1" on "$zone" ursactl vm upgrade /root/1.2.0.tar.gz
 check "and the one before is online" "^1.1.0exit 0" bash -c "$(declare -f on version); HERE='$HERE' zone='$zone'; version"
 check "so is the zone" "exit 0" comes online
 check "a rollback goes to the version before the one that works" "Version 1.0.0 runs again.*exit 0" on "$zone" ursactl vm rollback

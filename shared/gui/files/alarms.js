@@ -64,7 +64,7 @@ function Details({ alarm, causes }) {
     ${callerCount > CALLERS && ', …'}${why && html`<br />Envoy counted in the last minute: ${why}`}</p>`;
 }
 
-/** Alarms with the same cause are one case: what takes back that change ends all of them. */
+/** Alarms with the same cause are one case: a rollback of that change ends all of them. */
 function casesOf(alarms) {
   const cases = new Map();
   alarms.forEach((alarm) => {
@@ -118,4 +118,4 @@ export const AlarmLines = ({ alarms }) => html`<${Announcer} alarms=${alarms} />
   ${alarms?.length > 0 && html`<div class="lines">
     <${Skippable} size=${alarms.length} what="alarms"><ul>${alarms.map((alarm) => html`
       <li key=${alarmKey(alarm)}><${Title} alarm=${alarm} /> <span class="whole quiet">began <${Ago} time=${alarm.since} /></span></li>`)}</ul><//>
-    <a href="#/traffic">What changed, and how to take it back</a></div>`}`;
+    <a href="#/traffic">What changed, and how to roll it back</a></div>`}`;

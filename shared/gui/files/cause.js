@@ -1,4 +1,4 @@
-// Which change made calls worse: who made it, what it changed, and the button that takes it back.
+// Which change made calls worse: who made it, what it changed, and the button that rolls it back.
 import { html } from './preact.js';
 import { Changes } from './difference.js';
 import { Problem, to, useAnswer } from './parts.js';
@@ -38,7 +38,7 @@ function Difference({ revision, after, since, isGlobal, onDone }) {
 const Others = ({ others }) => html`<p class="quiet">Less probable:
   ${' '}${others.map(({ revision }, at) => html`${at > 0 && ', '}<${Revision} number=${revision} />`)}</p>`;
 
-/** `onDone` is called after the change was taken back. */
+/** `onDone` is called after the change was rolled back. */
 export function Cause({ alarm: { cause, others = [], since }, onDone }) {
   const { answer: site } = useAnswer('/');
   if (!cause) {
@@ -54,6 +54,6 @@ export function Cause({ alarm: { cause, others = [], since }, onDone }) {
     <div class="quiet">It touched ${touched} ${touched === 1 ? 'edge' : 'edges'}, and ${worse} of them ${worse === 1 ? 'is' : 'are'} worse.</div>
     ${isHere && html`<${Difference} revision=${revision} after=${after} since=${since} isGlobal=${site.mode === 'global'} onDone=${onDone} />`}
     ${isHere && others.length > 0 && html`<${Others} others=${others} />`}
-    ${!isHere && html`<p>It was made ${zone ? `in zone ${zone}` : 'at the global control plane'}. Take it back there.</p>`}
+    ${!isHere && html`<p>It was made ${zone ? `in zone ${zone}` : 'at the global control plane'}. Roll it back there.</p>`}
   </div>`;
 }

@@ -9,7 +9,7 @@ import { Ago, Badge, Missing, Problem, Table, to, useAnswer } from './parts.js';
 import { written } from './yaml.js';
 
 const PHASES = {
-  Running: ['good', 'running'], Paused: ['fair', 'paused'], Succeeded: ['good', 'succeeded'], TakenBack: ['bad', 'taken back'], Aborted: ['quiet', 'aborted'],
+  Running: ['good', 'running'], Paused: ['fair', 'paused'], Succeeded: ['good', 'succeeded'], TakenBack: ['bad', 'rolled back'], Aborted: ['quiet', 'aborted'],
 };
 /** Resources that are named in a line. */
 const NAMED = 3;
@@ -61,7 +61,7 @@ function Active({ rollout }) {
     <${Problem} error=${error ?? unread} />
     ${isAsking && html`<p role="status" class="problem warning">The next wave begins now, although this one has not passed.</p>`}
     <p class="tools steer">
-      ${Action({ action: '_abort', kind: 'main', children: 'Take it back' })}
+      ${Action({ action: '_abort', kind: 'main', children: 'Roll back' })}
       ${Action(phase === 'Paused' ? { action: '_resume', children: 'Resume' } : { action: '_pause', children: 'Pause' })}
       <${Button} isBusy=${isBusy} onClick=${() => (isAsking ? steer('_promote') : set({ isAsking: true }))}>${isAsking ? 'Promote now' : 'Promote…'}<//>
     </p>

@@ -76,12 +76,12 @@ const inverse = (changes) => JSON.stringify({
   delete: changes.filter(({ before }) => !before).map(({ type, mesh, name }) => ({ type, mesh, name })),
 });
 
-/** Takes back what one revision changed. Later changes of other resources stay. The steps of rollouts and CA rotations are no writes of a person. */
+/** Rolls back what one revision changed. Later changes of other resources stay. The steps of rollouts and CA rotations are no writes of a person. */
 export function TakeBack({ changes, onDone }) {
   const writes = changes.filter(({ type }) => !['Rollout', 'CaRotation'].includes(type));
   if (!writes.length) return changes.some(({ type }) => type === 'Rollout') && html`<p>This is a step of a <a href="#/rollouts">rollout</a>.</p>`;
   return html`
-    <${Careful} kind="main" title="Take it back…" verb="Take it back now" ask=${(options) => apply(inverse(writes), options)} onDone=${onDone} />`;
+    <${Careful} kind="main" title="Roll back…" verb="Roll back now" ask=${(options) => apply(inverse(writes), options)} onDone=${onDone} />`;
 }
 
 /** What a dry run would change, as one text. */

@@ -140,7 +140,7 @@ impl Active {
             Step::Commit(why) => with(Phase::Succeeded, format!("the changes are stored for all zones: {why}")),
             Step::TakeBack(why) => {
                 let seconds = now.0.saturating_sub(self.status.wave_started().0) / 1000;
-                with(Phase::TakenBack, format!("taken back after {seconds} s of wave {wave}: {why}"))
+                with(Phase::TakenBack, format!("rolled back after {seconds} s of wave {wave}: {why}"))
             }
             Step::Abort(why) => with(Phase::Aborted, format!("aborted in wave {wave} of {waves}: {why}")),
         };

@@ -199,7 +199,7 @@ async fn traffic_between_zones_follows_the_policies() {
     }
     assert!(counts.values().all(|n| (50..=150).contains(n)) && counts.len() == 2, "{counts:?}");
 
-    // The permission is taken back, on the same connection.
+    // The permission is revoked, on the same connection.
     demo.both(|zone| {
         zone.delete_policy(Kind::MeshTrafficPermission, "allow-frontend");
         zone.delete_policy(Kind::MeshHTTPRoute, "canary");

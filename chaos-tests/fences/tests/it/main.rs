@@ -13,6 +13,7 @@ use serde_json::Value;
 
 mod anchors;
 mod circles;
+mod examples;
 mod words;
 
 const PROGRAMS: [&str; 5] = ["ursa-global-cp", "ursa-zone-cp", "ursa-dataplane", "ursa-zone-ingress", "ursactl"];

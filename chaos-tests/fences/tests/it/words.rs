@@ -4,18 +4,18 @@ use std::path::Path;
 use super::{NONE, Text};
 
 /// A doc comment that begins with one of these depends on the text before it.
-const DEPENDENT_OPENINGS: [&str; 4] = ["Of ", "Those ", "The same", "See the module's text"];
+const DEPENDENT_OPENINGS: [&str; 4] = ["Of ", "Those ", "The same", "See the module"];
 /// Type names that do not say what the type is.
 const VAGUE_NAMES: [&str; 9] = ["Door", "Held", "Made", "Place", "Said", "Seen", "Shown", "Told", "Wanted"];
 
-fn rust_files() -> Vec<Text> {
+pub(super) fn rust_files() -> Vec<Text> {
     let mut texts = Text::all();
     texts.retain(|text| text.path.extension().is_some_and(|extension| extension == "rs"));
     assert!(texts.len() > 500, "only {} files were found", texts.len());
     texts
 }
 
-fn doc_comment(line: &str) -> Option<&str> {
+pub(super) fn doc_comment(line: &str) -> Option<&str> {
     let line = line.trim_start();
     line.strip_prefix("///").or_else(|| line.strip_prefix("//!")).map(str::trim_start)
 }

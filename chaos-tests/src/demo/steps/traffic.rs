@@ -138,13 +138,13 @@ async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
     tab.visit(&address).await?;
     tab.shows("Traffic").await?;
     tab.click("//nav/a[.='Traffic']").await?;
-    for text in ["impatient-frontend", "Take it back…", "In the last hour:"] {
+    for text in ["impatient-frontend", "Roll back…", "In the last hour:"] {
         tab.shows(text).await?;
     }
     tab.look(&demo.places.bin.with_file_name("gui"), "alarm").await?;
-    tab.click("//section[contains(@class,'case')]//button[.='Take it back…']").await?;
+    tab.click("//section[contains(@class,'case')]//button[.='Roll back…']").await?;
     tab.shows("This would delete 1 resource").await?;
-    tab.click("//button[.='Take it back now']").await?;
+    tab.click("//button[.='Roll back now']").await?;
     tab.shows("All connected zones have it").await
 }
 

@@ -110,7 +110,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         .partition(|end| end.status["phase"] == "TakenBack" && end.status["wave"] == 1);
     let detail = format!("{} of {}{}", caught.len(), bad.len(), listed(&missed));
     report.check(
-        "57 of 60 bad policies are taken back in their first wave",
+        "57 of 60 bad policies are rolled back in their first wave",
         missed.len() * 20 <= bad.len(),
         detail,
     );
@@ -120,7 +120,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         let mut times = Times::default();
         caught.iter().filter(|end| end.sort == sort).for_each(|end| times.record(end.took));
         rows.push(Row {
-            group: "From the start until it is taken back".into(),
+            group: "From the start until it is rolled back".into(),
             name: sort.into(),
             times,
         });

@@ -1,4 +1,4 @@
-//! Which changes the gates take back, and which they let pass.
+//! Which changes the gates roll back, and which they let pass.
 
 use futures::FutureExt;
 use serde_json::json;
@@ -51,7 +51,7 @@ fn of_60_bad_changes_57_are_taken_back_in_their_first_wave() {
         assert!(status.phase == Phase::Succeeded || mesh.get(Kind::MeshTimeout, "t").is_none());
     }
     println!(
-        "{stopped} of 60 were taken back in wave 1; {:.2} % of the calls were hurt",
+        "{stopped} of 60 were rolled back in wave 1; {:.2} % of the calls were hurt",
         100.0 * hurt / all
     );
     assert!(stopped >= 57 && hurt < 0.02 * all, "{stopped}, {hurt} of {all}");
@@ -92,7 +92,7 @@ fn the_reason_names_the_calls_and_the_numbers() {
     );
     assert_eq!((calls.before.failed, calls.without.failed, calls.findings.len()), (0, 0, 1));
     let message = mesh.finish().message;
-    assert!(message.starts_with("taken back after "), "{message}");
+    assert!(message.starts_with("rolled back after "), "{message}");
     assert!(
         message.contains("calls from web in east to payments in east failed (") && message.ends_with("against 0.0 % before"),
         "{message}"

@@ -165,7 +165,7 @@ fn old_news_bring_nothing_back() {
     own.into_iter().for_each(|news| both.hear(news));
     both.write();
     both.check(&[]);
-    // And one that the global has taken back is not taken from the cluster again.
+    // A resource that the global has deleted is not read from the cluster again.
     let news = both.kubectl("g", Some(put("g", Origin::Global, "1")));
     both.hear(news);
     both.write();
