@@ -221,7 +221,7 @@ mod tests {
         let judge: Judge = Arc::new(|answer| answer.json::<EchoReply>().map(|said| said.zone).map_err(|e| e.to_string()));
         Plan {
             name: "test".into(),
-            template: RequestTemplate::get(target),
+            template: RequestTemplate::patient(target),
             rate,
             mode,
             judge,
@@ -264,7 +264,9 @@ mod tests {
     #[tokio::test]
     async fn silence_is_a_failure_after_the_limit_and_does_not_stop_the_load() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let outcome = Load::exactly(plan(Target::Tcp(silent.local_addr().unwrap()), 1000, Mode::KeptAlive), 30).await;
+        let mut plan = plan(Target::Tcp(silent.local_addr().unwrap()), 1000, Mode::KeptAlive);
+        plan.template.within = crate::traffic::LIMIT;
+        let outcome = Load::exactly(plan, 30).await;
         assert_eq!((outcome.failed, outcome.connections), (30, 30), "{}", outcome.summary());
         assert!(outcome.failures[0].why.contains("no answer within 1s"));
     }

@@ -51,6 +51,15 @@ impl RequestTemplate {
         }
     }
 
+    /// A GET of `/` for tests, whose answer may take as long as a busy machine needs.
+    #[cfg(test)]
+    fn patient(target: Target) -> Self {
+        Self {
+            within: ursa_test_kit::patience::deadline(),
+            ..Self::get(target)
+        }
+    }
+
     /// Adds a header.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: &'static str) -> Self {

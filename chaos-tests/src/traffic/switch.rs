@@ -154,7 +154,7 @@ mod tests {
     #[tokio::test]
     async fn the_first_new_answer_is_timed_and_the_old_one_after_it_seen() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
-        let template = RequestTemplate::get(Target::Tcp(workload.address()));
+        let template = RequestTemplate::patient(Target::Tcp(workload.address()));
         let (count, start) = (AtomicUsize::new(0), Instant::now());
         let mut probe = Probe::new(Mode::KeptAlive);
         let seen = probe
@@ -175,7 +175,7 @@ mod tests {
     #[tokio::test]
     async fn new_connections_are_new() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
-        let template = RequestTemplate::get(Target::Tcp(workload.address()));
+        let template = RequestTemplate::patient(Target::Tcp(workload.address()));
         let mut probe = Probe::new(Mode::NewConnection);
         let seen = probe
             .watch(&template, Instant::now(), Duration::from_secs(30), |_| Side::New)
@@ -188,7 +188,7 @@ mod tests {
     #[tokio::test]
     async fn a_change_that_never_shows_is_an_error() {
         let workload = Workload::start(Config::local("a", "west")).await.unwrap();
-        let template = RequestTemplate::get(Target::Tcp(workload.address()));
+        let template = RequestTemplate::patient(Target::Tcp(workload.address()));
         let error = Probe::new(Mode::KeptAlive)
             .watch(&template, Instant::now(), Duration::from_millis(50), |_| Side::Old)
             .await

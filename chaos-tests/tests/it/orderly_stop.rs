@@ -211,7 +211,10 @@ impl World {
     }
 
     fn template(&self, port: u16) -> RequestTemplate {
-        RequestTemplate::get(Target::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port)))
+        RequestTemplate {
+            within: patience::deadline(),
+            ..RequestTemplate::get(Target::Tcp(self.at(FRONTEND.zone, FRONTEND.host, port)))
+        }
     }
 
     /// Waits until a call over this outbound is answered by this instance.
@@ -315,7 +318,8 @@ async fn all_right(traffic: [Load; 2]) -> Outcome {
     let mut all = Outcome::default();
     for load in traffic {
         let outcome = load.stop().await;
-        println!("{}", outcome.summary());
+        let slowest = outcome.seconds.iter().map(|second| second.slowest).max();
+        println!("{}; slowest: {:?}", outcome.summary(), slowest.unwrap_or_default());
         assert_eq!(outcome.failed, 0, "{:#?}", outcome.failures.iter().take(10).collect::<Vec<_>>());
         for (instance, count) in outcome.counts {
             *all.counts.entry(instance).or_default() += count;
@@ -333,18 +337,18 @@ async fn who_is_told_to_stop_fails_no_call() {
         return;
     };
     // The path must be short, because it holds Envoy's admin sockets.
-    let dir = tempfile::Builder::new().prefix("ursa-stop-").tempdir_in("/tmp").unwrap();
+    let dir = tempfile::Builder::new().prefix("ursa-stop-").tempdir_in("/tmp").unwrap().keep();
+    println!("If this test fails, its logs stay in {}", dir.join("logs").display());
     let world = World {
-        fleet: Fleet::new(dir.path()).unwrap(),
-        dir: dir.path().to_owned(),
+        fleet: Fleet::new(&dir).unwrap(),
+        dir: dir.clone(),
         bin: bin.to_owned(),
         envoy,
     };
-    let result = scenario(&world).await;
-    if result.is_err() || std::thread::panicking() {
-        eprintln!("logs are kept in {}", dir.keep().join("logs").display());
-    }
-    result.unwrap();
+    scenario(&world).await.unwrap();
+    drop(world);
+    // A killed process may still write a file, and a folder that stays is no failure.
+    let _ = std::fs::remove_dir_all(dir);
 }
 
 async fn scenario(world: &World) -> anyhow::Result<()> {

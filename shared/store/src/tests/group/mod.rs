@@ -150,9 +150,9 @@ impl Group {
             let mut config = StoreConfig::new(dir.path().join(id.to_string()), id);
             config.cluster = Some(ClusterConfig::new(members.clone(), ca.tls(id)));
             config.timings = timings;
-            config.propose_timeout = patience::scaled(config.propose_timeout);
-            // A read may have to wait for an election with the slow timers.
-            config.read_timeout = config.propose_timeout;
+            // A test that expects a timeout sets a short one.
+            config.propose_timeout = patience::deadline();
+            config.read_timeout = patience::deadline();
             let node = Node {
                 config,
                 disk: Arc::new(RealDisk),
