@@ -75,7 +75,7 @@ for arch in $ARCHES; do
   for program in "${PROGRAMS[@]}"; do "$STRIP" --strip-debug -o "$folder/bin/$program" "$built/$program"; done
   cp "$SYSTEM/envoy" "$folder/bin/"
   cp deploy/release/demo.sh "$folder/"
-  git archive HEAD LICENSE README.md docs deploy/demo deploy/monitoring deploy/kubernetes/shop.yaml | tar -x -C "$folder"
+  git archive HEAD LICENSE README.md SECURITY.md docs deploy/demo deploy/monitoring deploy/kubernetes/shop.yaml | tar -x -C "$folder"
   pack "ursa-programs_$suffix" "ursa-programs_$suffix.tar.gz"
   cp "$folder/bin/ursactl" "$files/ursactl_$suffix"
 
