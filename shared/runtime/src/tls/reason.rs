@@ -116,7 +116,7 @@ mod tests {
         let alert = |alert| Outer(io::Error::new(io::ErrorKind::InvalidData, Error::AlertReceived(alert)));
         for (description, wanted, says) in [
             (AlertDescription::NoApplicationProtocol, Cause::Protocol, "is it the right port?"),
-            (AlertDescription::CertificateRequired, Cause::Protocol, "wants a certificate"),
+            (AlertDescription::CertificateRequired, Cause::Protocol, "a client certificate"),
             (AlertDescription::HandshakeFailure, Cause::Other, "refused the TLS connection"),
         ] {
             let error = alert(description);
