@@ -92,7 +92,7 @@ test: prerequisites envoy ## first: run all tests except those of make nightly |
 	@.ci/tools cargo-nextest
 	@failed=0; ENVOY_BIN="$(envoy_bin)" $(CARGO) nextest run --locked || failed=1; \
 	  grep -sho 'SKIPPED [^<]*' target/nextest/default/junit.xml || true; \
-	  $(CARGO) nextest run --locked -p ursa-simulation || failed=1; \
+	  $(CARGO) nextest run --locked -p ursa-simulation --profile simulation || failed=1; \
 	  $(CARGO) test --locked --quiet --no-fail-fast --doc -p ursa-features -p ursa-runtime -p ursa-store || failed=1; \
 	  exit $$failed
 
