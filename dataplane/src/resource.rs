@@ -219,8 +219,8 @@ networking:
         let object = "apiVersion: kuma.io/v1alpha1\nkind: Dataplane\nmesh: shop\nmetadata: {name: web-1, namespace: a}\nspec: {}\n";
         assert_eq!(
             problem(object),
-            "this is not a Dataplane: this is an object for Kubernetes; here, `type: Dataplane`, `mesh: shop`, `name: web-1` and `labels` stand in \
-             place of apiVersion, kind and metadata, and the fields of `spec` stand beside them"
+            "this is not a Dataplane: this is an object for Kubernetes; here, `type: Dataplane`, `mesh: shop`, `name: web-1` and `labels` replace \
+             apiVersion, kind and metadata, and the fields of `spec` stand beside them"
         );
         let labelled = "apiVersion: kuma.io/v1alpha1\nkind: Dataplane\nmetadata: {labels: {kuma.io/mesh: shop}}\n";
         assert!(problem(labelled).contains("`mesh: shop`, `name: ...`"), "{}", problem(labelled));

@@ -130,7 +130,7 @@ pub struct ProxyArgs {
     #[arg(long, value_name = "PORT", env = "KUMA_READINESS_PORT", help_heading = "Observing")]
     pub readiness_port: Option<u16>,
 
-    /// Port that serves the probes of the application's containers, as in an injected sidecar; 0 turns it off [default: off]
+    /// Port that serves the probes of the application's containers, as in an injected sidecar; 0 turns it off [default: nowhere]
     #[arg(
         long,
         value_name = "PORT",

@@ -65,7 +65,7 @@ fn syntax(told: &str, next: Option<char>) -> &'static str {
         _ if is("control character") => "a string contains a line break or a tab, which JSON does not allow",
         _ if is("invalid number") || is("number out of range") => "this is not a valid number in JSON",
         _ if ["escape", "unicode", "surrogate"].iter().any(|word| told.contains(word)) => {
-            "a backslash starts an invalid escape sequence: double it"
+            "the character after a backslash cannot be escaped: double the backslash"
         }
         Some('\'' | '“' | '”' | '„' | '‘' | '’' | '`') => "JSON has texts and keys in double quotes, not in any others",
         _ if is("expected `:`") => "a colon is missing after the key",
@@ -75,7 +75,7 @@ fn syntax(told: &str, next: Option<char>) -> &'static str {
         _ if is("expected value") || is("expected ident") => {
             "a text must be in double quotes: without them there are numbers, true, false and null"
         }
-        _ => "invalid JSON syntax",
+        _ => "there is a JSON syntax error",
     }
 }
 

@@ -85,7 +85,7 @@ fn mistakes_in_json_are_told_with_the_way_out() {
             "{\"a\": \"x\ny\"}",
             "a string contains a line break or a tab, which JSON does not allow at line 1",
         ),
-        ("{\"a\": \"C:\\dir\"}", "a backslash starts an invalid escape"),
+        ("{\"a\": \"C:\\dir\"}", "double the backslash"),
         ("{\"a\": 007}", "this is not a valid number in JSON"),
         ("{\"a\": {\"b\": 1, \"b\": 2}}", "the key `b` is there twice at line 1 column"),
         (
@@ -136,7 +136,7 @@ fn mistakes_in_yaml_are_told_with_the_way_out() {
         ("a: 1]\nb: ]\n", "a bracket is closed that was not opened"),
         ("a: 'x\nb: 1\n", "a quote that was opened before this is not closed at line 2"),
         ("a: \"x\" y\n", "there is text after the closing quote"),
-        ("a: \"C:\\dir\"\n", "a backslash starts an invalid"),
+        ("a: \"C:\\dir\"\n", "double the backslash"),
         ("a: @x\n", "must be in quotes at line 1"),
         ("a: *\n", "must be in quotes at line 1"),
         ("a: *x\n", "a text that begins with `*` must be in quotes at line 1"),

@@ -129,7 +129,7 @@ fn what(error: &Error) -> String {
     what.to_owned()
 }
 
-const UNKNOWN: &str = "invalid YAML syntax";
+const UNKNOWN: &str = "there is a YAML syntax error";
 const BRACKET: &str = "a bracket is closed that was not opened";
 
 /// The message for a syntax error.
@@ -171,7 +171,7 @@ fn syntax(kind: &ErrorKind) -> &'static str {
         | K::InvalidLowSurrogate
         | K::MissingLowSurrogate
         | K::UnpairedLowSurrogate
-        | K::InvalidUnicodeEscape => "a backslash starts an invalid escape sequence: double it, or use single quotes",
+        | K::InvalidUnicodeEscape => "the character after a backslash cannot be escaped: double the backslash, or use single quotes",
         K::UnexpectedCharacter { character } if character.is_control() => "there is an invisible control character here: remove it",
         K::UnexpectedCharacter { .. } | K::MissingAnchorOrAliasName | K::UnknownAnchor | K::PlainScalarStartsWithDashFlowIndicator => {
             "a text that begins with this character must be in quotes"

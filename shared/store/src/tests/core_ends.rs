@@ -31,7 +31,7 @@ async fn a_core_that_panics_stops_the_node_though_nobody_calls() {
         Some(StopReason::Failed { error, .. }) => Some(error),
         _ => None,
     });
-    assert!(reason.await.contains("defect"));
+    assert!(reason.await.contains("because of a bug"));
     assert!(!write(&store, "a", 2).await.unwrap_err().is_retryable());
     drop((store, raft));
     group.node(leader).kill().await;

@@ -138,7 +138,7 @@ mod tests {
         assert!(
             denied
                 .message()
-                .contains("the token is for zone \"not-east\"; `kumactl generate zone-token --zone east "),
+                .contains("the token is for zone \"not-east\"; to make a token for it, run `kumactl generate zone-token --zone east "),
             "{}",
             denied.message()
         );

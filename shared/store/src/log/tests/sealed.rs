@@ -174,7 +174,7 @@ fn entries_cannot_change_places() {
         let log = open_with(&disk, &keys).unwrap();
         let error = now(log.read(0..3, usize::MAX)).unwrap_err();
         assert!(
-            matches!(&error, Error::Damaged { reason, .. } if reason.contains("seal")),
+            matches!(&error, Error::Damaged { reason, .. } if reason.contains("decryption failed")),
             "{error}"
         );
     }
