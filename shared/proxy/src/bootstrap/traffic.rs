@@ -1,6 +1,7 @@
 //! Reports Envoy's call counters to the zone control plane: `POST /traffic`, an extension of Ursa. The format is in [`ursa_traffic::report`].
 //!
 //! Only changes are sent. While the control plane is unreachable, nothing is lost or queued: the next report covers the longer period.
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,9 +66,25 @@ struct State {
     /// A report that may or may not have arrived. It is resent unchanged, so that nothing is counted twice.
     unconfirmed: Option<Report>,
     number: u64,
+    /// The new clusters whose first calls have already waited one reading for their latency.
+    postponed: BTreeSet<String>,
 }
 
 impl State {
+    /// Leaves a new cluster out of one reading if its calls succeeded and have no latency yet, so that an edge does not appear without one.
+    /// Envoy merges its histograms only at each `stats_flush_interval`, while counters are current. Failures are never postponed.
+    fn postpone_calls_without_latency(&mut self, now: &mut Totals) {
+        let postponed = std::mem::take(&mut self.postponed);
+        now.retain(|name, Total { counts, .. }| {
+            let lacks_latency = counts.requests > 0 && counts.failed() == 0 && counts.refused() == 0 && counts.latency.is_empty();
+            let waits = lacks_latency && !self.known.contains_key(name) && !postponed.contains(name);
+            if waits {
+                self.postponed.insert(name.clone());
+            }
+            !waits
+        });
+    }
+
     /// Makes the next report, if there is something new. The one before must be confirmed.
     fn next(&mut self, now: Totals, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
@@ -160,7 +177,10 @@ impl Exchange for Traffic {
             let begun = Instant::now();
             if self.state.unconfirmed.is_none() {
                 match counters::read(admin).await {
-                    Ok(totals) => self.state.next(totals, begun),
+                    Ok(mut totals) => {
+                        self.state.postpone_calls_without_latency(&mut totals);
+                        self.state.next(totals, begun);
+                    }
                     Err(error) => {
                         if matches!(error, crate::admin::Error::Line { .. }) && !std::mem::replace(&mut self.has_warned, true) {
                             warn!(%error, "calls are not counted: use the Envoy of this release");
@@ -211,6 +231,24 @@ mod tests {
             },
         )]
         .into()
+    }
+
+    #[test]
+    fn first_calls_wait_one_reading_for_their_latency_unless_they_failed() {
+        let is_read = |state: &mut State, change: fn(&mut Counts)| {
+            let mut now = totals(5);
+            now.values_mut().for_each(|total| change(&mut total.counts));
+            state.postpone_calls_without_latency(&mut now);
+            !now.is_empty()
+        };
+        let mut state = State::default();
+        assert!(!is_read(&mut state, |_| ()));
+        assert!(is_read(&mut state, |_| ()), "they wait only once");
+        state.next(totals(2), Instant::now());
+        assert!(is_read(&mut state, |_| ()), "later calls do not wait");
+        assert!(is_read(&mut State::default(), |counts| counts.latency.count(3.0, 5)));
+        assert!(is_read(&mut State::default(), |counts| counts.status_5xx = 1));
+        assert!(is_read(&mut State::default(), |counts| counts.status_4xx = 1));
     }
 
     #[tokio::test(start_paused = true)]
