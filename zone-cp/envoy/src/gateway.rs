@@ -17,13 +17,14 @@ use ursa_zone_world::phase;
 use self::backends::Backends;
 use super::{
     Builder, CONNECT_TIMEOUT, endpoints,
-    inbound::{self, HttpProtocol, Way},
+    inbound::{self, Way},
     names, outbound,
     plan::{
         Cluster, Listener, Secret, Socket,
         cluster::Members,
         gateway::{Carried, PublicTls, Transport},
         listener::{Direction, FilterChain, Handler, Source},
+        protocol::HttpProtocol,
     },
     policy,
 };

@@ -18,14 +18,16 @@ use super::{
     Builder, CONNECT_TIMEOUT, endpoints, names,
     plan::{
         Cluster, Listener, RouteConfig, Socket, Target,
-        cluster::{HttpVersion, Members, UpstreamHttp},
+        cluster::{Members, UpstreamHttp},
         listener::{Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy},
+        permission::Permissions,
         route::{Action, Forward, HeaderEdits, PathMatch, Route, RouteMatch},
     },
-    policy::{self, permission::Permissions},
+    policy,
     tls::Security,
     transparent::Redirected,
 };
+use crate::plan::protocol::HttpProtocol;
 
 /// Kuma's header with the labels of the caller; it never reaches an application.
 pub(super) const TAGS_HEADER: &str = "x-kuma-tags";
@@ -70,7 +72,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
         Security::None | Security::Broken(_) => None,
     };
     let to_application = builder.redirected.to_application(application.ip);
-    let mut made = made(builder.matched, &section, HttpProtocol::of(inbound), tls, application);
+    let mut made = made(builder.matched, &section, HttpProtocol::parse(inbound.protocol()), tls, application);
     made.cluster.source = to_application;
     let problems = policy::jwt::require(builder.matched, &builder.mesh.key_sets, &section, &mut made);
     problems.into_iter().for_each(|problem| builder.plan.warn(problem));
@@ -286,37 +288,5 @@ fn routes(name: &str, callers: &[&Match]) -> RouteConfig {
         routes: of_callers.chain([route(None)]).collect(),
         strip_request_headers: vec![TAGS_HEADER.into()],
         hosts: Vec::new(),
-    }
-}
-
-/// The HTTP protocol of a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HttpProtocol {
-    Http1,
-    Http2,
-    Grpc,
-}
-
-impl HttpProtocol {
-    fn of(inbound: &Inbound) -> Option<Self> {
-        Self::parse(inbound.protocol())
-    }
-
-    /// `None` for what is proxied as TCP.
-    pub(super) fn parse(protocol: &str) -> Option<Self> {
-        match protocol {
-            "http" => Some(Self::Http1),
-            "http2" => Some(Self::Http2),
-            "grpc" => Some(Self::Grpc),
-            _ => None,
-        }
-    }
-
-    /// Returns the HTTP version that the application speaks.
-    pub(super) fn version(self) -> HttpVersion {
-        match self {
-            Self::Http1 => HttpVersion::Http1,
-            Self::Http2 | Self::Grpc => HttpVersion::Http2,
-        }
     }
 }

@@ -8,6 +8,9 @@
 //! ```
 //! Routes and HTTP permissions travel over RDS, so a change of them closes no connection. Kuma inlines them in the listener. Each policy kind has one
 //! file in [`policy`]. [`ursa_zone_xds`] delivers snapshots to Envoy.
+//!
+//! Modules depend on each other in one direction: `encoder`, the builders of listeners (`inbound`, `outbound`, `gateway` and others), `policy`, `encode`,
+//! [`plan`].
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -21,6 +24,7 @@ use ursa_zone_world::{
 use ursa_zone_xds::{Generator, quotas};
 
 mod encode;
+mod encoder;
 mod endpoints;
 mod function;
 mod gateway;
@@ -31,23 +35,20 @@ mod outside;
 pub mod plan;
 mod policy;
 mod routes;
-mod shared_outbounds;
 mod tls;
 mod transparent;
 mod zone_egress;
 mod zone_ingress;
 
-pub use encode::{Encoder, tell_program};
-pub use outbound::CalledPort;
+pub use encoder::{Encoder, tell_program};
+use outbound::ForAll;
+pub use outbound::{CalledPort, SharedParts};
 pub use plan::Plan;
-pub use shared_outbounds::Outbounds;
-pub use ursa_zone_xds::snapshot;
-
-use encode::ForAll;
 use plan::{Listener, Socket, listener::Source};
 use policy::{collectors, trace::Tracer};
 use snapshot::{EndpointSource, ProxySnapshot};
 use transparent::Redirected;
+pub use ursa_zone_xds::snapshot;
 
 /// Default connect timeout of a cluster.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -69,14 +70,14 @@ impl Generator for Encoder {
         let planned = plan_with(world, proxy, Shadow::Ignored, self)?;
         let snapshot = ProxySnapshot {
             endpoint_source: planned.endpoint_source,
-            ..self.snapshot_after(world, planned.plan, before)
+            ..self.snapshot(world, planned.plan.own, &planned.plan.shared, before)
         };
         Some((snapshot, planned.reads))
     }
 
     fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot> {
         let encoder = Self::default();
-        plan_with(world, proxy, shadow, &encoder).map(|planned| encoder.snapshot(world, planned.plan))
+        plan_with(world, proxy, shadow, &encoder).map(|planned| encoder.snapshot(world, planned.plan.own, &planned.plan.shared, None))
     }
 
     fn scratch(&self) -> Box<dyn Generator> {
@@ -98,12 +99,27 @@ pub fn plan(world: &World, proxy: &ProxyId) -> Option<Plan> {
 }
 
 /// Like [`plan`], and also returns the parts of the mesh that it read. `encoder` is only a cache.
-pub fn plan_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(Plan, Reads)> {
+pub fn plan_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(SplitPlan, Reads)> {
     plan_with(world, proxy, Shadow::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
 }
 
+/// A proxy's plan, with the parts that it shares with other proxies kept apart.
+#[derive(Clone, Debug)]
+pub struct SplitPlan {
+    pub own: Plan,
+    pub shared: SharedParts,
+}
+
+impl SplitPlan {
+    /// Returns the plan with the shared parts copied into it.
+    pub fn whole(mut self) -> Plan {
+        self.shared.copy_into(&mut self.own);
+        self.own
+    }
+}
+
 struct Planned {
-    plan: Plan,
+    plan: SplitPlan,
     reads: Reads,
     endpoint_source: Option<Arc<dyn EndpointSource>>,
 }
@@ -134,6 +150,7 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
         matched: &matched,
         security,
         plan,
+        shared: SharedParts::default(),
         reads: Reads::of(&dataplane.resource),
         used: BTreeMap::new(),
         eds_clusters: Vec::new(),
@@ -158,7 +175,10 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
         builder.plan.warn(warning.clone());
     }
     Some(Planned {
-        plan: builder.plan,
+        plan: SplitPlan {
+            own: builder.plan,
+            shared: builder.shared,
+        },
         reads: builder.reads,
         endpoint_source: builder.endpoint_source,
     })
@@ -173,6 +193,7 @@ struct Builder<'a> {
     matched: &'a Matched,
     security: tls::Security,
     plan: Plan,
+    shared: SharedParts,
     reads: Reads,
     /// Where listeners already are, by port: Envoy refuses a second one at the same place.
     used: BTreeMap<u16, Vec<IpAddr>>,

@@ -6,16 +6,11 @@ use std::collections::BTreeMap;
 use ursa_model::url::HttpsUrl;
 pub use ursa_zone_xds::names::{INBOUND, inbound};
 
+pub use super::plan::secret::{SPIRE_AGENT, SPIRE_BUNDLES};
 use super::plan::{Socket, listener::Direction};
 
 /// The secret with the trust bundles of all trust domains.
 pub const TRUST_BUNDLE: &str = "system_trust_bundle";
-
-/// The secret of a SPIRE agent with its own and all federated trust bundles. Source: SPIRE Agent Configuration Reference, "Envoy SDS Support".
-pub const SPIRE_BUNDLES: &str = "ALL";
-
-/// The cluster of the SPIRE agent.
-pub const SPIRE_AGENT: &str = "system_identity_sds-spire-agent";
 
 /// The cluster for connections that lead nowhere.
 pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";

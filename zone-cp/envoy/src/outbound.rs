@@ -1,5 +1,5 @@
 //! Outbounds of a sidecar: each stands for a destination, and gets a listener for it and clusters for whatever its routes lead to. Those that the
-//! Dataplane names have sockets; those that a machine redirects connections to are made in [`transparent`].
+//! Dataplane names have sockets; those that a machine redirects connections to are made in [`virtual_ips`].
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -26,15 +26,19 @@ use super::{
     policy::{self, failover, holds, load_balancing::locality::Order, tcp_route::Split},
     routes,
     tls::{self, Upstream},
-    transparent,
 };
 
+mod all;
 mod eds;
 mod ports;
+mod shared;
+mod virtual_ips;
 
 pub(super) use eds::{EdsCluster, add_endpoints};
 pub use ports::CalledPort;
-pub(super) use ports::{Ports, SharedPorts};
+pub(super) use ports::Ports;
+pub(super) use shared::ForAll;
+pub use shared::SharedParts;
 
 pub(super) fn build(builder: &mut Builder<'_>) {
     let networking = &builder.dataplane.spec.networking;
@@ -63,9 +67,9 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     for outbound in &networking.outbound {
         build_one(builder, outbound);
     }
-    builder.plan.names = transparent::outbounds(builder);
+    builder.plan.names = virtual_ips::build(builder);
     // Outbounds that are shared with other proxies already contain their endpoints.
-    if builder.plan.outbounds.is_none() {
+    if builder.shared.outbounds.is_none() {
         builder.endpoint_source = Some(eds::add_own(builder));
     }
 }
@@ -119,8 +123,8 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
     port.warnings.iter().for_each(|warning| builder.plan.warn(warning.clone()));
     builder.eds_clusters.extend(port.eds_clusters.iter().cloned());
     match builder.ports {
-        Some(_) => builder.plan.ports.push(port),
-        None => builder.plan.include(&port),
+        Some(_) => builder.shared.ports.push(port),
+        None => port.copy_into(&mut builder.plan),
     }
 }
 

@@ -15,11 +15,11 @@ use ursa_policy::Parsed;
 use super::{
     Builder, CONNECT_TIMEOUT,
     encode::duration,
-    inbound::HttpProtocol,
     names,
     plan::{
         Cluster, Secret, TextMatch,
         cluster::{Authorities, HttpVersion, Members, Server, ServerTls, UpstreamHttp},
+        protocol::HttpProtocol,
     },
     policy::failover,
 };

@@ -3,26 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use ursa_model::kind::mesh_http_route::{
-    Filter, HeaderModifier, IntOrString, Match, PathMatchType, PathRewrite as ModelRewrite, PathRewriteType, QueryParamMatchType,
-    RequestRedirect,
-};
+use ursa_model::kind::mesh_http_route::{Filter, HeaderModifier, PathRewrite as ModelRewrite, PathRewriteType, RequestRedirect};
 use ursa_policy::Backend;
 
 use super::{
     Builder, names,
     plan::{
-        RouteConfig, Target, TextMatch,
-        route::{Action, Forward, HeaderEdits, Mirror, PathMatch, PathRewrite, QueryMatch, Redirect, RedirectPath, Route, RouteMatch},
+        RouteConfig, Target,
+        route::{Action, Forward, HeaderEdits, Mirror, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
     },
     policy::{
         self, holds,
         http_route::{Route as PolicyRoute, RouteBackend},
+        matches::{Matched, WHOLE, matcher, paths, percentage},
     },
 };
-
-/// 100 %, in millionths.
-const WHOLE: u32 = 1_000_000;
 
 /// The route configuration of a destination. Every cluster that the routes name is in the plan already.
 pub(super) fn build(builder: &Builder<'_>, to: &Backend<'_>, routes: &[PolicyRoute]) -> RouteConfig {
@@ -129,65 +124,6 @@ fn failing_share(route: &PolicyRoute, nowhere: bool) -> Option<u32> {
     Some(u32::try_from(share).unwrap_or(WHOLE))
 }
 
-/// Which part of a path a match covers. A rewrite replaces that part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Matched {
-    /// The whole path.
-    Whole,
-    /// The part up to and including a slash; the rest follows.
-    UpToSlash,
-}
-
-/// Envoy's matches for a path. A prefix means whole segments: the path itself, and what is below it.
-fn paths(matching: &Match) -> Vec<(PathMatch, Matched)> {
-    let Some(path) = &matching.path else {
-        return vec![(PathMatch::Prefix("/".into()), Matched::UpToSlash)];
-    };
-    let value = path.value.clone();
-    match path.kind {
-        PathMatchType::Exact => vec![(PathMatch::Exact(value), Matched::Whole)],
-        PathMatchType::RegularExpression => vec![(PathMatch::Regex(value), Matched::Whole)],
-        PathMatchType::PathPrefix => match value.trim_end_matches('/') {
-            "" => vec![(PathMatch::Prefix("/".into()), Matched::UpToSlash)],
-            trimmed => vec![
-                (PathMatch::Exact(trimmed.into()), Matched::Whole),
-                (PathMatch::Prefix(format!("{trimmed}/")), Matched::UpToSlash),
-            ],
-        },
-    }
-}
-
-/// Envoy's matches for the requests that a policy's match is about.
-pub(super) fn route_matches(matching: &Match) -> Vec<RouteMatch> {
-    paths(matching).into_iter().map(|(path, _)| matcher(matching, path)).collect()
-}
-
-fn matcher(matching: &Match, path: PathMatch) -> RouteMatch {
-    let mut headers = Vec::new();
-    for header in matching.headers.iter().flatten() {
-        // Of several for one name the first counts (Gateway API).
-        if !headers
-            .iter()
-            .any(|h: &ursa_model::kind::mesh_http_route::HeaderMatch| h.name == header.name)
-        {
-            headers.push(header.clone());
-        }
-    }
-    let query = matching.query_params.iter().flatten().map(|q| QueryMatch {
-        name: q.name.clone(),
-        test: match q.kind {
-            QueryParamMatchType::Exact => TextMatch::Exact(q.value.clone()),
-            QueryParamMatchType::RegularExpression => TextMatch::Regex(q.value.clone()),
-        },
-    });
-    RouteMatch {
-        method: matching.method.map(|m| m.as_str().to_owned()),
-        headers,
-        query: query.collect(),
-        ..RouteMatch::all(path)
-    }
-}
-
 /// What the filters of a route do.
 #[derive(Clone, Debug, Default)]
 struct Edits<'a> {
@@ -240,12 +176,6 @@ impl<'a> Edits<'a> {
             self.path = rewrite.path.as_ref().or(self.path);
         }
     }
-}
-
-/// A percentage in millionths of the whole; absent means all.
-pub(super) fn percentage(percent: Option<&IntOrString>) -> u32 {
-    let millionths_of_percent = percent.map_or(Some(100_000_000), IntOrString::millionths).unwrap_or(0);
-    u32::try_from(millionths_of_percent / 100).unwrap_or(0).min(WHOLE)
 }
 
 /// Builds the rewrite for a path that was matched this way. `None`: the rewrite lacks its value.

@@ -24,8 +24,8 @@ use super::{
         Plan, Secret,
         cluster::{Cluster, HttpVersion, Members, UpstreamHttp, UpstreamTls},
         listener::DownstreamTls,
+        tls::TlsTerms,
     },
-    policy::mesh_tls::TlsTerms,
 };
 
 /// Where a SPIRE agent listens by default, and how long Envoy tries to connect. Source: Kuma, `pkg/config/plugins/runtime/universal/config.go` and

@@ -1,42 +1,33 @@
 //! Transparent proxying: the machine redirects connections to the proxy, and applications know nothing of it. There is a listener for what is
-//! redirected on its way out, one for what comes in, and a listener without a socket at the virtual IP of each destination.
+//! redirected on its way out, and one for what comes in. The listeners at virtual IPs are in [`crate::outbound`].
 //! The redirection itself is `dataplane transparent-proxy` (`shared/redirect`); names and addresses are in [`ursa_zone_world::directory`].
 //! Source: Kuma, `pkg/xds/generator/transparent_proxy_generator.go`; Envoy, "Original destination".
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::Arc,
-    time::Duration,
-};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ursa_model::{
-    Kind, Kri,
+    Kind,
     kind::{
         dataplane::Dataplane,
         mesh_passthrough::{Conf, Mode},
     },
 };
-use ursa_policy::{Backend, callable, names_of_callable};
-use ursa_zone_world::{
-    directory::{Records, VIRTUAL, VIRTUAL_BITS},
-    world::MeshWorld,
-};
+use ursa_zone_world::directory::{VIRTUAL, VIRTUAL_BITS};
 
 use super::{
-    Builder, names, outbound,
+    Builder, names,
     plan::{
         Cluster, Listener, Plan, Socket,
         cluster::Members,
         listener::{Direction, FilterChain, Handler, Ports, Prefix, Source, TcpProxy, Traffic},
     },
-    policy::{self, passthrough},
-    shared_outbounds,
+    policy::{
+        self,
+        passthrough::{self, CONNECT_TIMEOUT},
+    },
     tls::Security,
 };
 
-/// Connect timeout for connections that pass through to their original destination.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Source addresses of the proxy's calls to its application, by which the redirection rules recognise them. Source: Kuma.
 const TO_APPLICATION: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(127, 0, 0, 6)),
@@ -242,51 +233,4 @@ fn way_out(plan: &mut Plan, said: &Conf, family: Family, name: &str) -> Chains {
 
 fn to(cluster: &str) -> FilterChain {
     FilterChain::new(Handler::Tcp(TcpProxy::to(cluster)))
-}
-
-/// Where a port of a destination is called by name. `None`: it has no virtual IP.
-pub(super) fn virtual_socket(mesh: &MeshWorld, kri: &Kri, backend: &Backend<'_>) -> Option<Socket> {
-    Some(Socket {
-        ip: mesh.directory.address(kri)?.into(),
-        port: u16::try_from(backend.port.port).ok()?,
-    })
-}
-
-/// A listener at the virtual IP of every destination that the proxy may call, and the names of these.
-pub(super) fn outbounds(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
-    let source = builder.outbounds?;
-    let (mesh, destinations) = (builder.mesh, builder.destinations);
-    let listed = names_of_callable(builder.dataplane);
-    match &listed {
-        None => builder.reads.everything(),
-        Some(names) => names.iter().for_each(|name| builder.reads.looked_for(name.as_deref())),
-    }
-    let networking = &builder.dataplane.spec.networking;
-    // A Pod behind a headless Service is a destination at its own address. There it has its inbounds, and Envoy takes no second listener.
-    let own = networking
-        .address
-        .parse::<Ipv4Addr>()
-        .ok()
-        .filter(|own| mesh.directory.is_taken(*own));
-    // A proxy with a MeshProxyPatch cannot share its outbounds.
-    let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
-    if listed.is_none() && networking.outbound.is_empty() && own.is_none() && !is_patched && source == Source::HandedOver {
-        let outbounds = shared_outbounds::of(builder);
-        builder.reads.all_of(outbounds.reads());
-        builder.endpoint_source = Some(outbounds.endpoint_source(builder.for_all));
-        builder.plan.outbounds = Some(outbounds);
-        return Some(mesh.directory.all());
-    }
-    let mut called = BTreeSet::new();
-    for (kri, backend) in callable(builder.dataplane, destinations) {
-        let socket = virtual_socket(mesh, &kri, &backend).filter(|socket| own.is_none_or(|own| socket.ip != own));
-        if let Some(socket) = socket {
-            outbound::build_to(builder, &backend, socket, source);
-            called.insert(kri.with_section(""));
-        }
-    }
-    Some(match listed {
-        None => mesh.directory.all(),
-        Some(_) => Arc::new(mesh.directory.records(|kri| called.contains(kri))),
-    })
 }

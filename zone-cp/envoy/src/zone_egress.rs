@@ -20,12 +20,13 @@ use ursa_zone_world::{
 
 use super::{
     Builder, CONNECT_TIMEOUT, function,
-    inbound::{self, HttpProtocol, Way},
+    inbound::{self, Way},
     names, outside,
     plan::{
         Cluster, Listener,
         cluster::Members,
         listener::{Direction, DownstreamTls, FilterChain, Handler, Source},
+        protocol::HttpProtocol,
         route::Action,
     },
     policy,

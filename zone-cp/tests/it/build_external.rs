@@ -177,7 +177,7 @@ fn a_certificate_in_a_secret_is_followed() {
     zone.put_secret("key", "key");
     let first = zone.world();
     let (plan, reads) = plan_tracked(&first, &ProxyId::new(MESH, "zone-egress"), &Encoder::default()).unwrap();
-    assert_eq!(plan.clusters[API].members, Members::Nobody);
+    assert_eq!(plan.own.clusters[API].members, Members::Nobody);
     zone.put_secret("ca", ca("east").cert_pem());
     let second = zone.next_world(&first);
     assert!(reads.is_concerned(&second.changes[MESH]));

@@ -430,7 +430,7 @@ fn an_outbound_is_made_again_only_when_what_it_was_made_from_changes() {
         json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}, "port": 8080}}]);
     zone.put_dataplane("caller-1", "caller", json!({"address": "10.0.0.2", "outbound": outbound}));
     let (encoder, caller) = (Encoder::default(), ProxyId::new(MESH, "caller-1"));
-    let port = |world: &World| plan_tracked(world, &caller, &encoder).unwrap().0.ports[0].clone();
+    let port = |world: &World| plan_tracked(world, &caller, &encoder).unwrap().0.shared.ports[0].clone();
     let first = zone.world();
     let made = port(&first);
 

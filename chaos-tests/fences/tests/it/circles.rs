@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, sources};
 
 /// The circles that there are, by the crate's folder. The list only gets shorter: take out of it what is in no circle any more.
-const CIRCLES: [(&str, &str); 5] = [
+const CIRCLES: [(&str, &str); 4] = [
     ("chaos-tests", "chaos demo report traffic"),
     (
         "chaos-tests/simulation",
@@ -14,10 +14,6 @@ const CIRCLES: [(&str, &str); 5] = [
     ),
     ("shared/model", "kind labels read resource schema template"),
     ("shared/store", "background backup net raft store"),
-    (
-        "zone-cp/envoy",
-        "encode endpoints inbound names outbound plan policy routes shared_outbounds tls transparent",
-    ),
 ];
 
 type Needs = BTreeMap<String, BTreeSet<String>>;

@@ -15,7 +15,7 @@ use envoy_types::pb::{
 };
 
 use super::common::{duration, uint};
-use crate::policy::load_balancing::{Balancer, HashPolicy, Hashed};
+use crate::plan::balancer::{Balancer, HashPolicy, Hashed};
 
 /// The algorithm, and its settings.
 pub(super) fn algorithm(plan: &Balancer) -> (LbPolicy, Option<LbConfig>) {

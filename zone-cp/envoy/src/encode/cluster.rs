@@ -40,12 +40,10 @@ use super::{
     common::{address, ads, duration, ip_and_port, mesh_tls, pipe, uint},
     health_check, outside,
 };
-use crate::{
-    plan::{
-        Cluster, TextMatch,
-        cluster::{HttpVersion, Members, UpstreamHttp, UpstreamTls},
-    },
-    policy::circuit_breaker::Outliers,
+use crate::plan::{
+    Cluster, TextMatch,
+    circuit_breaker::Outliers,
+    cluster::{HttpVersion, Members, UpstreamHttp, UpstreamTls},
 };
 
 /// The ALPN protocol that mesh clients offer. Servers offer none: if `kuma` were negotiated, Envoy would speak HTTP/1.

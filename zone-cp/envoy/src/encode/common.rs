@@ -29,7 +29,10 @@ use envoy_types::pb::{
 use ursa_model::kind::mesh_external_service::TlsVersion;
 use ursa_zone_world::addresses::Socket;
 
-use crate::{names, plan::TextMatch, policy::mesh_tls::TlsTerms};
+use crate::{
+    names,
+    plan::{TextMatch, tls::TlsTerms},
+};
 
 /// Everything from the control plane comes over the one ADS stream.
 pub(super) fn ads() -> ConfigSource {

@@ -16,9 +16,9 @@ use super::{
     common::{boolean, duration, uint},
     route::header_options,
 };
-use crate::{
-    plan::cluster::HttpVersion,
-    policy::health_check::{HealthCheck, Question},
+use crate::plan::{
+    cluster::HttpVersion,
+    health_check::{HealthCheck, Question},
 };
 
 /// Encodes a health check for hosts that speak this HTTP `version`.

@@ -59,13 +59,11 @@ use super::{
     gateway, rbac,
     route::header_options,
 };
-use crate::{
-    plan::{
-        Listener, Target, TextMatch,
-        listener::{AccessLog, Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy, Tracing},
-        route::HeaderEdits,
-    },
-    policy::retry::safe::{UNDELIVERED_FLAGS, UNDELIVERED_HEADER},
+use crate::plan::{
+    Listener, Target, TextMatch,
+    listener::{AccessLog, Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy, Tracing},
+    retry::{UNDELIVERED_FLAGS, UNDELIVERED_HEADER},
+    route::HeaderEdits,
 };
 
 /// Addresses that Envoy calls internal: Kuma's default without the IPv6 ranges, which an Envoy refuses on a machine without IPv6.

@@ -1,5 +1,5 @@
 //! Turns a plan into Envoy's messages, and keeps their bytes: proxies with an equal resource share one encoding.
-//! In: a [`Plan`]. Out: a [`ProxySnapshot`]. Invariant: versions are hashes of the plan, never of encoded bytes, because the
+//! In: a [`Plan`]. Out: its encoded resources. Invariant: versions are hashes of the plan, never of encoded bytes, because the
 //! messages hold hash maps and equal ones encode differently.
 
 use std::{
@@ -12,16 +12,9 @@ use parking_lot::Mutex;
 use prost::Message;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
-use ursa_zone_world::world::World;
 
-use super::{
-    endpoints::SharedEndpoints,
-    outbound::{CalledPort, SharedPorts},
-    plan::Plan,
-    policy::proxy_patch,
-    shared_outbounds::SharedOutbounds,
-};
-use crate::snapshot::{Fallbacks, Name, ProxySnapshot, Resources, XdsResource, XdsType};
+use super::plan::{Cluster, Plan, RouteConfig};
+use crate::snapshot::{Fallbacks, Name, ProxySnapshot, XdsResource, XdsType};
 
 mod balancer;
 mod caller;
@@ -41,7 +34,7 @@ mod route;
 mod secret;
 
 pub(super) use common::{boolean, duration, fraction, inline_text, sds, text, uint};
-pub use names::tell_program;
+pub(super) use names::add_documents;
 pub(super) use route::{header_options, matcher as route_matcher};
 
 /// Part of every version. Raise it when the encoding of an unchanged plan changes, otherwise an Envoy that reconnects after an
@@ -64,20 +57,10 @@ type Key = (XdsType, [u8; 32]);
 /// Encoded resources by type and name.
 pub(super) type ByType = BTreeMap<XdsType, BTreeMap<Name, XdsResource>>;
 
-/// A cache of encoded resources, shared by all proxies of a zone. It only saves work: with or without it the snapshot has the
-/// same versions and the same meaning. Bounded; what was not used for a while is encoded again.
+/// Encodes resources, and keeps their bytes for other proxies. It is bounded: what was not used for a while is encoded again.
 #[derive(Default)]
-pub struct Encoder {
+pub(super) struct EncodingCache {
     cache: Mutex<Cache>,
-    meshes: Mutex<HashMap<Arc<str>, Arc<ForAll>>>,
-}
-
-/// Cached results that all proxies of a mesh share.
-#[derive(Debug, Default)]
-pub(super) struct ForAll {
-    pub(super) endpoints: SharedEndpoints,
-    pub(super) outbounds: SharedOutbounds,
-    pub(super) ports: SharedPorts,
 }
 
 /// A cache with two generations. A full young generation becomes the old one. A hit in the old one moves the entry to the young one.
@@ -89,59 +72,14 @@ struct Cache {
     bytes: usize,
 }
 
-impl fmt::Debug for Encoder {
+impl fmt::Debug for EncodingCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cache = self.cache.lock();
-        write!(f, "Encoder({} + {} resources)", cache.young.len(), cache.old.len())
+        write!(f, "{} + {} resources", cache.young.len(), cache.old.len())
     }
 }
 
-impl Encoder {
-    /// What this mesh's proxies have in common.
-    pub(super) fn for_all(&self, world: &World, mesh: &Arc<str>) -> Arc<ForAll> {
-        let mut meshes = self.meshes.lock();
-        if let Some(known) = meshes.get(mesh) {
-            return known.clone();
-        }
-        meshes.retain(|name, _| world.meshes.contains_key(name));
-        meshes.entry(mesh.clone()).or_default().clone()
-    }
-
-    /// The snapshot of a plan made from `world`.
-    pub fn snapshot(&self, world: &World, plan: Plan) -> ProxySnapshot {
-        self.snapshot_after(world, plan, None)
-    }
-
-    /// Encodes a plan, and reuses unchanged resources from the proxy's previous snapshot. The cache is too small for all proxies of a large zone.
-    pub(super) fn snapshot_after(&self, world: &World, plan: Plan, before: Option<&ProxySnapshot>) -> ProxySnapshot {
-        let mut own = self.resources_after(&plan, before);
-        let (mut fallbacks, problems) = proxy_patch::apply(&plan, &mut own);
-        for (key, plain) in self.without_logs(&plan) {
-            fallbacks.entry(key).or_default().extend(plain);
-        }
-        let mut resources = BTreeMap::new();
-        let mut warnings = plan.warnings;
-        warnings.extend(problems);
-        if let Some(outbounds) = &plan.outbounds {
-            for (kind, common) in outbounds.encoded(self) {
-                resources.insert(kind, Resources::new(own.remove(&kind).unwrap_or_default(), common.clone()));
-            }
-            warnings.extend(outbounds.warnings().cloned());
-            fallbacks.extend(outbounds.fallbacks(self).clone());
-        }
-        resources.extend(own.into_iter().map(|(kind, own)| (kind, Resources::new(own, Arc::default()))));
-        ProxySnapshot {
-            zone_revision: world.zone_revision,
-            global: world.global,
-            resources,
-            fallbacks,
-            names: plan.names,
-            metrics: plan.metrics.map(|metrics| metrics.settings).unwrap_or_default(),
-            warnings,
-            endpoint_source: None,
-        }
-    }
-
+impl EncodingCache {
     /// Encodes fallback listeners without access logs. The control plane cannot know which files an Envoy can open.
     pub(super) fn without_logs(&self, plan: &Plan) -> Fallbacks {
         let logging = plan
@@ -155,30 +93,36 @@ impl Encoder {
         plain.collect()
     }
 
-    /// Encodes a plan, except for the outbounds that it shares with other proxies.
+    /// Encodes a plan.
     pub(super) fn resources(&self, plan: &Plan) -> ByType {
-        self.resources_after(plan, None)
+        self.resources_after(plan, [], None)
     }
 
-    /// The clusters and routes of an outbound.
-    pub(super) fn port(&self, port: &CalledPort) -> Vec<(XdsType, XdsResource)> {
-        let clusters = port.clusters.iter().map(|(name, cluster)| {
+    /// Encodes the clusters and routes of an outbound.
+    pub(super) fn outbound(&self, name: &str, clusters: &[(String, Cluster)], routes: Option<&RouteConfig>) -> Vec<(XdsType, XdsResource)> {
+        let clusters = clusters.iter().map(|(name, cluster)| {
             let resource = self.shared(None, XdsType::Cluster, name, cluster, || cluster::encode(name, cluster));
             (XdsType::Cluster, resource)
         });
-        let routes = port.routes.iter().map(|routes| {
-            let resource = self.shared(None, XdsType::Route, &port.name, routes, || route::encode(&port.name, routes));
+        let routes = routes.map(|routes| {
+            let resource = self.shared(None, XdsType::Route, name, routes, || route::encode(name, routes));
             (XdsType::Route, resource)
         });
         clusters.chain(routes).collect()
     }
 
-    fn resources_after(&self, plan: &Plan, before: Option<&ProxySnapshot>) -> ByType {
+    /// Encodes a plan, and reuses unchanged resources of `before`. A resource of the plan replaces one of the same name in `encoded`.
+    pub(super) fn resources_after<'a>(
+        &self,
+        plan: &Plan,
+        encoded: impl IntoIterator<Item = &'a (XdsType, XdsResource)>,
+        before: Option<&ProxySnapshot>,
+    ) -> ByType {
         let mut resources = ByType::new();
         let mut put = |kind: XdsType, resource: XdsResource| {
             resources.entry(kind).or_default().insert(resource.name.clone(), resource);
         };
-        for (kind, resource) in plan.ports.iter().flat_map(|port| port.encoded(self)) {
+        for (kind, resource) in encoded {
             put(*kind, resource.clone());
         }
         for (name, secret) in &plan.secrets {

@@ -15,7 +15,7 @@ use envoy_types::pb::envoy::{
 };
 
 use super::{
-    Encoder,
+    EncodingCache,
     common::{ads, pipe, uint},
     metrics::http_listener,
 };
@@ -37,7 +37,7 @@ struct Document {
 }
 
 /// Adds a listener that serves the snapshot's hostnames and metrics settings, if it has any. `workdir` is the work directory of `kuma-dp`.
-pub fn tell_program(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &str) {
+pub(crate) fn add_documents(cache: &EncodingCache, snapshot: &mut ProxySnapshot, workdir: &str) {
     let names = snapshot.names.as_ref().map(|names| Document {
         name: "dns",
         version: names.version.to_string(),
@@ -58,8 +58,8 @@ pub fn tell_program(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &s
         .iter()
         .map(|document| (document.name, document.version.as_str()))
         .collect();
-    let routes = encoder.shared(None, XdsType::Route, NAME, &versions, || routes(&documents));
-    let listener = encoder.shared(None, XdsType::Listener, NAME, &(&path, "http_listener"), || {
+    let routes = cache.shared(None, XdsType::Route, NAME, &versions, || routes(&documents));
+    let listener = cache.shared(None, XdsType::Listener, NAME, &(&path, "http_listener"), || {
         let routes = Rds {
             config_source: Some(ads()),
             route_config_name: NAME.into(),

@@ -28,7 +28,7 @@ use envoy_types::{
 use ursa_model::kind::caller::{Match, SpiffeIdMatchType};
 
 use super::predicate::{act, join, single};
-use crate::policy::permission::{Permission, Permissions};
+use crate::plan::permission::{Permission, Permissions};
 
 /// Name of the action for a caller that matches no list.
 const DEFAULT: &str = "default";

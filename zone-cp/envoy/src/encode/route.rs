@@ -46,15 +46,10 @@ use super::{
     common::{boolean, duration, fraction, inline_text, metadata, regex, text, uint},
     rbac,
 };
-use crate::{
-    plan::{
-        RouteConfig, Target, TextMatch, gateway,
-        route::{Action, Forward, HeaderEdits, PathMatch, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
-    },
-    policy::retry::{
-        HostPredicate, RetryPolicy,
-        safe::{IDEMPOTENT_METHODS, UNDELIVERED_HEADER},
-    },
+use crate::plan::{
+    RouteConfig, Target, TextMatch, gateway,
+    retry::{HostPredicate, IDEMPOTENT_METHODS, RetryPolicy, UNDELIVERED_HEADER},
+    route::{Action, Forward, HeaderEdits, PathMatch, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
 };
 
 pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {

@@ -20,13 +20,12 @@ use ursa_policy::{Backend, Destination, Destinations, Parsed, resolve_backend};
 use ursa_zone_world::changes::Topic;
 
 use crate::{
-    Builder, CONNECT_TIMEOUT,
-    inbound::HttpProtocol,
-    outbound, outside,
+    Builder, CONNECT_TIMEOUT, outbound, outside,
     plan::{
         Cluster,
         cluster::{HttpVersion, Members, UpstreamTls},
         listener::{FilterChain, Handler, TcpProxy},
+        protocol::HttpProtocol,
     },
     policy,
     tls::{self, Upstream},

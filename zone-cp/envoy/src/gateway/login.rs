@@ -247,7 +247,7 @@ impl Client {
     }
 }
 
-/// Other sites cannot make a browser send these with a form or a script.
+/// Sets `SameSite=Lax` on the login's cookies, so that a browser omits them from the POSTs and script requests of other sites.
 fn lax_cookies() -> CookieConfigs {
     let lax = || {
         Some(CookieConfig {

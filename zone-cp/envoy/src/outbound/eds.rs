@@ -7,9 +7,9 @@ use ursa_model::kind::mesh_service::Port;
 use ursa_policy::{Backend, Destination};
 use ursa_zone_world::{changes::Topic, world::MeshWorld};
 
+use super::ForAll;
 use crate::{
-    Builder, Plan, Reads,
-    encode::{self, ForAll},
+    Builder, Plan, Reads, encode,
     endpoints::{self, CachedEndpoints, Reach, SharedEndpoints},
     plan::{Endpoints, Shared},
     policy::load_balancing::locality::Order,

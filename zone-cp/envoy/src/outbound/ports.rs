@@ -12,11 +12,15 @@ use ursa_model::{ResourceKey, kind::mesh_service::Port};
 use ursa_policy::Backend;
 use ursa_zone_world::{changes::Topic, world::Stamp};
 
-use super::{EdsCluster, handler_to};
+use super::{
+    EdsCluster, SharedParts,
+    all::{Caller, KEPT},
+    handler_to,
+};
 use crate::{
-    Builder, Encoder, Plan, Reads,
+    Builder, Plan, Reads,
+    encode::EncodingCache,
     plan::{Cluster, RouteConfig, listener::Handler},
-    shared_outbounds::{Caller, KEPT},
     snapshot::{XdsResource, XdsType},
 };
 
@@ -37,11 +41,11 @@ pub(crate) struct Ports {
 #[derive(Debug)]
 pub struct CalledPort {
     /// The name of its routes, and of the first listener for it.
-    pub(crate) name: String,
+    pub(super) name: String,
     /// What its listener does with connections.
     pub(super) handler: Handler,
-    pub(crate) clusters: Vec<(String, Cluster)>,
-    pub(crate) routes: Option<RouteConfig>,
+    clusters: Vec<(String, Cluster)>,
+    routes: Option<RouteConfig>,
     pub(super) warnings: Vec<String>,
     pub(super) eds_clusters: Vec<Arc<EdsCluster>>,
     /// Two ports of a destination can have the same number.
@@ -105,6 +109,7 @@ impl CalledPort {
             reads: Reads::default(),
             endpoint_source: None,
             ports: None,
+            shared: SharedParts::default(),
             tracer: None,
             system_ca: None,
             files: None,
@@ -140,9 +145,16 @@ impl CalledPort {
         self.read.iter().map(|(topic, _)| topic)
     }
 
-    /// Its clusters and routes, as Envoy gets them.
-    pub(crate) fn encoded(&self, encoder: &Encoder) -> &[(XdsType, XdsResource)] {
-        self.encoded.get_or_init(|| encoder.port(self))
+    /// Adds a copy of the outbound's clusters and routes to a plan.
+    pub(super) fn copy_into(&self, plan: &mut Plan) {
+        plan.clusters.extend(self.clusters.iter().cloned());
+        plan.routes.extend(self.routes.clone().map(|routes| (self.name.clone(), routes)));
+    }
+
+    /// Returns the outbound's clusters and routes, as Envoy gets them.
+    pub(crate) fn encoded(&self, cache: &EncodingCache) -> &[(XdsType, XdsResource)] {
+        self.encoded
+            .get_or_init(|| cache.outbound(&self.name, &self.clusters, self.routes.as_ref()))
     }
 }
 

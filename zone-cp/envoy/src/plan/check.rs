@@ -7,8 +7,8 @@ use super::{
     listener::{FilterChain, Handler},
     metrics::{Tls, Way},
     route::{Action, RouteConfig},
+    secret,
 };
-use crate::names;
 
 /// Returns a message for each problem of the plan.
 pub fn check(plan: &Plan) -> Vec<String> {
@@ -81,7 +81,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
 
 /// The secrets of mutual TLS that the plan must hold: none if it has a SPIRE agent for them.
 fn own_secrets<'a>(plan: &Plan, identity: &'a String, trust: &'a String) -> Vec<&'a String> {
-    match trust == names::SPIRE_BUNDLES && plan.clusters.contains_key(names::SPIRE_AGENT) {
+    match trust == secret::SPIRE_BUNDLES && plan.clusters.contains_key(secret::SPIRE_AGENT) {
         true => Vec::new(),
         false => vec![identity, trust],
     }

@@ -5,8 +5,9 @@ use std::{net::IpAddr, time::Duration};
 use serde::Serialize;
 use ursa_model::kind::mesh_external_service::TlsVersion;
 
-use super::{Socket, TextMatch, Timeout};
-use crate::policy::{circuit_breaker::CircuitBreakerConf, health_check::HealthCheck, load_balancing::Balancer, mesh_tls::TlsTerms};
+use super::{
+    Socket, TextMatch, Timeout, balancer::Balancer, circuit_breaker::CircuitBreakerConf, health_check::HealthCheck, tls::TlsTerms,
+};
 
 /// An Envoy cluster; its name is its key in the plan, and the name of its endpoints too.
 #[derive(Clone, Debug, PartialEq, Serialize)]

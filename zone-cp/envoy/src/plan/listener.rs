@@ -14,8 +14,10 @@ use ursa_model::kind::mesh_trace::Tag;
 use super::{
     Extension, Socket, Target, Timeout,
     gateway::{PublicHttp, PublicTls, Transport},
+    permission::Permissions,
+    retry::BackOff,
+    tls::TlsTerms,
 };
-use crate::policy::{mesh_tls::TlsTerms, permission::Permissions, retry::BackOff};
 
 /// An Envoy listener; its name is its key in the plan.
 #[derive(Clone, Debug, PartialEq, Serialize)]

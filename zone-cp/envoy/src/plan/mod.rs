@@ -8,18 +8,23 @@ use serde::Serialize;
 use ursa_model::kind::mesh_proxy_patch::Modification;
 use ursa_zone_world::directory::Records;
 
-use super::{CalledPort, Outbounds};
-
+pub mod balancer;
 pub mod check;
+pub mod circuit_breaker;
 pub mod cluster;
 pub mod endpoint;
 pub mod extension;
 pub mod gateway;
+pub mod health_check;
 pub mod listener;
 pub mod metrics;
+pub mod permission;
+pub(crate) mod protocol;
+pub mod retry;
 pub mod route;
 pub mod secret;
 pub mod shared;
+pub mod tls;
 
 pub use cluster::Cluster;
 pub use endpoint::Endpoints;
@@ -47,12 +52,6 @@ pub struct Plan {
     /// Names that the application beside the proxy may call, where its connections are redirected.
     #[serde(skip)]
     pub names: Option<Arc<Records>>,
-    /// Outbounds to all destinations, if the application may call all of them. Other proxies share this part.
-    #[serde(skip)]
-    pub outbounds: Option<Arc<Outbounds>>,
-    /// Clusters and routes of its own outbounds, which other proxies have too.
-    #[serde(skip)]
-    pub ports: Vec<Arc<CalledPort>>,
     /// A message for each part that could not be built, in a stable order.
     pub warnings: Vec<String>,
 }
@@ -78,29 +77,6 @@ pub enum TextMatch {
 pub type Timeout = Option<Duration>;
 
 impl Plan {
-    /// Returns the plan with its shared parts copied into it.
-    #[must_use]
-    pub fn whole(mut self) -> Self {
-        for port in std::mem::take(&mut self.ports) {
-            self.include(&port);
-        }
-        let Some(outbounds) = self.outbounds.take() else { return self };
-        for part in outbounds.parts().cloned() {
-            self.clusters.extend(part.clusters);
-            self.endpoints.extend(part.endpoints);
-            self.listeners.extend(part.listeners);
-            self.routes.extend(part.routes);
-            part.warnings.into_iter().for_each(|warning| self.warn(warning));
-        }
-        self
-    }
-
-    /// Adds a copy of the clusters and routes of an outbound.
-    pub(crate) fn include(&mut self, port: &CalledPort) {
-        self.clusters.extend(port.clusters.iter().cloned());
-        self.routes.extend(port.routes.clone().map(|routes| (port.name.clone(), routes)));
-    }
-
     /// Notes a warning once.
     pub fn warn(&mut self, warning: String) {
         if !self.warnings.contains(&warning) {

@@ -7,8 +7,9 @@ use ursa_model::kind::{
     mesh_rate_limit::AddedHeaders,
 };
 
-use super::{Extension, Target, TextMatch, Timeout, gateway::VirtualHost};
-use crate::policy::{load_balancing::HashPolicy, permission::Permissions, retry::RetryPolicy};
+use super::{
+    Extension, Target, TextMatch, Timeout, balancer::HashPolicy, gateway::VirtualHost, permission::Permissions, retry::RetryPolicy,
+};
 
 /// A route configuration; its name is its key in the plan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

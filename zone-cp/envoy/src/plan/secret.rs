@@ -5,6 +5,12 @@ use std::{collections::BTreeMap, fmt};
 use serde::Serialize;
 use ursa_zone_world::given::SecretText;
 
+/// The secret of a SPIRE agent with its own and all federated trust bundles. Source: SPIRE Agent Configuration Reference, "Envoy SDS Support".
+pub const SPIRE_BUNDLES: &str = "ALL";
+
+/// The cluster of the SPIRE agent.
+pub const SPIRE_AGENT: &str = "system_identity_sds-spire-agent";
+
 /// An SDS secret; its name is its key in the plan.
 #[derive(Clone, PartialEq, Serialize)]
 pub enum Secret {

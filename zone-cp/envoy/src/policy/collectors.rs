@@ -34,7 +34,7 @@ pub(crate) struct Collector {
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
     pub(crate) version: HttpVersion,
-    /// Goes before the path of what is sent.
+    /// The prefix of the URL path to which logs and traces are sent.
     pub(crate) path: String,
 }
 

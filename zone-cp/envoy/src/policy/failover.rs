@@ -13,11 +13,13 @@
 
 use std::time::Duration;
 
-use super::{
+use super::retry::safe::NUM_RETRIES;
+use crate::plan::{
     circuit_breaker::{CircuitBreakerConf, Outliers},
-    retry::{BackOff, HostPredicate, RetryPolicy, safe::NUM_RETRIES},
+    cluster::Pings,
+    listener::TcpProxy,
+    retry::{BackOff, HostPredicate, RetryPolicy},
 };
-use crate::plan::{cluster::Pings, listener::TcpProxy};
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_RETRIES: u32 = 1000;

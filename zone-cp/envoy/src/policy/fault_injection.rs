@@ -28,7 +28,7 @@ use super::{Effect, Inbound};
 use crate::{
     encode::{duration, fraction},
     plan::Extension,
-    routes::percentage,
+    policy::matches::percentage,
 };
 
 /// Filter names. Each filter injects one fault, so there are as many as a list may have faults.

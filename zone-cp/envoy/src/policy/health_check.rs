@@ -3,7 +3,6 @@
 
 use std::{fmt::Write, time::Duration};
 
-use serde::Serialize;
 use ursa_model::{
     Kind,
     duration::GoDuration,
@@ -12,9 +11,10 @@ use ursa_model::{
 use ursa_policy::{Backend, ResourceRules};
 
 use super::{Effect, Inbound};
-use crate::{
-    inbound::HttpProtocol,
-    plan::{Cluster, route::HeaderEdits},
+use crate::plan::{
+    Cluster,
+    health_check::{HealthCheck, Question},
+    protocol::HttpProtocol,
 };
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -46,48 +46,6 @@ impl Effect for HealthChecks {
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         self.cluster(rules, to, &mut way.cluster);
     }
-}
-
-/// The active health check of a cluster's hosts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HealthCheck {
-    /// Above zero, as are all other durations.
-    pub interval: Duration,
-    pub timeout: Duration,
-    /// At least 1.
-    pub unhealthy_threshold: u32,
-    /// At least 1.
-    pub healthy_threshold: u32,
-    pub interval_jitter: Option<Duration>,
-    /// 0..=100.
-    pub interval_jitter_percent: u32,
-    pub no_traffic_interval: Option<Duration>,
-    /// File of the proxy's machine.
-    pub event_log: Option<String>,
-    pub logs_all_failures: bool,
-    pub reuse_connection: Option<bool>,
-    pub question: Question,
-}
-
-/// The request that a health check sends.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Question {
-    /// Hexadecimal; none is empty.
-    Tcp {
-        send: Option<String>,
-        receive: Vec<String>,
-    },
-    /// An HTTP request in the cluster's HTTP version.
-    Http {
-        path: String,
-        headers: HeaderEdits,
-        /// Empty: 200 alone.
-        statuses: Vec<u32>,
-    },
-    Grpc {
-        service: String,
-        authority: String,
-    },
 }
 
 impl HealthCheck {

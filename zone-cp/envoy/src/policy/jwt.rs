@@ -37,7 +37,7 @@ use crate::{
         listener::Handler,
         route::{PathMatch, RouteMatch},
     },
-    routes::route_matches,
+    policy::matches::route_matches,
 };
 
 mod claims;

@@ -2,9 +2,6 @@
 //! preferred.
 //! Source: Kuma, `pkg/plugins/policies/meshloadbalancingstrategy/plugin`.
 
-use std::time::Duration;
-
-use serde::Serialize;
 use ursa_model::{
     Kind, Kri,
     kind::mesh_load_balancing_strategy::{Conf, HashFunction, HashPolicy as ModelHash, HashPolicyType, LoadBalancer, LoadBalancerType},
@@ -12,7 +9,11 @@ use ursa_model::{
 use ursa_policy::{Backend, ResourceRule, ResourceRules};
 
 use super::{Effect, Inbound, forward};
-use crate::plan::{Cluster, route::Forward};
+use crate::plan::{
+    Cluster,
+    balancer::{Balancer, HashPolicy, Hashed},
+    route::Forward,
+};
 
 pub(crate) mod locality;
 
@@ -55,29 +56,6 @@ fn conf(rule: Option<&ResourceRule>) -> Option<Conf> {
     rule?.conf()
 }
 
-/// How a cluster chooses one of its hosts. `None` in a field leaves Envoy's default.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Balancer {
-    RoundRobin,
-    LeastRequest {
-        /// At least 2.
-        choices: Option<u32>,
-        /// active_request_bias, in millionths.
-        bias: Option<i64>,
-    },
-    RingHash {
-        is_murmur: bool,
-        /// Minimum ring size; at most `largest`.
-        smallest: Option<u32>,
-        largest: Option<u32>,
-    },
-    Random,
-    Maglev {
-        /// A prime.
-        table: Option<u32>,
-    },
-}
-
 impl Balancer {
     fn of(conf: &LoadBalancer) -> Self {
         match conf.kind {
@@ -108,29 +86,6 @@ impl Balancer {
             },
         }
     }
-}
-
-/// A part of a request that is hashed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HashPolicy {
-    pub of: Hashed,
-    /// If this policy yields a hash, the following ones are skipped.
-    pub terminal: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Hashed {
-    Header(String),
-    Cookie {
-        name: String,
-        /// Given to callers that have none. Absent: they stay without.
-        ttl: Option<Duration>,
-        path: String,
-    },
-    SourceIp,
-    QueryParameter(String),
-    /// Key of the object.
-    FilterState(String),
 }
 
 impl HashPolicy {

@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
 use ursa_model::{
     Kind,
     kind::{
         common::TargetKind,
         mesh_external_service::TlsVersion,
-        mesh_tls::{Cipher, Conf, Mode},
+        mesh_tls::{Conf, Mode},
     },
 };
 use ursa_policy::{InboundRules, Matched, Policies, Policy};
 
 use super::{Effect, Inbound};
+use crate::plan::tls::TlsTerms;
 
 pub(super) struct MeshTls;
 
@@ -39,33 +39,7 @@ pub(crate) fn takes_plain_text(matched: &Matched) -> bool {
     inbounds.all(|kinds| kinds.get(&Kind::MeshTLS).is_some_and(|rules| is_permissive(rules)))
 }
 
-/// The TLS versions and ciphers that a proxy accepts from other proxies.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct TlsTerms {
-    /// TLS 1.2 or 1.3.
-    pub oldest: TlsVersion,
-    /// Maximum version; at least `oldest`.
-    pub newest: TlsVersion,
-    /// Cipher suites for TLS 1.2. Empty: Envoy's defaults.
-    pub ciphers: Vec<Cipher>,
-}
-
-impl Default for TlsTerms {
-    /// TLS 1.3 alone.
-    fn default() -> Self {
-        Self {
-            oldest: TlsVersion::V13,
-            newest: TlsVersion::V13,
-            ciphers: Vec::new(),
-        }
-    }
-}
-
 impl TlsTerms {
-    pub fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Policies can only say it of the whole mesh, so it is the same for all inbounds.
     pub(crate) fn of(matched: &Matched, policies: &Policies) -> Self {
         let of_inbound = matched

@@ -12,13 +12,11 @@ use std::{
 use ursa_model::{Kind, Kri, kind::caller::Match};
 use ursa_policy::{Backend, InboundRules, Matched, ResourceRules};
 
-use super::{
-    inbound::HttpProtocol,
-    plan::{
-        Cluster, Extension, RouteConfig,
-        listener::{FilterChain, Handler},
-        route::{Action, Forward, Route},
-    },
+use super::plan::{
+    Cluster, Extension, RouteConfig,
+    listener::{FilterChain, Handler},
+    protocol::HttpProtocol,
+    route::{Action, Forward, Route},
 };
 
 pub(super) mod access_log;
@@ -32,6 +30,7 @@ pub(super) mod holds;
 pub mod http_route;
 pub(super) mod jwt;
 pub mod load_balancing;
+pub(super) mod matches;
 pub mod mesh_tls;
 pub(super) mod metric;
 pub(super) mod passthrough;
@@ -212,9 +211,9 @@ mod made {
                 Socket,
                 cluster::{HttpVersion, Members, UpstreamHttp},
                 listener::{DownstreamTls, TcpProxy},
+                tls::TlsTerms,
             },
         },
-        mesh_tls::TlsTerms,
         testing::{destinations, matched, west},
         *,
     };

@@ -18,15 +18,15 @@ use ursa_model::{
 };
 use ursa_policy::Matched;
 
-use crate::{
-    plan::{
-        Cluster, RouteConfig, Target,
-        cluster::{HttpVersion, Members, UpstreamHttp},
-        listener::{FilterChain, Handler, HttpManager, Ports, Prefix, Speaks, TcpProxy, Traffic},
-        route::{Action, Forward, HeaderEdits, PathMatch, Route, RouteMatch},
-    },
-    transparent::CONNECT_TIMEOUT,
+use crate::plan::{
+    Cluster, RouteConfig, Target,
+    cluster::{HttpVersion, Members, UpstreamHttp},
+    listener::{FilterChain, Handler, HttpManager, Ports, Prefix, Speaks, TcpProxy, Traffic},
+    route::{Action, Forward, HeaderEdits, PathMatch, Route, RouteMatch},
 };
+
+/// Connect timeout for connections that pass through to their original destination.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Body of the 503 response for a host that no match names.
 const NO_MATCH: &str = "This response comes from the sidecar. No MeshPassthrough lets requests to this host through.\n";

@@ -1,6 +1,5 @@
 //! MeshTrafficPermission: who may call an inbound. Source: Kuma, `pkg/plugins/policies/meshtrafficpermission`.
 
-use serde::Serialize;
 use ursa_model::{
     Kind,
     kind::{caller::Match, mesh_traffic_permission::RuleConf},
@@ -8,7 +7,10 @@ use ursa_model::{
 use ursa_policy::InboundRules;
 
 use super::{Effect, Inbound};
-use crate::plan::listener::Handler;
+use crate::plan::{
+    listener::Handler,
+    permission::{Permission, Permissions},
+};
 
 pub(super) struct TrafficPermissions;
 
@@ -34,26 +36,6 @@ impl Effect for TrafficPermissions {
             tcp.permissions = Some(permissions);
         }
     }
-}
-
-/// One list of one policy's rule: it is hit when one of `matches` is; the fields of a match are ANDed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Permission {
-    /// KRI of the MeshTrafficPermission: name of the RBAC action.
-    pub policy: String,
-    /// Never empty, and no match in it is.
-    pub matches: Vec<Match>,
-}
-
-/// The lists in the order they are tried: first all of `deny`, then all of `allow`; the first hit decides, and no hit denies.
-/// Empty lists, as of a proxy without policies, deny all.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Permissions {
-    pub deny: Vec<Permission>,
-    /// Per rule its `allow` and then its `allowWithShadowDeny`.
-    pub allow: Vec<Permission>,
-    /// The shadow matcher's denials: `allowWithShadowDeny` again. Empty: no shadow matcher.
-    pub shadow_deny: Vec<Permission>,
 }
 
 impl Permissions {
@@ -88,15 +70,6 @@ impl Permissions {
             }
             list.retain(|permission| !permission.matches.is_empty());
         }
-    }
-
-    /// Some match asks for an SNI, so the listener has to inspect TLS.
-    pub fn needs_sni(&self) -> bool {
-        self.deny
-            .iter()
-            .chain(&self.allow)
-            .flat_map(|p| &p.matches)
-            .any(|m| m.sni.is_some())
     }
 }
 

@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
 use ursa_model::{
-    Kind, Kri, Labels,
-    kind::{
-        mesh_http_route::HeaderMatch,
-        mesh_retry::{self, Conf, HttpRetryOn, PredicateType, ResetHeader, grpc_retry_on},
-    },
+    Kind, Kri,
+    kind::mesh_retry::{self, Conf, HttpRetryOn, PredicateType, grpc_retry_on},
 };
 use ursa_policy::{Backend, ResourceRules, defaults};
 
 use super::{Effect, failover};
-use crate::plan::{listener::Handler, route::Forward};
+use crate::plan::{
+    listener::Handler,
+    retry::{BackOff, HostPredicate, RateLimitedBackOff, RetryPolicy},
+    route::Forward,
+};
 
 pub(crate) mod safe;
 
@@ -57,59 +57,6 @@ const HTTP_RETRY_ON: &str = "gateway-error,connect-failure,refused-stream";
 const GRPC_RETRY_ON: &str = "cancelled,connect-failure,gateway-error,refused-stream,reset,resource-exhausted,unavailable";
 const RETRIABLE_STATUS_CODES: &str = "retriable-status-codes";
 const BASE_INTERVAL: Duration = Duration::from_millis(25);
-
-/// A route's retry_policy. `None` in a field leaves Envoy's default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct RetryPolicy {
-    /// Envoy's comma-separated conditions.
-    pub retry_on: String,
-    /// `retry_on` applies to idempotent methods only. Other requests are retried only if they did not reach the application.
-    pub idempotent_only: bool,
-    /// At least 1.
-    pub num_retries: Option<u32>,
-    /// Zero means none.
-    pub per_try_timeout: Option<Duration>,
-    pub back_off: Option<BackOff>,
-    pub rate_limited_back_off: Option<RateLimitedBackOff>,
-    pub retriable_status_codes: Vec<u32>,
-    /// Requests of these methods only: exact matches on `:method`, before `retriable_request_headers` in the same list.
-    pub retriable_methods: Vec<String>,
-    /// retriable_request_headers.
-    pub retriable_request_headers: Vec<HeaderMatch>,
-    /// retriable_headers.
-    pub retriable_response_headers: Vec<HeaderMatch>,
-    /// retry_host_predicate, in order.
-    pub host_predicates: Vec<HostPredicate>,
-    /// retry_priority envoy.retry_priorities.previous_priorities with this update_frequency, greater than 0.
-    pub previous_priorities: Option<i32>,
-    /// host_selection_retry_max_attempts.
-    pub host_selection_max_attempts: Option<i64>,
-}
-
-/// retry_back_off. Invariant: 0 < base <= max, as Envoy demands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct BackOff {
-    pub base: Duration,
-    /// `None`: ten times the base.
-    pub max: Option<Duration>,
-}
-
-/// rate_limited_retry_back_off.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct RateLimitedBackOff {
-    /// Never empty.
-    pub reset_headers: Vec<ResetHeader>,
-    /// `None`: 300 s.
-    pub max: Option<Duration>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum HostPredicate {
-    /// envoy.retry_host_predicates.previous_hosts
-    PreviousHosts,
-    /// envoy.retry_host_predicates.omit_host_metadata, on metadata `envoy.lb`.
-    OmitHostMetadata(Labels),
-}
 
 /// The retries of a protocol: `None` when the conf has no section for it, `Some(None)` when it switches them off.
 #[allow(clippy::option_option)]

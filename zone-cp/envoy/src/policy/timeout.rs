@@ -6,13 +6,11 @@ use ursa_model::{Kind, Kri, duration::GoDuration, kind::mesh_timeout::Conf};
 use ursa_policy::{Backend, InboundRules, ResourceRules};
 
 use super::{Effect, Inbound, failover, forward};
-use crate::{
-    inbound::HttpProtocol,
-    plan::{
-        Cluster,
-        listener::{FilterChain, Handler},
-        route::Forward,
-    },
+use crate::plan::{
+    Cluster,
+    listener::{FilterChain, Handler},
+    protocol::HttpProtocol,
+    route::Forward,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use super::{
     },
     *,
 };
-use crate::{inbound::HttpProtocol, plan::listener::HttpManager};
+use crate::plan::{listener::HttpManager, protocol::HttpProtocol};
 
 fn file(plain: &str) -> Json {
     json!({"backends": [{"type": "File", "file": {"path": "/tmp/log", "format": {"type": "Plain", "plain": plain}}}]})

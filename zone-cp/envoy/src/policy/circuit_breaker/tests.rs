@@ -1,6 +1,9 @@
 //! Tests the Envoy settings for a MeshCircuitBreaker.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use ursa_model::kind::mesh_circuit_breaker::FailurePercentage;
 
 use super::*;
 

@@ -7,7 +7,7 @@ use super::{
     super::{made, testing::policies},
     *,
 };
-use crate::inbound::HttpProtocol;
+use crate::plan::protocol::HttpProtocol;
 
 fn policy(rules: Value) -> Value {
     json!({"targetRef": {"kind": "Dataplane"}, "rules": rules})

@@ -9,7 +9,7 @@ use super::{
     },
     *,
 };
-use crate::inbound::HttpProtocol;
+use crate::plan::protocol::HttpProtocol;
 
 fn of(target: &str, conf: Value) -> Policies {
     policies(

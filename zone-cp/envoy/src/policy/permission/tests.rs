@@ -7,7 +7,7 @@ use super::{
     super::{made, testing::policies},
     *,
 };
-use crate::inbound::HttpProtocol;
+use crate::plan::protocol::HttpProtocol;
 
 fn id(name: &str) -> Value {
     json!({"spiffeID": {"type": "Exact", "value": format!("spiffe://default.east.mesh.local/workload/{name}")}})

@@ -13,9 +13,8 @@ use super::{
     *,
 };
 use crate::{
-    Encoder,
-    inbound::HttpProtocol,
-    plan::{Listener, listener::Source},
+    encode::EncodingCache,
+    plan::{Listener, listener::Source, protocol::HttpProtocol},
 };
 
 const NAME: &str = "self_inbound_dp_http";
@@ -50,7 +49,7 @@ fn plan(modifications: Value) -> Plan {
 }
 
 fn apply_to(plan: &Plan) -> (ByType, Fallbacks, Vec<String>) {
-    let mut resources = Encoder::default().resources(plan);
+    let mut resources = EncodingCache::default().resources(plan);
     let (fallbacks, problems) = apply(plan, &mut resources);
     (resources, fallbacks, problems)
 }
@@ -125,7 +124,7 @@ fn a_modification_that_cannot_be_applied_is_told_and_changes_nothing() {
         {"listener": {"operation": "Add", "value": "{}"}}
     ]));
     let (resources, fallbacks, problems) = apply_to(&plan);
-    assert_eq!(versions(&resources), versions(&Encoder::default().resources(&plan)));
+    assert_eq!(versions(&resources), versions(&EncodingCache::default().resources(&plan)));
     assert!(fallbacks.is_empty());
     assert_eq!(problems.len(), 4, "{problems:?}");
 }
@@ -143,7 +142,7 @@ fn in_place_of_a_refused_resource_comes_one_without_one_of_the_modifications_and
     assert_eq!(shown.collect::<Vec<_>>(), [(false, true), (true, false), (false, false)]);
     assert_eq!(
         others[2].version,
-        Encoder::default().resources(&plan)[&XdsType::Cluster][NAME].version
+        EncodingCache::default().resources(&plan)[&XdsType::Cluster][NAME].version
     );
 }
 

@@ -7,7 +7,7 @@ use super::{
     super::{made, testing::policies},
     *,
 };
-use crate::{inbound::HttpProtocol, plan::listener::Handler};
+use crate::plan::{listener::Handler, protocol::HttpProtocol};
 
 fn of(rules: Value) -> Policies {
     policies(

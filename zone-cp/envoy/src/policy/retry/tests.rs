@@ -1,8 +1,10 @@
 //! Tests the Envoy settings for a MeshRetry.
 
 use serde_json::{Value, json};
+use ursa_model::Labels;
 
 use super::*;
+use crate::plan::retry::IDEMPOTENT_METHODS;
 
 fn policy(conf: Value, protocol: &str) -> Option<RetryPolicy> {
     let conf: Conf = serde_json::from_value(conf).unwrap();
@@ -45,7 +47,7 @@ fn the_list_of_a_new_mesh_is_the_safe_default() {
     other.swap(0, 1);
     let other = http(conf(&other));
     assert_eq!(other.retry_on, "connect-failure,gateway-error,refused-stream");
-    assert_eq!(other.retriable_methods, safe::IDEMPOTENT_METHODS);
+    assert_eq!(other.retriable_methods, IDEMPOTENT_METHODS);
     assert!(!other.idempotent_only);
 }
 

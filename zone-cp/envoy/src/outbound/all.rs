@@ -13,26 +13,29 @@ use ursa_policy::{ResourceRules, callable};
 use ursa_zone_world::world::MeshWorld;
 
 use super::{
-    Builder, Encoder, Plan, Reads,
-    encode::{self, ForAll},
-    outbound::{self, EdsCluster},
-    plan::listener::Source,
-    policy::{load_balancing::locality, trace::Tracer},
-    tls::Security,
-    transparent,
+    ForAll, SharedParts, build_to,
+    eds::{EdsCluster, add_endpoints},
+    virtual_ips::virtual_socket,
 };
-use crate::snapshot::{Common, EndpointSource, Fallbacks, Resources, XdsType};
+use crate::{
+    Builder, Reads,
+    encode::{self, EncodingCache},
+    plan::{Plan, listener::Source},
+    policy::{load_balancing::locality, trace::Tracer},
+    snapshot::{Common, EndpointSource, Fallbacks, Resources, XdsType},
+    tls::Security,
+};
 
 /// Maximum number of cached sets. With more policy combinations, the other sets are rebuilt each time.
 pub(super) const KEPT: usize = 16;
 
 /// The cached sets of one mesh, most recently used last.
 #[derive(Debug, Default)]
-pub struct SharedOutbounds(Mutex<Vec<Arc<Outbounds>>>);
+pub(crate) struct SharedOutbounds(Mutex<Vec<Arc<Outbounds>>>);
 
 /// Outbounds to everything, for proxies with the same policies and identity.
 #[derive(Debug)]
-pub struct Outbounds {
+pub(crate) struct Outbounds {
     basis: Basis,
     /// The mesh that the endpoints are of.
     as_of: Arc<()>,
@@ -120,10 +123,10 @@ impl Basis {
 }
 
 impl Outbounds {
-    /// Returns the encoded resources by type, and encodes them with the [`Encoder`] on first use.
-    pub(super) fn encoded(&self, encoder: &Encoder) -> impl Iterator<Item = (XdsType, &Arc<Common>)> {
+    /// Returns the encoded resources by type, and encodes them on first use.
+    pub(crate) fn encoded(&self, cache: &EncodingCache) -> impl Iterator<Item = (XdsType, &Arc<Common>)> {
         let fixed = self.fixed.encoded.get_or_init(|| {
-            let resources = encoder.resources(&self.fixed.plan).into_iter();
+            let resources = cache.resources(&self.fixed.plan).into_iter();
             resources.map(|(kind, resources)| (kind, Arc::new(resources.into()))).collect()
         });
         let fixed = fixed.iter().map(|(kind, resources)| (*kind, resources));
@@ -140,26 +143,20 @@ impl Outbounds {
     }
 
     /// Returns the fallbacks for listeners that an Envoy rejects.
-    pub(super) fn fallbacks(&self, encoder: &Encoder) -> &Fallbacks {
-        self.fixed.fallbacks.get_or_init(|| encoder.without_logs(&self.fixed.plan))
+    pub(crate) fn fallbacks(&self, cache: &EncodingCache) -> &Fallbacks {
+        self.fixed.fallbacks.get_or_init(|| cache.without_logs(&self.fixed.plan))
     }
 
     pub(super) fn reads(&self) -> &Reads {
         &self.reads
     }
 
-    pub(super) fn warnings(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = &String> {
         self.parts().flat_map(|plan| &plan.warnings)
     }
 
     pub(super) fn parts(&self) -> impl Iterator<Item = &Plan> {
         [&self.fixed.plan, &self.endpoints.plan].into_iter()
-    }
-}
-
-impl PartialEq for Outbounds {
-    fn eq(&self, other: &Self) -> bool {
-        self.parts().eq(other.parts())
     }
 }
 
@@ -223,7 +220,7 @@ fn with_endpoints(
     for_all: &ForAll,
 ) -> Arc<Outbounds> {
     let (mut plan, mut reads) = (Plan::default(), fixed.reads.clone());
-    outbound::add_endpoints(mesh, &for_all.endpoints, &fixed.eds_clusters, &mut plan, &mut reads);
+    add_endpoints(mesh, &for_all.endpoints, &fixed.eds_clusters, &mut plan, &mut reads);
     let endpoints = before.filter(|before| before.plan == plan).cloned().unwrap_or_else(|| {
         let encoded = Arc::new(encode::endpoints(&plan).collect::<BTreeMap<_, _>>().into());
         Arc::new(EndpointsPart { plan, encoded })
@@ -249,13 +246,14 @@ fn make(proxy: &Builder<'_>) -> Part {
         reads,
         endpoint_source: None,
         ports: None,
+        shared: SharedParts::default(),
         system_ca: None,
         files: None,
         ..*proxy
     };
     for (kri, backend) in callable(builder.dataplane, builder.destinations) {
-        if let Some(socket) = transparent::virtual_socket(builder.mesh, &kri, &backend) {
-            outbound::build_to(&mut builder, &backend, socket, Source::HandedOver);
+        if let Some(socket) = virtual_socket(builder.mesh, &kri, &backend) {
+            build_to(&mut builder, &backend, socket, Source::HandedOver);
         }
     }
     if let Some(tracer) = &builder.tracer {

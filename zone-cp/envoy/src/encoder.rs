@@ -1,0 +1,79 @@
+//! Puts a proxy's snapshot together: encodes its plan, applies MeshProxyPatch, and adds the parts that it shares with other proxies.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use ursa_zone_world::world::World;
+
+use crate::{
+    encode::{self, EncodingCache},
+    outbound::{ForAll, SharedParts},
+    plan::Plan,
+    policy::proxy_patch,
+    snapshot::{ProxySnapshot, Resources},
+};
+
+/// The caches that all proxies of a zone share. They only save work: with or without them a snapshot has the same versions and meaning.
+#[derive(Default)]
+pub struct Encoder {
+    cache: EncodingCache,
+    meshes: Mutex<HashMap<Arc<str>, Arc<ForAll>>>,
+}
+
+impl fmt::Debug for Encoder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Encoder({:?})", self.cache)
+    }
+}
+
+impl Encoder {
+    /// What this mesh's proxies have in common.
+    pub(super) fn for_all(&self, world: &World, mesh: &Arc<str>) -> Arc<ForAll> {
+        let mut meshes = self.meshes.lock();
+        if let Some(known) = meshes.get(mesh) {
+            return known.clone();
+        }
+        meshes.retain(|name, _| world.meshes.contains_key(name));
+        meshes.entry(mesh.clone()).or_default().clone()
+    }
+
+    /// Encodes a plan, and reuses unchanged resources from the proxy's previous snapshot. The cache is too small for all proxies of a large zone.
+    pub(super) fn snapshot(&self, world: &World, plan: Plan, shared: &SharedParts, before: Option<&ProxySnapshot>) -> ProxySnapshot {
+        let ports = shared.ports.iter().flat_map(|port| port.encoded(&self.cache));
+        let mut own = self.cache.resources_after(&plan, ports, before);
+        let (mut fallbacks, problems) = proxy_patch::apply(&plan, &mut own);
+        for (key, plain) in self.cache.without_logs(&plan) {
+            fallbacks.entry(key).or_default().extend(plain);
+        }
+        let mut resources = BTreeMap::new();
+        let mut warnings = plan.warnings;
+        warnings.extend(problems);
+        if let Some(outbounds) = &shared.outbounds {
+            for (kind, common) in outbounds.encoded(&self.cache) {
+                resources.insert(kind, Resources::new(own.remove(&kind).unwrap_or_default(), common.clone()));
+            }
+            warnings.extend(outbounds.warnings().cloned());
+            fallbacks.extend(outbounds.fallbacks(&self.cache).clone());
+        }
+        resources.extend(own.into_iter().map(|(kind, own)| (kind, Resources::new(own, Arc::default()))));
+        ProxySnapshot {
+            zone_revision: world.zone_revision,
+            global: world.global,
+            resources,
+            fallbacks,
+            names: plan.names,
+            metrics: plan.metrics.map(|metrics| metrics.settings).unwrap_or_default(),
+            warnings,
+            endpoint_source: None,
+        }
+    }
+}
+
+/// Adds a listener that serves the snapshot's hostnames and metrics settings, if it has any. `workdir` is the work directory of `kuma-dp`.
+pub fn tell_program(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &str) {
+    encode::add_documents(&encoder.cache, snapshot, workdir);
+}

@@ -1,0 +1,40 @@
+//! The outbounds that proxies share, so that each is built and encoded once.
+
+use std::sync::Arc;
+
+use super::{
+    all::{Outbounds, SharedOutbounds},
+    ports::{CalledPort, SharedPorts},
+};
+use crate::{endpoints::SharedEndpoints, plan::Plan};
+
+/// Cached results that all proxies of a mesh share.
+#[derive(Debug, Default)]
+pub(crate) struct ForAll {
+    pub(crate) endpoints: SharedEndpoints,
+    pub(super) outbounds: SharedOutbounds,
+    pub(super) ports: SharedPorts,
+}
+
+/// The parts of a proxy's configuration that other proxies have too. They are not in its [`Plan`].
+#[derive(Clone, Debug, Default)]
+pub struct SharedParts {
+    /// Outbounds to all destinations, if the application may call all of them.
+    pub(crate) outbounds: Option<Arc<Outbounds>>,
+    /// Clusters and routes of the proxy's own outbounds.
+    pub ports: Vec<Arc<CalledPort>>,
+}
+
+impl SharedParts {
+    /// Copies these parts into the proxy's plan.
+    pub(crate) fn copy_into(&self, plan: &mut Plan) {
+        self.ports.iter().for_each(|port| port.copy_into(plan));
+        for part in self.outbounds.iter().flat_map(|outbounds| outbounds.parts()).cloned() {
+            plan.clusters.extend(part.clusters);
+            plan.endpoints.extend(part.endpoints);
+            plan.listeners.extend(part.listeners);
+            plan.routes.extend(part.routes);
+            part.warnings.into_iter().for_each(|warning| plan.warn(warning));
+        }
+    }
+}

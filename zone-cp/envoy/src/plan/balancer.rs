@@ -1,0 +1,51 @@
+//! Load balancing: how a cluster chooses a host, and which parts of a request it hashes.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+/// How a cluster chooses one of its hosts. `None` in a field leaves Envoy's default.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum Balancer {
+    RoundRobin,
+    LeastRequest {
+        /// At least 2.
+        choices: Option<u32>,
+        /// active_request_bias, in millionths.
+        bias: Option<i64>,
+    },
+    RingHash {
+        is_murmur: bool,
+        /// Minimum ring size; at most `largest`.
+        smallest: Option<u32>,
+        largest: Option<u32>,
+    },
+    Random,
+    Maglev {
+        /// A prime.
+        table: Option<u32>,
+    },
+}
+
+/// A part of a request that is hashed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HashPolicy {
+    pub of: Hashed,
+    /// If this policy yields a hash, the following ones are skipped.
+    pub terminal: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum Hashed {
+    Header(String),
+    Cookie {
+        name: String,
+        /// Given to callers that have none. Absent: they stay without.
+        ttl: Option<Duration>,
+        path: String,
+    },
+    SourceIp,
+    QueryParameter(String),
+    /// Key of the object.
+    FilterState(String),
+}

@@ -1,0 +1,94 @@
+//! Retries of a route, and how proxies mark a request that never reached the application.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use ursa_model::{
+    Labels,
+    kind::{
+        mesh_http_route::{HeaderMatch, HeaderMatchType},
+        mesh_retry::ResetHeader,
+    },
+};
+
+/// The methods that may be repeated. Source: RFC 9110, 9.2.2.
+pub(crate) const IDEMPOTENT_METHODS: [&str; 6] = ["GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"];
+
+/// Marks a proxy's own response to a request that it did not send on. Every proxy removes it from the responses that it forwards: an
+/// application that passes it on from a call of its own has received its request.
+pub(crate) const UNDELIVERED_HEADER: &str = "x-ursa-undelivered";
+
+/// Envoy's response flags for a request that it did not send on: connection failure, no healthy endpoint, circuit breaker.
+pub(crate) const UNDELIVERED_FLAGS: [&str; 3] = ["UF", "UH", "UO"];
+
+const UNDELIVERED_RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request,retriable-headers";
+
+/// A route's retry_policy. `None` in a field leaves Envoy's default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct RetryPolicy {
+    /// Envoy's comma-separated conditions.
+    pub retry_on: String,
+    /// `retry_on` applies to idempotent methods only. Other requests are retried only if they did not reach the application.
+    pub idempotent_only: bool,
+    /// At least 1.
+    pub num_retries: Option<u32>,
+    /// Zero means none.
+    pub per_try_timeout: Option<Duration>,
+    pub back_off: Option<BackOff>,
+    pub rate_limited_back_off: Option<RateLimitedBackOff>,
+    pub retriable_status_codes: Vec<u32>,
+    /// Requests of these methods only: exact matches on `:method`, before `retriable_request_headers` in the same list.
+    pub retriable_methods: Vec<String>,
+    /// retriable_request_headers.
+    pub retriable_request_headers: Vec<HeaderMatch>,
+    /// retriable_headers.
+    pub retriable_response_headers: Vec<HeaderMatch>,
+    /// retry_host_predicate, in order.
+    pub host_predicates: Vec<HostPredicate>,
+    /// retry_priority envoy.retry_priorities.previous_priorities with this update_frequency, greater than 0.
+    pub previous_priorities: Option<i32>,
+    /// host_selection_retry_max_attempts.
+    pub host_selection_max_attempts: Option<i64>,
+}
+
+/// retry_back_off. Invariant: 0 < base <= max, as Envoy demands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct BackOff {
+    pub base: Duration,
+    /// `None`: ten times the base.
+    pub max: Option<Duration>,
+}
+
+/// rate_limited_retry_back_off.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RateLimitedBackOff {
+    /// Never empty.
+    pub reset_headers: Vec<ResetHeader>,
+    /// `None`: 300 s.
+    pub max: Option<Duration>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub enum HostPredicate {
+    /// envoy.retry_host_predicates.previous_hosts
+    PreviousHosts,
+    /// envoy.retry_host_predicates.omit_host_metadata, on metadata `envoy.lb`.
+    OmitHostMetadata(Labels),
+}
+
+impl RetryPolicy {
+    /// This policy with only the conditions that prove that the application did not receive the request.
+    pub(crate) fn undelivered_only(&self) -> Self {
+        Self {
+            retry_on: UNDELIVERED_RETRY_ON.into(),
+            idempotent_only: false,
+            retriable_status_codes: Vec::new(),
+            retriable_response_headers: vec![HeaderMatch {
+                kind: HeaderMatchType::Present,
+                name: UNDELIVERED_HEADER.into(),
+                value: String::new(),
+            }],
+            ..self.clone()
+        }
+    }
+}

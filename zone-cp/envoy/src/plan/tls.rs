@@ -1,0 +1,32 @@
+//! TLS versions and ciphers between proxies.
+
+use serde::Serialize;
+use ursa_model::kind::{mesh_external_service::TlsVersion, mesh_tls::Cipher};
+
+/// The TLS versions and ciphers that a proxy accepts from other proxies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct TlsTerms {
+    /// TLS 1.2 or 1.3.
+    pub oldest: TlsVersion,
+    /// Maximum version; at least `oldest`.
+    pub newest: TlsVersion,
+    /// Cipher suites for TLS 1.2. Empty: Envoy's defaults.
+    pub ciphers: Vec<Cipher>,
+}
+
+impl Default for TlsTerms {
+    /// TLS 1.3 alone.
+    fn default() -> Self {
+        Self {
+            oldest: TlsVersion::V13,
+            newest: TlsVersion::V13,
+            ciphers: Vec::new(),
+        }
+    }
+}
+
+impl TlsTerms {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}

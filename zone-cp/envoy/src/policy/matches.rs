@@ -1,0 +1,74 @@
+//! Turns the request matches and percentages that several kinds of policies have into those of a plan.
+
+use ursa_model::kind::mesh_http_route::{HeaderMatch, IntOrString, Match, PathMatchType, QueryParamMatchType};
+
+use crate::plan::{
+    TextMatch,
+    route::{PathMatch, QueryMatch, RouteMatch},
+};
+
+/// 100 %, in millionths.
+pub(crate) const WHOLE: u32 = 1_000_000;
+
+/// Which part of a path a match covers. A rewrite replaces that part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Matched {
+    /// The whole path.
+    Whole,
+    /// The part up to and including a slash; the rest follows.
+    UpToSlash,
+}
+
+/// Envoy's matches for a path. A prefix means whole segments: the path itself, and what is below it.
+pub(crate) fn paths(matching: &Match) -> Vec<(PathMatch, Matched)> {
+    let Some(path) = &matching.path else {
+        return vec![(PathMatch::Prefix("/".into()), Matched::UpToSlash)];
+    };
+    let value = path.value.clone();
+    match path.kind {
+        PathMatchType::Exact => vec![(PathMatch::Exact(value), Matched::Whole)],
+        PathMatchType::RegularExpression => vec![(PathMatch::Regex(value), Matched::Whole)],
+        PathMatchType::PathPrefix => match value.trim_end_matches('/') {
+            "" => vec![(PathMatch::Prefix("/".into()), Matched::UpToSlash)],
+            trimmed => vec![
+                (PathMatch::Exact(trimmed.into()), Matched::Whole),
+                (PathMatch::Prefix(format!("{trimmed}/")), Matched::UpToSlash),
+            ],
+        },
+    }
+}
+
+/// Envoy's matches for the requests that a policy's match is about.
+pub(crate) fn route_matches(matching: &Match) -> Vec<RouteMatch> {
+    paths(matching).into_iter().map(|(path, _)| matcher(matching, path)).collect()
+}
+
+/// Envoy's match for one of the [`paths`] of a policy's match.
+pub(crate) fn matcher(matching: &Match, path: PathMatch) -> RouteMatch {
+    let mut headers = Vec::new();
+    for header in matching.headers.iter().flatten() {
+        // Of several for one name the first counts (Gateway API).
+        if !headers.iter().any(|h: &HeaderMatch| h.name == header.name) {
+            headers.push(header.clone());
+        }
+    }
+    let query = matching.query_params.iter().flatten().map(|q| QueryMatch {
+        name: q.name.clone(),
+        test: match q.kind {
+            QueryParamMatchType::Exact => TextMatch::Exact(q.value.clone()),
+            QueryParamMatchType::RegularExpression => TextMatch::Regex(q.value.clone()),
+        },
+    });
+    RouteMatch {
+        method: matching.method.map(|m| m.as_str().to_owned()),
+        headers,
+        query: query.collect(),
+        ..RouteMatch::all(path)
+    }
+}
+
+/// A percentage in millionths of the whole; absent means all.
+pub(crate) fn percentage(percent: Option<&IntOrString>) -> u32 {
+    let millionths_of_percent = percent.map_or(Some(100_000_000), IntOrString::millionths).unwrap_or(0);
+    u32::try_from(millionths_of_percent / 100).unwrap_or(0).min(WHOLE)
+}
