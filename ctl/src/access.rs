@@ -6,15 +6,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use ursa_runtime::{address, text, tls};
+use ursa_ctl_client::addresses;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::contexts::{Context, Contexts};
+use ursa_ctl_client::error::{Error, Result};
+use ursa_runtime::{text, tls};
 
 use crate::Early;
-use crate::client::Client;
-use crate::contexts::{Context, Contexts};
-use crate::error::{Error, Result};
 
-/// The port of the REST API unless configured otherwise.
-const PORT: u16 = 5682;
 /// Maximum size of a token file.
 const MAX_TOKEN: u64 = 64 * 1024;
 const MESH: &str = "default";
@@ -142,45 +141,9 @@ fn read_token(file: &Path) -> Result<String> {
     text::decode(&bytes).map_err(|error| Error::usage(format!("the token on standard input: {error}")))
 }
 
-/// Parses addresses. Accepts URLs, comma-separated lists, and hosts without a port.
-pub(crate) fn addresses(written: &[String]) -> Result<Vec<String>> {
-    let all = written
-        .iter()
-        .flat_map(|text| text.split(','))
-        .map(str::trim)
-        .filter(|text| !text.is_empty());
-    let parse = |text: &str| {
-        let with_port = format!("{}:{PORT}", text.trim_end_matches('/'));
-        address::parse(text)
-            .or_else(|why| address::parse(&with_port).map_err(|_| why))
-            .map_err(|why| Error::usage(format!("the address {text:?} {why}")))
-    };
-    let all = all.map(parse).collect::<Result<Vec<_>>>()?;
-    if all.is_empty() {
-        return Err(Error::usage("no control plane address was given"));
-    }
-    Ok(all)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn parsed(text: &str) -> Result<Vec<String>> {
-        addresses(&[text.to_owned()])
-    }
-
-    #[test]
-    fn addresses_are_taken_as_people_write_them() {
-        assert_eq!(parsed("https://a:5682/, b:1,,c").unwrap(), ["a:5682", "b:1", "c:5682"]);
-        assert_eq!(
-            parsed("https://cp.example.com").unwrap(),
-            ["https://cp.example.com:5682".trim_start_matches("https://")]
-        );
-        for wrong in ["", " , ", "http://a:5681", "a b"] {
-            assert!(parsed(wrong).is_err(), "{wrong}");
-        }
-    }
 
     #[test]
     fn nothing_of_a_context_is_sent_to_another_address() {

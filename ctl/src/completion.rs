@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, Args, CommandFactory};
 use clap_complete::Shell;
+use ursa_ctl_client::client::{Client, PAGE};
+use ursa_ctl_client::contexts::Contexts;
+use ursa_ctl_client::error::Result;
 
 use crate::Cli;
 use crate::access::{Access, InMesh};
-use crate::client::{Client, PAGE};
-use crate::contexts::Contexts;
-use crate::error::Result;
 use crate::kinds::{Kinds, part};
 use crate::resource::{label, text};
 use crate::terminal::{line, print};

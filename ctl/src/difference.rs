@@ -1,8 +1,8 @@
 //! Shows how two states of a resource differ, as YAML with `-` and `+`. The content of secrets is not shown.
 use serde_json::Value;
 use similar::{ChangeTag, TextDiff};
+use ursa_ctl_client::error::Result;
 
-use crate::error::Result;
 use crate::resource::yaml;
 use crate::terminal::{Colour, Paint, safe};
 

@@ -6,9 +6,9 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
+use ursa_ctl_client::error::{Error, Result};
 use ursa_runtime::{document, text};
 
-use crate::error::{Error, Result};
 use crate::kinds::{Kind, Kinds};
 
 /// Largest file. A control plane takes 2 MiB for one resource.

@@ -1,9 +1,9 @@
 //! The types of resources that a control plane has, found by the words that people use for them: `MeshTimeout`, `meshtimeouts`, `mt`.
 use serde::Deserialize;
 pub(crate) use ursa_client::part;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Exit, Result};
 
-use crate::client::Client;
-use crate::error::{Error, Exit, Result};
 use crate::resource::{label, text};
 
 /// Maximum number of resources with the same display name to list. Usually there is one per zone.

@@ -1,6 +1,6 @@
-//! The command line of Ursa: works with global and zone control planes through their REST API, and makes machines into zones (`ursactl vm`).
+//! The command line of Ursa: works with global and zone control planes through their REST API, and makes machines into zones ([`ursa_installer`]).
 //!
-//! A command reads its flags ([`access`]), asks the control plane ([`client`]) and prints what it learned ([`table`], [`terminal`]). Only the API's
+//! A command reads its flags ([`access`]), asks the control plane ([`ursa_ctl_client`]) and prints what it learned ([`table`], [`terminal`]). Only the API's
 //! public routes are used, so all of it works with any control plane that the user can reach.
 #![warn(unreachable_pub)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may wait and measure"))]
@@ -10,13 +10,10 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
 mod access;
-mod client;
 mod commands;
 mod completion;
-mod contexts;
 mod difference;
 mod documents;
-mod error;
 mod health;
 mod hints;
 mod kinds;
@@ -29,7 +26,6 @@ mod table;
 mod terminal;
 mod text;
 mod views;
-pub mod vm;
 mod wait;
 
 use access::{Access, InMesh};
@@ -37,8 +33,8 @@ use commands::{
     apply, auth, ca, check, cluster, context, delete, describe, edit, events, get, gui, history, inspect, rollout, suggest, token, traffic,
     why, zones,
 };
-use error::{Error, Exit, Result};
 use terminal::{Colour, Paint, print, safe};
+use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_runtime::version;
 
 /// Manage Ursa's control planes.
@@ -130,7 +126,7 @@ pub enum Command {
     Cluster(cluster::Cluster),
     /// Install and manage Ursa on this machine: a control plane or sidecars
     #[command(subcommand)]
-    Vm(vm::Command),
+    Vm(ursa_installer::Command),
     /// Add a control plane as a context, and switch to it
     Login(context::Login),
     /// List the saved control planes, or switch between them
@@ -232,7 +228,7 @@ pub fn parse() -> Cli {
 /// Runs the command, prints any error and returns the exit code.
 pub fn run(cli: Cli) -> ExitCode {
     let done = match cli.command.with(cli.early) {
-        Command::Vm(command) => return vm::run(command),
+        Command::Vm(command) => return ursa_installer::run(command, check::problems),
         command => dispatch(&command),
     };
     match done {

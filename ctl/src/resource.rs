@@ -1,8 +1,7 @@
 //! Resources as the API shows them, and as people write them: YAML with the identity first, without what the control plane adds.
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Map, Value};
-
-use crate::error::{Error, Result};
+use ursa_ctl_client::error::{Error, Result};
 
 /// What a control plane adds to a resource. It can be sent back, and has no effect then.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];

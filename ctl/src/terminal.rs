@@ -4,8 +4,8 @@ use std::ffi::OsStr;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use console::Term;
+use ursa_ctl_client::error::{Error, Exit, Result};
 
-use crate::error::{Error, Exit, Result};
 use crate::text::cut;
 
 /// Colours and weights, by their ANSI codes.

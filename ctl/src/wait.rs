@@ -2,10 +2,10 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use ursa_ctl_client::client::{Answer, Client};
+use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_runtime::lease::Deadline;
 
-use crate::client::{Answer, Client};
-use crate::error::{Error, Exit, Result};
 use crate::kinds::part;
 use crate::resource::{items, text};
 use crate::terminal::{Progress, note};

@@ -24,5 +24,5 @@ for _ in {1..100}; do
   sleep 0.1
 done
 
-# Global nodes, zone control planes, zone ingresses and sidecars: chaos-tests/src/demo/topology.rs.
+# Global nodes, zone control planes, zone ingresses and sidecars: chaos-tests/harness/src/mesh/topology.rs.
 deploy/monitoring/check.py 127.0.{100.1,100.2,100.3,1.1,2.1,1.2,2.2,1.10,1.20,2.10}:5680

@@ -1,4 +1,4 @@
-//! The `bench` command. [`ursa_chaos_tests::bench`] and [`ursa_chaos_tests::scale`] have the benchmarks. `make bench-store` and `make bench-scale`
+//! The `bench` command. [`ursa_bench::store`] and [`ursa_bench::scale`] have the benchmarks. `make bench-store` and `make bench-scale`
 //! build and run it.
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_chaos_tests::bench::{Options, Part, member, run};
-use ursa_chaos_tests::scale::{self, calls, cost, proxies, rollouts, traffic, watchers, zones};
+use ursa_bench::scale::{self, calls, cost, proxies, rollouts, traffic, watchers, zones};
+use ursa_bench::store::{Options, Part, member, run};
 
 /// Benchmarks the real programs on loopback, and compares them with the bare disk, etcd and Kuma.
 #[derive(Debug, Parser)]

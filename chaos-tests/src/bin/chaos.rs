@@ -1,4 +1,4 @@
-//! The `chaos` command. [`ursa_chaos_tests::chaos`] has the scenarios. `make chaos SCENARIO=name` builds and runs it.
+//! The `chaos` command. [`ursa_chaos::scenarios`] has the scenarios. `make chaos SCENARIO=name` builds and runs it.
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use futures::FutureExt as _;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
-use ursa_chaos_tests::chaos::{SCENARIOS, Scenario, Settings, chosen, run};
-use ursa_chaos_tests::check;
-use ursa_chaos_tests::check::place::Address;
-use ursa_chaos_tests::demo::Options;
-use ursa_chaos_tests::report::page;
+use ursa_chaos::check;
+use ursa_chaos::check::place::Address;
+use ursa_chaos::scenarios::{SCENARIOS, Scenario, Settings, chosen, run};
+use ursa_harness::mesh::Options;
+use ursa_harness::report::page;
 
 /// Runs scenarios in which nodes, zones, disks and networks fail under constant traffic, with real programs and real Envoys on loopback.
 #[derive(Debug, Parser)]

@@ -1,11 +1,12 @@
-//! The `demo` command. [`ursa_chaos_tests::demo`] has the steps. `make demo` builds and runs it.
+//! The `demo` command. [`ursa_demo`] has the steps. `make demo` builds and runs it.
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Parser;
-use ursa_chaos_tests::demo::{Options, manual, names, run};
+use ursa_demo::{manual, names, run, run_by_name};
+use ursa_harness::mesh::Options;
 
 /// Starts a global control plane of three nodes, two zones and three workloads with real Envoys on loopback, and shows what they do.
 #[derive(Debug, Parser)]
@@ -96,7 +97,7 @@ async fn demo(args: Args) -> anyhow::Result<bool> {
     if let Some(folder) = args.manual {
         manual::run(&folder, &options).await
     } else if args.by_name {
-        names::run(options).await
+        run_by_name(options).await
     } else {
         run(options).await
     }

@@ -1,10 +1,10 @@
-//! `echo-workload`: the demo's application, see [`ursa_chaos_tests::echo`]. Runs until SIGTERM or Ctrl-C.
+//! `echo-workload`: the demo's application, see [`ursa_harness::echo`]. Runs until SIGTERM or Ctrl-C.
 use std::net::SocketAddr;
 
 use anyhow::Context as _;
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_chaos_tests::echo::{Config, Workload};
+use ursa_harness::echo::{Config, Workload};
 
 /// A small HTTP server that responds with its instance, its zone and the caller's authenticated identity.
 #[derive(Debug, Parser)]

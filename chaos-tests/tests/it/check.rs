@@ -17,11 +17,11 @@ use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use ursa_chaos_tests::bench::cluster::{Cluster, Places, System};
-use ursa_chaos_tests::check::{self, Options};
-use ursa_chaos_tests::client::{Api, REQUEST_ID_HEADER, REVISION_HEADER, Target, Trust};
-use ursa_chaos_tests::harness::{POLL, Poll, wait_through, wait_until};
-use ursa_chaos_tests::oracles::{self, replicas};
+use ursa_bench::store::cluster::{Cluster, Places, System};
+use ursa_chaos::check::{self, Options};
+use ursa_harness::client::{Api, REQUEST_ID_HEADER, REVISION_HEADER, Target, Trust};
+use ursa_harness::oracles::{self, replicas};
+use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
 use ursa_test_kit::{network, patience};
 
 const API: u16 = 5682;

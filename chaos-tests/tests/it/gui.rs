@@ -8,11 +8,11 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use ursa_chaos_tests::browser::{self, ENTER, TAB, Tab};
-use ursa_chaos_tests::client::{Api, Target, Trust};
-use ursa_chaos_tests::demo::topology::port;
-use ursa_chaos_tests::harness::{Fleet, Spec};
-use ursa_chaos_tests::scale::{federation::Federation, sidecar::Reports, sidecars::Sidecars, topology::Size};
+use ursa_bench::scale::{federation::Federation, sidecar::Reports, sidecars::Sidecars, topology::Size};
+use ursa_harness::browser::{self, ENTER, TAB, Tab};
+use ursa_harness::client::{Api, Target, Trust};
+use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::{Fleet, Spec};
 use ursa_test_kit::{network, patience};
 
 /// Text that would load an image and rename the page if it were treated as markup.

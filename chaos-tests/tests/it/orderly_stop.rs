@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use ursa_chaos_tests::client::{Api, Mode, Target, Trust};
-use ursa_chaos_tests::echo::EchoReply;
-use ursa_chaos_tests::harness::{Fleet, POLL, Poll, Spec, wait_through};
-use ursa_chaos_tests::traffic::RequestTemplate;
-use ursa_chaos_tests::traffic::load::{Judge, Load, Outcome, Plan};
+use ursa_harness::client::{Api, Mode, Target, Trust};
+use ursa_harness::echo::EchoReply;
+use ursa_harness::processes::{Fleet, POLL, Poll, Spec, wait_through};
+use ursa_harness::traffic::RequestTemplate;
+use ursa_harness::traffic::load::{Judge, Load, Outcome, Plan};
 use ursa_test_kit::{network, patience};
 
 const MESH: &str = "default";

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
-use ursa_chaos_tests::client::{Api, Target, Trust};
-use ursa_chaos_tests::harness::{Fleet, Spec};
+use ursa_harness::client::{Api, Target, Trust};
+use ursa_harness::processes::{Fleet, Spec};
 use ursa_test_kit::{network, patience};
 
 /// Kinds that are derived from what is connected at the moment.

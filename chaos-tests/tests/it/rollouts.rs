@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
-use ursa_chaos_tests::client::Api;
-use ursa_chaos_tests::harness::{Poll, wait_through};
-use ursa_chaos_tests::rollout::{ROLLOUTS, settled};
-use ursa_chaos_tests::scale::rollouts::{mesh::Mesh, policies};
+use ursa_bench::scale::rollouts::{mesh::Mesh, policies};
+use ursa_harness::client::Api;
+use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::rollout::{ROLLOUTS, settled};
 use ursa_test_kit::{network, patience};
 
 const SOON: Duration = Duration::from_secs(120);

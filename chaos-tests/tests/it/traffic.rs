@@ -14,11 +14,11 @@ use prost::Message as _;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use ursa_chaos_tests::client::Api;
-use ursa_chaos_tests::harness::{Poll, wait_through};
-use ursa_chaos_tests::scale::federation::Federation;
-use ursa_chaos_tests::scale::process::put;
-use ursa_chaos_tests::scale::traffic::{caller::Caller, counted};
+use ursa_bench::scale::federation::Federation;
+use ursa_bench::scale::process::put;
+use ursa_bench::scale::traffic::{caller::Caller, counted};
+use ursa_harness::client::Api;
+use ursa_harness::processes::{Poll, wait_through};
 use ursa_test_kit::{network, patience};
 
 const SOON: Duration = Duration::from_secs(120);

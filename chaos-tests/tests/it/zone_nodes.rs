@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use ursa_chaos_tests::client::{Api, Mode, Target, Trust};
-use ursa_chaos_tests::harness::{Fleet, POLL, Poll, Spec, wait_through};
+use ursa_harness::client::{Api, Mode, Target, Trust};
+use ursa_harness::processes::{Fleet, POLL, Poll, Spec, wait_through};
 use ursa_test_kit::{network, patience};
 
 const START: Duration = Duration::from_secs(120);
@@ -95,7 +95,7 @@ async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
             let written = api
                 .put(&format!("/meshes/{mesh}"), &wanted)
                 .await
-                .and_then(ursa_chaos_tests::client::Answer::success);
+                .and_then(ursa_harness::client::Answer::success);
             if let Err(error) = written {
                 return Ok(Poll::NotYet(error.to_string()));
             }

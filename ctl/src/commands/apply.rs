@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
+use ursa_ctl_client::client::{Answer, Client};
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use super::rollout::{self, InWaves};
 use crate::access::InMesh;
-use crate::client::{Answer, Client};
 use crate::difference;
 use crate::documents::{Document, Files};
-use crate::error::{Error, Exit, Result};
 use crate::kinds::{Kinds, Target, part};
 use crate::plan;
 use crate::resource::{items, text, written};

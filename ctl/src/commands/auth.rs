@@ -1,9 +1,9 @@
 //! `ursactl auth`: shows the user's identity and permissions. The subcommands follow kubectl's.
 use clap::{Args, Subcommand};
 use serde_json::Value;
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use crate::access::{Access, InMesh};
-use crate::error::{Error, Exit, Result};
 use crate::kinds::{Kinds, part};
 use crate::resource::{items, text};
 use crate::table::{Cell, Table};

@@ -4,11 +4,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Result};
 
 use super::apply::warnings;
 use crate::access::InMesh;
-use crate::client::Client;
-use crate::error::{Error, Result};
 use crate::kinds::part;
 use crate::resource::{self, items, text};
 use crate::table::{Cell, Table};

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use super::why::Form;
 use crate::access::Access;
-use crate::client::Client;
-use crate::contexts::Context;
-use crate::error::{Error, Exit, Result};
 use crate::report::{Finding, Verdict};
 use crate::resource::json as as_json;
 use crate::terminal::{Colour, Paint, print, print_data, width};

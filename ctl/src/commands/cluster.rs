@@ -5,9 +5,9 @@ use clap::Subcommand;
 use serde_json::Value;
 use time::OffsetDateTime;
 use ursa_client::{Change, role};
+use ursa_ctl_client::error::Result;
 
 use crate::access::Access;
-use crate::error::Result;
 use crate::moment::short;
 use crate::resource::{items, json as as_json, text};
 use crate::table::{Cell, Table};

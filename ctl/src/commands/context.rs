@@ -1,10 +1,10 @@
 //! `ursactl login` and `context`: manage the saved control planes, and choose the current one.
 use clap::{Args, Subcommand};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::contexts::{Context, Contexts};
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use crate::access::Access;
-use crate::client::Client;
-use crate::contexts::{Context, Contexts};
-use crate::error::{Error, Exit, Result};
 use crate::resource::{items, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, secret, width};

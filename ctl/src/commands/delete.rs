@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
+use ursa_ctl_client::client::{Answer, Client};
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use super::apply::warnings;
 use super::rollout::InWaves;
 use crate::access::InMesh;
-use crate::client::{Answer, Client};
 use crate::documents::Files;
-use crate::error::{Error, Exit, Result};
 use crate::kinds::{Kinds, Target};
 use crate::resource::{items, text};
 use crate::terminal::{ask, note, print_step, safe, warn};

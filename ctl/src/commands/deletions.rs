@@ -3,10 +3,10 @@
 use clap::Args;
 use serde_json::Value;
 use ursa_client::Change;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::Result;
 
 use crate::access::Access;
-use crate::client::Client;
-use crate::error::Result;
 use crate::moment::age;
 use crate::resource::{items, text};
 use crate::table::{Cell, Table};

@@ -1,12 +1,12 @@
 //! `ursactl describe`: shows the details of a resource, starting with its health.
 use clap::Args;
 use serde_json::{Value, json};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::Result;
 
 use super::events;
 use super::get::judge_services;
 use crate::access::InMesh;
-use crate::client::Client;
-use crate::error::Result;
 use crate::health::{Health, State, connection, of_conditions, of_proxy, of_zone};
 use crate::kinds::{Kinds, Target};
 use crate::moment::age;

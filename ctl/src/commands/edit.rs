@@ -6,12 +6,12 @@ use std::process::Command;
 use clap::Args;
 use hyper::Method;
 use serde_json::Value;
+use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_runtime::{document, text};
 
 use super::apply::warnings;
 use crate::access::InMesh;
 use crate::difference;
-use crate::error::{Error, Exit, Result};
 use crate::kinds::Kinds;
 use crate::resource::{written, yaml};
 use crate::terminal::{Paint, note, print_step, safe};

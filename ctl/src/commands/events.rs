@@ -1,10 +1,10 @@
 //! `ursactl events`: lists events, newest last, or follows new ones with `-f`.
 use clap::Args;
 use serde_json::Value;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::Result;
 
 use crate::access::InMesh;
-use crate::client::Client;
-use crate::error::Result;
 use crate::kinds::{Kinds, Target, part};
 use crate::moment::age;
 use crate::resource::text;
@@ -94,7 +94,7 @@ impl Events {
             [] => Ok(String::new()),
             words => match Kinds::read(client)?.targets(words, mesh)?.as_slice() {
                 [target] => Ok(subject(target)),
-                _ => Err(crate::error::Error::usage(
+                _ => Err(ursa_ctl_client::error::Error::usage(
                     "events are about one thing at a time: TYPE, or TYPE NAME",
                 )),
             },

@@ -1,11 +1,11 @@
 //! `ursactl get`, `proxies` and `types`: lists resources, or shows single ones.
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Result};
 
 use super::watch::watch;
 use crate::access::{Access, InMesh};
-use crate::client::Client;
-use crate::error::{Error, Result};
 use crate::kinds::{Kinds, Target, part};
 use crate::resource;
 use crate::services;

@@ -18,13 +18,13 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use hyper_util::rt::TokioExecutor;
 use serde_json::json;
+use ursa_ctl_client::client::{runtime, tls_config};
+use ursa_ctl_client::error::{Error, Result};
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::within;
 use ursa_runtime::{CancellationToken, Tasks, serve};
 
 use crate::access::Access;
-use crate::client::{runtime, tls_config};
-use crate::error::{Error, Result};
 use crate::resource::text;
 use crate::terminal::{note, print};
 

@@ -2,11 +2,11 @@
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
+use ursa_ctl_client::error::{Error, Result};
 
 use super::apply::{selection, warnings};
 use crate::access::InMesh;
 use crate::difference;
-use crate::error::{Error, Result};
 use crate::kinds::{Kinds, part};
 use crate::moment::age;
 use crate::resource::{items, text, written};

@@ -1,17 +1,16 @@
 //! `ursactl inspect`: shows who may call whom, and which policy decides it.
 use clap::Args;
 use serde_json::{Value, json};
+use ursa_ctl_client::client::{Client, PAGE};
+use ursa_ctl_client::error::{Error, Result};
 
+use super::get::{ListOptions, show};
+use super::why::verdicts as verdicts_of;
 use crate::access::InMesh;
-use crate::client::{Client, PAGE};
-use crate::error::{Error, Result};
 use crate::kinds::{Kind, Kinds, Target};
 use crate::resource::{items, json as as_json, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, note, print, print_data, safe, width};
-
-use super::get::{ListOptions, show};
-use super::why::verdicts as verdicts_of;
 
 mod envoy;
 

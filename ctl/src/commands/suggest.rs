@@ -3,9 +3,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use serde_json::Value;
+use ursa_ctl_client::error::{Exit, Result};
 
 use crate::access::InMesh;
-use crate::error::{Exit, Result};
 use crate::kinds::part;
 use crate::moment::in_words;
 use crate::resource::{items, text, yaml};

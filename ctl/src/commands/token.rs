@@ -4,10 +4,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Map, Value, json};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Result};
 
 use crate::access::{Access, InMesh};
-use crate::client::Client;
-use crate::error::{Error, Result};
 use crate::terminal::print;
 use crate::wait::duration;
 

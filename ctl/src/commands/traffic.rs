@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use crate::access::InMesh;
-use crate::client::Client;
-use crate::error::{Error, Exit, Result};
 use crate::kinds::part;
 use crate::moment::{age, in_words};
 use crate::resource::{items, label, text};

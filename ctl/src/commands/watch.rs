@@ -7,10 +7,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
 use serde_json::{Value, json};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Result};
 
 use super::get::{Format, ListOptions, filters};
-use crate::client::Client;
-use crate::error::{Error, Result};
 use crate::kinds::{Kind, Target, part};
 use crate::resource::{self, text};
 use crate::table::{Cell, Table};

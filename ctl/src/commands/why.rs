@@ -2,10 +2,10 @@
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
 use serde_json::Value;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Exit, Result};
 
 use crate::access::InMesh;
-use crate::client::Client;
-use crate::error::{Error, Exit, Result};
 use crate::kinds::part;
 use crate::report::{Finding, Verdict};
 use crate::resource::{items, json, yaml};

@@ -4,11 +4,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Exit, Result};
 
 use super::deletions::Deletions;
 use crate::access::Access;
-use crate::client::Client;
-use crate::error::{Exit, Result};
 use crate::health::{State, connection, of_zone};
 use crate::kinds::part;
 use crate::moment::age;

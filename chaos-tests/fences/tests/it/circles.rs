@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, sources};
 
 /// The circles that there are, by the crate's folder. The list only gets shorter: take out of it what is in no circle any more.
-const CIRCLES: [(&str, &str); 4] = [
-    ("chaos-tests", "chaos demo report traffic"),
+const CIRCLES: [(&str, &str); 3] = [
     (
         "chaos-tests/simulation",
         "clients disk faults network oracles recorder run watchers world",

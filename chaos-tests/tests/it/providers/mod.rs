@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
-use ursa_chaos_tests::client::Api;
-use ursa_chaos_tests::harness::{Poll, wait_through};
-use ursa_chaos_tests::scale::process::put;
-use ursa_chaos_tests::scale::rollouts::mesh::{Extras, Mesh};
-use ursa_chaos_tests::traffic::load::Load;
+use ursa_bench::scale::process::put;
+use ursa_bench::scale::rollouts::mesh::{Extras, Mesh};
+use ursa_harness::client::Api;
+use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::traffic::load::Load;
 use ursa_test_kit::{network, patience};
 
 mod spire;

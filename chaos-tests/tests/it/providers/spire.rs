@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use ursa_chaos_tests::harness::{Fleet, Spec};
+use ursa_harness::processes::{Fleet, Spec};
 
 use super::*;
 

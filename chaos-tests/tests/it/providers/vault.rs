@@ -1,8 +1,8 @@
 //! Vault signs the CAs of three zones: one has a token, two log in.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use ursa_chaos_tests::client::{Target, Trust};
-use ursa_chaos_tests::harness::{Fleet, Spec};
+use ursa_harness::client::{Target, Trust};
+use ursa_harness::processes::{Fleet, Spec};
 
 use super::*;
 

@@ -3,9 +3,9 @@
 use clap::{Args, ValueEnum};
 use hyper::Method;
 use serde_json::{Map, Value};
+use ursa_ctl_client::client::{Answer, Client};
+use ursa_ctl_client::error::{Error, Result};
 
-use crate::client::{Answer, Client};
-use crate::error::{Error, Result};
 use crate::resource::json as as_json;
 use crate::terminal::print_data;
 

@@ -1,0 +1,140 @@
+//! Measures the cost of a cross-zone call through two sidecars and a zone ingress, with mutual TLS and a permission.
+//!
+//! It reports latencies and rates relative to the same call without proxies, and the CPU time of each Envoy. Each compared policy has its own mesh,
+//! and the meshes are measured in turn.
+mod path;
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::try_join_all;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use ursa_harness::client::{Answer, Api};
+use ursa_harness::report::{Report, Row};
+use ursa_harness::times::Times;
+
+use self::path::{CallPath, ENVOYS};
+
+/// Numbers of callers. Each has one connection and makes one call at a time.
+const CALLERS: [usize; 2] = [1, 32];
+/// How long one address is called at a time.
+const ROUND: Duration = Duration::from_secs(1);
+/// Maximum number of policies. Each needs three addresses.
+const MAX_POLICIES: u8 = 20;
+
+/// What to measure.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The Envoy binary.
+    pub envoy: PathBuf,
+    /// Files with one policy each, of the mesh `default`.
+    pub policies: Vec<PathBuf>,
+    /// Number of measurements of each mesh.
+    pub rounds: usize,
+}
+
+/// The calls to one address in all rounds.
+#[derive(Debug, Default)]
+struct Measured {
+    times: Times,
+    took: Duration,
+    /// In the order of [`ENVOYS`].
+    cpu_s: [f64; 3],
+}
+
+/// Measures the calls and adds the results to `report`.
+///
+/// # Errors
+/// If a policy cannot be read, a program does not start, or a call fails.
+pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        options.policies.len() <= MAX_POLICIES.into(),
+        "give at most {MAX_POLICIES} policies"
+    );
+    let mut variants = vec![("zone to zone".to_owned(), None)];
+    for file in &options.policies {
+        variants.push((format!("with {}", file.display()), Some(read_policy(file)?)));
+    }
+    report.step("Start of the zones");
+    let mut paths = Vec::new();
+    for (number, (name, policy)) in (0..).zip(variants) {
+        let (ip, data) = (Ipv4Addr::new(127, 0, 222, 1 + 3 * number), data.join(number.to_string()));
+        paths.push((name, CallPath::start(bin, &data, &options.envoy, ip, policy.as_ref()).await?));
+    }
+    for callers in CALLERS {
+        report.step(&format!("Callers: {callers}"));
+        let (mut direct, mut through) = (Measured::default(), Vec::from_iter(paths.iter().map(|_| Measured::default())));
+        for _ in 0..options.rounds {
+            let (_, first) = paths.first().context("there is no mesh")?;
+            direct.add(first, &first.direct, callers).await?;
+            for ((_, path), measured) in paths.iter().zip(&mut through) {
+                measured.add(path, &path.through_proxies, callers).await?;
+            }
+        }
+        let named = paths.iter().map(|(name, _)| name.as_str()).zip(through);
+        tell(&format!("{callers} at a time"), direct, named.collect(), report);
+    }
+    Ok(())
+}
+
+fn read_policy(file: &Path) -> anyhow::Result<Value> {
+    let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    ursa_runtime::document::from_yaml(&text).map_err(|why| anyhow::anyhow!("{}: {why}", file.display()))
+}
+
+impl Measured {
+    /// Calls for one round, as fast as the answers come.
+    async fn add(&mut self, path: &CallPath, api: &Api, callers: usize) -> anyhow::Result<()> {
+        let (began, before) = (Instant::now(), path.cpu_s()?);
+        let caller = async |api: Api| {
+            let mut times = Times::default();
+            while began.elapsed() < ROUND {
+                times.record(api.get("/").await.and_then(Answer::success).context("a call")?.took());
+            }
+            anyhow::Ok(times)
+        };
+        for times in try_join_all((0..callers).map(|_| caller(api.fork()))).await? {
+            self.times.add(&times);
+        }
+        self.took += began.elapsed();
+        for ((sum, now), before) in self.cpu_s.iter_mut().zip(path.cpu_s()?).zip(before) {
+            *sum += now - before;
+        }
+        Ok(())
+    }
+
+    fn rate(&self) -> f64 {
+        self.times.count() as f64 / self.took.as_secs_f64()
+    }
+}
+
+fn tell(group: &str, direct: Measured, through: Vec<(&str, Measured)>, report: &mut Report) {
+    report.fact("without proxies", format!("{:.0} calls/s", direct.rate()));
+    for (name, measured) in &through {
+        let each_us = measured.cpu_s.map(|cpu_s| cpu_s * 1e6 / measured.times.count() as f64);
+        let envoys: Vec<String> = ENVOYS
+            .iter()
+            .zip(each_us)
+            .map(|(envoy, us)| format!("{envoy} {us:.0} µs"))
+            .collect();
+        let (rate, ratio) = (measured.rate(), measured.rate() / direct.rate());
+        report.fact(
+            name,
+            format!("{rate:.0} calls/s, ratio {ratio:.2}; CPU for each: {}", envoys.join(", ")),
+        );
+        let figures = json!({"calls_per_s": rate, "ratio": ratio, "envoys_cpu_us": each_us});
+        report.about(&format!("{group}: {name}"), figures);
+        // During the direct calls, which take as long, the Envoys are idle.
+        let passed = measured.cpu_s.iter().zip(direct.cpu_s).all(|(busy, idle)| *busy > 2.0 * idle);
+        report.check(&format!("{group}, {name}: calls pass all three Envoys"), passed, envoys.join(", "));
+    }
+    let row = |(name, measured): (&str, Measured)| Row {
+        group: group.into(),
+        name: name.into(),
+        times: measured.times,
+    };
+    report.times([("without proxies", direct)].into_iter().chain(through).map(row).collect());
+}

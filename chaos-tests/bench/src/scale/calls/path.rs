@@ -1,0 +1,94 @@
+//! Two zones with the three real Envoys that a call from one to the other passes. The application is a server in this process.
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use anyhow::Context as _;
+use axum::Router;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use ursa_harness::client::{Answer, Api, Target};
+use ursa_harness::mesh::START;
+use ursa_harness::mesh::programs::path_of;
+use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::{POLL, Poll, Spec, wait_through};
+
+use crate::scale::federation::Federation;
+use crate::scale::process::{ControlPlane, MESH, put, token};
+use crate::scale::topology::dataplane;
+use crate::scale::traffic::caller::{pids, proxy, sidecar};
+use crate::store::usage::Usage;
+
+/// The proxies that a call passes, in that order.
+pub(super) const ENVOYS: [&str; 3] = ["caller", "ingress", "callee"];
+
+/// The programs. They end when this is dropped.
+#[derive(Debug)]
+pub(super) struct CallPath {
+    /// Calls the application itself.
+    pub(super) direct: Api,
+    pub(super) through_proxies: Api,
+    envoys: [i32; 3],
+    _control_planes: (Federation, [ControlPlane; 2]),
+    _application: JoinSet<std::io::Result<()>>,
+}
+
+impl CallPath {
+    /// Returns once a call is answered. The zones get the two addresses after `ip`.
+    pub(super) async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, policy: Option<&Value>) -> anyhow::Result<Self> {
+        let mut federation = Federation::start(bin, data, ip).await?;
+        federation.global.make_mesh().await?;
+        let allow = json!([{"spiffeID": {"type": "Prefix", "value": format!("spiffe://{MESH}.east.mesh.local/")}}]);
+        let permission =
+            json!({"type": "MeshTrafficPermission", "mesh": MESH, "name": "east", "spec": {"rules": [{"default": {"allow": allow}}]}});
+        for policy in [&permission].into_iter().chain(policy) {
+            put(federation.global.api(), &path_of(policy)?, policy).await?;
+        }
+        let east = federation.zone("east", json!({})).await?;
+        let west = federation.zone("west", json!({})).await?;
+        east.wait_for_mesh().await?;
+        west.wait_for_mesh().await?;
+
+        let listener = TcpListener::bind((west.ip, port::APPLICATION)).await.context("the application")?;
+        let mut application = JoinSet::new();
+        application.spawn(async { axum::serve(listener, Router::new().fallback(async || "ok")).await });
+        let [caller, ingress, callee] = ENVOYS;
+        for (zone_cp, name, service, calls) in [(&east, caller, 1, &[0][..]), (&west, callee, 0, &[])] {
+            let mut own = dataplane("west", name, 0, service, Some(calls));
+            let networking = &mut own["networking"];
+            networking["address"] = json!(zone_cp.ip);
+            networking["inbound"][0]["serviceAddress"] = json!(zone_cp.ip);
+            for outbound in networking["outbound"].as_array_mut().into_iter().flatten() {
+                outbound["address"] = json!(zone_cp.ip);
+            }
+            zone_cp.fleet().start(sidecar(zone_cp, &own, port::READINESS, bin, envoy).await?)?;
+        }
+        west.fleet().start(zone_ingress(&west, ingress, bin, envoy).await?)?;
+
+        let through_proxies = Api::new(Target::Tcp((east.ip, port::OUTBOUND).into()));
+        let look = async || Ok(Poll::Ready(through_proxies.get("/").await.and_then(Answer::success)?));
+        wait_through("a call to the other zone is answered", START, POLL, look).await?;
+        Ok(Self {
+            direct: Api::new(Target::Tcp((west.ip, port::APPLICATION).into())),
+            through_proxies,
+            envoys: [pids(&east, caller)?.1, pids(&west, ingress)?.1, pids(&west, callee)?.1],
+            _control_planes: (federation, [east, west]),
+            _application: application,
+        })
+    }
+
+    /// Seconds of processor time that each of the [`ENVOYS`] has used.
+    pub(super) fn cpu_s(&self) -> anyhow::Result<[f64; 3]> {
+        let [caller, ingress, callee] = self.envoys.map(Usage::of);
+        Ok([caller?.cpu_s, ingress?.cpu_s, callee?.cpu_s])
+    }
+}
+
+async fn zone_ingress(zone_cp: &ControlPlane, name: &str, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+    let tags = json!({"kuma.io/listener-zoneingress": ["enabled"]});
+    let claims = json!({"mesh": MESH, "name": name, "workload": "zone-ingress", "tags": tags, "validFor": "24h"});
+    let token = token(zone_cp.api(), "dataplane", &claims).await?;
+    let spec = proxy(zone_cp, &bin.join("zone-ingress"), name, &token, port::READINESS + 1, envoy)?;
+    let spec = spec.opt("--name", name).opt("--mesh", MESH);
+    Ok(spec.opt("--address", zone_cp.ip).opt("--port", port::INGRESS))
+}

@@ -1,0 +1,274 @@
+//! Measures a global and two zone control planes: CPU time and memory when idle and per policy change, the join time of proxies, and the propagation
+//! time of a change. With Kuma's `kuma-cp`, it measures Kuma too and reports the ratios of the medians.
+//!
+//! Both systems get the same resources, changes and simulated sidecars. They are measured in turn, and restarted for each round. [`ours`] and
+//! [`kuma`] start them.
+mod figures;
+mod kuma;
+mod ours;
+mod start;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use ursa_harness::client::{Answer, Api, Trust};
+use ursa_harness::processes::Fleet;
+use ursa_harness::processes::wait::{POLL, Poll, pause_until, wait_through, wait_until};
+use ursa_harness::report::{Report, Row};
+use ursa_harness::times::Times;
+
+use self::figures::Figures;
+use super::process::{IDENTITY, MESH, identity, token};
+use super::sidecar::{Shared, Sidecar};
+use super::topology::{dataplane, service_name};
+use crate::store::usage::{Usage, proportional};
+
+/// The zones.
+const ZONES: [&str; 2] = ["east", "west"];
+/// Time limit for the start. Kuma checks only every five seconds whether a MeshIdentity can be used.
+const START: Duration = Duration::from_secs(300);
+/// Time limit for a change to reach all proxies.
+const CHANGE: Duration = Duration::from_secs(60);
+/// Pause before the idle measurement, so that start-up work has finished.
+const SETTLE: Duration = Duration::from_secs(15);
+/// Duration of the idle measurement.
+const IDLE: Duration = Duration::from_secs(15);
+/// Poll interval while waiting for a change. Each sidecar records its own arrival time.
+const LOOK: Duration = Duration::from_millis(1);
+
+/// What to measure.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Kuma's control plane program. With `None`, only Ursa is measured.
+    pub kuma: Option<PathBuf>,
+    /// How often each system is started and measured.
+    pub rounds: usize,
+    /// Changes in a round.
+    pub changes: usize,
+    /// Sidecars in each zone.
+    pub proxies: usize,
+    /// Ursa's global control plane has three nodes. Kuma's always has one: its memory store cannot be shared.
+    pub replicated: bool,
+    /// An Envoy, whose start is measured at the end of each round.
+    pub envoy: Option<PathBuf>,
+}
+
+/// The control plane of a zone, as its proxies and its operator reach it.
+#[derive(Debug)]
+struct Zone {
+    name: &'static str,
+    api: Api,
+    server: SocketAddr,
+    trust: Trust,
+    /// The CA certificate to trust, as PEM.
+    ca: String,
+}
+
+/// All control planes of a mesh. They end when this is dropped.
+#[derive(Debug)]
+struct Planes {
+    global: Api,
+    zones: Vec<Zone>,
+    fleets: Vec<Fleet>,
+}
+
+/// Runs the rounds and adds the results to `report`.
+///
+/// # Errors
+/// A program that is missing or ends, or a change that does not arrive.
+pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+    let (mut own, mut peers) = (Vec::new(), Vec::new());
+    for round in 1..=options.rounds {
+        report.step(&format!("Round {round}: Ursa"));
+        let (dir, mut figures) = (data.join(format!("ursa-{round}")), Figures::default());
+        let planes = ours::start(bin, &dir, options.replicated).await?;
+        measure(planes, options, ("Ursa", &dir), &mut figures, report).await?;
+        own.push(figures);
+        if let Some(program) = &options.kuma {
+            report.step(&format!("Round {round}: Kuma"));
+            let (dir, mut figures) = (data.join(format!("kuma-{round}")), Figures::default());
+            let planes = kuma::start(program, bin, &dir).await?;
+            // Figures that were measured before a failure still count.
+            if let Err(error) = measure(planes, options, ("Kuma", &dir), &mut figures, report).await {
+                report.check("Kuma came to the end of the round", false, format!("{error:#}"));
+            }
+            peers.push(figures);
+        }
+    }
+    report.step("Medians of the rounds");
+    figures::tell(&own, &peers, report);
+    Ok(())
+}
+
+async fn measure(
+    planes: Planes,
+    options: &Options,
+    (system, dir): (&str, &Path),
+    figures: &mut Figures,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    planes.make_mesh().await?;
+    let mut running = JoinSet::new();
+    let sidecars = planes.sidecars(options.proxies).await?;
+    // Start one sidecar per zone first, to see that its control plane can issue certificates.
+    let first: Vec<_> = sidecars.iter().step_by(options.proxies).collect();
+    for sidecar in &first {
+        running.spawn(Arc::clone(sidecar).run());
+    }
+    wait_for("the first proxies have certificates", &sidecars, || {
+        first.iter().all(|s| s.progress().is_certified())
+    })
+    .await?;
+    let (began, before) = (Instant::now(), planes.cpu()?);
+    for sidecar in sidecars.chunks(options.proxies).flat_map(|zone| zone.iter().skip(1)) {
+        running.spawn(sidecar.clone().run());
+    }
+    // A proxy has endpoints only once the service that it calls exists.
+    let has_all = |sidecar: &Arc<Sidecar>| sidecar.complete_at().is_some() && sidecar.progress().has_endpoints;
+    wait_for("every proxy has its configuration", &sidecars, || {
+        sidecars.iter().rev().all(has_all)
+    })
+    .await?;
+    report.did("every proxy has its configuration", began.elapsed());
+    figures.add("all join: until the last has its configuration", "s", began.elapsed().as_secs_f64());
+    figures.add("all join: processor time", "s", planes.cpu()? - before);
+
+    pause_until(Instant::now() + SETTLE).await;
+    let problems = || Vec::from_iter(sidecars.iter().flat_map(|sidecar| sidecar.take_problems()));
+    report.note(&format!("streams that ended while all joined: {:?}", problems()));
+    let before = planes.cpu()?;
+    pause_until(Instant::now() + IDLE).await;
+    let idle = (planes.cpu()? - before) / IDLE.as_secs_f64();
+    figures.add("idle", "% of a processor", idle * 100.0);
+    figures.add_memory("memory when idle", planes.memory(report)?);
+
+    let (began, before) = (Instant::now(), planes.cpu()?);
+    let mut times = Times::default();
+    for change in 0..options.changes {
+        times.record(planes.change(&sidecars, change).await?);
+    }
+    let (took, used) = (began.elapsed().as_secs_f64(), planes.cpu()? - before);
+    let each = |seconds: f64| seconds * 1e3 / options.changes as f64;
+    figures.add("processor time for a change", "ms", each((used - idle * took).max(0.0)));
+    figures.add("the same, with what is used when idle", "ms", each(used));
+    figures.add_memory("memory after the changes", planes.memory(report)?);
+    figures.add(
+        "from the write to the last proxy, p50",
+        "ms",
+        times.quantile(0.5).as_secs_f64() * 1e3,
+    );
+    figures.add(
+        "from the write to the last proxy, p99",
+        "ms",
+        times.quantile(0.99).as_secs_f64() * 1e3,
+    );
+    // A proxy that connects again gets new clusters too, which would count as the change.
+    let ended = problems();
+    report.check("no stream ended afterwards", ended.is_empty(), format!("{ended:?}"));
+    report.times(vec![Row {
+        group: system.into(),
+        name: "from the write to the last proxy".into(),
+        times,
+    }]);
+    if let (Some(envoy), Some(zone)) = (&options.envoy, planes.zones.first()) {
+        start::measure(envoy, zone, options.proxies, &dir.join("envoy"), figures).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for(what: &str, sidecars: &[Arc<Sidecar>], is_so: impl Fn() -> bool) -> anyhow::Result<()> {
+    let waited = wait_until(what, START, POLL, async || Ok(Poll::when(is_so(), (), String::new))).await;
+    let problems = || Vec::from_iter(sidecars.iter().flat_map(|sidecar| sidecar.take_problems()));
+    waited
+        .map(drop)
+        .with_context(|| format!("streams ended for these reasons: {:?}", problems()))
+}
+
+impl Planes {
+    /// The mesh, and certificates for its proxies. Kuma's own default policies are left out: Ursa has none.
+    async fn make_mesh(&self) -> anyhow::Result<()> {
+        let mesh = json!({"type": "Mesh", "name": MESH, "skipCreatingInitialPolicies": ["*"]});
+        self.put(&format!("/meshes/{MESH}"), &mesh).await?;
+        self.put(&format!("/meshes/{MESH}/meshidentities/{IDENTITY}"), &identity()).await?;
+        self.put_timeout(0).await
+    }
+
+    /// Sidecars of one service each; each calls the service of the next one in its zone.
+    async fn sidecars(&self, proxies: usize) -> anyhow::Result<Vec<Arc<Sidecar>>> {
+        let mut all = Vec::new();
+        for zone in &self.zones {
+            let shared = Arc::new(Shared::at(zone.server, &zone.trust, Some(zone.ca.clone()))?);
+            for n in 0..proxies {
+                let (name, next) = (format!("dp-{n}"), (n + 1) % proxies);
+                let claims = json!({"mesh": MESH, "name": name, "workload": service_name(n), "validFor": "24h"});
+                // The key that signs it comes from the global control plane.
+                let what = format!("zone {} issues a token", zone.name);
+                let got = wait_through(&what, START, POLL, async || {
+                    Ok(Poll::Ready(token(&zone.api, "dataplane", &claims).await?))
+                });
+                let (token, _) = got.await?;
+                let number = all.len();
+                let dataplane = dataplane(zone.name, &name, number, n, Some(&[next]));
+                all.push(Arc::new(Sidecar::new(shared.clone(), name, token, dataplane.to_string())));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Changes the policy for all, and waits until every sidecar has accepted new clusters. Returns how long that took.
+    async fn change(&self, sidecars: &[Arc<Sidecar>], number: usize) -> anyhow::Result<Duration> {
+        let began = Instant::now();
+        self.put_timeout(1 + number).await?;
+        let (last, _) = wait_until("every proxy has the change", CHANGE, LOOK, async || {
+            let times = sidecars.iter().map(|sidecar| sidecar.progress().clusters.filter(|at| *at > began));
+            let last = times.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
+            Ok(match last {
+                Some(last) => Poll::Ready(last),
+                None => Poll::NotYet("some lack it".into()),
+            })
+        })
+        .await?;
+        Ok(last - began)
+    }
+
+    /// Writes the timeout policy with a different value for each `number`, so that each write is a change.
+    async fn put_timeout(&self, number: usize) -> anyhow::Result<()> {
+        let rule = json!({"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": format!("{}ms", 5000 + number)}});
+        let spec = json!({"targetRef": {"kind": "Mesh"}, "to": [rule]});
+        let policy = json!({"type": "MeshTimeout", "mesh": MESH, "name": "all", "spec": spec});
+        self.put(&format!("/meshes/{MESH}/meshtimeouts/all"), &policy).await
+    }
+
+    async fn put(&self, path: &str, resource: &Value) -> anyhow::Result<()> {
+        let answer = self.global.put(path, resource).await.and_then(Answer::success);
+        answer.map(drop).with_context(|| format!("PUT {path}"))
+    }
+
+    fn processes(&self) -> impl Iterator<Item = (String, i32)> {
+        self.fleets.iter().flat_map(Fleet::pids)
+    }
+
+    /// Seconds of processor time that all have used so far.
+    fn cpu(&self) -> anyhow::Result<f64> {
+        self.processes()
+            .map(|(name, pid)| anyhow::Ok(Usage::of(pid).with_context(|| name)?.cpu_s))
+            .sum()
+    }
+
+    /// The memory of all, in bytes; what they share is counted once.
+    fn memory(&self, report: &mut Report) -> anyhow::Result<u64> {
+        let each: Vec<(String, u64)> = self
+            .processes()
+            .map(|(name, pid)| anyhow::Ok((name, proportional(pid)?)))
+            .collect::<Result<_, _>>()?;
+        let text: Vec<String> = each.iter().map(|(name, bytes)| format!("{name} {} MiB", bytes >> 20)).collect();
+        report.fact("memory", text.join(", "));
+        Ok(each.iter().map(|(_, bytes)| bytes).sum())
+    }
+}

@@ -1,0 +1,90 @@
+//! A global control plane of one node, and zones that join it, each as a process of its own.
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use ursa_harness::client::Api;
+use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::Fleet;
+
+use super::process::{ControlPlane, merge, token};
+
+/// A global control plane. Its zones get the addresses after its own.
+#[derive(Debug)]
+pub struct Federation {
+    /// The global control plane.
+    pub global: ControlPlane,
+    zones: Zones,
+}
+
+/// Starts zones for a global control plane of any number of nodes.
+#[derive(Debug)]
+pub struct Zones {
+    /// The REST API of the global control plane.
+    pub global: Api,
+    /// The addresses of its nodes.
+    pub nodes: Vec<Ipv4Addr>,
+    /// The CA of their certificates.
+    pub ca_file: PathBuf,
+    /// Folder of the built programs.
+    pub bin: PathBuf,
+    /// Folder for the zones' data.
+    pub data: PathBuf,
+    /// The next zone gets the address after this one.
+    pub last: Ipv4Addr,
+}
+
+impl Federation {
+    /// Starts a global control plane of one node at `ip`.
+    ///
+    /// # Errors
+    /// If the control plane does not start.
+    pub async fn start(bin: &Path, data: &Path, ip: Ipv4Addr) -> anyhow::Result<Self> {
+        let settings = json!({"node": {"id": 1}, "kds": {"address": SocketAddr::from((ip, port::KDS))}});
+        let global = ControlPlane::start(bin, "global-cp", &data.join("global"), ip, port::KDS, settings).await?;
+        let zones = Zones {
+            global: global.api().clone(),
+            nodes: vec![ip],
+            ca_file: global.ca_file(),
+            bin: bin.to_owned(),
+            data: data.to_owned(),
+            last: ip,
+        };
+        Ok(Self { global, zones })
+    }
+
+    /// Starts the control plane of another zone, with `more` settings.
+    ///
+    /// # Errors
+    /// If the control plane does not start.
+    pub async fn zone(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
+        self.zones.start(name, more).await
+    }
+
+    /// Splits into the process of the global control plane and the starter of its zones.
+    #[must_use]
+    pub fn into_parts(self) -> (Fleet, Zones) {
+        (self.global.fleet().clone(), self.zones)
+    }
+}
+
+impl Zones {
+    /// Starts the control plane of a further zone, with `more` settings.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub async fn start(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
+        self.last = Ipv4Addr::from(u32::from(self.last) + 1);
+        let token_file = self.data.join(format!("{name}.token"));
+        let token = token(&self.global, "zone", &json!({"zone": name, "validFor": "24h"})).await?;
+        std::fs::write(&token_file, token).with_context(|| format!("cannot write {}", token_file.display()))?;
+        let kds: Vec<String> = self.nodes.iter().map(|node| format!("grpcs://{node}:{}", port::KDS)).collect();
+        let mut settings = json!({
+            "zone": name, "dp_server": {"address": SocketAddr::from((self.last, port::DP_SERVER))},
+            "global": {"addresses": kds, "ca_file": self.ca_file, "token_file": token_file.canonicalize()?},
+        });
+        merge(&mut settings, more);
+        ControlPlane::start(&self.bin, "zone-cp", &self.data.join(name), self.last, port::DP_SERVER, settings).await
+    }
+}

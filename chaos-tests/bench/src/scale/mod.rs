@@ -1,0 +1,148 @@
+//! Simulates thousands of sidecars and zones in one process, and measures what they cost a control plane in time, CPU and memory.
+//!
+//! The control planes are the real programs, on loopback. A simulated sidecar speaks as `kuma-dp` and its Envoy do, a simulated zone as a zone control
+//! plane does; both accept everything, and keep nothing but what the protocol needs.
+//!
+//! - [`proxies`]: a zone control plane with many sidecars; [`zones`]: a global control plane with many zones
+//! - [`watchers`]: a global control plane with many clients that watch a list
+//! - [`growth`]: a quick check that a single change costs no more in a larger zone
+//! - [`start`]: how long a real Envoy takes to start with many services
+//! - [`traffic`]: the cost of counting calls, and how exact and fresh the numbers are
+//! - [`calls`]: what a call from zone to zone costs, with real Envoys
+//! - [`rollouts`]: how well rollouts tell bad policies from good ones
+//! - [`cost`]: a mesh of two zones, compared with Kuma
+//! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
+//! - [`sidecar`]: a simulated sidecar, built from [`bootstrap`], [`envoy`] (the xDS state) and [`references`]
+//! - [`sidecars`]: all simulated sidecars of a zone
+//! - [`topology`]: who is in the zone, and who calls whom; [`zone`]: a simulated zone
+//! - [`grpc`]: connections; [`descriptors`]: checks the limit of open files
+//!
+//! The simulated clients use CPU on the same machine. The reports show how much.
+pub mod bootstrap;
+pub mod calls;
+pub mod cost;
+pub mod descriptors;
+pub mod envoy;
+pub mod federation;
+pub mod growth;
+pub mod grpc;
+pub mod process;
+pub mod proxies;
+pub mod references;
+pub mod rollouts;
+pub mod sidecar;
+pub mod sidecars;
+pub mod start;
+pub mod topology;
+pub mod traffic;
+pub mod watchers;
+pub mod zone;
+pub mod zones;
+
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use ursa_harness::mesh::programs::fresh_folder;
+use ursa_harness::report::Report;
+
+/// The folders that a benchmark uses.
+#[derive(Clone, Debug)]
+pub struct Places {
+    /// Folder for reports and data.
+    pub out: PathBuf,
+    /// Folder of the built programs.
+    pub bin: PathBuf,
+}
+
+/// The benchmark to run.
+#[derive(Clone, Debug)]
+pub enum Part {
+    /// A zone control plane with many sidecars ([`proxies`]).
+    Proxies(proxies::Options),
+    /// A global control plane with many zones ([`zones`]).
+    Zones(zones::Options),
+    /// Many clients that watch a list ([`watchers`]).
+    Watchers(watchers::Options),
+    /// The cost of a change in a small and a large zone ([`growth`]).
+    Growth,
+    /// The comparison with Kuma ([`cost`]).
+    Cost(cost::Options),
+    /// The start time of an Envoy with many services ([`start`]).
+    Start(start::Options),
+    /// The cost of counting calls ([`traffic`]).
+    Traffic(traffic::Options),
+    /// The cost of a cross-zone call ([`calls`]).
+    Calls(calls::Options),
+    /// How well rollouts detect bad policies ([`rollouts`]).
+    Rollouts(rollouts::Options),
+}
+
+impl Part {
+    /// The base name of the report files.
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Proxies(_) => "scale-proxies",
+            Self::Zones(_) => "scale-zones",
+            Self::Watchers(_) => "scale-watchers",
+            Self::Growth => "scale-growth",
+            Self::Cost(_) => "scale-cost",
+            Self::Start(_) => "scale-start",
+            Self::Traffic(_) => "scale-traffic",
+            Self::Calls(_) => "scale-calls",
+            Self::Rollouts(_) => "scale-rollouts",
+        }
+    }
+
+    /// The maximum number of concurrent connections.
+    fn connections(&self) -> usize {
+        let most = |counts: &[usize]| counts.iter().copied().max().unwrap_or_default();
+        match self {
+            Self::Proxies(options) => most(&options.proxies),
+            Self::Zones(options) => most(&options.zones),
+            Self::Watchers(options) => options.watchers,
+            Self::Growth => growth::LARGE,
+            Self::Cost(options) => 2 * options.proxies,
+            Self::Start(_) | Self::Calls(_) | Self::Rollouts(_) => 1,
+            Self::Traffic(options) => (2 * most(&options.proxies)).max(4 * most(&options.services)),
+        }
+    }
+}
+
+/// Runs a benchmark. Returns whether every check passed.
+///
+/// # Errors
+/// Too few file descriptors, a missing program, an address in use, a control plane that fails.
+pub async fn run(part: &Part, places: &Places) -> anyhow::Result<bool> {
+    descriptors::require(part.connections())?;
+    let data = places.out.join(format!("{}-data", part.name()));
+    std::fs::create_dir_all(&places.out).with_context(|| format!("cannot make {}", places.out.display()))?;
+    fresh_folder(&data)?;
+    let mut report = Report::new(part.name());
+    report.about("cores", std::thread::available_parallelism().map_or(0, usize::from));
+    report.about("debug_assertions", cfg!(debug_assertions));
+    let done = match part {
+        Part::Proxies(options) => proxies::run(options, &places.bin, &data, &mut report).await,
+        Part::Zones(options) => zones::run(options, &places.bin, &data, &mut report).await,
+        Part::Watchers(options) => watchers::run(options, &places.bin, &data, &mut report).await,
+        Part::Growth => growth::run(&places.bin, &data, &mut report).await,
+        Part::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
+        Part::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
+        Part::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
+        Part::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,
+        Part::Traffic(options) => Box::pin(traffic::run(options, &places.bin, &data, &mut report)).await,
+    };
+    if let Err(error) = &done {
+        report.check("the run came to its end", false, format!("{error:#}"));
+    }
+    let (_, failed) = report.finish();
+    let path = |ending: &str| places.out.join(format!("{}.{ending}", part.name()));
+    report.write_json(&path("json"))?;
+    report.write_summary(&path("txt"))?;
+    // Keep logs and data if a check failed.
+    if failed == 0 {
+        std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
+    } else {
+        println!("logs and data are in {}", data.display());
+    }
+    Ok(failed == 0)
+}

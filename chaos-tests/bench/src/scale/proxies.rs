@@ -1,0 +1,323 @@
+//! Measures a zone control plane with many sidecars: their join time, and the cost of idling, single changes, a mesh-wide policy and a restart.
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::LocalBoxFuture;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use ursa_harness::mesh::topology::port;
+use ursa_harness::report::{Report, Row, milliseconds};
+use ursa_harness::times::Times;
+
+use super::process::{ControlPlane, MESH, put_timeout};
+use super::sidecars::{Effect, Sidecars, endpoint_joins, endpoint_leaves};
+use super::topology::{Size, ZONE};
+use crate::store::usage::Usage;
+
+/// Where the zone control plane listens.
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 1);
+/// Proxies that call the service whose endpoints change.
+const CALLERS: usize = 50;
+/// Number of changes of the mesh-wide policy. Each one updates every proxy.
+const POLICIES: usize = 3;
+/// Time limit for all proxies to get their configuration.
+const JOIN: Duration = Duration::from_secs(300);
+/// Time limit for a change to settle.
+const CHANGE: Duration = Duration::from_secs(120);
+/// How long the idle control plane is measured.
+const IDLE: Duration = Duration::from_secs(10);
+/// Resources on a page: the most that the API gives.
+const PAGE: usize = 1000;
+/// Maximum number of distinct problems in the report.
+const REASONS: usize = 5;
+
+/// What to measure.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Numbers of proxies, one after another, each with a control plane of its own.
+    pub proxies: Vec<usize>,
+    /// Services.
+    pub services: usize,
+    /// Changes of each kind.
+    pub rounds: usize,
+    /// Every proxy may call every service by its name; otherwise each names five.
+    pub by_name: bool,
+}
+
+/// Starts a zone control plane with a mesh and a mesh-wide policy.
+///
+/// # Errors
+/// If it does not start.
+pub async fn start(bin: &Path, data: &Path) -> anyhow::Result<ControlPlane> {
+    let settings = json!({"zone": ZONE, "dp_server": {"address": format!("{ADDRESS}:{}", port::DP_SERVER)}});
+    let zone_cp = ControlPlane::start(bin, "zone-cp", data, ADDRESS, port::DP_SERVER, settings).await?;
+    zone_cp.make_mesh().await?;
+    put_timeout(zone_cp.api(), "all", None, 5).await?;
+    Ok(zone_cp)
+}
+
+/// Reports the errors that the sidecars saw, to explain why proxies are missing.
+pub fn tell_problems(sidecars: &Sidecars, zone_cp: &ControlPlane, report: &mut Report) {
+    let mut problems: Vec<(String, usize)> = sidecars.take_problems().into_iter().collect();
+    problems.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    for (problem, count) in problems.iter().take(REASONS) {
+        report.note(&format!("{count} times: {problem}"));
+    }
+    report.note(&format!("log of the control plane: {}", zone_cp.log().display()));
+}
+
+/// Measures each number of proxies in turn.
+///
+/// # Errors
+/// If a control plane does not start, or ends.
+pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+    let size = |proxies: &usize| Size {
+        proxies: *proxies,
+        services: options.services,
+        callers: CALLERS.min(*proxies),
+        by_name: options.by_name,
+    };
+    let sizes: Vec<Size> = options.proxies.iter().map(size).collect();
+    // Validate all sizes first, because each measurement takes minutes.
+    sizes.iter().try_for_each(Size::check)?;
+    for size in sizes {
+        let calls = if size.by_name { ", all called by name" } else { "" };
+        let title = format!("{} proxies, {} services{calls}", size.proxies, size.services);
+        let figures = Run::start(bin, &data.join(size.proxies.to_string()), size, title.clone(), report)
+            .await?
+            .all(options.rounds)
+            .await?;
+        report.about(&title, figures);
+    }
+    Ok(())
+}
+
+/// The measurements of one size.
+struct Run<'a> {
+    zone_cp: ControlPlane,
+    sidecars: Sidecars,
+    size: Size,
+    title: String,
+    /// Share of a processor that the control plane uses when nothing happens.
+    idle: f64,
+    figures: serde_json::Map<String, Value>,
+    report: &'a mut Report,
+}
+
+impl<'a> Run<'a> {
+    async fn start(bin: &Path, data: &Path, size: Size, title: String, report: &'a mut Report) -> anyhow::Result<Self> {
+        report.step(&format!("{title}: preparations"));
+        let began = Instant::now();
+        let zone_cp = start(bin, data).await?;
+        let mut sidecars = Sidecars::new(&zone_cp)?;
+        sidecars.prepare(&zone_cp, size).await?;
+        report.did("Dataplanes that do not connect, and tokens", began.elapsed());
+        Ok(Self {
+            zone_cp,
+            sidecars,
+            size,
+            title,
+            idle: 0.0,
+            figures: serde_json::Map::new(),
+            report,
+        })
+    }
+
+    async fn all(mut self, rounds: usize) -> anyhow::Result<Value> {
+        if self.join().await? {
+            self.changes(rounds).await?;
+            self.restart().await?;
+        }
+        Ok(self.figures.into())
+    }
+
+    /// Connects all sidecars at once. Returns whether all got their configuration.
+    async fn join(&mut self) -> anyhow::Result<bool> {
+        self.report.step(&format!("{}: all join at once", self.title));
+        // Wait until the work caused by the preparation has finished.
+        self.sidecars.settle(&self.zone_cp, CHANGE).await?;
+        let (empty, clients_before) = (self.zone_cp.usage()?, own()?);
+        let began = Instant::now();
+        self.sidecars.connect();
+        let times = self.sidecars.wait_complete(began, JOIN).await;
+        if !self.came("joined", "a proxy has its configuration", times, &empty, &clients_before)? {
+            return Ok(false);
+        }
+        self.sidecars.settle(&self.zone_cp, CHANGE).await?;
+        self.idle = self.zone_cp.idle(IDLE).await?;
+        let (now, clients) = (self.zone_cp.usage()?, own()?);
+        let each = |bytes: u64| bytes as f64 / 1024.0 / self.size.proxies as f64;
+        let per_proxy = each(now.resident.saturating_sub(empty.resident));
+        let per_client = each(clients.resident.saturating_sub(clients_before.resident));
+        self.report.fact("idle", format!("{:.1} % of one processor", self.idle * 100.0));
+        self.report.fact(
+            "memory",
+            format!(
+                "{} MiB, {per_proxy:.0} KiB for each proxy; {per_client:.0} KiB for each simulated one here",
+                now.resident >> 20
+            ),
+        );
+        self.figures.insert("idle_cpu".into(), self.idle.into());
+        self.figures.insert("kib_per_proxy".into(), per_proxy.into());
+        self.figures.insert("kib_per_client".into(), per_client.into());
+        Ok(true)
+    }
+
+    /// Reports the times and costs of the joins. Returns whether all proxies joined.
+    fn came(&mut self, name: &str, what: &str, times: Times, before: &Usage, own_before: &Usage) -> anyhow::Result<bool> {
+        let (used, clients) = (self.zone_cp.usage()?.since(before), own()?.since(own_before));
+        let (count, wanted) = (times.count(), u64::try_from(self.size.proxies)?);
+        self.figures.insert(
+            name.into(),
+            json!({
+                "proxies": count, "median_s": times.quantile(0.5).as_secs_f64(), "last_s": times.max().as_secs_f64(),
+                "cpu_s": used.cpu_s, "clients_cpu_s": clients.cpu_s, "peak_mib": used.peak >> 20,
+            }),
+        );
+        let row = self.row(what, times);
+        self.report.times(vec![row]);
+        self.report.fact(
+            "used for that",
+            format!(
+                "{:.1} s CPU, and {:.1} s by the clients; peak memory {} MiB",
+                used.cpu_s,
+                clients.cpu_s,
+                used.peak >> 20
+            ),
+        );
+        let all = self
+            .report
+            .check("every proxy has its configuration", count == wanted, format!("{count} of {wanted}"));
+        if !all {
+            tell_problems(&self.sidecars, &self.zone_cp, self.report);
+        }
+        Ok(all)
+    }
+
+    async fn changes(&mut self, rounds: usize) -> anyhow::Result<()> {
+        self.report.step(&format!("{}: one change at a time", self.title));
+        let (mut joins, mut leaves, mut policies) = (Vec::new(), Vec::new(), Vec::new());
+        for round in 0..rounds {
+            joins.push(self.effect(endpoint_joins(&self.zone_cp)).await?);
+            leaves.push(self.effect(endpoint_leaves(&self.zone_cp)).await?);
+            if round < POLICIES {
+                let policy = async {
+                    // Another value each time: an unchanged policy is no change.
+                    put_timeout(self.zone_cp.api(), "all", None, 6 + round).await?;
+                    anyhow::Ok(())
+                };
+                policies.push(self.effect(policy).await?);
+            }
+        }
+        let all = [
+            ("an endpoint joins", joins),
+            ("an endpoint leaves", leaves),
+            ("a policy for all", policies),
+        ];
+        let last = |effects: &[Effect]| {
+            let mut times = Times::default();
+            effects.iter().for_each(|effect| times.record(effect.accepted.max()));
+            times
+        };
+        let name = |what: &str| format!("{what}: the last proxy has it");
+        let rows: Vec<Row> = all.iter().map(|(what, effects)| self.row(&name(what), last(effects))).collect();
+        self.report.times(rows);
+        for (what, effects) in &all {
+            self.tell(what, effects, &last(effects));
+        }
+        Ok(())
+    }
+
+    fn effect<'s>(&'s self, change: impl Future<Output = anyhow::Result<()>> + 's) -> LocalBoxFuture<'s, anyhow::Result<Effect>> {
+        self.sidecars.effect(&self.zone_cp, self.idle, CHANGE, change)
+    }
+
+    fn tell(&mut self, what: &str, effects: &[Effect], last: &Times) {
+        let mean = |of: fn(&Effect) -> f64| effects.iter().map(of).sum::<f64>() / effects.len().max(1) as f64;
+        let (cpu, proxies) = (mean(|e| e.cpu_s), mean(|e| e.accepted.count() as f64));
+        let (built, responses) = (mean(|e| e.built as f64), mean(|e| e.responses as f64));
+        self.figures.insert(
+            what.into(),
+            json!({
+                "changes": effects.len(), "last_median_s": last.quantile(0.5).as_secs_f64(), "last_max_s": last.max().as_secs_f64(),
+                "cpu_s": cpu, "proxies": proxies, "responses": responses, "built": built,
+            }),
+        );
+        self.report.fact(
+            what,
+            format!(
+                "{:.0} ms CPU; {proxies:.0} proxies were sent {responses:.0} responses, {built:.0} configurations built",
+                cpu * 1e3
+            ),
+        );
+        let over = effects.iter().filter(|effect| effect.is_over).count();
+        let arrived = effects.iter().filter(|effect| effect.accepted.count() > 0).count();
+        self.report.check(
+            &format!("{what}: it arrives, and is over within {} s", CHANGE.as_secs()),
+            (over, arrived) == (effects.len(), effects.len()),
+            format!("{arrived} of {} arrived, {over} were over", effects.len()),
+        );
+    }
+
+    async fn restart(&mut self) -> anyhow::Result<()> {
+        self.report
+            .step(&format!("{}: kill -9 of the control plane, and start", self.title));
+        let before = self.created().await?;
+        let own_before = own()?;
+        self.zone_cp.kill().await?;
+        self.sidecars.take_problems();
+        self.sidecars.control_plane_starts_again();
+        let began = Instant::now();
+        let ready = self.zone_cp.start_again().await?;
+        let times = self.sidecars.wait_complete(began, JOIN).await;
+        self.came(
+            "restarted",
+            "a proxy has all it needs from the new start",
+            times,
+            &Usage::default(),
+            &own_before,
+        )?;
+        self.report.fact("ready after", milliseconds(ready));
+        let after = self.created().await?;
+        let lost = before.iter().filter(|(name, created)| after.get(*name) != Some(created)).count();
+        self.figures.insert("dataplanes_removed".into(), lost.into());
+        self.report.check(
+            "no Dataplane was removed meanwhile",
+            lost == 0,
+            format!("{lost} of {}", before.len()),
+        );
+        Ok(())
+    }
+
+    /// Returns the creation time of each Dataplane. A Dataplane that was removed and created again has a later one.
+    async fn created(&self) -> anyhow::Result<BTreeMap<String, String>> {
+        let mut created = BTreeMap::new();
+        for offset in (0..).step_by(PAGE) {
+            let path = format!("/meshes/{MESH}/dataplanes?size={PAGE}&offset={offset}");
+            let page = self.zone_cp.api().get_json(&path).await.with_context(|| format!("GET {path}"))?;
+            let items = page["items"].as_array().map(Vec::as_slice).unwrap_or_default();
+            let text = |item: &Value, field: &str| item[field].as_str().unwrap_or_default().to_owned();
+            created.extend(items.iter().map(|item| (text(item, "name"), text(item, "creationTime"))));
+            if page["next"].is_null() {
+                break;
+            }
+        }
+        Ok(created)
+    }
+
+    fn row(&self, name: &str, times: Times) -> Row {
+        Row {
+            group: self.title.clone(),
+            name: name.into(),
+            times,
+        }
+    }
+}
+
+/// Returns the resource usage of this process, which runs all clients.
+fn own() -> anyhow::Result<Usage> {
+    Usage::of(i32::try_from(std::process::id())?)
+}

@@ -1,0 +1,290 @@
+//! One simulated sidecar. It requests its bootstrap as `kuma-dp` does, then keeps an xDS stream as Envoy does, and reconnects when the stream ends.
+//! It records its [`Progress`]. The xDS logic is in [`super::envoy`].
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Endpoint;
+use tonic::{Request, Status};
+use ursa_harness::client::{Answer, Api, Mode, Target, Trust};
+use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::wait::pause_until;
+use ursa_harness::times::Times;
+use ursa_proto::discovery::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
+
+use super::bootstrap::Bootstrap;
+use super::envoy::{CLUSTER, ENDPOINT, Envoy, Known, SECRET};
+use super::grpc;
+use super::process::{ControlPlane, MESH};
+
+/// Capacity of the request queue: one request for each type, plus those that one response causes.
+const REQUESTS: usize = 16;
+/// The pause before the bootstrap is asked for again.
+const AGAIN: Duration = Duration::from_secs(1);
+/// Maximum length of a recorded error, in characters.
+const MAX_PROBLEM_CHARS: usize = 200;
+
+/// What all sidecars of a zone share.
+#[derive(Debug)]
+pub struct Shared {
+    address: SocketAddr,
+    /// Asks for bootstraps: a new connection for each.
+    bootstraps: Api,
+    endpoint: Endpoint,
+    trust: Trust,
+    /// The CA certificate (PEM) that a sidecar sends to the control plane. `None`: the control plane uses its own CA.
+    ca: Option<String>,
+    known: Arc<Known>,
+    /// Number of control plane starts. Each start issues new certificates, so a sidecar can tell which start served it.
+    starts: AtomicU32,
+    /// Why streams ended, and how often.
+    problems: Mutex<BTreeMap<String, usize>>,
+}
+
+impl Shared {
+    /// Creates the shared state for the sidecars of this zone control plane.
+    ///
+    /// # Errors
+    /// Never in practice, because every socket address is a valid URI.
+    pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
+        Self::at((zone_cp.ip, port::DP_SERVER).into(), &zone_cp.trust, None)
+    }
+
+    /// Creates the shared state for the sidecars of a control plane at this address.
+    ///
+    /// # Errors
+    /// Never in practice, because every socket address is a valid URI.
+    pub fn at(address: SocketAddr, trust: &Trust, ca: Option<String>) -> anyhow::Result<Self> {
+        let target = Target::Tls(address, trust.of_many("http/1.1"));
+        Ok(Self {
+            address,
+            bootstraps: Api::new(target).with_mode(Mode::NewConnection),
+            endpoint: grpc::endpoint(address)?,
+            trust: trust.of_many("h2"),
+            ca,
+            known: Arc::default(),
+            starts: AtomicU32::new(1),
+            problems: Mutex::default(),
+        })
+    }
+
+    /// Records that the control plane is about to restart.
+    pub fn starts_again(&self) {
+        self.starts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Why streams ended since the last call, and how often.
+    pub fn take_problems(&self) -> BTreeMap<String, usize> {
+        std::mem::take(&mut self.problems.lock())
+    }
+
+    fn problem(&self, error: &anyhow::Error) {
+        let text = format!("{error:#}").chars().take(MAX_PROBLEM_CHARS).collect();
+        *self.problems.lock().entry(text).or_default() += 1;
+    }
+}
+
+/// The reports of calls that the sidecars of a zone send.
+#[derive(Debug, Default)]
+pub struct Reports {
+    /// The first reports are spread over this time.
+    pub spread: Duration,
+    /// Set it to end the reports.
+    pub is_over: AtomicBool,
+    /// Calls in the reports that were acknowledged.
+    pub calls: AtomicU64,
+    /// How long each of these took.
+    pub times: Mutex<Times>,
+}
+
+/// The configuration progress of a sidecar.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Progress {
+    /// The start of the control plane that issued its certificate.
+    certified: u32,
+    /// When it first had everything from this start of the control plane.
+    pub complete: Option<(u32, Instant)>,
+    /// When it last accepted something.
+    pub accepted: Option<Instant>,
+    /// When it last accepted clusters.
+    pub clusters: Option<Instant>,
+    /// It has accepted the endpoints of a service.
+    pub has_endpoints: bool,
+}
+
+impl Progress {
+    /// It has got a certificate.
+    #[must_use]
+    pub fn is_certified(&self) -> bool {
+        self.certified > 0
+    }
+}
+
+/// A simulated sidecar. [`Sidecar::run`] keeps it connected, and [`Sidecar::progress`] shows what it has received.
+#[derive(Debug)]
+pub struct Sidecar {
+    shared: Arc<Shared>,
+    name: String,
+    token: String,
+    /// Its Dataplane, JSON.
+    dataplane: String,
+    progress: Mutex<Progress>,
+}
+
+impl Sidecar {
+    /// Creates a sidecar that is not connected yet. The token must be valid for `name`.
+    #[must_use]
+    pub fn new(shared: Arc<Shared>, name: String, token: String, dataplane: String) -> Self {
+        Self {
+            shared,
+            name,
+            token,
+            dataplane,
+            progress: Mutex::default(),
+        }
+    }
+
+    /// Returns the sidecar's current progress.
+    #[must_use]
+    pub fn progress(&self) -> Progress {
+        *self.progress.lock()
+    }
+
+    /// Returns why the streams of this zone's sidecars ended since the last call, and how often.
+    #[must_use]
+    pub fn take_problems(&self) -> BTreeMap<String, usize> {
+        self.shared.take_problems()
+    }
+
+    /// Returns when the sidecar had its whole configuration from the running control plane, or `None` if it does not have it yet.
+    #[must_use]
+    pub fn complete_at(&self) -> Option<Instant> {
+        let start = self.shared.starts.load(Ordering::Relaxed);
+        self.progress().complete.filter(|(of, _)| *of == start).map(|(_, at)| at)
+    }
+
+    /// Stays connected until it is dropped.
+    pub async fn run(self: Arc<Self>) {
+        let bootstrap = loop {
+            match self.bootstrap().await {
+                Ok(bootstrap) => break bootstrap,
+                Err(error) => self.shared.problem(&error),
+            }
+            pause_until(Instant::now() + AGAIN.mul_f64(rand::random())).await;
+        };
+        let mut envoy = Envoy::new(self.shared.known.clone());
+        let mut failures = 0;
+        loop {
+            let began = Instant::now();
+            if let Err(error) = self.stream(&bootstrap, &mut envoy).await {
+                self.shared.problem(&error);
+            }
+            let served = self.progress().accepted.is_some_and(|at| at > began);
+            failures = if served { 0 } else { failures + 1 };
+            pause_until(Instant::now() + bootstrap.pause(failures, rand::random())).await;
+        }
+    }
+
+    /// Reports calls as `dataplane` does, over a connection of its own, until it is dropped. `clusters` has what it counts in each period.
+    pub async fn report(self: Arc<Self>, clusters: Value, reports: Arc<Reports>) {
+        let api = self.shared.bootstraps.fork().with_mode(Mode::KeptAlive);
+        let calls = clusters
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|cluster| cluster["counts"]["requests"].as_u64())
+            .sum();
+        let mut report =
+            json!({"mesh": MESH, "name": self.name, "dataplaneToken": self.token, "instance": "simulated", "clusters": clusters});
+        let (mut number, mut pause) = (1, reports.spread.mul_f64(rand::random()));
+        loop {
+            pause_until(Instant::now() + pause).await;
+            if reports.is_over.load(Ordering::Relaxed) {
+                return;
+            }
+            report["number"] = number.into();
+            pause = match api.post("/traffic", &report).await.and_then(Answer::success) {
+                Ok(answer) => {
+                    number += 1;
+                    reports.calls.fetch_add(calls, Ordering::Relaxed);
+                    reports.times.lock().record(answer.took());
+                    Duration::from_secs(answer.json::<Value>().ok().and_then(|answer| answer["next"].as_u64()).unwrap_or(2))
+                }
+                Err(error) => {
+                    self.shared.problem(&error.into());
+                    AGAIN
+                }
+            };
+        }
+    }
+
+    async fn bootstrap(&self) -> anyhow::Result<Bootstrap> {
+        let mut request = json!({
+            "mesh": MESH, "name": self.name, "proxyType": "dataplane", "dataplaneToken": self.token, "dataplaneResource": self.dataplane,
+            "version": {"kumaDp": {"version": env!("CARGO_PKG_VERSION")}, "envoy": {"version": "1.40.0", "kumaDpCompatible": true}},
+            "dynamicMetadata": {"ursa.io/instance": format!("run-{}", self.name)},
+            "workdir": format!("/tmp/{}", self.name),
+            "readinessPort": port::READINESS,
+        });
+        if let Some(ca) = &self.shared.ca {
+            request["caCert"] = ca.as_str().into();
+        }
+        let answer = self.shared.bootstraps.post("/bootstrap", &request).await.and_then(Answer::success);
+        Bootstrap::parse(&answer.context("bootstrap")?.text())
+    }
+
+    /// One connection with its stream. Returns when the control plane ends it.
+    async fn stream(&self, bootstrap: &Bootstrap, envoy: &mut Envoy) -> anyhow::Result<()> {
+        let shared = &self.shared;
+        let endpoint = shared.endpoint.clone().connect_timeout(bootstrap.connect_timeout);
+        let channel = grpc::connect(&endpoint, shared.address, &shared.trust)
+            .await
+            .context("connecting")?;
+        // Read the counter after connecting: the current start accepted the connection, and the previous one is gone.
+        let start = shared.starts.load(Ordering::Relaxed);
+        let mut client = AggregatedDiscoveryServiceClient::new(channel).max_decoding_message_size(usize::MAX);
+        let (requests, outbound) = mpsc::channel(REQUESTS);
+        for request in envoy.connect(bootstrap.node()?) {
+            requests.send(request).await?;
+        }
+        let mut call = Request::new(ReceiverStream::new(outbound));
+        call.metadata_mut().insert("authorization", self.token.parse()?);
+        let mut responses = client
+            .delta_aggregated_resources(call)
+            .await
+            .map_err(|status| ended(&status))?
+            .into_inner();
+        while let Some(response) = responses.message().await.map_err(|status| ended(&status))? {
+            for request in envoy.take(&response)? {
+                requests.send(request).await?;
+            }
+            let now = Instant::now();
+            let mut progress = self.progress.lock();
+            progress.accepted = Some(now);
+            if response.type_url == CLUSTER {
+                progress.clusters = Some(now);
+            }
+            progress.has_endpoints |= response.type_url == ENDPOINT;
+            if response.type_url == SECRET {
+                progress.certified = start;
+            }
+            if progress.certified == start && progress.complete.is_none_or(|(of, _)| of != start) && envoy.is_complete() {
+                progress.complete = Some((start, now));
+            }
+        }
+        anyhow::bail!("the control plane ended the stream")
+    }
+}
+
+/// Converts a gRPC status to an error, without the parts that differ each time.
+fn ended(status: &Status) -> anyhow::Error {
+    anyhow::anyhow!("{:?}: {}", status.code(), status.message())
+}

@@ -1,0 +1,266 @@
+//! Runs all simulated sidecars of a zone, and measures the effect of a change on them and on their control plane.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::LocalBoxFuture;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use ursa_harness::client::{Answer, Api};
+use ursa_harness::processes::wait::pause_until;
+use ursa_harness::times::Times;
+
+use super::process::{ControlPlane, MESH, put, token};
+use super::sidecar::{Reports, Shared, Sidecar};
+use super::topology::{INSTANCES, MOST, Size, ZONE, dataplane, service_name};
+
+/// Poll interval while waiting for all sidecars to join.
+const LOOK: Duration = Duration::from_millis(20);
+/// Poll interval while a change settles. It has settled after `QUIET_STEPS` consecutive polls without activity.
+const STEP: Duration = Duration::from_millis(200);
+const QUIET_STEPS: u32 = 4;
+/// CPU seconds per poll that still count as idle. The kernel reports CPU time in steps of 10 ms.
+const IDLE_CPU_PER_POLL: f64 = 0.02;
+/// The extra instance of service 0.
+const EXTRA: &str = "extra";
+
+/// The simulated sidecars of one zone. Prepare them, connect them, then measure changes with [`Sidecars::effect`].
+#[derive(Debug)]
+pub struct Sidecars {
+    zone: String,
+    shared: Arc<Shared>,
+    all: Vec<Arc<Sidecar>>,
+    connected: usize,
+    running: JoinSet<()>,
+}
+
+/// The measured effect of a change.
+#[derive(Clone, Debug, Default)]
+pub struct Effect {
+    /// For each updated proxy, the time from the change until it accepted the last response.
+    pub accepted: Times,
+    /// Responses that were sent.
+    pub responses: u64,
+    /// Number of proxy configurations that were built.
+    pub built: u64,
+    /// Builds among these that made only the endpoints.
+    pub only_endpoints: u64,
+    /// CPU seconds of the control plane, without its idle use.
+    pub cpu_s: f64,
+    /// Whether the change settled within the time limit.
+    pub is_over: bool,
+}
+
+/// The counters of a zone control plane.
+struct Counted {
+    built: u64,
+    only_endpoints: u64,
+    responses: u64,
+}
+
+impl Counted {
+    async fn read(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
+        Ok(Self {
+            built: counter(zone_cp, "xds_configurations_built_total").await?,
+            only_endpoints: counter(zone_cp, "xds_endpoint_only_builds_total").await?,
+            responses: counter(zone_cp, "xds_responses_sent_total").await?,
+        })
+    }
+}
+
+/// A metric of the control plane that is a whole number.
+///
+/// # Errors
+/// If it does not have it.
+pub async fn counter(zone_cp: &ControlPlane, name: &str) -> anyhow::Result<u64> {
+    let value = zone_cp.metrics().await?.sum(name);
+    let value = value.with_context(|| format!("the control plane has no metric {name}: it is of another version than this program"))?;
+    Ok(value as u64)
+}
+
+impl Sidecars {
+    /// Creates an empty set of sidecars for the zone [`ZONE`].
+    ///
+    /// # Errors
+    /// Never in practice, because every socket address is a valid URI.
+    pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
+        Self::in_zone(zone_cp, ZONE)
+    }
+
+    /// Creates an empty set of sidecars for the zone named `zone`.
+    ///
+    /// # Errors
+    /// Never in practice, because every socket address is a valid URI.
+    pub fn in_zone(zone_cp: &ControlPlane, zone: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            zone: zone.to_owned(),
+            shared: Arc::new(Shared::new(zone_cp)?),
+            all: Vec::new(),
+            connected: 0,
+            running: JoinSet::new(),
+        })
+    }
+
+    /// Brings the zone to this size: stores the Dataplanes of what will not connect, and prepares the sidecars that it lacks.
+    ///
+    /// # Errors
+    /// If a call is refused.
+    pub async fn prepare(&mut self, zone_cp: &ControlPlane, size: Size) -> anyhow::Result<()> {
+        let still = INSTANCES + size.without_proxies();
+        let have = self.all.len();
+        let store = async |api: &Api, n: usize| {
+            let service = if n < INSTANCES { 0 } else { 1 + size.proxies + n - INSTANCES };
+            let name = format!("still-{n}");
+            put(api, &path(&name), &dataplane(&self.zone, &name, MOST - 1 - n, service, Some(&[]))).await
+        };
+        // After an earlier size, these Dataplanes exist already.
+        if have == 0 {
+            zone_cp.each(still, store).await?;
+        }
+        let make = async |api: &Api, n: usize| {
+            let n = have + n;
+            let (name, service) = (format!("dp-{n}"), size.service_of(n));
+            let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "24h"});
+            let token = token(api, "dataplane", &claims).await?;
+            let dataplane = dataplane(&self.zone, &name, n, service, size.named_by(n).as_ref().map(<[_; _]>::as_slice));
+            anyhow::Ok(Arc::new(Sidecar::new(self.shared.clone(), name, token, dataplane.to_string())))
+        };
+        let new = zone_cp.each(size.proxies.saturating_sub(have), make).await?;
+        self.all.extend(new);
+        Ok(())
+    }
+
+    /// Lets all that are prepared connect, at once.
+    pub fn connect(&mut self) {
+        for sidecar in self.all.iter().skip(self.connected) {
+            self.running.spawn(sidecar.clone().run());
+        }
+        self.connected = self.all.len();
+    }
+
+    /// Lets all sidecars report 20 calls to each service that they name, again and again. Half of the calls to service 1 fail.
+    pub fn report(&mut self, size: Size, reports: &Arc<Reports>) {
+        let cluster = |service: usize| {
+            // Ten buckets, from 10 ms on.
+            let latency: Vec<_> = (0..10).map(|n| (91 + (service % 50 + 7 * n), 2)).collect();
+            let counts = json!({"requests": 20, "status5xx": if service == 1 { 10 } else { 0 }, "sentBytes": 4000, "receivedBytes": 30_000, "latency": latency});
+            json!({"name": format!("kri_msvc_{MESH}_{}__{}_http", self.zone, service_name(service)), "open": 1, "counts": counts})
+        };
+        for (n, sidecar) in self.all.iter().enumerate() {
+            let clusters: Value = size.named_by(n).into_iter().flatten().map(cluster).collect();
+            self.running.spawn(sidecar.clone().report(clusters, reports.clone()));
+        }
+    }
+
+    /// Waits until all sidecars have their whole configuration from the running control plane. Returns their times. Sidecars that miss `limit` are
+    /// left out.
+    pub async fn wait_complete(&self, began: Instant, limit: Duration) -> Times {
+        loop {
+            // Stop at the first incomplete sidecar, because checking all of them would take CPU from the control plane.
+            if self.all.iter().rev().all(|sidecar| sidecar.complete_at().is_some()) || began.elapsed() >= limit {
+                let mut times = Times::default();
+                let complete = self.all.iter().filter_map(|sidecar| sidecar.complete_at());
+                complete.for_each(|at| times.record(at.saturating_duration_since(began)));
+                return times;
+            }
+            pause_until(Instant::now() + LOOK).await;
+        }
+    }
+
+    /// Records that the control plane was killed and is about to restart.
+    pub fn control_plane_starts_again(&self) {
+        self.shared.starts_again();
+    }
+
+    /// Why streams ended since the last call, and how often.
+    pub fn take_problems(&self) -> BTreeMap<String, usize> {
+        self.shared.take_problems()
+    }
+
+    /// Waits until the effects of earlier changes have settled.
+    ///
+    /// # Errors
+    /// If the control plane ends.
+    pub async fn settle(&self, zone_cp: &ControlPlane, limit: Duration) -> anyhow::Result<()> {
+        // The idle cost of the streams is not measured yet. Anything above this estimate counts as work.
+        let idle = 0.05 + self.connected as f64 / 20_000.0;
+        self.effect(zone_cp, idle, limit, async { anyhow::Ok(()) }).await.map(drop)
+    }
+
+    /// Makes a change and waits until it has settled. `idle` is the control plane's idle CPU use, as a share of one processor.
+    ///
+    /// # Errors
+    /// If the change fails, or the control plane ends.
+    pub fn effect<'a>(
+        &'a self,
+        zone_cp: &'a ControlPlane,
+        idle: f64,
+        limit: Duration,
+        change: impl Future<Output = anyhow::Result<()>> + 'a,
+    ) -> LocalBoxFuture<'a, anyhow::Result<Effect>> {
+        Box::pin(self.await_effect(zone_cp, idle, limit, change))
+    }
+
+    async fn await_effect(
+        &self,
+        zone_cp: &ControlPlane,
+        idle: f64,
+        limit: Duration,
+        change: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<Effect> {
+        let counted = Counted::read(zone_cp).await?;
+        let (began, before) = (Instant::now(), zone_cp.usage()?.cpu_s);
+        change.await?;
+        let (mut at, mut used) = (began, before);
+        let mut quiet = 0;
+        while quiet < QUIET_STEPS && began.elapsed() < limit {
+            pause_until(Instant::now() + STEP).await;
+            let (now, now_used) = (Instant::now(), zone_cp.usage()?.cpu_s);
+            let is_busy = now_used - used > 2.0 * idle * (now - at).as_secs_f64() + IDLE_CPU_PER_POLL;
+            let is_heard = self.accepted_since(at).next().is_some();
+            quiet = if is_busy || is_heard { 0 } else { quiet + 1 };
+            (at, used) = (now, now_used);
+        }
+        let mut accepted = Times::default();
+        self.accepted_since(began).for_each(|at| accepted.record(at - began));
+        let now = Counted::read(zone_cp).await?;
+        Ok(Effect {
+            accepted,
+            responses: now.responses.saturating_sub(counted.responses),
+            built: now.built.saturating_sub(counted.built),
+            only_endpoints: now.only_endpoints.saturating_sub(counted.only_endpoints),
+            cpu_s: (used - before - idle * (at - began).as_secs_f64()).max(0.0),
+            is_over: quiet == QUIET_STEPS,
+        })
+    }
+
+    fn accepted_since(&self, time: Instant) -> impl Iterator<Item = Instant> {
+        let accepted = self.all.iter().filter_map(|sidecar| sidecar.progress().accepted);
+        accepted.filter(move |at| *at >= time)
+    }
+}
+
+fn path(dataplane: &str) -> String {
+    format!("/meshes/{MESH}/dataplanes/{dataplane}")
+}
+
+/// Adds an extra instance of service 0.
+///
+/// # Errors
+/// If it is refused.
+pub async fn endpoint_joins(zone_cp: &ControlPlane) -> anyhow::Result<()> {
+    put(zone_cp.api(), &path(EXTRA), &dataplane(ZONE, EXTRA, MOST, 0, Some(&[]))).await?;
+    Ok(())
+}
+
+/// Removes the extra instance of service 0.
+///
+/// # Errors
+/// If it is refused.
+pub async fn endpoint_leaves(zone_cp: &ControlPlane) -> anyhow::Result<()> {
+    let answer = zone_cp.api().delete(&path(EXTRA)).await.and_then(Answer::success);
+    answer.with_context(|| format!("DELETE {}", path(EXTRA)))?;
+    Ok(())
+}

@@ -1,0 +1,164 @@
+//! The services and sidecars of the simulated zone, and which services each sidecar calls.
+//!
+//! Every sidecar belongs to one service and calls five. Service 0 is the one whose endpoints change. Its instances are not connected, and it has a
+//! fixed number of callers in a zone of any size. The other services and the calls are spread evenly over the sidecars.
+use std::net::Ipv4Addr;
+
+use serde_json::{Value, json};
+use ursa_harness::mesh::topology::port;
+
+use super::process::MESH;
+
+/// The zone.
+pub const ZONE: &str = "scale";
+/// Services that a sidecar calls.
+const OUTBOUNDS: usize = 5;
+/// Instances of service 0 that stay.
+pub const INSTANCES: usize = 10;
+/// The first address. Nobody listens there.
+const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
+/// The redirect port for applications that call by name.
+const REDIRECTED: u16 = 15001;
+/// The most Dataplanes with an address of their own, in 127.1.0.0/16.
+pub const MOST: usize = 65_000;
+
+/// How large the zone is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Size {
+    /// Sidecars.
+    pub proxies: usize,
+    /// Services, the one that changes included; at least 2.
+    pub services: usize,
+    /// Sidecars that call service 0: the first ones.
+    pub callers: usize,
+    /// Every sidecar may call every service by name, and names none itself.
+    pub by_name: bool,
+}
+
+impl Size {
+    /// Validates the size.
+    ///
+    /// # Errors
+    /// If it is too small or too large to be simulated.
+    pub fn check(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.services >= 2,
+            "at least 2 services are needed: one changes, the others are the sidecars'"
+        );
+        let all = self.proxies + self.without_proxies() + INSTANCES;
+        anyhow::ensure!(
+            all < MOST,
+            "{all} proxies and services are too many: {MOST} have an address of their own"
+        );
+        Ok(())
+    }
+
+    /// The service that a sidecar belongs to.
+    #[must_use]
+    pub fn service_of(&self, proxy: usize) -> usize {
+        1 + proxy % (self.services - 1)
+    }
+
+    /// Returns the services that a sidecar lists as outbounds, or `None` if it calls all services by name.
+    #[must_use]
+    pub fn named_by(&self, proxy: usize) -> Option<[usize; OUTBOUNDS]> {
+        (!self.by_name).then(|| self.called_by(proxy))
+    }
+
+    fn called_by(&self, proxy: usize) -> [usize; OUTBOUNDS] {
+        let mut called = std::array::from_fn(|n| 1 + (proxy * OUTBOUNDS + n) % (self.services - 1));
+        if proxy < self.callers {
+            called[0] = 0;
+        }
+        called
+    }
+
+    /// Services beside the first that no sidecar belongs to: each has one instance that is not connected.
+    #[must_use]
+    pub fn without_proxies(&self) -> usize {
+        (self.services - 1).saturating_sub(self.proxies)
+    }
+}
+
+/// Returns the name of a service, which is also the name of its workload.
+#[must_use]
+pub fn service_name(service: usize) -> String {
+    format!("svc-{service}")
+}
+
+/// A Dataplane of a service that calls others of its zone; `None`: all, by name. `number` gives its address.
+#[must_use]
+pub fn dataplane(zone: &str, name: &str, number: usize, service: usize, calls: Option<&[usize]>) -> Value {
+    let address = Ipv4Addr::from(u32::from(FIRST).saturating_add(u32::try_from(number).unwrap_or_default()));
+    let outbound = |(n, service): (u16, &usize)| {
+        json!({"address": "127.0.0.1", "port": port::OUTBOUND + n, "backendRef": {
+            "kind": "MeshService", "port": port::INBOUND,
+            "labels": {"kuma.io/display-name": service_name(*service), "kuma.io/zone": zone},
+        }})
+    };
+    let mut dataplane = json!({
+        "type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": service_name(service)},
+        "networking": {
+            "address": address,
+            "inbound": [{"port": port::INBOUND, "servicePort": port::APPLICATION, "serviceAddress": address, "name": "http", "protocol": "http"}],
+        },
+    });
+    let (field, value) = match calls {
+        Some(calls) => ("outbound", json!((0..).zip(calls).map(outbound).collect::<Vec<_>>())),
+        None => (
+            "transparentProxying",
+            json!({"redirectPortOutbound": REDIRECTED, "ipFamilyMode": "IPv4"}),
+        ),
+    };
+    dataplane["networking"][field] = value;
+    dataplane
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn as_many_call_the_first_service_whatever_the_size() {
+        for (proxies, services) in [(40, 41), (400, 401), (50, 2), (1000, 100)] {
+            let size = Size {
+                proxies,
+                services,
+                callers: 10,
+                by_name: false,
+            };
+            let callers = (0..proxies).filter(|proxy| size.called_by(*proxy).contains(&0)).count();
+            assert_eq!(callers, 10, "{size:?}");
+            size.check().unwrap();
+            let mut there: BTreeSet<usize> = (0..proxies).map(|proxy| size.service_of(proxy)).collect();
+            there.extend((0..size.without_proxies()).map(|n| 1 + proxies + n));
+            assert_eq!(there, (1..services).collect(), "{size:?}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_simulated_is_refused() {
+        for (proxies, services) in [(10, 1), (MOST, 100), (10, MOST)] {
+            let size = Size {
+                proxies,
+                services,
+                callers: 10,
+                by_name: false,
+            };
+            assert!(size.check().is_err(), "{size:?}");
+        }
+    }
+
+    #[test]
+    fn addresses_are_different_and_stay_in_their_network() {
+        let address = |number| {
+            dataplane(ZONE, "a", number, 1, None)["networking"]["address"]
+                .as_str()
+                .unwrap()
+                .to_owned()
+        };
+        assert_eq!((address(0).as_str(), address(MOST).as_str()), ("127.1.0.1", "127.1.253.233"));
+    }
+}

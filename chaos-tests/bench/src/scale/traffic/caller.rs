@@ -1,0 +1,200 @@
+//! A real `dataplane` with its Envoy that calls many services. One server in this process answers for all of them, without a sidecar.
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use axum::Router;
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use ursa_harness::client::{Answer, Api, Target};
+use ursa_harness::mesh::START;
+use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::wait::Pace;
+use ursa_harness::processes::{POLL, Poll, Spec, procfs, wait_through};
+
+use crate::scale::process::{ControlPlane, MESH, put, token};
+use crate::scale::topology::{dataplane, service_name};
+use crate::store::usage::Usage;
+
+/// The name of the caller's process and Dataplane.
+pub const NAME: &str = "caller";
+
+/// The sidecar and its services. The sidecar ends when the [`ControlPlane`] of its zone is dropped.
+#[derive(Debug)]
+pub struct Caller {
+    /// A client for each service.
+    outbounds: Vec<Api>,
+    /// Calls that were made.
+    calls: AtomicU64,
+    dataplane: i32,
+    envoy: i32,
+    _server: JoinSet<std::io::Result<()>>,
+}
+
+/// What a sidecar has used.
+#[derive(Clone, Copy, Debug)]
+pub struct Used {
+    /// CPU seconds of `dataplane`.
+    pub dataplane_s: f64,
+    /// CPU seconds of Envoy's main thread, which answers the requests for its statistics.
+    pub envoy_s: f64,
+    /// Resident bytes of `dataplane`, and of Envoy.
+    pub resident: [u64; 2],
+}
+
+impl Caller {
+    /// Makes the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar of the next one that calls them. Returns once it has them all.
+    ///
+    /// # Errors
+    /// If the sidecar does not start.
+    pub async fn start(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Self> {
+        let ip = zone_cp.ip;
+        // Sidecars speak HTTP/2 to each other, which this server does too.
+        let listener = TcpListener::bind((ip, port::INBOUND)).await.context("the server of all services")?;
+        let mut server = JoinSet::new();
+        server.spawn(async { axum::serve(listener, Router::new().fallback(async || "ok")).await });
+        let store = async |api: &Api, n: usize| {
+            let name = format!("still-{n}");
+            let mut still = dataplane(zone, &name, 0, n, Some(&[]));
+            still["networking"]["address"] = json!(ip);
+            put(api, &format!("/meshes/{MESH}/dataplanes/{name}"), &still).await
+        };
+        zone_cp.each(services, store).await?;
+        let addresses: Vec<SocketAddr> = (port::OUTBOUND..).take(services).map(|port| (ip, port).into()).collect();
+        zone_cp.fleet().start(spec(zone_cp, zone, services, bin, envoy).await?)?;
+        zone_cp.fleet().wait_ready(NAME, START).await?;
+        let (dataplane, envoy) = pids(zone_cp, NAME)?;
+        // A connection without a request does not count as a call.
+        for address in &addresses {
+            let listens = async || Ok(Poll::Ready(TcpStream::connect(address).await?));
+            wait_through("the sidecar has all services", START, POLL, listens).await?;
+        }
+        Ok(Self {
+            outbounds: addresses.into_iter().map(|address| Api::new(Target::Tcp(address))).collect(),
+            calls: AtomicU64::new(0),
+            dataplane,
+            envoy,
+            _server: server,
+        })
+    }
+
+    /// Calls a service once.
+    ///
+    /// # Errors
+    /// If the service does not answer with 200.
+    pub async fn call(&self, service: usize) -> anyhow::Result<()> {
+        let answer = self.outbounds.get(service).context("no such service")?.get("/").await;
+        answer
+            .and_then(Answer::success)
+            .with_context(|| format!("a call to {}", service_name(service)))?;
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Calls the first `services` in turn, `rate` times a second.
+    ///
+    /// # Errors
+    /// If a call fails.
+    pub async fn load(&self, services: usize, rate: u32, time: Duration) -> anyhow::Result<()> {
+        let (mut pace, end) = (Pace::every(Duration::from_secs(1) / rate), Instant::now() + time);
+        for service in (0..services).cycle() {
+            if pace.slot().await >= end {
+                break;
+            }
+            self.call(service).await?;
+        }
+        Ok(())
+    }
+
+    /// All calls so far.
+    #[must_use]
+    pub fn calls(&self) -> u64 {
+        self.calls.load(Ordering::Relaxed)
+    }
+
+    /// Returns the sidecar's CPU time and memory.
+    ///
+    /// # Errors
+    /// If a process has ended.
+    pub fn used(&self) -> anyhow::Result<Used> {
+        let mut dataplane_s = 0.0;
+        for thread in std::fs::read_dir(format!("/proc/{}/task", self.dataplane))? {
+            // A thread may end meanwhile.
+            dataplane_s += ran(&thread?.path()).unwrap_or(0.0);
+        }
+        Ok(Used {
+            dataplane_s,
+            envoy_s: ran(Path::new(&format!("/proc/{0}/task/{0}", self.envoy)))?,
+            resident: [Usage::of(self.dataplane)?.resident, Usage::of(self.envoy)?.resident],
+        })
+    }
+}
+
+/// Seconds that a thread has run, exact to a nanosecond. Source: Linux, `Documentation/scheduler/sched-stats.rst`.
+fn ran(thread: &Path) -> anyhow::Result<f64> {
+    let numbers = std::fs::read_to_string(thread.join("schedstat"))?;
+    Ok(numbers.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)
+}
+
+async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+    let ip = zone_cp.ip;
+    let mut own = dataplane(zone, NAME, 0, services, Some(&(0..services).collect::<Vec<_>>()));
+    own["networking"]["address"] = json!(ip);
+    own["networking"]["inbound"] = json!([]);
+    for outbound in own["networking"]["outbound"].as_array_mut().into_iter().flatten() {
+        outbound["address"] = json!(ip);
+    }
+    sidecar(zone_cp, &own, port::READINESS, bin, envoy).await
+}
+
+/// The process of a sidecar that brings this Dataplane, and has its name.
+///
+/// # Errors
+/// If it gets no token, or `dataplane` is not built.
+pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+    let name = own["name"].as_str().context("a Dataplane has a name")?;
+    let claims = json!({"mesh": MESH, "name": name, "workload": own["labels"]["kuma.io/workload"], "validFor": "24h"});
+    let token = token(zone_cp.api(), "dataplane", &claims).await?;
+    let file = zone_cp.fleet().dir().join(format!("{name}.json"));
+    std::fs::write(&file, own.to_string())?;
+    let spec = proxy(zone_cp, &bin.join("dataplane"), name, &token, readiness, envoy)?;
+    Ok(spec.opt("--dataplane-file", file.display()))
+}
+
+/// The process of a sidecar or an ingress at the address of its zone, with the options that both have.
+///
+/// # Errors
+/// If the program is not built.
+pub fn proxy(zone_cp: &ControlPlane, program: &Path, name: &str, token: &str, readiness: u16, envoy: &Path) -> anyhow::Result<Spec> {
+    let (ip, file) = (zone_cp.ip, |ending: &str| zone_cp.fleet().dir().join(format!("{name}.{ending}")));
+    std::fs::write(file("token"), token)?;
+    let built = program
+        .canonicalize()
+        .with_context(|| format!("{} is not built", program.display()))?;
+    Ok(Spec::new(name, built)
+        .arg("run")
+        .opt("--cp-address", format!("https://{ip}:{}", port::DP_SERVER))
+        .opt("--ca-cert-file", zone_cp.ca_file().display())
+        .opt("--dataplane-token-file", file("token").display())
+        .opt("--envoy", envoy.display())
+        .opt("--concurrency", 1)
+        .opt("--work-dir", file("dp").display())
+        .opt("--readiness-address", ip)
+        .opt("--readiness-port", readiness)
+        .ready_at((ip, readiness).into(), "/ready"))
+}
+
+/// The process ids of a proxy's program and of its Envoy.
+///
+/// # Errors
+/// If one of them does not run.
+pub fn pids(zone_cp: &ControlPlane, name: &str) -> anyhow::Result<(i32, i32)> {
+    let found = zone_cp.fleet().pids().into_iter().find(|(started, _)| started == name);
+    let (_, program) = found.with_context(|| format!("{name} was not started"))?;
+    let envoy = procfs::descendants(program).into_iter().find(|(_, command)| command == "envoy");
+    Ok((program, envoy.with_context(|| format!("{name} has no Envoy"))?.0.pid))
+}

@@ -1,0 +1,69 @@
+//! Measures the cost of counting calls, and how exact and fresh the numbers are.
+//!
+//! - [`one`]: a real `dataplane` with its Envoy, compared with one in a zone that counts nothing; [`caller`] starts them
+//! - [`many`]: a zone control plane with thousands of simulated sidecars that report
+//!
+//! Only counts are checked. Times and costs are reported.
+pub mod caller;
+pub mod many;
+pub mod one;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ursa_harness::client::Api;
+use ursa_harness::report::Report;
+
+/// What to measure.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The Envoy binary.
+    pub envoy: PathBuf,
+    /// Numbers of services that the real sidecar calls, one after another.
+    pub services: Vec<usize>,
+    /// Numbers of simulated sidecars, one after another.
+    pub proxies: Vec<usize>,
+    /// How long each cost is measured.
+    pub measured: Duration,
+    /// How long calls are counted around a restart of the zone control plane, with the first number of services.
+    pub counted: Duration,
+}
+
+/// Measures the real sidecar, then the simulated ones.
+///
+/// # Errors
+/// If a program does not start, or a call fails.
+pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+    for (n, services) in options.services.iter().enumerate() {
+        let counted = (n == 0).then_some(options.counted);
+        Box::pin(one::run(
+            options,
+            *services,
+            counted,
+            bin,
+            &data.join(format!("s{services}")),
+            report,
+        ))
+        .await?;
+    }
+    for proxies in &options.proxies {
+        Box::pin(many::run(
+            *proxies,
+            options.measured,
+            bin,
+            &data.join(format!("p{proxies}")),
+            report,
+        ))
+        .await?;
+    }
+    Ok(())
+}
+
+/// The calls that a control plane has counted in the last hour.
+///
+/// # Errors
+/// If it does not answer.
+pub async fn counted(api: &Api) -> anyhow::Result<u64> {
+    let picture = api.get_json("/traffic?window=1h&size=1").await?;
+    Ok(picture["total"]["calls"].as_u64().unwrap_or(0))
+}

@@ -1,0 +1,151 @@
+//! Runs a real sidecar that reports its calls and one that does not, under equal load at the same time. The difference is the cost. Then measures how
+//! soon a call appears in the statistics, and checks that all calls are counted across a restart of the zone control plane.
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::future::{try_join, try_join3};
+use serde_json::json;
+use tokio::time::Instant;
+use ursa_harness::client::Api;
+use ursa_harness::mesh::SOON;
+use ursa_harness::processes::wait::pause_until;
+use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::report::{Report, Row};
+use ursa_harness::times::Times;
+
+use super::caller::{Caller, Used};
+use super::{Options, counted};
+use crate::scale::federation::Federation;
+use crate::scale::process::{ControlPlane, MESH, put};
+use crate::scale::topology::service_name;
+
+/// The global control plane; the zones follow.
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 20);
+/// Calls per second of each sidecar.
+const RATE: u32 = 200;
+/// Services that get one call each, which is then looked for.
+const SAMPLES: usize = 10;
+/// Maximum number of services in one report.
+const MOST: usize = 1000;
+/// Poll interval.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// Measures the cost with `services` services. With `restart`, also counts calls for that long around a restart.
+///
+/// # Errors
+/// If a program does not start, or a call fails.
+pub async fn run(
+    options: &Options,
+    services: usize,
+    restart: Option<Duration>,
+    bin: &Path,
+    data: &Path,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let title = format!("A sidecar that calls {services} services, {RATE} times a second");
+    report.step(&title);
+    // A report names at most `MOST` services, and sums up the others.
+    let services = services.min(MOST - SAMPLES);
+    let mut federation = Federation::start(bin, data, ADDRESS).await?;
+    // No identity: the server behind all services has no sidecar.
+    put(
+        federation.global.api(),
+        &format!("/meshes/{MESH}"),
+        &json!({"type": "Mesh", "name": MESH}),
+    )
+    .await?;
+    let mut start = async |name: &str, enabled: bool| {
+        let zone_cp = federation.zone(name, json!({"traffic": {"enabled": enabled}})).await?;
+        zone_cp.wait_for_mesh().await?;
+        let caller = Box::pin(Caller::start(&zone_cp, name, services + SAMPLES, bin, &options.envoy)).await?;
+        anyhow::Ok((zone_cp, caller))
+    };
+    let ((zone_cp, on), (_other, off)) = (start("on", true).await?, start("off", false).await?);
+    let both = async |time| try_join(on.load(services, RATE, time), off.load(services, RATE, time)).await;
+    // Until every service was called, and reported once.
+    both(options.measured / 3).await?;
+    let before = (on.used()?, off.used()?);
+    both(options.measured).await?;
+    tell_cost(&title, before, (on.used()?, off.used()?), options.measured, report);
+
+    let rows = tokio::select! {
+        rows = soon(&on, services, zone_cp.api(), federation.global.api()) => rows?,
+        failed = on.load(services, RATE, Duration::from_secs(3600)) => return failed,
+    };
+    let row = |(name, times): (&str, Times)| Row {
+        group: title.clone(),
+        name: name.to_owned(),
+        times,
+    };
+    report.times(rows.into_iter().map(row).collect());
+    match restart {
+        Some(time) => count(&on, services, &zone_cp, time, report).await,
+        None => Ok(()),
+    }
+}
+
+fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duration, report: &mut Report) {
+    let percent = |of: fn(&Used) -> f64| {
+        [(before.0, now.0), (before.1, now.1)].map(|(before, now)| (of(&now) - of(&before)) / time.as_secs_f64() * 100.0)
+    };
+    let (dataplane, envoy) = (percent(|used| used.dataplane_s), percent(|used| used.envoy_s));
+    let mib = [0, 1].map(|process| [now.0, now.1].map(|used| used.resident[process] as f64 / 1_048_576.0));
+    for (what, unit, [with, without]) in [
+        ("dataplane", "% of a core", dataplane),
+        ("Envoy's main thread", "% of a core", envoy),
+        ("memory of dataplane", "MiB", mib[0]),
+        ("memory of Envoy", "MiB", mib[1]),
+    ] {
+        report.fact(
+            what,
+            format!("{:+.2} {unit}: {with:.2} with reports, {without:.2} without", with - without),
+        );
+    }
+    report.about(
+        title,
+        json!({"dataplane_percent": dataplane, "envoy_percent": envoy, "dataplane_mib": mib[0], "envoy_mib": mib[1]}),
+    );
+}
+
+/// Measures how soon single calls appear in the statistics. They go to the services from `first` on, which have no other calls.
+async fn soon(caller: &Caller, first: usize, zone: &Api, global: &Api) -> anyhow::Result<[(&'static str, Times); 3]> {
+    let mut rows = ["a call is at the zone", "its latency is at the zone", "both are at the global"].map(|name| (name, Times::default()));
+    for service in first..first + SAMPLES {
+        // Otherwise each call would be made just after a report.
+        pause_until(Instant::now() + Duration::from_secs(2).mul_f64(rand::random())).await;
+        caller.call(service).await?;
+        let path = format!("/traffic?to={}", service_name(service));
+        let seen = async |api: &Api, field: &str| {
+            let look = async || {
+                let picture = api.get_json(&path).await?;
+                let is_there = picture["total"]["calls"] == 1 && !picture["total"][field].is_null();
+                Ok(Poll::when(is_there, (), || picture.to_string()))
+            };
+            anyhow::Ok(wait_through("the call is counted", SOON * 2, LOOK, look).await?.1)
+        };
+        let took = Box::pin(try_join3(seen(zone, "calls"), seen(zone, "latency"), seen(global, "latency"))).await?;
+        for ((_, times), took) in rows.iter_mut().zip([took.0, took.1, took.2]) {
+            times.record(took);
+        }
+    }
+    Ok(rows)
+}
+
+/// Calls go on for this time, and the zone control plane is restarted in the middle of it.
+async fn count(caller: &Caller, services: usize, zone_cp: &ControlPlane, time: Duration, report: &mut Report) -> anyhow::Result<()> {
+    let restart = async {
+        pause_until(Instant::now() + time / 2).await;
+        zone_cp.stop().await?;
+        zone_cp.start_again().await
+    };
+    try_join(caller.load(services, RATE, time), restart).await?;
+    let made = caller.calls();
+    let all = async || Ok(Poll::when(counted(zone_cp.api()).await? >= made, (), String::new));
+    // A timeout shows in the check below.
+    let _waited = wait_through("all calls are counted", SOON, LOOK, all).await;
+    let found = counted(zone_cp.api()).await?;
+    let name = format!("after {time:?} with a restart, the zone has counted the calls to 0.1 %");
+    report.check(&name, found.abs_diff(made) * 1000 <= made, format!("{found} of {made}"));
+    Ok(())
+}

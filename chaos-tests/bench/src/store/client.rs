@@ -1,0 +1,143 @@
+//! A client of one member, with the same two calls for each system: store a value, read a value.
+//!
+//! It has a connection of its own and makes one call at a time. Nothing is sent twice.
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use http::{Method, Request, header};
+use http_body_util::Full;
+use tokio::time::Instant;
+use ursa_harness::client::{Conn, Target, Trust};
+use ursa_store::Store;
+
+use super::etcd_api::EtcdApi;
+use super::member;
+
+/// The mesh whose secrets the benchmark writes.
+pub const MESH: &str = "default";
+
+/// How to reach one member.
+#[derive(Clone, Debug)]
+pub enum Endpoint {
+    /// Our REST API over TLS, as the administrator.
+    Rest {
+        /// Its API.
+        address: SocketAddr,
+        /// Its CA.
+        trust: Trust,
+        /// A token that may write.
+        token: Arc<str>,
+    },
+    /// etcd's gRPC API over TLS.
+    Etcd {
+        /// Its API.
+        address: SocketAddr,
+        /// Its CA.
+        ca_file: PathBuf,
+    },
+    /// Our store, in this process.
+    Store(Store),
+}
+
+/// A connection to one member, which stores or reads one value at a time.
+#[derive(Debug)]
+pub enum Client {
+    /// A client of the REST API, over HTTP/1.1.
+    Rest {
+        /// The server.
+        target: Target,
+        /// The value of the `Authorization` header.
+        bearer: String,
+        /// The connection. `None` after a failed call: the next call opens a new one.
+        conn: Option<Conn>,
+    },
+    /// A client of etcd's gRPC API.
+    Etcd(EtcdApi),
+    /// Direct calls to a store in this process.
+    Store(Store),
+}
+
+impl Client {
+    /// Connects to a member.
+    ///
+    /// # Errors
+    /// If the member cannot be reached.
+    pub async fn open(endpoint: &Endpoint) -> anyhow::Result<Self> {
+        Ok(match endpoint {
+            Endpoint::Rest { address, trust, token } => {
+                let target = Target::Tls(*address, trust.clone());
+                Self::Rest {
+                    conn: Some(Conn::open(&target).await?),
+                    target,
+                    bearer: format!("Bearer {token}"),
+                }
+            }
+            Endpoint::Etcd { address, ca_file } => Self::Etcd(EtcdApi::connect(*address, ca_file).await?),
+            Endpoint::Store(store) => Self::Store(store.clone()),
+        })
+    }
+
+    /// Stores `value` under the key of this number.
+    ///
+    /// # Errors
+    /// If the write was rejected, or its outcome is unknown.
+    pub async fn put(&mut self, key: u64, value: Bytes) -> anyhow::Result<()> {
+        match self {
+            Self::Etcd(api) => Ok(api.put(etcd_key(key), value).await?),
+            Self::Store(store) => member::put(store, &name(key), &value).await,
+            Self::Rest { .. } => {
+                let text = std::str::from_utf8(&value).context("a value of the benchmark is base64")?;
+                let name = name(key);
+                let body = format!(r#"{{"type":"Secret","mesh":"{MESH}","name":"{name}","data":"{text}"}}"#);
+                self.rest(Method::PUT, key, body.into()).await.map(drop)
+            }
+        }
+    }
+
+    /// Reads the key of this number, which must exist, linearizably.
+    ///
+    /// # Errors
+    /// If the read fails, or the key does not exist.
+    pub async fn get(&mut self, key: u64) -> anyhow::Result<()> {
+        match self {
+            Self::Etcd(api) => {
+                let found = api.get(etcd_key(key)).await?;
+                found.map(drop).with_context(|| format!("etcd has no key {key}"))
+            }
+            Self::Store(store) => member::read(store, &name(key)).await,
+            Self::Rest { .. } => self.rest(Method::GET, key, Bytes::new()).await.map(drop),
+        }
+    }
+
+    async fn rest(&mut self, method: Method, key: u64, body: Bytes) -> anyhow::Result<Bytes> {
+        let Self::Rest { target, bearer, conn } = self else {
+            anyhow::bail!("this is no client of the REST API")
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("/meshes/{MESH}/secrets/{}", name(key)))
+            .header(header::HOST, target.authority())
+            .header(header::AUTHORIZATION, bearer.as_str())
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(Full::new(body))?;
+        // Taken out while in use: a call that fails or is dropped leaves no half-read connection behind.
+        let mut open = match conn.take() {
+            Some(open) => open,
+            None => Conn::open(target).await?,
+        };
+        let answer = open.send(Instant::now(), request).await?;
+        *conn = Some(open);
+        Ok(answer.success()?.body)
+    }
+}
+
+fn name(key: u64) -> String {
+    format!("bench-{key:08}")
+}
+
+fn etcd_key(key: u64) -> Bytes {
+    format!("/bench/{key:08}").into()
+}

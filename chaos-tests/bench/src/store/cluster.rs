@@ -1,0 +1,463 @@
+//! Three members of one system as processes on loopback: `global-cp`, its store alone, or etcd. All have the same number of members and TLS between
+//! members and to clients; everything else has its default.
+//!
+//! Dropping the cluster ends all members. Source: `global-cp --help`; etcd's configuration flags (Debian's package etcd-server).
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use ursa_harness::client::{Api, Target, Trust};
+use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::wait::pause_until;
+use ursa_harness::processes::{Fleet, POLL, Poll, Spec, ports, wait_until};
+
+use super::client::{Endpoint, MESH};
+use super::load::{Outcome, WARM_UP, Work};
+use super::member;
+use super::usage::Usage;
+
+/// Time limit for a member to start.
+const START: Duration = Duration::from_secs(60);
+/// etcd's usual ports.
+const ETCD_CLIENT: u16 = 2379;
+const ETCD_PEER: u16 = 2380;
+const ETCD_METRICS: u16 = 2381;
+
+/// A file system in memory, on Linux.
+pub const MEMORY: &str = "/dev/shm";
+
+/// The system that a cluster runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum System {
+    /// global-cp.
+    Ursa,
+    /// global-cp with its data in memory, where a sync is free. It shows the limit that the CPU sets.
+    Memory,
+    /// The store of global-cp without its REST API; the load is made inside the leader.
+    Inside,
+    /// etcd, for comparison.
+    Etcd,
+}
+
+impl System {
+    /// The system's name in reports.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ursa => "ursa",
+            Self::Memory => "ram",
+            Self::Inside => "store",
+            Self::Etcd => "etcd",
+        }
+    }
+}
+
+/// Where programs are and data goes.
+#[derive(Clone, Debug)]
+pub struct Places {
+    /// The built global-cp.
+    pub global_cp: PathBuf,
+    /// etcd, if it is installed.
+    pub etcd: Option<PathBuf>,
+    /// strace, if it is installed.
+    pub strace: Option<PathBuf>,
+    /// Folder of the run's data; on the disk that is measured.
+    pub data: PathBuf,
+    /// Second byte of all addresses, so that two runs do not use the same ones.
+    pub network: u8,
+}
+
+/// One member.
+#[derive(Clone, Debug)]
+pub struct Member {
+    /// The member's ID, from 1.
+    pub id: u64,
+    /// Name of the process and its folder.
+    pub name: String,
+    /// Its address.
+    pub ip: Ipv4Addr,
+}
+
+/// Three running members of one system. Dropping it stops them.
+#[derive(Debug)]
+pub struct Cluster {
+    /// The system that the members run.
+    pub system: System,
+    /// Its members.
+    pub members: Vec<Member>,
+    /// Their processes.
+    pub fleet: Fleet,
+    dir: PathBuf,
+    token: Option<std::sync::Arc<str>>,
+    /// Declared last, so that the folder is removed after the processes have stopped.
+    _in_memory: Option<InMemory>,
+}
+
+/// A folder in memory that is removed on drop.
+#[derive(Debug)]
+struct InMemory(PathBuf);
+
+impl Drop for InMemory {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_dir_all(&self.0) {
+            eprintln!("cannot remove {}: {error}", self.0.display());
+        }
+    }
+}
+
+impl Cluster {
+    /// Starts three members in `data/NAME` and waits until they accept writes. With `traced`, each runs under strace, which notes
+    /// every sync in `NAME.syncs` there.
+    ///
+    /// # Errors
+    /// A missing program, an address in use, a member that does not start.
+    pub async fn start(system: System, places: &Places, name: &str, traced: bool) -> anyhow::Result<Self> {
+        let in_memory = (system == System::Memory).then(|| InMemory(Path::new(MEMORY).join(format!("ursa-bench-{}", std::process::id()))));
+        let dir = in_memory.as_ref().map_or_else(|| places.data.join(name), |folder| folder.0.clone());
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        let dir = dir.canonicalize()?;
+        let net = match system {
+            System::Ursa => 1,
+            System::Etcd => 2,
+            System::Inside => 3,
+            System::Memory => 4,
+        };
+        let members: Vec<Member> = (1..=3)
+            .map(|id| Member {
+                id,
+                name: format!("{}-{id}", system.name()),
+                ip: Ipv4Addr::new(127, places.network, net, u8::try_from(id).unwrap_or_default()),
+            })
+            .collect();
+        let mut cluster = Self {
+            system,
+            members,
+            fleet: Fleet::new(&dir)?,
+            dir,
+            token: None,
+            _in_memory: in_memory,
+        };
+        cluster.require_free()?;
+        cluster.make_certificates(&places.global_cp).await?;
+        for member in &cluster.members {
+            let mut spec = match system {
+                System::Ursa | System::Memory => cluster.global_cp(places, member)?,
+                System::Inside => cluster.store(member)?,
+                System::Etcd => cluster.etcd(places, member)?,
+            };
+            if traced {
+                spec = under_strace(spec, places, &cluster.syncs_file(member))?;
+            }
+            cluster.fleet.start(spec)?;
+        }
+        for member in &cluster.members {
+            cluster.fleet.wait_ready(&member.name, START).await?;
+        }
+        cluster.prepare().await?;
+        Ok(cluster)
+    }
+
+    /// Returns the file in which strace records the syncs of a member.
+    #[must_use]
+    pub fn syncs_file(&self, member: &Member) -> PathBuf {
+        self.dir.join(format!("{}.syncs", member.name))
+    }
+
+    /// A member's own folder.
+    #[must_use]
+    pub fn data_of(&self, member: &Member) -> PathBuf {
+        self.dir.join(&member.name)
+    }
+
+    fn require_free(&self) -> anyhow::Result<()> {
+        let ports: &[u16] = match self.system {
+            System::Ursa | System::Memory => &[port::API, port::CLUSTER, port::KDS, port::DIAGNOSTICS],
+            System::Inside => &[port::CLUSTER, port::DIAGNOSTICS],
+            System::Etcd => &[ETCD_CLIENT, ETCD_PEER, ETCD_METRICS],
+        };
+        let wanted = self
+            .members
+            .iter()
+            .flat_map(|m| ports.iter().map(|port| ((m.ip, *port).into(), m.name.as_str())));
+        Ok(ports::require_free(wanted)?)
+    }
+
+    /// A CA and a certificate for each member, of the same kind for both systems.
+    async fn make_certificates(&self, global_cp: &Path) -> anyhow::Result<()> {
+        let ca = self.dir.join("ca");
+        let pki = async |arguments: Vec<String>| -> anyhow::Result<()> {
+            let mut command = tokio::process::Command::new(global_cp);
+            let done = command.arg("pki").args(&arguments).env_clear().output().await?;
+            let said = String::from_utf8_lossy(&done.stderr);
+            anyhow::ensure!(done.status.success(), "global-cp pki {} failed: {said}", arguments.join(" "));
+            Ok(())
+        };
+        let path = |path: &Path| path.display().to_string();
+        let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
+        pki(words(&["init", "--cluster", "bench", "--out", &path(&ca)])).await?;
+        for member in &self.members {
+            let (id, address, out) = (member.id.to_string(), member.ip.to_string(), path(&self.pki(member)));
+            pki(words(&[
+                "node",
+                "--ca",
+                &path(&ca),
+                "--id",
+                &id,
+                "--address",
+                &address,
+                "--out",
+                &out,
+            ]))
+            .await?;
+        }
+        Ok(())
+    }
+
+    fn pki(&self, member: &Member) -> PathBuf {
+        self.dir.join(format!("{}-pki", member.name))
+    }
+
+    /// The CA of all members' certificates.
+    #[must_use]
+    pub fn ca_file(&self) -> PathBuf {
+        self.dir.join("ca/ca.crt")
+    }
+
+    fn global_cp(&self, places: &Places, member: &Member) -> anyhow::Result<Spec> {
+        let at = |port: u16| SocketAddr::from((member.ip, port)).to_string();
+        let pki = self.pki(member);
+        let members: Vec<Value> = self
+            .members
+            .iter()
+            .map(|m| json!({"id": m.id, "address": SocketAddr::from((m.ip, port::CLUSTER)).to_string()}))
+            .collect();
+        let config = json!({
+            "data_dir": self.data_of(member),
+            "node": {"id": member.id},
+            "api": {"address": at(port::API)},
+            "kds": {"address": at(port::KDS)},
+            "diagnostics": {"address": at(port::DIAGNOSTICS)},
+            "cluster": {
+                "listen": at(port::CLUSTER), "members": members,
+                "cert_file": pki.join("node.crt"), "key_file": pki.join("node.key"), "ca_file": pki.join("ca.crt"),
+            },
+        });
+        let path = self.dir.join(format!("{}.yaml", member.name));
+        std::fs::write(&path, serde_saphyr::to_string(&config)?).with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(Spec::new(&member.name, &places.global_cp)
+            .arg("run")
+            .opt("--config", path.display())
+            .ready_at((member.ip, port::DIAGNOSTICS).into(), "/ready"))
+    }
+
+    /// Returns how to start this program as `bench member`.
+    fn store(&self, member: &Member) -> anyhow::Result<Spec> {
+        let control = SocketAddr::from((member.ip, port::DIAGNOSTICS));
+        let config = member::Config {
+            id: member.id,
+            members: self.members.iter().map(|m| (m.id, (m.ip, port::CLUSTER).into())).collect(),
+            control,
+            data_dir: self.data_of(member),
+            pki: self.pki(member),
+        };
+        let path = self.dir.join(format!("{}.json", member.name));
+        std::fs::write(&path, serde_json::to_vec_pretty(&config)?).with_context(|| format!("cannot write {}", path.display()))?;
+        let program = std::env::current_exe().context("where is this program?")?;
+        Ok(Spec::new(&member.name, &program)
+            .arg("member")
+            .opt("--config", path.display())
+            .ready_at(control, "/ready"))
+    }
+
+    fn etcd(&self, places: &Places, member: &Member) -> anyhow::Result<Spec> {
+        let program = places.etcd.as_ref().context("etcd is not installed")?;
+        let url = |ip: Ipv4Addr, port: u16| format!("https://{ip}:{port}");
+        let all: Vec<String> = self
+            .members
+            .iter()
+            .map(|m| format!("{}={}", m.name, url(m.ip, ETCD_PEER)))
+            .collect();
+        let pki = self.pki(member);
+        let file = |name: &str| pki.join(name).display().to_string();
+        let (client, peer) = (url(member.ip, ETCD_CLIENT), url(member.ip, ETCD_PEER));
+        Ok(Spec::new(&member.name, program)
+            .opt("--name", &member.name)
+            .opt("--data-dir", self.data_of(member).display())
+            .opt("--listen-client-urls", &client)
+            .opt("--advertise-client-urls", &client)
+            .opt("--listen-peer-urls", &peer)
+            .opt("--initial-advertise-peer-urls", &peer)
+            .opt("--listen-metrics-urls", format!("http://{}:{ETCD_METRICS}", member.ip))
+            .opt("--initial-cluster", all.join(","))
+            .opt("--cert-file", file("node.crt"))
+            .opt("--key-file", file("node.key"))
+            .opt("--peer-cert-file", file("node.crt"))
+            .opt("--peer-key-file", file("node.key"))
+            .opt("--peer-trusted-ca-file", file("ca.crt"))
+            .arg("--peer-client-cert-auth")
+            .opt("--logger", "zap")
+            .opt("--log-level", "error")
+            .ready_at((member.ip, ETCD_METRICS).into(), "/health"))
+    }
+
+    /// Creates the mesh for the secrets.
+    async fn prepare(&mut self) -> anyhow::Result<()> {
+        let first = self.members.first().context("no members")?.clone();
+        if matches!(self.system, System::Etcd | System::Inside) {
+            return Ok(());
+        }
+        let token = self.data_of(&first).join("admin-user-token");
+        let token = std::fs::read_to_string(&token).with_context(|| format!("cannot read {}", token.display()))?;
+        self.token = Some(token.trim().into());
+        let mesh = json!({"type": "Mesh", "name": MESH});
+        self.api(&first)?.put(&format!("/meshes/{MESH}"), &mesh).await?.success()?;
+        Ok(())
+    }
+
+    /// The REST API of this member, as the administrator.
+    ///
+    /// # Errors
+    /// If the CA cannot be read.
+    pub fn api(&self, member: &Member) -> anyhow::Result<Api> {
+        let target = Target::Tls((member.ip, port::API).into(), Trust::from_ca_file(&self.ca_file())?);
+        Ok(Api::new(target).with_token(self.token.as_deref().unwrap_or_default()))
+    }
+
+    /// What this member reports about itself and the others (`GET /cluster`).
+    ///
+    /// # Errors
+    /// If it does not answer.
+    pub async fn status(&self, member: &Member) -> anyhow::Result<Value> {
+        let diagnostics = Api::new(Target::Tcp((member.ip, port::DIAGNOSTICS).into())).with_deadline(Duration::from_secs(1));
+        Ok(diagnostics.get_json("/cluster").await?)
+    }
+
+    /// Returns the endpoint for clients of this member.
+    ///
+    /// # Errors
+    /// If the CA cannot be read.
+    pub fn endpoint(&self, member: &Member) -> anyhow::Result<Endpoint> {
+        Ok(match self.system {
+            System::Ursa | System::Memory => Endpoint::Rest {
+                address: (member.ip, port::API).into(),
+                trust: Trust::from_ca_file(&self.ca_file())?,
+                token: self.token.clone().unwrap_or_default(),
+            },
+            System::Etcd => Endpoint::Etcd {
+                address: (member.ip, ETCD_CLIENT).into(),
+                ca_file: self.ca_file(),
+            },
+            System::Inside => bail!("a store without API has no clients but those inside it"),
+        })
+    }
+
+    /// Makes a [`System::Inside`] member generate load in its own process. Returns the outcome, and each member's usage when counting began.
+    ///
+    /// # Errors
+    /// If the member cannot run the load.
+    pub async fn load_inside(&self, member: &Member, work: Work, clients: usize, time: Duration) -> anyhow::Result<(Outcome, Vec<Usage>)> {
+        let api = Api::new(Target::Tcp((member.ip, port::DIAGNOSTICS).into())).with_deadline(START + time);
+        let load = member::Load {
+            clients,
+            work,
+            millis: u64::try_from(time.as_millis())?,
+        };
+        let load = serde_json::to_value(load)?;
+        let counting = Instant::now() + WARM_UP;
+        let (answer, used) = tokio::join!(api.post("/load", &load), async {
+            pause_until(counting).await;
+            self.usage()
+        });
+        Ok((serde_json::from_value(answer?.success()?.json()?)?, used?))
+    }
+
+    /// Returns the endpoints of all members except `left_out`.
+    ///
+    /// # Errors
+    /// If the CA cannot be read.
+    pub fn endpoints_but(&self, left_out: Option<u64>) -> anyhow::Result<Vec<Endpoint>> {
+        let members = self.members.iter().filter(|m| Some(m.id) != left_out);
+        members.map(|m| self.endpoint(m)).collect()
+    }
+
+    /// The member that leads. Waits until there is one.
+    ///
+    /// # Errors
+    /// If there is none in time.
+    pub async fn leader(&self) -> anyhow::Result<Member> {
+        let what = format!("a leader of {}", self.system.name());
+        let (leader, _) = wait_until(&what, START, POLL, async || {
+            for member in &self.members {
+                if self.leads(member).await.unwrap_or(false) {
+                    return Ok(Poll::Ready(member.clone()));
+                }
+            }
+            Ok(Poll::NotYet("no member says that it leads".into()))
+        })
+        .await?;
+        Ok(leader)
+    }
+
+    async fn leads(&self, member: &Member) -> anyhow::Result<bool> {
+        let at = |port: u16| Api::new(Target::Tcp((member.ip, port).into())).with_deadline(Duration::from_secs(1));
+        Ok(match self.system {
+            System::Ursa | System::Memory => {
+                let seen = self.status(member).await?;
+                seen["leader"].as_u64() == Some(member.id) && seen["quorum"].as_bool() == Some(true)
+            }
+            System::Inside => {
+                let seen = at(port::DIAGNOSTICS).get_json("/status").await?;
+                serde_json::from_value::<member::Status>(seen)?.leads
+            }
+            System::Etcd => {
+                let text = at(ETCD_METRICS).get("/metrics").await?.success()?.text();
+                text.lines().any(|line| line == "etcd_server_is_leader 1")
+            }
+        })
+    }
+
+    /// Returns the resource usage of each member so far, in the order of `members`.
+    ///
+    /// # Errors
+    /// If one is gone.
+    pub fn usage(&self) -> anyhow::Result<Vec<Usage>> {
+        let pids = self.fleet.pids();
+        self.members
+            .iter()
+            .map(|member| match pids.iter().find(|(name, _)| *name == member.name) {
+                Some((_, pid)) => Usage::of(*pid),
+                None => bail!("{} does not run", member.name),
+            })
+            .collect()
+    }
+
+    /// Waits until this member is ready. Returns how long that took.
+    ///
+    /// # Errors
+    /// It ended, or the deadline passed.
+    pub async fn wait_ready(&self, member: &Member) -> anyhow::Result<Duration> {
+        self.fleet.wait_ready(&member.name, START * 2).await
+    }
+}
+
+/// Wraps `spec` in strace, which records every sync. With `-D` the program stays our child and gets our signals. The kernel's filter stops it at no
+/// other system call.
+fn under_strace(spec: Spec, places: &Places, to: &Path) -> anyhow::Result<Spec> {
+    let strace = places.strace.as_ref().context("strace is not installed")?;
+    let mut traced = Spec::new(&spec.name, strace)
+        .arg("-D")
+        .arg("-f")
+        .arg("--seccomp-bpf")
+        .arg("-qq")
+        .arg("-ttt")
+        .arg("-e")
+        .arg("trace=fsync,fdatasync,sync_file_range,msync,sync,syncfs")
+        .opt("-o", to.display())
+        .arg(spec.program.display().to_string());
+    traced.args.extend(spec.args);
+    traced.ready = spec.ready;
+    Ok(traced)
+}

@@ -1,0 +1,125 @@
+//! Fills a store to its limit (`store.max_bytes`, 2 GiB unless configured otherwise) and measures its answers, its memory and its restart there.
+//!
+//! Everything that was accepted must be there afterwards. A delete must still be accepted at the limit, and a write after it.
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures::future::try_join_all;
+use http::StatusCode;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use ursa_harness::client::Api;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::{Report, milliseconds};
+
+use super::client::MESH;
+use super::cluster::{Cluster, Member, Places, System};
+use super::load::{ratio, text};
+use super::restart::GRACE;
+
+/// Length of a value. The largest allowed secrets are a third longer.
+const LARGE: usize = 1 << 20;
+/// Maximum bytes of memory for each stored byte.
+const MEMORY: f64 = 3.0;
+/// Writers: enough to keep the leader busy.
+const CLIENTS: usize = 8;
+
+fn path(key: u64) -> String {
+    format!("/meshes/{MESH}/secrets/large-{key:06}")
+}
+
+fn secret(key: u64) -> Value {
+    json!({"type": "Secret", "mesh": MESH, "name": format!("large-{key:06}"), "data": text(key, LARGE)})
+}
+
+/// Fills a store and checks its behaviour at the limit.
+///
+/// # Errors
+/// If a call is not answered, or a member does not come back.
+pub async fn run(places: &Places, report: &mut Report) -> anyhow::Result<()> {
+    report.step("A store that is filled to its limit");
+    let cluster = Cluster::start(System::Ursa, places, "full", false).await?;
+    let leader = cluster.leader().await?;
+    let api = cluster.api(&leader)?;
+    let (next, last, begin) = (AtomicU64::new(0), AtomicU64::new(0), Instant::now());
+    let refusals = try_join_all((0..CLIENTS).map(|_| fill(api.fork(), &next, &last))).await?;
+    let (written, taken) = (next.into_inner() - CLIENTS as u64, begin.elapsed());
+    let stored = stored(&cluster, &leader).await?;
+    report.fact(
+        "filled",
+        format!(
+            "{written} secrets of {} KiB in {}; {} MiB count",
+            LARGE >> 10,
+            milliseconds(taken),
+            stored >> 20
+        ),
+    );
+    let told = refusals.into_iter().next().unwrap_or_default();
+    report.check("the answer names the limit and the way out", told.contains("store.max_bytes"), told);
+    memory(&cluster, "the largest member needs", stored, report)?;
+    // Each concurrent writer may have exceeded the limit by one value.
+    let mut gone = Vec::new();
+    for key in 0..=CLIENTS as u64 {
+        gone.push(api.delete(&path(key)).await?.status);
+    }
+    let all = gone.iter().all(|status| *status == StatusCode::OK);
+    report.check("deletes are taken", all, format!("{gone:?}"));
+    let (again, _) = wait_through("room for another one", GRACE, POLL, async || {
+        let answer = api.put(&path(0), &secret(0)).await?;
+        Ok(match answer.status {
+            StatusCode::INSUFFICIENT_STORAGE => Poll::NotYet("it is not counted yet".into()),
+            status => Poll::Ready(status),
+        })
+    })
+    .await?;
+    report.check("and a write after it", again == StatusCode::CREATED, again.to_string());
+    for member in &cluster.members {
+        cluster.fleet.signal(&member.name, Signal::SIGKILL)?;
+    }
+    for member in &cluster.members {
+        cluster.fleet.wait_gone(&member.name, GRACE).await?;
+    }
+    let begin = Instant::now();
+    for member in &cluster.members {
+        cluster.fleet.restart(&member.name)?;
+    }
+    for member in &cluster.members {
+        cluster.wait_ready(member).await?;
+    }
+    report.fact("all three are ready after kill -9 of all", milliseconds(begin.elapsed()));
+    let kept = cluster.api(&cluster.leader().await?)?.get(&path(last.into_inner())).await?;
+    report.check("the last secret is there", kept.status == StatusCode::OK, kept.status.to_string());
+    memory(&cluster, "the largest member needs after that", stored, report)
+}
+
+/// Stores secrets until one is refused, and records the last accepted key. Returns the refusal.
+async fn fill(api: Api, next: &AtomicU64, last: &AtomicU64) -> anyhow::Result<String> {
+    loop {
+        let key = next.fetch_add(1, Ordering::Relaxed);
+        let answer = api.put(&path(key), &secret(key)).await?;
+        if answer.status == StatusCode::INSUFFICIENT_STORAGE {
+            return Ok(answer.text());
+        }
+        answer.success()?;
+        last.fetch_max(key, Ordering::Relaxed);
+    }
+}
+
+async fn stored(cluster: &Cluster, member: &Member) -> anyhow::Result<u64> {
+    Ok(cluster.status(member).await?["storeBytes"].as_u64().unwrap_or_default())
+}
+
+fn memory(cluster: &Cluster, what: &str, stored: u64, report: &mut Report) -> anyhow::Result<()> {
+    let used = cluster.usage()?;
+    let now = used.iter().map(|u| u.resident).max().unwrap_or_default();
+    let peak = used.iter().map(|u| u.peak).max().unwrap_or_default();
+    let shown = format!(
+        "{} MiB of memory, {:.1} for each byte stored; peak {} MiB",
+        now >> 20,
+        ratio(now as f64, stored as f64),
+        peak >> 20
+    );
+    let name = format!("{what} at most {MEMORY} bytes for each that is stored");
+    report.check(&name, now as f64 <= MEMORY * stored as f64, shown);
+    Ok(())
+}

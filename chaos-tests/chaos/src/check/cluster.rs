@@ -1,0 +1,69 @@
+//! Reads the cluster status of each node before and after a check. [`ursa_harness::traffic::sightings`] records it during the check.
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::join_all;
+use ursa_harness::client::Api;
+use ursa_harness::oracles::standings::{self, Sighting};
+use ursa_harness::processes::wait::{Poll, wait_through};
+use ursa_harness::traffic::sightings::{LOOK, PERIOD, look};
+
+/// Time limit for the reachable nodes to agree at the end.
+const SETTLE: Duration = Duration::from_secs(60);
+
+/// Reads the status from every address before the check starts.
+///
+/// # Errors
+/// If an address does not respond, or the addresses belong to different installations.
+pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<Sighting>> {
+    let mut seen = Vec::new();
+    for api in nodes {
+        let one = look(&api.fork().with_deadline(LOOK * 5)).await;
+        seen.push(one.with_context(|| format!("{} does not answer: begin when all is well", api.target()))?);
+    }
+    let first = seen.first().context("no address: give at least one --address")?;
+    for (api, one) in nodes.iter().zip(&seen) {
+        anyhow::ensure!(
+            one.history == first.history,
+            "{} has the history {}, the first address has {}: these are two installations",
+            api.target(),
+            one.history,
+            first.history
+        );
+    }
+    Ok(seen)
+}
+
+/// Treats a node that reports no majority like one that does not answer, unless all of them report that.
+fn counting(mut seen: Vec<Sighting>) -> Vec<Sighting> {
+    if seen.iter().any(|one| one.quorum) {
+        seen.retain(|one| one.quorum);
+    }
+    seen
+}
+
+/// Returns the last status of each reachable address, once they agree or the time limit has passed.
+pub async fn settled(nodes: &[Api]) -> Vec<Sighting> {
+    let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(LOOK)).collect();
+    let mut last = Vec::new();
+    let agreed = wait_through("all that answer agree", SETTLE, PERIOD, async || {
+        last = counting(join_all(clients.iter().map(look)).await.into_iter().flatten().collect());
+        let disagreement = standings::disagreement(&last);
+        Ok(Poll::when(disagreement.is_none(), (), || disagreement.unwrap_or_default()))
+    });
+    // The reports are judged whether they agree or not.
+    let _agreed = agreed.await;
+    last
+}
+
+/// Returns the addresses that do not respond or have no contact with a majority.
+pub async fn silent(nodes: &[Api]) -> BTreeSet<String> {
+    let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(LOOK)).collect();
+    let seen = join_all(clients.iter().map(look)).await;
+    let silent = nodes
+        .iter()
+        .zip(seen)
+        .filter(|(_, seen)| !seen.as_ref().is_ok_and(|one| one.quorum));
+    silent.map(|(api, _)| api.target().to_string()).collect()
+}

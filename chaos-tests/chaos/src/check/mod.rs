@@ -1,0 +1,305 @@
+//! Checks a running installation through its public REST API, with or without faults in progress. The result is `report.json` and a page with the
+//! verdict of each oracle that needs only this API.
+//!
+//! The check runs only after the user has confirmed its plan. It writes only into a new mesh, which it removes afterwards. It causes no faults.
+//!
+//! - [`place`]: the addresses and the temporary mesh.
+//! - [`cluster`]: what nodes report before and after.
+pub mod cluster;
+pub mod place;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use place::{Address, TemporaryMesh};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use ursa_harness::client::Api;
+use ursa_harness::oracles::registers::History;
+use ursa_harness::oracles::streams::{Acknowledged, Excused, Story};
+use ursa_harness::oracles::{self, standings};
+use ursa_harness::processes::wait::{Pace, pause_until};
+use ursa_harness::report::{Report, Row, milliseconds, page};
+use ursa_harness::traffic::follow::{FollowedHistory, Followers};
+use ursa_harness::traffic::registers::{self, Costs, Registers, Retry};
+use ursa_harness::traffic::sightings::Sightings;
+use ursa_harness::traffic::views::Views;
+use ursa_harness::traffic::waits::Waits;
+
+/// Interval of the progress messages.
+const PROGRESS: Duration = Duration::from_secs(5);
+
+/// Options of a check.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Nodes of the global control plane, or a load balancer in front of them.
+    pub addresses: Vec<Address>,
+    /// CA certificates by which the servers are verified.
+    pub ca_file: Option<PathBuf>,
+    /// An administrator's token.
+    pub token_file: PathBuf,
+    /// Duration of writing and reading.
+    pub duration: Duration,
+    /// The mesh that is created and removed.
+    pub mesh: String,
+    /// Operations per second of each of the six clients.
+    pub rate: u32,
+    /// Limit for the time without an accepted write. `None`: the time is only reported.
+    pub longest_pause: Option<Duration>,
+    /// Folder of the report.
+    pub out: PathBuf,
+    /// Run the check, instead of only describing it.
+    pub yes: bool,
+    /// Print nothing to standard output.
+    pub quiet: bool,
+}
+
+impl Options {
+    /// Describes what will be done, so that the user can agree to it.
+    #[must_use]
+    pub fn plan(&self) -> String {
+        let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
+        format!(
+            "chaos check of {}:\n\
+             - makes the mesh {mesh} with nothing in it, and removes it at the end, with everything in it;\n\
+             - for {:?}, 3 clients write and 3 read MeshTrafficPermissions in that mesh that select no proxy, {} operations per second each;\n\
+             - every second, writes one of them with ?wait=5s; four times a second, follows the history at each address;\n\
+             - it makes no fault itself: break what you like meanwhile.\n\
+             Zones are sent the mesh and what is in it. Nothing of anybody else's is written. The history keeps the revisions.",
+            addresses.join(", "),
+            self.duration,
+            self.rate,
+            mesh = self.mesh,
+        )
+    }
+}
+
+/// The clients that write and read.
+const CLIENTS: [(&str, Retry, u32); 2] = [("again", Retry::SameId, 2), ("once", Retry::Never, 1)];
+
+/// Runs the check, for the configured time or until `stop`. Returns whether everything passed.
+///
+/// # Errors
+/// If the check cannot start (nothing was changed then), or its report cannot be written.
+pub async fn run(options: &Options, stop: impl Future<Output = ()>) -> anyhow::Result<bool> {
+    anyhow::ensure!(options.yes, "{}\nNothing was done: say --yes to do it.", options.plan());
+    let nodes = place::clients(options)?;
+    let first = cluster::all(&nodes).await?;
+    let mut report = if options.quiet {
+        Report::quiet("check")
+    } else {
+        Report::new("check")
+    };
+    report.about("command", "chaos check");
+    report.about(
+        "scenario",
+        format!("black-box checks of {} addresses for {:?}", nodes.len(), options.duration),
+    );
+    report.about("addresses", options.addresses.iter().map(ToString::to_string).collect::<Vec<_>>());
+    report.about("mesh", options.mesh.as_str());
+    report.step("before");
+    for one in &first {
+        let role = if one.leads { "leads" } else { "follows" };
+        report.note(&format!("node {} {role} in term {}, revision {}", one.node, one.term, one.revision));
+    }
+    let place = TemporaryMesh::claim(&nodes, &options.mesh).await?;
+    report.step(&format!("writes and reads for {:?}", options.duration));
+    let judged = observe(options, &nodes, stop, &mut report).await;
+    report.step("after");
+    let removed = place.remove().await;
+    report.check(
+        "what was made is removed",
+        removed.is_ok(),
+        removed.err().map(|error| format!("{error:#}")).unwrap_or_default(),
+    );
+    judged?;
+    let (_, failed) = report.finish();
+    let path = options.out.join("check.json");
+    report
+        .write_json(&path)
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    let one: Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+    page::write(&options.out, &json!({"version": env!("CARGO_PKG_VERSION")}), &[one])?;
+    Ok(failed == 0)
+}
+
+async fn observe(options: &Options, nodes: &[Api], stop: impl Future<Output = ()>, report: &mut Report) -> anyhow::Result<()> {
+    let followers = Followers::begin(nodes, &options.mesh).await?;
+    let sightings = Sightings::start(nodes);
+    let clients: Vec<Registers> = CLIENTS
+        .iter()
+        .map(|(name, retry, many)| {
+            Registers::start(registers::Plan {
+                nodes: nodes.to_vec(),
+                mesh: options.mesh.clone(),
+                name: format!("register-{name}"),
+                writers: *many,
+                readers: *many,
+                rate: options.rate,
+                retry: *retry,
+            })
+        })
+        .collect();
+    let (waits, views) = (Waits::start(nodes, &options.mesh), Views::start(nodes, &options.mesh));
+    let begun = Instant::now();
+    tokio::select! {
+        () = stop => report.note("stopped before its time"),
+        () = progress(options, &clients, &sightings) => {}
+    }
+    let ended = Instant::now();
+    let waited = waits.stop().await;
+    let (mut history, mut costs) = (History::default(), Vec::new());
+    for registers in clients {
+        let (seen, cost) = registers.stop().await;
+        history.add(seen);
+        costs.push(cost);
+    }
+    // The clients finish before the last reports are read.
+    let last = cluster::settled(nodes).await;
+    let acknowledged: Vec<Acknowledged> = history.with_revisions().collect();
+    let newest = acknowledged.iter().map(|write| write.revision).max();
+    let mut away = cluster::silent(nodes).await;
+    let told = followers.stop(newest.unwrap_or_default()).await;
+    away.extend(cluster::silent(nodes).await);
+    judge_registers(report, &history, &costs);
+    let pause = judge_pauses(report, &history, options.longest_pause, begun, ended);
+    judge_streams(report, &told, &acknowledged, &history, away);
+    views.stop().await.judge(report, "");
+    waited.judge(report, "");
+    sightings.stop().await.judge(report, "", &last);
+    let disagreement = standings::disagreement(&last);
+    report.verdict(
+        oracles::LEADERSHIP,
+        "at the end all that answer agree on a leader that hears a majority",
+        disagreement.is_none(),
+        disagreement.unwrap_or_else(|| format!("{} answer", last.len())),
+    );
+    report.times(times(costs, pause));
+    Ok(())
+}
+
+/// Prints the progress regularly, until the time is over.
+async fn progress(options: &Options, clients: &[Registers], sightings: &Sightings) {
+    let (begun, mut pace) = (Instant::now(), Pace::every(PROGRESS));
+    loop {
+        tokio::select! {
+            biased;
+            () = pause_until(begun + options.duration) => return,
+            _due = pace.slot() => {}
+        }
+        if !options.quiet {
+            let sum = |look: fn(&History) -> usize| clients.iter().map(|c| c.so_far(look)).sum::<usize>();
+            println!(
+                "   {:>4.0} of {:.0} s: {} writes acknowledged, {} reads; {}",
+                begun.elapsed().as_secs_f64(),
+                options.duration.as_secs_f64(),
+                sum(History::acknowledged),
+                sum(|history| history.reads.len()),
+                sightings.now()
+            );
+        }
+    }
+}
+
+fn judge_registers(report: &mut Report, history: &History, costs: &[Costs]) {
+    let (holds, detail) = history.verdict();
+    report.verdict(
+        oracles::REGISTERS,
+        "every read lies between the last acknowledged and the last attempted write, none goes back",
+        holds,
+        detail,
+    );
+    let open = history
+        .writes
+        .iter()
+        .filter(|w| w.acked.is_none() && w.key.starts_with("register-again"))
+        .count();
+    report.verdict(
+        oracles::ACKNOWLEDGED,
+        "every write that is sent until it is acknowledged is acknowledged",
+        open == 0,
+        format!("{open} open"),
+    );
+    let refusals: Vec<&String> = costs.iter().flat_map(|cost| &cost.refusals).collect();
+    report.check(
+        "no call was refused as wrong",
+        refusals.is_empty(),
+        refusals.first().map(ToString::to_string).unwrap_or_default(),
+    );
+    let sum = |of: fn(&Costs) -> u64| costs.iter().map(of).sum::<u64>();
+    report.fact(
+        "attempts without an answer",
+        format!("{} writes, {} reads", sum(|c| c.failed_attempts), sum(|c| c.failed_reads)),
+    );
+}
+
+/// The longest time without an acknowledged write.
+fn judge_pauses(report: &mut Report, history: &History, limit: Option<Duration>, begun: Instant, ended: Instant) -> Duration {
+    let mut moments: Vec<Instant> = history.writes.iter().filter_map(|w| w.acked).filter(|at| *at < ended).collect();
+    moments.extend([begun, ended]);
+    moments.sort_unstable();
+    let longest = moments.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
+    let name = "the longest time without an acknowledged write";
+    match limit {
+        Some(limit) => drop(report.check(
+            &format!("{name} is at most {}", milliseconds(limit)),
+            longest <= limit,
+            milliseconds(longest),
+        )),
+        None => report.fact(name, milliseconds(longest)),
+    }
+    longest
+}
+
+fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Acknowledged], history: &History, away: BTreeSet<String>) {
+    // The history of an installation may be short, so followers may start again.
+    let excused = Excused { anew: true, away };
+    let found = told.wrong(acknowledged, &excused);
+    let revisions: usize = told.stories.iter().map(Story::told).sum();
+    report.verdict(
+        oracles::STREAMS,
+        "followers of the history are told every change once, in order, the same at every address, up to the last one",
+        found.is_empty() && revisions > 0 && acknowledged.len() == history.acknowledged(),
+        match found.first() {
+            Some(first) => format!("{} findings, the first: {first}", found.len()),
+            None => format!(
+                "{revisions} revisions told; {} acknowledged writes are among them",
+                acknowledged.len()
+            ),
+        },
+    );
+    // A follower that did not reach the end, or that skipped a part, proves less.
+    let away: Vec<&str> = excused.away.iter().map(String::as_str).collect();
+    report.fact("addresses that did not answer at the end", away.join(", "));
+    let anew: Vec<&str> = told
+        .stories
+        .iter()
+        .filter(|s| s.begun_anew() > 0)
+        .map(|s| s.node.as_str())
+        .collect();
+    report.fact(
+        "addresses that were away for longer than the history is kept, whose followers began anew",
+        anew.join(", "),
+    );
+}
+
+fn times(costs: Vec<Costs>, pause: Duration) -> Vec<Row> {
+    let (mut writes, mut reads, mut pauses) = (Costs::default().writes, Costs::default().reads, Costs::default().writes);
+    for cost in costs {
+        writes.add(&cost.writes);
+        reads.add(&cost.reads);
+    }
+    pauses.record(pause);
+    let row = |name: &str, times| Row {
+        group: "clients".into(),
+        name: name.into(),
+        times,
+    };
+    vec![
+        row("write, until acknowledged", writes),
+        row("read, linearizable", reads),
+        row("longest time without a write", pauses),
+    ]
+}

@@ -1,0 +1,11 @@
+//! The chaos suite.
+//!
+//! - [`scenarios`]: faults under load, on the mesh of [`ursa_harness::mesh`]
+//! - [`check`]: checks of a running installation from outside
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
+)]
+
+pub mod check;
+pub mod scenarios;

@@ -1,0 +1,126 @@
+//! Runs all 64 directed partitions of three nodes, in random order, and checks for each that the right node led, and soon enough
+//! ([`ursa_harness::oracles::leadership`]). Each begins and ends with a complete group.
+use std::time::Duration;
+
+use rand::seq::SliceRandom;
+use tokio::time::Instant;
+use ursa_harness::faults::Partition;
+use ursa_harness::mesh::START;
+use ursa_harness::oracles;
+use ursa_harness::oracles::leadership::{self, Expected, LIMIT, Observation, Tries, Wrong};
+use ursa_harness::report::milliseconds;
+use ursa_harness::times::Times;
+
+use crate::scenarios::cluster::{self, Standing};
+use crate::scenarios::leader::row;
+use crate::scenarios::stage::Stage;
+
+/// Shortest duration of each partition: by then, every node that would stand for election has done so.
+const LASTS: Duration = Duration::from_millis(1500);
+
+/// Runs this many of the 64 partitions, or all of them.
+///
+/// # Errors
+/// If the cluster does not recover from one.
+pub async fn run(stage: &mut Stage<'_>, count: usize) -> anyhow::Result<()> {
+    let nodes = cluster::ids(stage.demo);
+    let mut all = Partition::all(&nodes);
+    all.shuffle(&mut stage.rng);
+    all.truncate(count);
+    let limit = LIMIT * stage.slack;
+    let (mut elections, mut wrongs, mut counts) = (Times::default(), Vec::new(), [0; 3]);
+    for partition in &all {
+        let (expected, seen, wrong) = tried(stage, partition, &nodes).await?;
+        counts[expected as usize] += 1;
+        if let (Expected::Fails, Some(took)) = (expected, seen.accepted) {
+            elections.record(took);
+        }
+        wrongs.extend(wrong.map(|why| format!("{partition}, {} led: {why}", seen.before.0)));
+    }
+    stage.demo.report.verdict(
+        oracles::LEADERSHIP,
+        &format!(
+            "{} directed partitions: who has a majority leads within {}, who keeps it stays",
+            all.len(),
+            milliseconds(limit)
+        ),
+        wrongs.is_empty(),
+        format!(
+            "in {} the leader kept a majority, in {} another one had it, in {} nobody{}",
+            counts[0],
+            counts[1],
+            counts[2],
+            wrongs.iter().map(|w| format!("; {w}")).collect::<String>()
+        ),
+    );
+    let times = row(
+        "directed partitions",
+        "until the next accepted write, the leader cut off",
+        elections,
+    );
+    stage.demo.report.times(vec![times]);
+    Ok(())
+}
+
+/// Runs one random partition and judges it on its own.
+///
+/// # Errors
+/// If the cluster does not recover.
+pub async fn any(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    let nodes = cluster::ids(stage.demo);
+    let mut all = Partition::all(&nodes);
+    all.shuffle(&mut stage.rng);
+    let Some(partition) = all.pop() else { return Ok(()) };
+    let (_, seen, wrong) = tried(stage, &partition, &nodes).await?;
+    stage.demo.report.verdict(
+        oracles::LEADERSHIP,
+        &format!("{partition}: the right one leads, in time"),
+        wrong.is_none(),
+        wrong.map_or_else(|| format!("{seen:?}"), |why| why.to_string()),
+    );
+    Ok(())
+}
+
+/// Runs the partition. Runs it a second time, under the same leader, if it caused an election that it must not cause.
+async fn tried(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Observation, Option<Wrong>)> {
+    let mut tries = Tries::default();
+    loop {
+        let (expected, seen) = one(stage, partition, nodes).await?;
+        let wrong = leadership::wrong(expected, &seen, stage.slack);
+        if tries.counts(wrong.as_ref()) {
+            return Ok((expected, seen, wrong));
+        }
+        stage.tried_again(&partition.to_string(), &wrong.map(|why| why.to_string()).unwrap_or_default());
+        stage.lead(seen.before.0).await?;
+    }
+}
+
+async fn one(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Observation)> {
+    let limit = LIMIT * stage.slack;
+    let of = |standing: Standing| (standing.leader.unwrap_or_default(), standing.term);
+    let (leader, before) = stage.leader().await?;
+    let expected = leadership::expected(partition, nodes, leader.id);
+    let probe = stage.background.probe().await?;
+    stage
+        .demo
+        .report
+        .injected("partition", &format!("{partition} while {} leads", leader.id));
+    let begin = Instant::now();
+    stage.links.cut(partition);
+    let accepted = match expected {
+        Expected::Nothing => None,
+        // Waits far beyond the limit, so that the report shows how long it took.
+        Expected::Stays | Expected::Fails => probe.accepted_after(begin, "a write is accepted", limit.max(START)).await.ok(),
+    };
+    if let Some(left) = LASTS.checked_sub(begin.elapsed()) {
+        stage.last(left).await;
+    }
+    probe.stop();
+    let after = stage.whole(&partition.to_string()).await?;
+    let seen = Observation {
+        before: of(before),
+        after: of(after),
+        accepted,
+    };
+    Ok((expected, seen))
+}

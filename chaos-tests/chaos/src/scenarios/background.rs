@@ -1,0 +1,337 @@
+//! The background load during every fault: traffic between workloads, and writes and reads at every node of the global.
+//!
+//! The traffic is judged as a whole: a single failed request fails the scenario, whatever fault was active. The generators are in [`ursa_harness::traffic`],
+//! the judge of the history in [`ursa_harness::oracles::registers`].
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::join_all;
+use ursa_harness::client::{Api, Mode};
+use ursa_harness::mesh::topology::MESH;
+use ursa_harness::mesh::{Demo, SOON, describe, echo_reply};
+use ursa_harness::oracles::streams::{Acknowledged, Excused};
+use ursa_harness::oracles::{self, registers::History};
+use ursa_harness::processes::wait::Pace;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::Row;
+use ursa_harness::times::Times;
+use ursa_harness::traffic::RequestTemplate;
+use ursa_harness::traffic::follow::Followers;
+use ursa_harness::traffic::load::{Judge, Load, Plan};
+use ursa_harness::traffic::pairs::{Pairs, RATE};
+use ursa_harness::traffic::probe::{self, WriteProbe};
+use ursa_harness::traffic::registers::{self, Costs, Registers, Retry};
+use ursa_harness::traffic::sightings::Sightings;
+use ursa_harness::traffic::views::Views;
+use ursa_harness::traffic::waits::{self, Waits};
+
+/// The clients that write and read: one kind repeats a write without an answer, the other never does. With the latter the outcome of a
+/// write may stay unknown, but must be the same for all readers.
+const CLIENTS: [Clients; 2] = [
+    Clients {
+        name: "again",
+        retry: Retry::SameId,
+        writers: 2,
+        readers: 2,
+    },
+    Clients {
+        name: "once",
+        retry: Retry::Never,
+        writers: 1,
+        readers: 1,
+    },
+];
+/// Operations per second of each of them.
+const OPERATIONS: u32 = 25;
+
+struct Clients {
+    name: &'static str,
+    retry: Retry,
+    /// Number of writers, each with a key of its own.
+    writers: u32,
+    /// Number of readers, each of which reads all keys.
+    readers: u32,
+}
+
+/// The calling workloads, their requests, and the zone that must answer.
+fn pairs(demo: &Demo) -> [(&'static str, RequestTemplate, &'static str); 2] {
+    [
+        ("frontend (east) -> backend (west)", demo.call(), "west"),
+        ("frontend (east) -> backend (east)", demo.call().with("x-canary", "yes"), "east"),
+    ]
+}
+
+fn answered_in(zone: &'static str) -> Judge {
+    Arc::new(move |answer| {
+        let said = echo_reply(answer)?;
+        if said.zone == zone {
+            Ok(said.instance)
+        } else {
+            Err(format!("answered by {} instead of {zone}: {}", said.instance, describe(answer)))
+        }
+    })
+}
+
+/// Permits the calls and routes them: with a header to east, all others to west. Waits until that is in effect.
+///
+/// # Errors
+/// If a resource is refused or does not take effect.
+pub async fn open_the_way(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.apply("allow-frontend.yaml").await?;
+    demo.apply("mesh-http-route-header.yaml").await?;
+    for (name, template, zone) in pairs(demo) {
+        let judge = answered_in(zone);
+        wait_through(&format!("{name} is answered"), SOON, POLL, async || {
+            let mut outcome = Load::exactly(
+                Plan {
+                    name: name.into(),
+                    template: template.clone(),
+                    rate: RATE,
+                    mode: Mode::KeptAlive,
+                    judge: judge.clone(),
+                },
+                5,
+            )
+            .await;
+            let why = outcome.failures.pop().map(|f| f.why);
+            Ok(Poll::when(why.is_none(), (), || why.unwrap_or_default()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// The running traffic and clients. Dropping it stops them and loses the numbers.
+#[derive(Debug)]
+pub struct Background {
+    pairs: Pairs,
+    /// In the order of [`CLIENTS`]; empty if nothing is written.
+    registers: Vec<Registers>,
+    /// `None` if nothing is written.
+    followers: Option<Followers>,
+    /// `None` if nothing is written.
+    sightings: Option<Sightings>,
+    /// `None` if nothing is written.
+    views: Option<Views>,
+    /// `None` if nothing is written.
+    waits: Option<Waits>,
+    nodes: Vec<Api>,
+}
+
+impl Background {
+    /// Starts the traffic, and with a name also writes and reads of registers of that name.
+    ///
+    /// # Errors
+    /// If a control plane's credentials cannot be read, or a node does not answer.
+    pub async fn start(demo: &Demo, registers: Option<&str>) -> anyhow::Result<Self> {
+        let modes = [Mode::KeptAlive, Mode::NewConnection];
+        let plans = pairs(demo).into_iter().zip(modes).map(|((name, template, zone), mode)| Plan {
+            name: name.into(),
+            template,
+            rate: RATE,
+            mode,
+            judge: answered_in(zone),
+        });
+        let pairs = Pairs::start(plans.collect());
+        let nodes = demo.nodes()?;
+        let start = |name: &str, clients: &Clients| {
+            Registers::start(registers::Plan {
+                nodes: nodes.clone(),
+                mesh: MESH.into(),
+                name: format!("register-{name}-{}", clients.name),
+                writers: clients.writers,
+                readers: clients.readers,
+                rate: OPERATIONS,
+                retry: clients.retry,
+            })
+        };
+        // Started before anything is written, because they must receive all of it.
+        let followers = match registers {
+            Some(_) => Some(Followers::begin(&nodes, MESH).await?),
+            None => None,
+        };
+        let sightings = registers.map(|_| Sightings::start(&nodes));
+        let views = registers.map(|_| Views::start(&nodes, MESH));
+        let waits = registers.map(|_| Waits::start(&nodes, MESH));
+        let registers = registers.map(|name| CLIENTS.iter().map(|clients| start(name, clients)).collect());
+        let registers = registers.unwrap_or_default();
+        Ok(Self {
+            pairs,
+            registers,
+            followers,
+            sightings,
+            views,
+            waits,
+            nodes,
+        })
+    }
+
+    /// The writes and reads so far of the clients that repeat writes.
+    ///
+    /// # Errors
+    /// If nothing is written at all.
+    fn so_far<T>(&self, look: impl FnOnce(&History) -> T) -> anyhow::Result<T> {
+        Ok(self.registers.first().context("nothing is written")?.so_far(look))
+    }
+
+    /// Starts a probe at every node that measures when writes are accepted.
+    ///
+    /// # Errors
+    /// If some node accepts no write now.
+    pub async fn probe(&self) -> anyhow::Result<WriteProbe> {
+        WriteProbe::start(&self.nodes, SOON).await
+    }
+
+    /// Starts a write probe at every node, without waiting until a write is accepted.
+    #[must_use]
+    pub fn probe_at_once(&self) -> WriteProbe {
+        WriteProbe::at_once(&self.nodes)
+    }
+
+    /// Waits until this many further requests of the traffic were due.
+    pub async fn pass(&self, requests: u32) {
+        let mut pace = Pace::every(Duration::from_secs(1) / RATE);
+        for _ in 0..requests {
+            pace.slot().await;
+        }
+    }
+
+    /// Waits until this many further writes are acknowledged and this many further reads are answered.
+    ///
+    /// # Errors
+    /// If they are not within [`SOON`].
+    pub async fn until_further(&self, writes: usize) -> anyhow::Result<()> {
+        let before = self.so_far(|h| h.acknowledged())?;
+        wait_through(&format!("{writes} further writes"), SOON, POLL, async || {
+            let now = self.so_far(|h| h.acknowledged())?;
+            Ok(Poll::when(now >= before + writes, (), || format!("{} so far", now - before)))
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// Stops everything, and judges the results. Returns the history, which is empty if nothing was written.
+    pub async fn finish(self, demo: &mut Demo, during: &str) -> History {
+        let outcomes = self.pairs.stop().await;
+        let mut rows = Vec::new();
+        for (name, outcome) in outcomes {
+            let by: Vec<String> = outcome.counts.iter().map(|(who, n)| format!("{who} {n}")).collect();
+            demo.report.verdict(
+                oracles::TRAFFIC,
+                &format!("{during}: no request of {name} fails"),
+                outcome.failed == 0 && outcome.ok > 0,
+                format!("{}; {}", outcome.summary(), by.join(", ")),
+            );
+            rows.push(row(during, &name, outcome.times));
+        }
+        // It writes too, so it stops before the followers read for the last time.
+        let waited = match self.waits {
+            Some(waits) => Some(waits.stop().await),
+            None => None,
+        };
+        let mut history = History::default();
+        let (mut writes, mut reads) = (Times::default(), Times::default());
+        let stopped = join_all(self.registers.into_iter().map(Registers::stop)).await;
+        for (clients, (seen, costs)) in CLIENTS.iter().zip(stopped) {
+            judge(demo, during, clients, &seen, &costs);
+            writes.add(&costs.writes);
+            reads.add(&costs.reads);
+            history.add(seen);
+        }
+        if !history.writes.is_empty() {
+            rows.push(row(during, "write, until acknowledged", writes));
+            rows.push(row(during, "read, linearizable", reads));
+            if let Some(followers) = self.followers {
+                told(demo, during, followers, &history).await;
+            }
+            if let Some(waited) = waited {
+                waited.judge(&mut demo.report, &format!("{during}: "));
+            }
+            if let Some(views) = self.views {
+                views.stop().await.judge(&mut demo.report, &format!("{during}: "));
+            }
+            if let Some(sightings) = self.sightings {
+                sightings.stop().await.judge(&mut demo.report, &format!("{during}: "), &[]);
+            }
+            remove(&self.nodes, &history).await;
+        }
+        demo.report.times(rows);
+        history
+    }
+}
+
+fn row(group: &str, name: &str, times: Times) -> Row {
+    Row {
+        group: group.into(),
+        name: name.into(),
+        times,
+    }
+}
+
+fn judge(demo: &mut Demo, during: &str, clients: &Clients, history: &History, costs: &Costs) {
+    let during = format!("{during}, clients that send {}", clients.name);
+    let (holds, detail) = history.verdict();
+    demo.report.verdict(
+        oracles::REGISTERS,
+        &format!("{during}: every read lies between the last acknowledged and the last attempted write, none goes back"),
+        holds,
+        detail,
+    );
+    let open = history.writes.len() - history.acknowledged();
+    match clients.retry {
+        Retry::SameId => drop(demo.report.verdict(
+            oracles::ACKNOWLEDGED,
+            &format!("{during}: every write was acknowledged in the end"),
+            open == 0,
+            format!("{open} open"),
+        )),
+        Retry::Never => demo
+            .report
+            .fact(&format!("{during}: writes whose outcome stayed unknown"), open.to_string()),
+    }
+    demo.report.check(
+        &format!("{during}: no call was refused as wrong"),
+        costs.refusals.is_empty(),
+        costs.refusals.first().cloned().unwrap_or_default(),
+    );
+    demo.report.fact(
+        &format!("{during}: attempts without an answer"),
+        format!("{} writes, {} reads", costs.failed_attempts, costs.failed_reads),
+    );
+}
+
+/// Judges what the followers received in addition to the history. All nodes are up by now, and no scenario lasts longer than history is
+/// kept, so nothing is excused.
+async fn told(demo: &mut Demo, during: &str, followers: Followers, history: &History) {
+    let acknowledged: Vec<Acknowledged> = history.with_revisions().collect();
+    let newest = acknowledged.iter().map(|write| write.revision).max();
+    let told = followers.stop(newest.unwrap_or_default()).await;
+    let found = told.wrong(&acknowledged, &Excused::default());
+    let revisions: Vec<String> = told.stories.iter().map(|s| format!("{} by {}", s.told(), s.node)).collect();
+    demo.report.verdict(
+        oracles::STREAMS,
+        &format!("{during}: followers are told every change once, in order, the same at every node, up to the last one"),
+        found.is_empty() && told.stories.iter().all(|story| story.told() > 0) && !acknowledged.is_empty(),
+        match found.first() {
+            Some(first) => format!("{} findings, the first: {first}", found.len()),
+            None => format!("revisions told: {}", revisions.join(", ")),
+        },
+    );
+}
+
+/// Deletes the registers, which are not needed any more.
+async fn remove(nodes: &[Api], history: &History) {
+    let Some(node) = nodes.first() else { return };
+    // Includes writes with an unknown outcome, since they may exist.
+    let keys: BTreeSet<&str> = history.writes.iter().map(|w| w.key.as_str()).collect();
+    let paths: Vec<String> = keys
+        .into_iter()
+        .map(|key| registers::path(MESH, key))
+        .chain(probe::paths())
+        .chain([waits::path(MESH)])
+        .collect();
+    // Registers that are left over have no effect.
+    let _answers = join_all(paths.iter().map(|path| node.delete(path))).await;
+}

@@ -1,0 +1,163 @@
+//! Asks the nodes of the global for their state: who leads, which node has which zone's stream. Read only, and only nodes that are up are asked.
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use serde_json::Value;
+use ursa_harness::client::Api;
+use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::{Demo, SOON, START};
+use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
+
+/// A node whose diagnostics port does not answer within this time gets no further requests.
+const LOOK: Duration = Duration::from_secs(2);
+
+/// The node that leads. Waits until there is one.
+///
+/// # Errors
+/// If there is none in time.
+pub async fn leader(demo: &Demo) -> anyhow::Result<Global> {
+    leader_without(demo, None).await
+}
+
+/// The node that leads, according to all nodes except this one. If two answers differ, the one with the higher term counts. Waits until
+/// there is a leader.
+///
+/// # Errors
+/// If there is none in time.
+pub async fn leader_without(demo: &Demo, left_out: Option<u64>) -> anyhow::Result<Global> {
+    let globals = &demo.topology.globals;
+    if let [only] = globals.as_slice() {
+        return Ok(only.clone());
+    }
+    let (leader, _) = wait_until("a leader", SOON, POLL, async || {
+        let mut best: Option<Standing> = None;
+        for global in globals.iter().filter(|g| Some(g.id) != left_out) {
+            best = best.max(standing(demo, global).await.ok());
+        }
+        Ok(match best.and_then(|b| b.leader) {
+            Some(id) => Poll::Ready(id),
+            None => Poll::NotYet("no node names one".into()),
+        })
+    })
+    .await?;
+    globals
+        .iter()
+        .find(|g| g.id == leader)
+        .cloned()
+        .context("a leader that is no node of ours")
+}
+
+/// The ids of all nodes.
+#[must_use]
+pub fn ids(demo: &Demo) -> Vec<u64> {
+    demo.topology.globals.iter().map(|g| g.id).collect()
+}
+
+/// Waits until every node answers a linearizable read, and all name the same leader in the same term. Returns their reports.
+///
+/// # Errors
+/// If they do not in time.
+pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
+    let (nodes, globals) = (demo.nodes()?, &demo.topology.globals);
+    let (seen, _) = wait_through("all nodes agree on the leader and read", START, POLL, async || {
+        let mut seen = Vec::new();
+        for (node, global) in nodes.iter().zip(globals) {
+            let read = node.fork().with_deadline(LOOK).get("/meshes/default").await;
+            let standing = standing(demo, global).await?;
+            read.with_context(|| format!("{}: {standing:?}", global.name()))?
+                .success()
+                .with_context(|| format!("{}: {standing:?}", global.name()))?;
+            seen.push(standing);
+        }
+        let first = seen.first().copied().context("no node")?;
+        let agreed = seen
+            .iter()
+            .all(|s| s.leader.is_some() && s.quorum && (s.leader, s.term) == (first.leader, first.term));
+        Ok(Poll::when(agreed, first, || format!("{seen:?}")))
+    })
+    .await?;
+    Ok(seen)
+}
+
+/// A node's report about the group. A higher term is a later one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Standing {
+    /// Its present term.
+    pub term: u64,
+    /// The leader that it knows.
+    pub leader: Option<u64>,
+    /// It is in contact with a majority, and with the leader.
+    pub quorum: bool,
+}
+
+/// Asks a node's diagnostics port, which also answers without a majority.
+///
+/// # Errors
+/// If it does not answer as expected.
+pub async fn standing(demo: &Demo, node: &Global) -> anyhow::Result<Standing> {
+    let seen = demo.diagnostics(node.ip).with_deadline(LOOK).get_json("/cluster").await?;
+    standing_in(&seen).with_context(|| format!("/cluster of {} answers {seen}", node.name()))
+}
+
+fn standing_in(seen: &Value) -> Option<Standing> {
+    Some(Standing {
+        term: seen["term"].as_u64()?,
+        leader: seen["leader"].as_u64(),
+        quorum: seen["quorum"].as_bool()?,
+    })
+}
+
+/// The revision that each online zone reports, as this node knows it.
+///
+/// # Errors
+/// If it does not answer.
+pub async fn zone_revisions(node: &Api) -> anyhow::Result<BTreeMap<String, u64>> {
+    Ok(revisions_in(&node.get_json("/zones/_overview").await?))
+}
+
+fn revisions_in(overview: &Value) -> BTreeMap<String, u64> {
+    let number = |v: &Value| v.as_u64().or_else(|| v.as_str()?.parse().ok());
+    let items = overview["items"].as_array();
+    items
+        .into_iter()
+        .flatten()
+        .filter_map(|zone| {
+            Some((
+                zone["name"].as_str()?.to_owned(),
+                number(&zone["zoneInsight"]["ursaProgress"]["stored"])?,
+            ))
+        })
+        .collect()
+}
+
+/// The instance id of a node, which is different after each start.
+///
+/// # Errors
+/// If it does not answer.
+pub async fn instance(node: &Api) -> anyhow::Result<String> {
+    let index = node.get_json("/").await?;
+    Ok(index["instanceId"].as_str().context("no instanceId at /")?.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_later_term_is_believed() {
+        let seen = |term: u64, leader: Value| standing_in(&json!({"term": term, "leader": leader, "quorum": true})).unwrap();
+        assert_eq!(seen(3, json!(1)).max(seen(4, json!(2))).leader, Some(2));
+        assert_eq!(seen(4, Value::Null).max(seen(4, json!(2))).leader, Some(2));
+        assert!(standing_in(&json!({"term": 1})).is_none());
+    }
+
+    #[test]
+    fn a_zone_reports_what_it_has_stored() {
+        let overview =
+            json!({"items": [{"name": "east", "zoneInsight": {"ursaProgress": {"stored": "752", "sent": "753"}}}, {"name": "west"}]});
+        assert_eq!(revisions_in(&overview), BTreeMap::from([("east".to_owned(), 752)]));
+    }
+}

@@ -1,0 +1,84 @@
+//! Configures the nodes ([`SIZES`]) to write snapshots and cut their logs every few seconds, and checks that they do. The judge is
+//! [`ursa_harness::oracles::compaction`].
+use anyhow::Context as _;
+use ursa_harness::mesh::programs::StoreSizes;
+use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::{Demo, START};
+use ursa_harness::oracles;
+use ursa_harness::oracles::compaction::{self, Kept};
+use ursa_harness::processes::{POLL, Poll, wait_through};
+
+/// The clients of a scenario write some 75 entries per second, of less than a KiB each: a snapshot about every three seconds, a new file of
+/// the log every one or two.
+pub const SIZES: StoreSizes = StoreSizes {
+    snapshot_every: 200,
+    segment_bytes: 64 << 10,
+};
+/// Logged by a node that gets a snapshot instead of the log.
+pub const INSTALLS: &str = "installing a snapshot from the leader";
+
+/// Reads the state of the log of one control plane.
+///
+/// # Errors
+/// If it does not answer as expected.
+pub async fn kept(demo: &Demo, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<Kept> {
+    let seen = demo.diagnostics(ip).get_json("/cluster").await?;
+    Kept::of(name, &seen).with_context(|| format!("/cluster of {name} answers {seen}"))
+}
+
+/// Waits until the log of each of these nodes begins after this entry.
+///
+/// # Errors
+/// If that does not happen in time.
+pub async fn purged_beyond(demo: &Demo, nodes: &[Global], entry: u64) -> anyhow::Result<()> {
+    wait_through(&format!("the logs go up to beyond entry {entry}"), START, POLL, async || {
+        for node in nodes {
+            let kept = kept(demo, &node.name(), node.ip).await?;
+            if kept.purged.is_none_or(|purged| purged <= entry) {
+                return Ok(Poll::NotYet(format!("{kept:?}")));
+            }
+        }
+        Ok(Poll::Ready(()))
+    })
+    .await?;
+    Ok(())
+}
+
+/// Checks that every control plane with enough writes has written snapshots, and that logs were cut.
+///
+/// # Errors
+/// If one does not answer.
+pub async fn judge(demo: &mut Demo) -> anyhow::Result<()> {
+    let globals = demo.topology.globals.iter().map(|global| (global.name(), global.ip));
+    let zones = demo.topology.zones.iter().map(|zone| (zone.control_plane(), zone.ip));
+    let mut seen = Vec::new();
+    for (name, ip) in globals.chain(zones) {
+        seen.push(kept(demo, &name, ip).await?);
+    }
+    let told: Vec<String> = seen
+        .iter()
+        .map(|one| {
+            let index = |index: Option<u64>| index.map_or_else(|| "none".to_owned(), |index| index.to_string());
+            format!(
+                "{}: {} entries, state at {}, cut up to {}",
+                one.node,
+                one.last,
+                index(one.snapshot),
+                index(one.purged)
+            )
+        })
+        .collect();
+    let name = "the state is written again and again, and the log before it goes";
+    match compaction::wrong(&seen, SIZES.snapshot_every) {
+        None => demo
+            .report
+            .fact(name, format!("not judged, there is too little: {}", told.join("; "))),
+        Some(found) => drop(demo.report.verdict(
+            oracles::COMPACTION,
+            name,
+            found.is_empty(),
+            found.first().cloned().unwrap_or_else(|| told.join("; ")),
+        )),
+    }
+    Ok(())
+}

@@ -1,0 +1,129 @@
+//! Damages a file of a node that is down (cut short, changed or deleted), starts the node and judges the result ([`ursa_harness::oracles::damage`]).
+//!
+//! Depending on the damage, the node must either repair it and end up with the same content as the others, or refuse to start and name the file. It
+//! must never panic, and the other nodes must not lose or change anything.
+use std::time::Duration;
+
+use ursa_harness::faults::damage::{self, Damage, Damaged, Expected};
+use ursa_harness::faults::kill;
+use ursa_harness::mesh::topology::{Global, port};
+use ursa_harness::mesh::{SOON, START};
+use ursa_harness::oracles;
+use ursa_harness::oracles::damage::{Outcome, judged, refusal};
+use ursa_harness::processes::logs::{self, Allowed};
+use ursa_harness::processes::{POLL, Poll, wait_through};
+
+use crate::scenarios::stage::Stage;
+use crate::scenarios::{compaction, leader, outage};
+
+/// Log lines of a node about its damaged files.
+const ALLOWED_LINES: [Allowed; 4] = [
+    Allowed {
+        process: "global-",
+        text: "/log",
+        reason: "the scenario damaged the log",
+    },
+    Allowed {
+        process: "global-",
+        text: "ursa_store::local",
+        reason: "the scenario damaged the node's own database",
+    },
+    Allowed {
+        process: "global-",
+        text: "damaged snapshot set aside",
+        reason: "the scenario damaged the snapshot",
+    },
+    Allowed {
+        process: "global-",
+        text: ".json",
+        reason: "the scenario damaged a file of the folder",
+    },
+];
+
+/// Applies each damage and checks how the node reacts.
+///
+/// # Errors
+/// If there is nothing to damage, or the cluster does not recover.
+pub async fn run(stage: &mut Stage<'_>, damages: &[Damage]) -> anyhow::Result<()> {
+    stage.demo.allowed.extend(ALLOWED_LINES);
+    stage.demo.allowed.extend(leader::ALLOWED);
+    stage.demo.allowed.extend(outage::GONE);
+    for damage in damages {
+        let (leading, _) = stage.leader().await?;
+        let node = stage.another(leading.id)?;
+        let (name, folder) = (node.name(), stage.demo.places.data.join(node.name()));
+        if (damage.part, damage.suffix) == damage::SNAPSHOTS {
+            // From then on a restart needs both of them.
+            compaction::purged_beyond(stage.demo, std::slice::from_ref(&node), 0).await?;
+        }
+        kill::begin(&stage.demo.fleet, &name, SOON).await?;
+        let damaged = damage.begin(&folder)?;
+        stage.demo.report.injected("damage", &format!("{name}, {}", damaged.what));
+        let what = damaged.what.clone();
+        one(stage, &node, damage.expected, damaged).await?;
+        stage.whole(&what).await?;
+    }
+    Ok(())
+}
+
+async fn one(stage: &mut Stage<'_>, node: &Global, expected: Expected, damaged: Damaged) -> anyhow::Result<()> {
+    let (name, what) = (node.name(), damaged.what.clone());
+    let outcome = start(stage, node, expected).await?;
+    let judged = judged(expected, &outcome);
+    stage.demo.report.verdict(
+        oracles::DAMAGE,
+        &format!("{name}, {what}: {}", in_words(expected)),
+        judged.is_ok(),
+        judged.unwrap_or_else(|wrong| wrong),
+    );
+    if outcome == Outcome::Started {
+        return damaged.keep();
+    }
+    if matches!(outcome, Outcome::Neither(_)) {
+        kill::begin(&stage.demo.fleet, &name, SOON).await?;
+    }
+    damaged.undo()?;
+    kill::end(&stage.demo.fleet, &name)?;
+    stage.demo.fleet.wait_ready(&name, START).await?;
+    Ok(())
+}
+
+fn in_words(expected: Expected) -> &'static str {
+    match expected {
+        Expected::Repaired => "it repairs it",
+        Expected::Refused(_) => "it takes no part, and says why",
+        Expected::Either(_) => "it repairs it, or takes no part and says why",
+    }
+}
+
+/// Starts the node and waits for the result.
+async fn start(stage: &mut Stage<'_>, node: &Global, expected: Expected) -> anyhow::Result<Outcome> {
+    let name = node.name();
+    let length = stage.demo.fleet.log_length(&name);
+    kill::end(&stage.demo.fleet, &name)?;
+    stage.demo.fleet.may_end(&name)?;
+    let ready = stage.demo.diagnostics(node.ip).with_deadline(Duration::from_secs(2));
+    let started = wait_through("the node is ready, or has ended", START, POLL, async || {
+        if let Some(how) = stage.demo.fleet.ended(&name)? {
+            return Ok(Poll::Ready(Some(how)));
+        }
+        let answer = ready.get("/ready").await?;
+        Ok(Poll::when(answer.status.is_success(), None, || {
+            format!("{port}: {}", answer.status, port = port::DIAGNOSTICS)
+        }))
+    })
+    .await;
+    let told = logs::since(&stage.demo.fleet.log(&name), length);
+    let folder = stage.demo.places.data.join(&name).display().to_string();
+    let refused = match expected {
+        Expected::Refused(says) | Expected::Either(says) => refusal(&told, &folder, says),
+        // Any result ends the wait; the report shows it.
+        Expected::Repaired => refusal(&told, &folder, ""),
+    };
+    Ok(match (started, refused) {
+        (Ok((None, _)), _) => Outcome::Started,
+        (Ok((Some(how), _)), Some(words)) if how == "exit code 1" => Outcome::Refused(words),
+        (Ok((Some(how), _)), _) => Outcome::Neither(format!("{how}: {}", logs::tail(&stage.demo.fleet.log(&name), 8))),
+        (Err(error), _) => Outcome::Neither(format!("{error:#}")),
+    })
+}

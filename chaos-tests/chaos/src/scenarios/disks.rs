@@ -1,0 +1,364 @@
+//! Slow, failing and full disks of global nodes: of a follower, of the leader, of all.
+//!
+//! Nothing acknowledged may be lost, and a majority with good disks continues. A node whose sync failed must stop. A node whose disk is full keeps
+//! running, answers writes with 507, and accepts them again once there is space.
+//!
+//! The shim makes system calls of the process fail, so neither privileges nor a file system of its own are needed.
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::time::Instant;
+use ursa_harness::faults::shim::Shim;
+use ursa_harness::faults::{disk_full, failing_sync, kill, read_only, slow_sync};
+use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::{SOON, START};
+use ursa_harness::oracles;
+use ursa_harness::oracles::leadership::{LIMIT, Tries};
+use ursa_harness::processes::logs::Allowed;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::milliseconds;
+
+use crate::scenarios::stage::Stage;
+use crate::scenarios::{leader, outage};
+
+/// How long a fault lasts if there is no event to wait for.
+const LASTS: Duration = Duration::from_secs(4);
+/// Duration of a sync on a slow disk. It is longer than an election timeout, because a slow disk must not trigger an election.
+const SLOW: Duration = Duration::from_millis(200);
+/// Size of a write that should fill the disk: a few of them exceed the space that the log reserves in advance.
+const MUCH: usize = 400 << 10;
+
+/// Log lines of nodes about such disks, and about their own end.
+const ALLOWED_LINES: [Allowed; 9] = [
+    Allowed {
+        process: "global-",
+        text: "no other member has taken over the lead yet",
+        reason: "the scenario has its disk take nothing, and another one may have taken over by itself",
+    },
+    Allowed {
+        process: "global-",
+        text: "ursa_sync::storing: what a peer sent cannot be stored yet",
+        reason: "the scenario has its disk take nothing",
+    },
+    Allowed {
+        process: "global-",
+        text: "the disk refuses writes: this node accepts none until it recovers",
+        reason: "the scenario has its disk take nothing",
+    },
+    Allowed {
+        process: "global-",
+        text: "the disk of this leader refuses writes: it hands over the lead",
+        reason: "the scenario has its disk take nothing",
+    },
+    Allowed {
+        process: "global-",
+        text: "ursa_plane::group::checkpoint: the observed state could not be saved",
+        reason: "the scenario has its disk take nothing",
+    },
+    Allowed {
+        process: "global-",
+        text: "os error",
+        reason: "the scenario has writes or syncs of this node fail",
+    },
+    Allowed {
+        process: "global-",
+        text: "ERROR openraft::",
+        reason: "the library tells at every layer that the log cannot be written",
+    },
+    Allowed {
+        process: "global-",
+        text: "ERROR sled::",
+        reason: "the node's own database cannot be written either; it may be lost",
+    },
+    Allowed {
+        process: "global-",
+        text: "ursa_store::local",
+        reason: "the node's own database cannot be written either; it may be lost",
+    },
+];
+/// sled panics when a sync fails. The panic is caught on sled's own thread, and the data of that database may be lost.
+const CRASHES: [Allowed; 1] = [Allowed {
+    process: "global-",
+    text: "/src/pagecache/logger.rs",
+    reason: "sled 0.34 unwraps the result of a sync, on the thread of the node's own database",
+}];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disk {
+    Full,
+    ReadOnly,
+    Failing,
+}
+
+impl Disk {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Full => "disk full",
+            Self::ReadOnly => "read-only disk",
+            Self::Failing => "failing sync",
+        }
+    }
+
+    fn begin(self, shim: &Shim, node: &str) -> anyhow::Result<()> {
+        match self {
+            Self::Full => disk_full::begin(shim, node),
+            Self::ReadOnly => read_only::begin(shim, node),
+            Self::Failing => failing_sync::begin(shim, node),
+        }
+    }
+
+    fn end(self, shim: &Shim, node: &str) -> anyhow::Result<()> {
+        match self {
+            Self::Full => disk_full::end(shim, node),
+            Self::ReadOnly => read_only::end(shim, node),
+            Self::Failing => failing_sync::end(shim, node),
+        }
+    }
+}
+
+/// Runs the disk faults `rounds` times.
+///
+/// # Errors
+/// If the cluster does not recover.
+pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+    stage.demo.allowed.extend(ALLOWED_LINES);
+    stage.demo.known_crashes.extend(CRASHES);
+    stage.demo.allowed.extend(leader::ALLOWED);
+    stage.demo.allowed.extend(outage::GONE);
+    for _ in 0..rounds {
+        for disk in [Disk::Failing, Disk::Full, Disk::ReadOnly] {
+            for of_leader in [false, true] {
+                of_one(stage, disk, of_leader).await?;
+            }
+        }
+        all_full(stage).await?;
+        slow(stage).await?;
+    }
+    Ok(())
+}
+
+fn shim(stage: &Stage<'_>) -> anyhow::Result<Shim> {
+    stage.demo.places.shim.clone().context("the nodes run without the shim")
+}
+
+/// The disk of one node fails or is full. The other nodes continue. With a working disk the node comes back, by itself or after a restart.
+async fn of_one(stage: &mut Stage<'_>, disk: Disk, of_leader: bool) -> anyhow::Result<()> {
+    let (shim, (leading, _)) = (shim(stage)?, stage.leader().await?);
+    let (node, role) = if of_leader {
+        (leading, "the leader")
+    } else {
+        (stage.another(leading.id)?, "the follower")
+    };
+    let name = node.name();
+    let what = format!("{} of {role} {name}", disk.name());
+    if disk == Disk::Failing {
+        stage.demo.fleet.may_end(&name)?;
+    }
+    let probe = stage.background.probe().await?;
+    stage.demo.report.injected(disk.name(), &format!("{role} {name}"));
+    let begin = Instant::now();
+    disk.begin(&shim, &name)?;
+    // Measures the first write after which writes keep succeeding, not the first that succeeds by chance. This pause is part of the judged
+    // time.
+    stage.last(Duration::from_millis(500)).await;
+    let took = probe
+        .accepted_after(Instant::now(), "a write is accepted", START)
+        .await
+        .map(|_| begin.elapsed());
+    probe.stop();
+    stage.last(LASTS).await;
+    let ended = stage.demo.fleet.ended(&name)?;
+    let (refused, unready) = match disk {
+        Disk::Failing => (None, None),
+        // A node with a full disk still accepts entries for minutes, until half of its reserved space is used up.
+        Disk::Full => (Some(refuses(stage, &node).await), None),
+        Disk::ReadOnly => (Some(refuses(stage, &node).await), Some(is_unready(stage, &node).await)),
+    };
+    disk.end(&shim, &name)?;
+    let limit = LIMIT * stage.slack;
+    stage.demo.report.verdict(
+        oracles::LEADERSHIP,
+        &format!("{what}: writes go on within {}", milliseconds(limit)),
+        took.as_ref().is_ok_and(|took| *took <= limit),
+        took.map_or_else(|error| format!("{error:#}"), milliseconds),
+    );
+    if disk == Disk::Failing {
+        stage.demo.report.verdict(
+            oracles::CRASHES,
+            &format!("{what}: it stops, in order"),
+            ended.as_deref() == Some("exit code 1"),
+            ended.clone().unwrap_or_else(|| "it runs on".to_owned()),
+        );
+    }
+    if let Some(refused) = refused {
+        stage.demo.report.verdict(
+            oracles::CRASHES,
+            &format!("{what}: it runs on, answers 507 and says what to do"),
+            ended.is_none() && refused.is_ok(),
+            ended.clone().map_or_else(
+                || refused.unwrap_or_else(|error| format!("{error:#}")),
+                |how| format!("it ended, {how}"),
+            ),
+        );
+    }
+    if let Some(unready) = unready {
+        stage.demo.report.verdict(
+            oracles::CRASHES,
+            &format!("{what}: it says that it cannot answer, for it falls behind"),
+            unready.is_ok(),
+            unready.unwrap_or_else(|error| format!("{error:#}")),
+        );
+    }
+    if disk != Disk::Failing && ended.is_none() {
+        takes_writes_again(stage, &node).await.with_context(|| what.clone())?;
+    }
+    back(stage, &node, ended.is_some(), &what).await
+}
+
+/// Writes at this node until it reports that its disk is full, which happens once the space that it has reserved is used up.
+async fn refuses(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
+    let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
+    let text = "x".repeat(MUCH);
+    let secret = serde_json::json!({ "type": "Secret", "mesh": "default", "name": "filler", "data": text });
+    wait_through("a write is refused for want of space", START, POLL, async || {
+        let answer = api.put("/meshes/default/secrets/filler", &secret).await?;
+        Ok(match (answer.status.as_u16(), answer.text()) {
+            (507, text) if text.contains("make room") => Poll::Ready(text),
+            (status, text) => Poll::NotYet(format!("{status}: {text}")),
+        })
+    })
+    .await
+    .map(|(text, _)| text)
+}
+
+/// Writes continue at other nodes until this one is no longer ready, so that clients use the others.
+async fn is_unready(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
+    let diagnostics = stage.demo.diagnostics(node.ip).with_deadline(SOON);
+    wait_through("the node is not ready", START, POLL, async || {
+        let answer = diagnostics.get("/ready").await?;
+        Ok(match answer.status.is_success() {
+            true => Poll::NotYet("it is ready".into()),
+            false => Poll::Ready(answer.text().trim().replace('\n', ", ")),
+        })
+    })
+    .await
+    .map(|(text, _)| text)
+}
+
+/// The node recovers as soon as its disk works again, without a restart.
+async fn takes_writes_again(stage: &Stage<'_>, node: &Global) -> anyhow::Result<()> {
+    let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
+    let filler = "/meshes/default/secrets/filler";
+    wait_through("the node takes writes again", START, POLL, async || {
+        let answer = api.delete(filler).await?;
+        let done = answer.status.is_success() || answer.status.as_u16() == 404;
+        Ok(Poll::when(done, (), || answer.text()))
+    })
+    .await?;
+    Ok(())
+}
+
+/// Starts the node again if it ended, and waits until it is ready and part of the group.
+async fn back(stage: &mut Stage<'_>, node: &Global, ended: bool, what: &str) -> anyhow::Result<()> {
+    let name = node.name();
+    if ended {
+        kill::end(&stage.demo.fleet, &name)?;
+    }
+    // The node may also end later, when it learns of the failure.
+    let ready = stage.demo.diagnostics(node.ip).with_deadline(Duration::from_secs(2));
+    wait_through(&format!("{name} is ready"), START, POLL, async || {
+        if stage.demo.fleet.ended(&name)?.is_some() {
+            kill::end(&stage.demo.fleet, &name)?;
+        }
+        let answer = ready.get("/ready").await?;
+        Ok(Poll::when(answer.status.is_success(), (), || answer.text()))
+    })
+    .await?;
+    stage.whole(what).await?;
+    Ok(())
+}
+
+/// No node can write: nothing is accepted and nothing is lost, and reads continue. With space again everything works as before, without a restart.
+async fn all_full(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    let shim = shim(stage)?;
+    let globals = stage.demo.topology.globals.clone();
+    stage.demo.report.injected("disk full", "every global node");
+    let (leader, _) = stage.leader().await?;
+    for node in &globals {
+        disk_full::begin(&shim, &node.name())?;
+    }
+    let refused = refuses(stage, &leader).await;
+    stage.demo.report.verdict(
+        oracles::CRASHES,
+        "every disk is full: writes are answered 507 with what to do",
+        refused.is_ok(),
+        refused.unwrap_or_else(|error| format!("{error:#}")),
+    );
+    // The present leader answers reads as before.
+    let mut read = Vec::new();
+    for node in &globals {
+        let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
+        let answer = api.get("/meshes/default").await?;
+        read.push(format!("{}: {}", node.name(), answer.status.as_u16()));
+    }
+    stage.demo.report.verdict(
+        oracles::CRASHES,
+        "every disk is full: linearizable reads go on",
+        read.iter().any(|answer| answer.ends_with(": 200")),
+        read.join(", "),
+    );
+    stage.last(LASTS).await;
+    let mut ended = Vec::new();
+    for node in &globals {
+        disk_full::end(&shim, &node.name())?;
+        ended.extend(stage.demo.fleet.ended(&node.name())?);
+    }
+    stage.demo.report.verdict(
+        oracles::CRASHES,
+        "every disk is full: all nodes run on",
+        ended.is_empty(),
+        ended.join("; "),
+    );
+    for node in &globals {
+        takes_writes_again(stage, node).await?;
+    }
+    for node in &globals {
+        stage.demo.fleet.wait_ready(&node.name(), START).await?;
+    }
+    stage.whole("every disk was full").await?;
+    Ok(())
+}
+
+/// A slow disk triggers no election: a slow follower is not noticed, a slow leader makes writes slower.
+///
+/// # Errors
+/// If the cluster does not recover.
+pub async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    let shim = shim(stage)?;
+    for of_leader in [false, true] {
+        let mut tries = Tries::default();
+        while tries.due() {
+            slow_one(stage, &shim, of_leader, &mut tries).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn slow_one(stage: &mut Stage<'_>, shim: &Shim, of_leader: bool, tries: &mut Tries) -> anyhow::Result<()> {
+    let (leading, before) = stage.leader().await?;
+    let (node, role) = if of_leader {
+        (leading, "the leader")
+    } else {
+        (stage.another(leading.id)?, "the follower")
+    };
+    let what = format!("{role} {} needs {} more for each sync", node.name(), milliseconds(SLOW));
+    stage.demo.report.injected("slow sync", &what);
+    slow_sync::begin(shim, &node.name(), SLOW)?;
+    stage.last(LASTS).await;
+    let writes = stage.background.until_further(5).await;
+    slow_sync::end(shim, &node.name())?;
+    writes.with_context(|| what.clone())?;
+    let after = stage.whole(&what).await?;
+    stage.same_leader(tries, before, after, &what);
+    Ok(())
+}

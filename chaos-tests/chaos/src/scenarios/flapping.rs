@@ -1,0 +1,113 @@
+//! Links between nodes that go down and up again before the group can settle.
+//!
+//! Nothing may be lost; an unstable follower must not depose the leader; once a leader's links are stable, writes continue in time. The intervals are
+//! random, around the length of an election timeout, where they do the most harm. Their number depends on the machine; the random choices after them
+//! do not.
+use std::time::Duration;
+
+use rand::RngExt as _;
+use tokio::time::Instant;
+use ursa_harness::faults::{Partition, Weather};
+use ursa_harness::oracles::leadership::Tries;
+use ursa_harness::report::milliseconds;
+
+use crate::scenarios::cluster;
+use crate::scenarios::stage::Stage;
+
+/// How long the links go up and down.
+const LASTS: Duration = Duration::from_secs(8);
+/// Range of the time in one state, in milliseconds.
+const PERIOD: std::ops::Range<u64> = 50..800;
+
+/// Flaps a follower's links, flaps the leader's links and resets connections, `rounds` times.
+///
+/// # Errors
+/// If the cluster does not recover.
+pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+    for _ in 0..rounds {
+        follower(stage, LASTS).await?;
+        leader(stage, LASTS).await?;
+        resets(stage, LASTS).await?;
+    }
+    Ok(())
+}
+
+/// A follower's links go up and down: the leader stays.
+///
+/// # Errors
+/// If the cluster does not recover.
+pub async fn follower(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()> {
+    let mut tries = Tries::default();
+    while tries.due() {
+        let (leader, before) = stage.leader().await?;
+        let follower = stage.another(leader.id)?;
+        let what = format!("the links of the follower {} come and go", follower.name());
+        stage.demo.report.injected("flapping", &what);
+        let nodes = cluster::ids(stage.demo);
+        let ways = [
+            Partition::of_one(follower.id, &nodes, true, true),
+            Partition::of_one(follower.id, &nodes, false, true),
+            Partition::of_one(follower.id, &nodes, true, false),
+        ];
+        flap(stage, lasts, &ways).await;
+        let after = stage.whole(&what).await?;
+        stage.same_leader(&mut tries, before, after, &what);
+    }
+    Ok(())
+}
+
+/// The leader's links go up and down. In the end all nodes agree on a leader, and writes continue as soon as the links are stable.
+///
+/// # Errors
+/// If the cluster does not recover.
+pub async fn leader(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()> {
+    let (leader, before) = stage.leader().await?;
+    let what = format!("the links of the leader {} come and go", leader.name());
+    stage.demo.report.injected("flapping", &what);
+    let nodes = cluster::ids(stage.demo);
+    let probe = stage.background.probe().await?;
+    let begin = Instant::now();
+    let healed = flap(stage, lasts, &[Partition::of_one(leader.id, &nodes, true, true)]).await;
+    let pause = probe.longest_pause(begin, healed);
+    stage.goes_on(probe, healed, &format!("{what}, and then stay")).await;
+    let after = stage.whole(&what).await?;
+    stage.demo.report.fact(
+        &what,
+        format!(
+            "longest time without an accepted write {}; term {}, then {}",
+            milliseconds(pause),
+            before.term,
+            after.term
+        ),
+    );
+    Ok(())
+}
+
+/// Returns the time from which on the links stay up.
+async fn flap(stage: &mut Stage<'_>, lasts: Duration, ways: &[Partition]) -> Instant {
+    let (begin, mut chance) = (Instant::now(), stage.chance());
+    let (mut turn, mut healed) = (0, begin);
+    while begin.elapsed() < lasts {
+        stage.links.cut(&ways[turn % ways.len()]);
+        stage.last(Duration::from_millis(chance.random_range(PERIOD))).await;
+        stage.links.heal();
+        healed = Instant::now();
+        stage.last(Duration::from_millis(chance.random_range(PERIOD))).await;
+        turn += 1;
+    }
+    healed
+}
+
+/// All connections between nodes are reset again and again.
+async fn resets(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()> {
+    let what = "all connections between nodes are reset again and again";
+    stage.demo.report.injected("flapping", what);
+    let (begin, mut chance) = (Instant::now(), stage.chance());
+    while begin.elapsed() < lasts {
+        stage.links.between_nodes(Weather::CUT);
+        stage.links.between_nodes(Weather::FAIR);
+        stage.last(Duration::from_millis(chance.random_range(PERIOD))).await;
+    }
+    stage.whole(what).await?;
+    Ok(())
+}

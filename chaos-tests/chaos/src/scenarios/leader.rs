@@ -1,0 +1,194 @@
+//! Kills the leader again and again while clients write, zones are connected and workloads call each other ([`Background`]).
+//!
+//! The time of each failover counts from the signal to the first acknowledgement of a write that was sent after it, at any node.
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use nix::sys::signal::Signal;
+use tokio::time::Instant;
+use ursa_harness::client::Api;
+use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::{Demo, SOON, START, after};
+use ursa_harness::oracles;
+use ursa_harness::processes::logs::Allowed;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::{Row, milliseconds};
+use ursa_harness::times::Times;
+use ursa_harness::zone_streams::{self, Stream};
+
+use crate::scenarios::background::Background;
+use crate::scenarios::cluster;
+use crate::scenarios::outage;
+
+/// Longest time without an accepted write in the demo after the leader's death. The scenarios use [`ursa_harness::oracles::leadership::LIMIT`].
+pub const DEMO_LIMIT: Duration = Duration::from_secs(3);
+/// Writes between two kills, so that each kill happens under load.
+const BETWEEN: usize = 50;
+
+/// Log lines of the other nodes about a node that is missing or cannot be reached.
+pub const ALLOWED: [Allowed; 6] = [
+    Allowed {
+        process: "global-",
+        text: "WARN h2::proto::streams::recv: recv_reset; remotely-reset pending-accept streams reached limit",
+        reason: "calls that their sender gave up while a link was silent arrive all at once when that ends",
+    },
+    Allowed {
+        process: "global-",
+        text: "WARN openraft::core::raft_core: ",
+        reason: "openraft tells of every vote that a dead or unheard node does not give, and of answers of an earlier term",
+    },
+    Allowed {
+        process: "global-",
+        text: "WARN openraft::raft: failed to forward IO completion",
+        reason: "a node that was told to stop while it wrote",
+    },
+    Allowed {
+        process: "global-",
+        text: "WARN openraft::raft::responder::impls::progress_responder: ProgressResponder.complete_tx.send",
+        reason: "a client gave up waiting before its write was done",
+    },
+    Allowed {
+        process: "global-",
+        text: "ursa_store::background: no majority answers this leader: it is muted",
+        reason: "a leader that the scenario cut off, or whose followers it ended",
+    },
+    Allowed {
+        process: "global-",
+        text: "ursa_sync::server::up: the node of the zone's earlier connection does not say that it ended",
+        reason: "the node that the zone was connected to is dead",
+    },
+];
+
+/// Kills the leader this many times. Each time a write must be accepted within `limit`, and the node is started again and catches up before
+/// the next kill.
+///
+/// # Errors
+/// If the cluster does not recover at all.
+pub async fn kill(demo: &mut Demo, background: &Background, rounds: u32, limit: Duration) -> anyhow::Result<()> {
+    demo.allowed.extend(ALLOWED);
+    demo.allowed.extend(outage::GONE);
+    let (mut pauses, mut returns) = (Times::default(), Times::default());
+    for round in 1..=rounds {
+        background.until_further(BETWEEN).await?;
+        let leader = cluster::leader(demo).await?;
+        let nodes = survivors(demo, &leader)?;
+        let witness = nodes.first().context("nobody survives the leader")?;
+        let doomed = cluster::instance(&demo.api(&leader.name(), leader.ip)?).await?;
+        let before = zone_streams::streams(witness).await?;
+        after::counters_before_the_end_of(demo, &leader.name()).await;
+
+        let probe = background.probe().await?;
+        let killed = Instant::now();
+        demo.fleet.signal(&leader.name(), Signal::SIGKILL)?;
+        let what = format!("a write is accepted after the death of {}", leader.name());
+        let pause = probe.accepted_after(killed, &what, START).await?;
+        probe.stop();
+        pauses.record(pause);
+        let successor = cluster::leader_without(demo, Some(leader.id)).await?;
+        demo.report.did(
+            &format!(
+                "kill -9 of the leader {}, {round} of {rounds}: next write accepted; {} leads",
+                leader.name(),
+                successor.name()
+            ),
+            pause,
+        );
+        background.until_further(BETWEEN).await?;
+        streams_stood(demo, witness, &before, &doomed, &leader).await?;
+
+        let start = Instant::now();
+        demo.fleet.wait_gone(&leader.name(), SOON).await?;
+        demo.fleet.restart(&leader.name())?;
+        demo.fleet.wait_ready(&leader.name(), START).await?;
+        caught_up(demo, &leader, witness).await?;
+        returns.record(start.elapsed());
+    }
+    demo.report.verdict(
+        oracles::LEADERSHIP,
+        &format!(
+            "after each of {rounds} deaths of the leader a write is accepted within {}",
+            milliseconds(limit)
+        ),
+        pauses.max() <= limit && pauses.count() == u64::from(rounds),
+        format!("longest {}", milliseconds(pauses.max())),
+    );
+    let group = "kill -9 of the leader";
+    demo.report.times(vec![
+        row(group, "until the next accepted write", pauses),
+        row(group, "the node is back and has caught up", returns),
+    ]);
+    Ok(())
+}
+
+/// A row for the table of times.
+#[must_use]
+pub fn row(group: &str, name: &str, times: Times) -> Row {
+    Row {
+        group: group.into(),
+        name: name.into(),
+        times,
+    }
+}
+
+/// Clients of all nodes except one.
+///
+/// # Errors
+/// If credentials cannot be read.
+pub fn survivors(demo: &Demo, without: &Global) -> anyhow::Result<Vec<Api>> {
+    let others = demo.topology.globals.iter().filter(|g| g.id != without.id);
+    others.map(|g| demo.api(&g.name(), g.ip)).collect()
+}
+
+/// Checks that the streams that ended at a surviving node are still the same.
+async fn streams_stood(
+    demo: &mut Demo,
+    witness: &Api,
+    before: &BTreeMap<String, Stream>,
+    doomed: &str,
+    leader: &Global,
+) -> anyhow::Result<()> {
+    let (now, _) = wait_through("every zone has a stream", SOON, POLL, async || {
+        let now = zone_streams::streams(witness).await?;
+        // Streams that ended at the dead node move to another one.
+        let all = demo
+            .topology
+            .zones
+            .iter()
+            .all(|z| now.get(&z.name).is_some_and(|s| s.instance != doomed));
+        Ok(Poll::when(all, now.clone(), || format!("{now:?}")))
+    })
+    .await?;
+    let dropped: Vec<&String> = before
+        .iter()
+        .filter(|(_, stream)| stream.instance != doomed)
+        .filter(|(zone, stream)| now.get(*zone) != Some(*stream))
+        .map(|(zone, _)| zone)
+        .collect();
+    let stood = before.values().filter(|s| s.instance != doomed).count() - dropped.len();
+    demo.report.check(
+        &format!("no zone's stream to a surviving node is dropped by the death of {}", leader.name()),
+        dropped.is_empty(),
+        format!("{stood} of {} streams ended elsewhere; dropped {dropped:?}", before.len()),
+    );
+    Ok(())
+}
+
+/// Waits until a restarted node answers a linearizable read that is as new as another node's.
+async fn caught_up(demo: &Demo, node: &Global, witness: &Api) -> anyhow::Result<()> {
+    let read = "/meshes/default";
+    let want = witness.get(read).await?.success()?.revision().context("no revision in an answer")?;
+    let api = demo.api(&node.name(), node.ip)?;
+    wait_through(&format!("{} has caught up to {want}", node.name()), SOON, POLL, async || {
+        Ok(match api.get(read).await {
+            Ok(answer) if answer.status.is_success() => {
+                let seen = answer.revision();
+                Poll::when(seen >= Some(want), (), || format!("{seen:?}"))
+            }
+            Ok(answer) => Poll::NotYet(answer.status.to_string()),
+            Err(error) => Poll::NotYet(error.to_string()),
+        })
+    })
+    .await?;
+    Ok(())
+}

@@ -1,0 +1,459 @@
+//! Scenarios: faults of nodes, zones, disks, clocks and networks under constant traffic, writes and reads.
+//!
+//! Each writes its report to `target/chaos/<name>/{report.json,summary.txt}`. All of them start with the set-up of the demo and end with the same
+//! checks: no panic, no unexpected exit, nothing rejected, nothing sent twice unchanged, no WARN or ERROR without a rule, identical replicas, short
+//! logs, no process left.
+//!
+//! Processes are in [`ursa_harness::processes`], single faults in [`ursa_harness::faults`].
+pub mod all_partitions;
+pub mod background;
+pub mod clocks;
+pub mod cluster;
+pub mod compaction;
+pub mod damaged;
+pub mod disks;
+pub mod flapping;
+pub mod graceful;
+pub mod leader;
+pub mod links;
+pub mod outage;
+pub mod partition;
+pub mod pauses;
+pub mod power;
+pub mod restored;
+pub mod rollouts;
+pub mod soak;
+pub mod stage;
+pub mod wiped;
+pub mod zone_nodes;
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use background::{Background, open_the_way};
+use links::Links;
+use outage::{How, JOIN_LIMIT};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use stage::Stage;
+use ursa_harness::faults::damage;
+use ursa_harness::faults::shim::Shim;
+use ursa_harness::mesh::topology::Topology;
+use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity};
+use ursa_harness::oracles::caps::Watch;
+use ursa_harness::oracles::leadership;
+
+/// Requests of each pair while no node of the global runs: 30 s, which is longer than any deadline that the programs have for it.
+const OUTAGE: u32 = 6_000;
+/// Requests of each pair between two faults.
+const BETWEEN: u32 = 400;
+
+/// The environment that a scenario needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// Nothing special: a global of one node is enough.
+    Any,
+    /// A global of several nodes.
+    Cluster,
+    /// A global of several nodes whose connections pass through fault proxies.
+    Links,
+    /// A global of several nodes with fault proxies, and with the fault library in every node.
+    Shim,
+}
+
+/// A scenario that can be run.
+#[derive(Clone, Copy, Debug)]
+pub struct Scenario {
+    /// Its name, which is also that of its folder.
+    pub name: &'static str,
+    /// Description in one line.
+    pub about: &'static str,
+    /// The environment that it needs.
+    pub needs: Needs,
+    /// Default number of rounds.
+    pub rounds: u32,
+    /// Duration in seconds with the default number of rounds, on an idle machine with two cores. All scenarios together should take less than
+    /// half an hour.
+    pub takes: u32,
+}
+
+const fn scenario(name: &'static str, needs: Needs, (rounds, takes): (u32, u32), about: &'static str) -> Scenario {
+    Scenario {
+        name,
+        about,
+        needs,
+        rounds,
+        takes,
+    }
+}
+
+/// All scenarios.
+pub const SCENARIOS: [Scenario; 18] = [
+    scenario(
+        "leader-kill",
+        Needs::Cluster,
+        (5, 40),
+        "kill -9 of the leader under writes and traffic, again and again",
+    ),
+    scenario(
+        "global-down",
+        Needs::Any,
+        (1, 60),
+        "kill -9 of every global node; a zone keeps working and admits a new sidecar; the global returns",
+    ),
+    scenario(
+        "zone-cp-restart",
+        Needs::Any,
+        (5, 70),
+        "kill -9 of a zone's control plane with no global reachable, again and again",
+    ),
+    scenario(
+        "zone-nodes",
+        Needs::Any,
+        (4, 60),
+        "three nodes share a zone's store: the active one is killed, frozen, and shut down",
+    ),
+    scenario(
+        "rolling-restart",
+        Needs::Any,
+        (1, 20),
+        "SIGTERM to every program in turn, each started again before the next",
+    ),
+    scenario(
+        "restore",
+        Needs::Cluster,
+        (1, 10),
+        "every node of the global is lost with its disk, and restored from a backup",
+    ),
+    scenario(
+        "partition",
+        Needs::Links,
+        (1, 105),
+        "links between nodes, and between zones and nodes, are silent, one-way, slow or cut",
+    ),
+    scenario(
+        "partitions",
+        Needs::Links,
+        (64, 160),
+        "all 64 directed partitions of three nodes; rounds: how many of them",
+    ),
+    scenario("flapping", Needs::Links, (1, 45), "flapping links: a follower's, the leader's, all"),
+    scenario(
+        "pause",
+        Needs::Links,
+        (2, 50),
+        "SIGSTOP and SIGCONT: the leader, a follower, all nodes, a zone's control plane",
+    ),
+    scenario(
+        "wiped",
+        Needs::Links,
+        (2, 30),
+        "a node restarts without its data folder, then with its old one, and gets a snapshot",
+    ),
+    scenario(
+        "damaged",
+        Needs::Links,
+        (13, 40),
+        "a node comes back with a file cut short, changed or gone; rounds: how many damages",
+    ),
+    scenario(
+        "rollout",
+        Needs::Links,
+        (12, 185),
+        "the leader, a zone's control plane and its network fail in each phase of a rollout",
+    ),
+    scenario(
+        "ca-rotation",
+        Needs::Links,
+        (3, 95),
+        "the faults of `rollout` while the CAs of both zones are rotated; no call may fail",
+    ),
+    scenario(
+        "disks",
+        Needs::Shim,
+        (1, 70),
+        "disks are full, slow, or fail to sync: a follower's, the leader's, all",
+    ),
+    scenario(
+        "power",
+        Needs::Shim,
+        (3, 45),
+        "one, two or all nodes lose power at once, and with it their unsynced data",
+    ),
+    scenario("clocks", Needs::Shim, (1, 30), "the time of day jumps at one node"),
+    scenario(
+        "soak",
+        Needs::Shim,
+        (20, 130),
+        "random faults, one after another or two at once; rounds: how many",
+    ),
+];
+
+impl Scenario {
+    /// Estimated duration with this number of rounds, including the set-up.
+    #[must_use]
+    pub fn takes(&self, rounds: u32) -> Duration {
+        let round = self.takes.saturating_sub(SET_UP).saturating_mul(rounds) / self.rounds.max(1);
+        Duration::from_secs(u64::from(SET_UP) + u64::from(round))
+    }
+}
+
+/// The seconds that a scenario needs to start and stop the programs.
+const SET_UP: u32 = 5;
+
+/// Settings for running a scenario.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// Number of rounds or faults.
+    pub rounds: u32,
+    /// Seed of the random choices: the same seed leads to the same faults in the same order.
+    pub seed: u64,
+    /// Factor for all time limits, for machines that are busy or slow. The demo's own limits stay as they are.
+    pub slack: u32,
+    /// How long `soak` runs, regardless of `rounds`.
+    pub lasts: Option<Duration>,
+}
+
+impl Settings {
+    /// The command that repeats this run.
+    fn command(&self, name: &str) -> String {
+        let what = match self.lasts {
+            Some(time) => format!("PROFILE={name} DURATION={}s", time.as_secs()),
+            None => format!("SCENARIO={name} ROUNDS={}", self.rounds),
+        };
+        let slack = if self.slack > 1 {
+            format!(" SLACK={}", self.slack)
+        } else {
+            String::new()
+        };
+        format!("make chaos {what} SEED={}{slack}", self.seed)
+    }
+}
+
+/// Runs one scenario to its end. Returns whether every check passed.
+///
+/// # Errors
+/// If it cannot begin, or its report cannot be written.
+pub async fn run(scenario: &Scenario, settings: &Settings, options: &Options) -> anyhow::Result<bool> {
+    let rounds = settings.rounds;
+    anyhow::ensure!(
+        scenario.needs == Needs::Any || options.nodes > 1,
+        "{} needs a global of three nodes",
+        scenario.name
+    );
+    let mut topology = Topology::with_globals(options.nodes);
+    if scenario.name == "zone-nodes" {
+        topology.zones[1].further_nodes = vec![[127, 0, 2, 4].into(), [127, 0, 2, 5].into()];
+    }
+    // Kept until the end, because they carry the connections between the programs.
+    let links = match scenario.needs {
+        Needs::Links | Needs::Shim => Some(Links::between(&mut topology).await?),
+        Needs::Any | Needs::Cluster => None,
+    };
+    let mut demo = Demo::prepare(scenario.name, topology, options)?;
+    demo.places.store = Some(compaction::SIZES);
+    if scenario.needs == Needs::Shim {
+        demo.places.shim = Some(Shim::build(&demo.places.data)?);
+    }
+    let name = scenario.name;
+    demo.report.about("rounds", rounds);
+    demo.report.about("seed", settings.seed);
+    demo.report.about("scenario", format!("{name}: {}", scenario.about));
+    demo.report.about("command", settings.command(name));
+    let done = conduct(demo, options, async |demo: &mut Demo| {
+        let watch = Watch::start(&demo.fleet);
+        bring_up::run(demo).await.context("bring-up")?;
+        identity::run(demo).await.context("identities")?;
+        demo.report.step(&format!("{name}: {}", scenario.about));
+        open_the_way(demo).await?;
+        match (name, &links) {
+            ("leader-kill", _) => leader_kill(demo, rounds, settings.slack).await,
+            ("global-down", _) => global_down(demo, rounds).await,
+            ("zone-cp-restart", _) => zone_cp_restart(demo, rounds).await,
+            ("zone-nodes", _) => zone_nodes(demo, rounds).await,
+            ("rolling-restart", _) => rolling_restart(demo, rounds, settings.slack).await,
+            ("restore", _) => restore(demo, rounds).await,
+            (_, Some(links)) => staged(demo, links, name, settings).await,
+            _ => anyhow::bail!("there is no scenario {name}"),
+        }?;
+        if demo.topology.is_cluster() {
+            stage::equal_replicas(demo).await?;
+        }
+        compaction::judge(demo).await?;
+        stage::within_caps(demo, &watch);
+        Ok(())
+    })
+    .await;
+    drop(links);
+    done
+}
+
+/// Runs a scenario that uses a [`Stage`].
+async fn staged(demo: &mut Demo, links: &Links, name: &str, settings: &Settings) -> anyhow::Result<()> {
+    let rounds = settings.rounds;
+    demo.allowed.extend(leader::ALLOWED);
+    demo.allowed.extend(outage::GONE);
+    let background = Background::start(demo, Some(name)).await?;
+    let mut stage = Stage {
+        demo,
+        links,
+        background: &background,
+        rng: StdRng::seed_from_u64(settings.seed),
+        slack: settings.slack,
+        returns: Vec::new(),
+    };
+    let many = usize::try_from(rounds)?;
+    let done = match name {
+        "partition" => partition::run(&mut stage, rounds).await,
+        "partitions" => all_partitions::run(&mut stage, many).await,
+        "flapping" => flapping::run(&mut stage, rounds).await,
+        "pause" => pauses::run(&mut stage, rounds).await,
+        "wiped" => wiped::run(&mut stage, rounds).await,
+        "damaged" => damaged::run(&mut stage, &damage::ALL[..many.min(damage::ALL.len())]).await,
+        "rollout" => Box::pin(rollouts::run(&mut stage, rounds)).await,
+        "ca-rotation" => Box::pin(rollouts::rotate(&mut stage, rounds)).await,
+        "disks" => disks::run(&mut stage, rounds).await,
+        "power" => power::run(&mut stage, rounds).await,
+        "clocks" => clocks::run(&mut stage, rounds).await,
+        "soak" => soak::run(&mut stage, rounds, settings.lasts).await,
+        _ => Err(anyhow::anyhow!("there is no scenario {name}")),
+    };
+    let returns = stage.returns;
+    links.heal();
+    stage::returns_in_time(demo, &returns, settings.slack);
+    background.finish(demo, name).await;
+    done
+}
+
+async fn leader_kill(demo: &mut Demo, rounds: u32, slack: u32) -> anyhow::Result<()> {
+    let background = Background::start(demo, Some("kills")).await?;
+    let done = leader::kill(demo, &background, rounds, leadership::LIMIT * slack).await;
+    background.finish(demo, "leaders die").await;
+    done
+}
+
+async fn global_down(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
+    let background = Background::start(demo, None).await?;
+    let done = async {
+        for round in 0..rounds {
+            outage::kill_globals(demo).await?;
+            background.pass(OUTAGE).await;
+            if round == 0 {
+                outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
+            }
+            outage::globals_return(demo).await?;
+        }
+        Ok(())
+    }
+    .await;
+    background.finish(demo, "the global is down and returns").await;
+    done
+}
+
+async fn restore(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
+    anyhow::ensure!(rounds == 1, "restore has one round: the old global is lost once");
+    let background = Background::start(demo, None).await?;
+    let done = restored::run(demo).await;
+    background.finish(demo, "the global is lost and restored").await;
+    done
+}
+
+async fn zone_cp_restart(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
+    let background = Background::start(demo, None).await?;
+    let done = async {
+        outage::kill_globals(demo).await?;
+        for _ in 0..rounds {
+            background.pass(BETWEEN).await;
+            outage::restart_zone(demo, "west", How::Killed).await?;
+        }
+        outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
+        outage::globals_return(demo).await
+    }
+    .await;
+    background.finish(demo, "zone west restarts without a global").await;
+    done
+}
+
+async fn zone_nodes(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
+    let background = Background::start(demo, None).await?;
+    let done = zone_nodes::run(demo, &background, "west", rounds).await;
+    background.finish(demo, "a zone's active node is lost").await;
+    done
+}
+
+async fn rolling_restart(demo: &mut Demo, rounds: u32, slack: u32) -> anyhow::Result<()> {
+    let cluster = demo.topology.is_cluster();
+    let background = Background::start(demo, cluster.then_some("rolling")).await?;
+    let done = async {
+        for round in 0..rounds {
+            if cluster {
+                graceful::globals(demo, &background, slack).await?;
+            }
+            graceful::zones(demo).await?;
+            if round == 0 {
+                graceful::ingress(demo, "west", true).await?;
+            }
+            graceful::sidecars(demo).await?;
+        }
+        Ok(())
+    }
+    .await;
+    background.finish(demo, "every program restarts in turn").await;
+    done
+}
+
+/// The named scenarios, in the order of the list; all of them if none is named.
+///
+/// # Errors
+/// There is none of that name.
+pub fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static Scenario>> {
+    for name in names {
+        anyhow::ensure!(
+            SCENARIOS.iter().any(|s| s.name == *name),
+            "there is no scenario {name}: `chaos list` names them"
+        );
+    }
+    Ok(SCENARIOS
+        .iter()
+        .filter(|s| names.is_empty() || names.iter().any(|n| n == s.name))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_repeats_what_was_done() {
+        let settings = Settings {
+            rounds: 3,
+            seed: 7,
+            slack: 1,
+            lasts: None,
+        };
+        assert_eq!(settings.command("pause"), "make chaos SCENARIO=pause ROUNDS=3 SEED=7");
+        let settings = Settings {
+            slack: 3,
+            lasts: Some(Duration::from_secs(7200)),
+            ..settings
+        };
+        assert_eq!(settings.command("soak"), "make chaos PROFILE=soak DURATION=7200s SEED=7 SLACK=3");
+    }
+
+    #[test]
+    fn all_of_them_take_about_twenty_minutes() {
+        let all: Duration = SCENARIOS.iter().map(|s| s.takes(s.rounds)).sum();
+        let minutes = all.as_secs() / 60;
+        assert!((18..=22).contains(&minutes), "{all:?}");
+        let leader_kill = &SCENARIOS[0];
+        assert!(leader_kill.takes(20) > leader_kill.takes(5) * 3 && leader_kill.takes(0) < leader_kill.takes(1));
+    }
+
+    #[test]
+    fn names_are_checked() {
+        assert_eq!(chosen(&[]).unwrap().len(), SCENARIOS.len());
+        assert_eq!(chosen(&["soak".into(), "pause".into()]).unwrap()[0].name, "pause");
+        let refused = chosen(&["nonsense".into()]).unwrap_err();
+        assert!(refused.to_string().contains("`chaos list` names them"));
+    }
+}

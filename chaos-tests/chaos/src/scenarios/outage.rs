@@ -1,0 +1,283 @@
+//! All nodes of the global are down: zones continue by themselves, one of them restarts, and a new proxy joins. Then the global comes back.
+//!
+//! Nothing in a zone may depend on the global: endpoints stay, tokens and certificates are still issued.
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::try_join_all;
+use nix::sys::signal::Signal;
+use tokio::time::Instant;
+use ursa_harness::client::{Answer, Api, Mode};
+use ursa_harness::envoy_admin::{Endpoints, lost};
+use ursa_harness::mesh::bring_up::start_proxy;
+use ursa_harness::mesh::topology::{Global, MESH, Proxy, port};
+use ursa_harness::mesh::{Demo, SOON, START, after};
+use ursa_harness::processes::logs::Allowed;
+use ursa_harness::processes::metrics::Metrics;
+use ursa_harness::processes::stages::Stages;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::milliseconds;
+use ursa_harness::traffic::registers;
+
+use crate::scenarios::{cluster, leader};
+
+/// A new sidecar must have its configuration and certificate within this time.
+pub const JOIN_LIMIT: Duration = Duration::from_secs(2);
+/// Every zone must have the first accepted write within this time.
+const RETURN_LIMIT: Duration = Duration::from_secs(2);
+/// Interval of the checks of all endpoints in every Envoy of a zone.
+const LOOK: Duration = Duration::from_millis(25);
+
+/// Log lines of zones when the node that serves their stream is gone.
+pub const GONE: [Allowed; 1] = [Allowed {
+    process: "zone-",
+    text: "ursa_sync::client: the connection to the global ended, reconnecting",
+    reason: "the node that held the zone's stream was killed or stopped",
+}];
+
+/// `kill -9` of every node of the global at once.
+///
+/// # Errors
+/// If one does not end.
+pub async fn kill_globals(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.allowed.extend(GONE);
+    demo.allowed.extend(leader::ALLOWED);
+    let names: Vec<String> = demo.topology.globals.iter().map(Global::name).collect();
+    for name in &names {
+        after::counters_before_the_end_of(demo, name).await;
+    }
+    for name in &names {
+        demo.fleet.signal(name, Signal::SIGKILL)?;
+    }
+    for name in &names {
+        demo.fleet.wait_gone(name, SOON).await?;
+    }
+    let count = names.len();
+    demo.report
+        .note(&format!("kill -9 of every global node: {count} of {count} are gone"));
+    Ok(())
+}
+
+/// How a process is ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum How {
+    /// `kill -9`.
+    Killed,
+    /// SIGTERM, with this much time to end.
+    Asked(Duration),
+}
+
+/// Ends a zone's control plane and starts it again, while checking that its proxies keep all endpoints.
+///
+/// # Errors
+/// If it does not come back, or a proxy does not find it again.
+pub async fn restart_zone(demo: &mut Demo, name: &str, how: How) -> anyhow::Result<()> {
+    let zone = demo.topology.zone(name).clone();
+    let process = zone.control_plane();
+    let proxies: Vec<Proxy> = zone.proxies().cloned().collect();
+    after::counters_before_the_end_of(demo, &process).await;
+    let before = endpoints(demo, &proxies).await?;
+    let start = Instant::now();
+    let how = match how {
+        How::Killed => {
+            demo.fleet.signal(&process, Signal::SIGKILL)?;
+            demo.fleet.wait_gone(&process, SOON).await?;
+            format!("kill -9 of {process}")
+        }
+        How::Asked(grace) => {
+            let ending = demo.fleet.terminate(&process, grace).await?;
+            demo.report
+                .check(&format!("{process} shuts down gracefully on SIGTERM"), ending.clean, ending.how);
+            format!("SIGTERM to {process}")
+        }
+    };
+    demo.fleet.restart(&process)?;
+
+    let (mut looks, mut losses) = (0, Vec::new());
+    let mut ready = None;
+    let want = f64::from(u32::try_from(proxies.len())?);
+    let diagnostics = demo.diagnostics(zone.ip).with_mode(Mode::NewConnection);
+    // The endpoints are checked together with the zone, and must be complete in two further checks.
+    let mut calm = 0;
+    wait_through(&format!("{process} serves its proxies again"), START, LOOK, async || {
+        looks += 1;
+        let now = endpoints(demo, &proxies).await?;
+        losses.extend(losses_between(&proxies, &before, &now));
+        let Ok(answer) = diagnostics.get("/ready").await else {
+            return Ok(Poll::NotYet("no answer".into()));
+        };
+        if !answer.status.is_success() {
+            return Ok(Poll::NotYet("not ready".into()));
+        }
+        ready.get_or_insert_with(|| start.elapsed());
+        let connected = Metrics::parse(&diagnostics.get("/metrics").await?.text()).sum("xds_connected_proxies");
+        calm += u32::from(connected == Some(want));
+        Ok(Poll::when(calm > 2, (), || format!("{connected:?} of {want} proxies connected")))
+    })
+    .await?;
+    demo.report
+        .did(&format!("{how}; started again, it is ready"), ready.unwrap_or_default());
+    demo.report
+        .did(&format!("its {} proxies are connected again", proxies.len()), start.elapsed());
+    losses.dedup();
+    demo.report.check(
+        &format!("no endpoint list of zone {name} shrinks while its control plane restarts"),
+        losses.is_empty(),
+        format!(
+            "{looks} looks at {} endpoints{}",
+            before.iter().flat_map(Endpoints::values).map(BTreeSet::len).sum::<usize>(),
+            losses.first().map(|l| format!("; lost {l}")).unwrap_or_default()
+        ),
+    );
+    Ok(())
+}
+
+async fn endpoints(demo: &Demo, proxies: &[Proxy]) -> anyhow::Result<Vec<Endpoints>> {
+    try_join_all(proxies.iter().map(async |proxy| demo.envoy(proxy).endpoints().await)).await
+}
+
+fn losses_between(proxies: &[Proxy], before: &[Endpoints], now: &[Endpoints]) -> Vec<String> {
+    let each = proxies.iter().zip(before).zip(now);
+    each.flat_map(|((proxy, before), now)| lost(before, now).into_iter().map(|l| format!("{l} at {}", proxy.name)))
+        .collect()
+}
+
+/// A spare sidecar joins: token, application, sidecar. Checks that it has configuration and certificate within the limit, if there is one.
+///
+/// # Errors
+/// If it gets none at all.
+pub async fn join_sidecar(demo: &mut Demo, name: &str, limit: Option<Duration>) -> anyhow::Result<()> {
+    let start = Instant::now();
+    let proxy = demo.topology.join(name);
+    start_proxy(demo, &proxy).await?;
+    demo.report.did(
+        &format!("zone {} mints a token for {name}; it is started", proxy.zone),
+        start.elapsed(),
+    );
+    demo.fleet.wait_ready(name, START).await?;
+    let (envoy, id) = (demo.envoy(&proxy), proxy.spiffe_id());
+    wait_through(&format!("{name} has its certificate {id}"), SOON, POLL, async || {
+        let (uris, listeners) = (envoy.certificate_uris().await?, envoy.listeners().await?);
+        let inbound = listeners.iter().any(|l| l.port == u64::from(port::INBOUND));
+        Ok(Poll::when(uris.contains(&id) && inbound, (), || format!("{uris:?}, {listeners:?}")))
+    })
+    .await?;
+    let took = start.elapsed();
+    match limit {
+        Some(limit) => drop(demo.report.check(
+            &format!("{name} has token, configuration and certificate within {}", milliseconds(limit)),
+            took <= limit,
+            milliseconds(took),
+        )),
+        None => demo.report.did(&format!("{name} has configuration and certificate"), took),
+    }
+    demo.fleet.remember_new_envoys();
+    wait_called(demo, &proxy).await
+}
+
+/// Waits until the callers of a workload's instance have its endpoint: the frontend beside it, or its zone's ingresses.
+///
+/// # Errors
+/// If they do not get it.
+pub async fn wait_called(demo: &mut Demo, proxy: &Proxy) -> anyhow::Result<()> {
+    let start = Instant::now();
+    let zone = demo.topology.zone(&proxy.zone).clone();
+    let callers: Vec<Proxy> = zone
+        .ingresses()
+        .chain(zone.sidecars.iter().filter(|p| p.workload == "frontend"))
+        .cloned()
+        .collect();
+    let address = proxy.at(port::INBOUND).to_string();
+    wait_through(
+        &format!("{} is among the endpoints of its callers", proxy.name),
+        SOON,
+        POLL,
+        async || {
+            let now = endpoints(demo, &callers).await?;
+            let without = now.iter().zip(&callers).find(|(e, _)| !e.values().any(|a| a.contains(&address)));
+            Ok(Poll::when(without.is_none(), (), || {
+                format!("not at {}", without.map_or("", |(_, caller)| &caller.name))
+            }))
+        },
+    )
+    .await?;
+    demo.report.did(&format!("{} is called", proxy.name), start.elapsed());
+    Ok(())
+}
+
+/// Starts all nodes of the global again, and measures the time until the first write, and until every node reports that all zones have
+/// stored it.
+///
+/// # Errors
+/// If they do not come back.
+pub async fn globals_return(demo: &mut Demo) -> anyhow::Result<()> {
+    let start = Instant::now();
+    for name in demo.topology.globals.iter().map(Global::name) {
+        demo.fleet.restart(&name)?;
+    }
+    let nodes: Vec<Api> = demo.nodes()?;
+    let (path, write) = registers::probe(MESH, "first-write");
+    let mut turn = 0;
+    let (answer, _) = wait_through("the first accepted write", START, POLL, async || {
+        turn += 1;
+        let node = nodes[turn % nodes.len()].fork().with_deadline(Duration::from_secs(1));
+        Ok(match node.put(&path, &write).await.map(Answer::success) {
+            Ok(Ok(answer)) => Poll::Ready(answer),
+            Ok(Err(error)) | Err(error) => Poll::NotYet(error.to_string()),
+        })
+    })
+    .await?;
+    let accepted = Instant::now();
+    demo.report
+        .did("all nodes are started; the first write is accepted", start.elapsed());
+    let revision = answer.revision().context("the answer to a PUT has no revision")?;
+    for zone in demo.topology.zones.clone() {
+        let mut stages = Stages::new(demo.diagnostics(zone.ip));
+        stages
+            .first(&format!("zone {} stores revision {revision}", zone.name), START, |e| {
+                e.stage == "stored" && e.revision >= revision
+            })
+            .await?;
+        demo.report.did(&format!("zone {} has stored it", zone.name), accepted.elapsed());
+    }
+    reported_everywhere(demo, &nodes, revision).await?;
+    let (took, limit) = (accepted.elapsed(), RETURN_LIMIT * demo.slack);
+    demo.report.check(
+        &format!(
+            "within {} of the first accepted write every zone reports its revision at every node",
+            milliseconds(limit)
+        ),
+        took <= limit,
+        format!("revision {revision}, {}", milliseconds(took)),
+    );
+    for global in demo.topology.globals.clone() {
+        demo.fleet.wait_ready(&global.name(), START).await?;
+    }
+    nodes[0].delete(&path).await?.success()?;
+    Ok(())
+}
+
+/// Waits until every node reports this revision for every zone.
+async fn reported_everywhere(demo: &Demo, nodes: &[Api], revision: u64) -> anyhow::Result<()> {
+    wait_through("every zone reports the newest revision at every node", START, POLL, async || {
+        for (node, global) in nodes.iter().zip(&demo.topology.globals) {
+            let reported = match cluster::zone_revisions(node).await {
+                Ok(reported) => reported,
+                Err(error) => return Ok(Poll::NotYet(format!("{}: {error:#}", global.name()))),
+            };
+            let behind = demo
+                .topology
+                .zones
+                .iter()
+                .find(|z| reported.get(&z.name).is_none_or(|r| *r < revision));
+            if let Some(zone) = behind {
+                let at = reported.get(&zone.name);
+                return Ok(Poll::NotYet(format!("{}: {} at {at:?}, not {revision}", global.name(), zone.name)));
+            }
+        }
+        Ok(Poll::Ready(()))
+    })
+    .await?;
+    Ok(())
+}

@@ -1,0 +1,198 @@
+//! Network faults between the nodes of the global, and between zones and nodes: every way in which a link can fail.
+//!
+//! Each fault ends before the next one begins, and after each the cluster must accept writes at every node again. Two mechanisms are tested above
+//! all: a follower that was cut off must not raise the term when it returns (pre-vote), and a leader that hears no majority must stop leading
+//! (check-quorum).
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::time::Instant;
+use ursa_harness::faults::{Partition, Weather};
+use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::{Demo, SOON, START};
+use ursa_harness::oracles::leadership::Tries;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::milliseconds;
+use ursa_harness::zone_streams;
+
+use crate::scenarios::cluster;
+use crate::scenarios::stage::Stage;
+
+/// Several election timeouts: by then, every node that would stand for election has done so.
+const DISTURBED: Duration = Duration::from_secs(3);
+/// Writes that must pass during a fault which must not stop them.
+const DURING: usize = 60;
+
+/// Runs all faults one after another, and repeats that this many times.
+///
+/// # Errors
+/// If the cluster does not recover from one.
+pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+    for _ in 0..rounds {
+        leader_alone(stage).await.context("the leader is cut off")?;
+        leader_deaf(stage).await.context("the leader does not hear")?;
+        follower_alone(stage).await.context("a follower is cut off")?;
+        follower_deaf(stage).await.context("a follower does not hear")?;
+        slow(stage).await.context("the links are slow")?;
+        resets(stage).await.context("the links are cut")?;
+        zone_silent(stage).await.context("a zone's link is half open")?;
+    }
+    Ok(())
+}
+
+async fn elects_another(stage: &mut Stage<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
+    let old = cluster::leader(stage.demo).await?;
+    let probe = stage.background.probe().await?;
+    let begin = Instant::now();
+    stage.links.cut(&Partition::of_one(old.id, &cluster::ids(stage.demo), sent, heard));
+    stage.goes_on(probe, begin, what).await;
+    let (new, _) = wait_through("another node leads", START, POLL, async || {
+        let new = cluster::leader_without(stage.demo, Some(old.id)).await?;
+        Ok(Poll::when(new.id != old.id, new.clone(), || format!("{} still", new.name())))
+    })
+    .await?;
+    stage.demo.report.note(&format!("{what}: {} follows {}", new.name(), old.name()));
+    stage.background.until_further(DURING).await?;
+    deposed(stage.demo, &old, what).await?;
+    stage.whole(what).await?;
+    Ok(())
+}
+
+/// Checks that a leader that is cut off notices it, and answers no linearizable read.
+async fn deposed(demo: &mut Demo, old: &Global, what: &str) -> anyhow::Result<()> {
+    let start = Instant::now();
+    wait_through(&format!("{} knows that it hears no majority", old.name()), SOON, POLL, async || {
+        let standing = cluster::standing(demo, old).await?;
+        Ok(Poll::when(!standing.quorum, (), || format!("{standing:?}")))
+    })
+    .await?;
+    demo.report
+        .did(&format!("{} knows that it hears no majority", old.name()), start.elapsed());
+    let api = demo.api(&old.name(), old.ip)?.with_deadline(Duration::from_secs(2));
+    let read = api.get("/meshes/default").await;
+    let answered = read.as_ref().is_ok_and(|answer| answer.status.is_success());
+    demo.report.check(
+        &format!("{what}: the old leader {} answers no linearizable read", old.name()),
+        !answered,
+        read.map_or_else(|error| error.to_string(), |answer| answer.status.to_string()),
+    );
+    Ok(())
+}
+
+async fn leader_alone(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    elects_another(stage, "the leader is cut off from both others", (true, true)).await
+}
+
+async fn leader_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    elects_another(stage, "the leader can send but hears nothing", (false, true)).await
+}
+
+/// A fault of one follower: leader and term stay, also when the follower returns, and writes continue.
+async fn leaves_the_leader(stage: &mut Stage<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
+    let mut tries = Tries::default();
+    while tries.due() {
+        let (leading, before) = stage.leader().await?;
+        let follower = stage.another(leading.id)?;
+        let begin = Instant::now();
+        stage
+            .links
+            .cut(&Partition::of_one(follower.id, &cluster::ids(stage.demo), sent, heard));
+        // A node that stands for election during all this time would be elected, or raise the term, many times over.
+        wait_through("the follower has had time to stand for election", START, POLL, async || {
+            Ok(Poll::when(begin.elapsed() > DISTURBED, (), || "not yet".into()))
+        })
+        .await?;
+        stage.background.until_further(DURING).await?;
+        let after = stage.whole(what).await?;
+        stage.same_leader(&mut tries, before, after, what);
+    }
+    Ok(())
+}
+
+async fn follower_alone(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    leaves_the_leader(stage, "a follower is cut off", (true, true)).await
+}
+
+async fn follower_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    leaves_the_leader(stage, "a follower can send but hears nothing", (false, true)).await
+}
+
+async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    // Close to the longest round trip for which the default periods are meant, 40 ms: no message exchange of the leader may take two of
+    // them. Groups with longer round trips need longer periods.
+    let each = Duration::from_millis(18);
+    let (leading, before) = stage.leader().await?;
+    stage.links.between_nodes(Weather::slow(each));
+    stage.background.until_further(DURING).await?;
+    let after = stage.whole("slow links").await?;
+    // A busy machine adds to the delay, so an election is not an error here: it only takes time. That writes continue was checked before.
+    stage.demo.report.fact(
+        &format!(
+            "{} each way between the nodes: {DURING} further writes, and elections",
+            milliseconds(each)
+        ),
+        format!(
+            "term {}, then {}; node {} led, then {}",
+            before.term,
+            after.term,
+            leading.id,
+            after.leader.unwrap_or_default()
+        ),
+    );
+    Ok(())
+}
+
+/// Every connection between nodes is reset once: nothing is lost, and writes continue.
+async fn resets(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    let probe = stage.background.probe().await?;
+    let begin = Instant::now();
+    stage.links.between_nodes(Weather::CUT);
+    stage.links.between_nodes(Weather::FAIR);
+    stage.goes_on(probe, begin, "every connection between nodes is reset").await;
+    stage.whole("resets").await?;
+    Ok(())
+}
+
+/// Longest time until a zone with a half-open link has its stream at another node. It notices the fault by missing answers.
+const HALF_OPEN_LIMIT: Duration = Duration::from_secs(90);
+
+/// The link of a zone to the node that serves its stream goes silent: the zone connects to another node, and receives new changes.
+async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
+    let (demo, links) = (&mut *stage.demo, stage.links);
+    let nodes = demo.nodes()?;
+    let mut instances = BTreeMap::new();
+    for (node, global) in nodes.iter().zip(&demo.topology.globals) {
+        instances.insert(cluster::instance(node).await?, global.id);
+    }
+    let streams = zone_streams::streams(&nodes[0]).await?;
+    let before = streams.get("east").context("zone east has no stream")?.clone();
+    let holder = *instances.get(&before.instance).context("a stream at a node that is none of ours")?;
+    let begin = Instant::now();
+    let link = links.zone_to("east", holder).context("no such link")?;
+    link.set(Weather::SILENT);
+    wait_through("zone east has a stream to another node", HALF_OPEN_LIMIT, POLL, async || {
+        let now = zone_streams::streams(&nodes[0]).await?;
+        let east = now.get("east");
+        Ok(Poll::when(east.is_some_and(|s| s.instance != before.instance), (), || {
+            format!("{east:?}")
+        }))
+    })
+    .await?;
+    demo.report
+        .did("a zone's stream was half open; the zone has found another node", begin.elapsed());
+    // Cut off from all nodes, the zone keeps working, and connects again by itself.
+    links.of_zone("east", Weather::CUT);
+    stage.background.until_further(DURING).await?;
+    links.of_zone("east", Weather::FAIR);
+    let begin = Instant::now();
+    wait_through("zone east is back", SOON, POLL, async || {
+        let now = zone_streams::streams(&nodes[0]).await?;
+        Ok(Poll::when(now.contains_key("east"), (), || format!("{now:?}")))
+    })
+    .await?;
+    demo.report
+        .did("zone east was cut off from every node; it is back", begin.elapsed());
+    stage.whole("a zone's links").await?;
+    Ok(())
+}

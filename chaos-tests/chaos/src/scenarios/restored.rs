@@ -1,0 +1,114 @@
+//! Every node of the global loses its disk, and a new global is made from a backup. The zones keep running, and keep what only they still have.
+//!
+//! Nothing may be deleted in a zone because the backup is older than the zone's content, until an operator confirms it. The commands are those of
+//! `docs/operate/backup.md`.
+use anyhow::Context as _;
+use serde_json::json;
+use ursa_harness::client::Api;
+use ursa_harness::faults::wipe::Wiped;
+use ursa_harness::mesh::topology::Zone;
+use ursa_harness::mesh::{Demo, START};
+use ursa_harness::processes::logs::Allowed;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+
+use crate::scenarios::{cluster, outage};
+
+/// Meshes that are made after the backup, and after the restore.
+const LATER: &str = "after-backup";
+const NEW: &str = "after-restore";
+
+/// Log lines of the zones about the new global.
+const ALLOWED: [Allowed; 1] = [Allowed {
+    process: "zone-",
+    text: "their deletion is pending",
+    reason: "the new global lacks what was made after the backup",
+}];
+
+/// Takes a backup, destroys the global control plane, restores it and checks the zones.
+///
+/// # Errors
+/// If a command fails, or an expected state is not reached in time.
+pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.allowed.extend(ALLOWED);
+    let path = |name: &str| demo.places.data.join(name).display().to_string();
+    let (key, file) = (path("backup-key"), path("backup.age"));
+    let first = demo.topology.globals.first().context("a global")?.name();
+    let config = demo.places.config_file(&first).display().to_string();
+    let places = demo.places.clone();
+
+    let recipient = places.operate(&["backup", "keys", "--out", &key]).await?;
+    let take = ["backup", "--config", &config, "--out", &file, "--recipient", recipient.trim()];
+    places.operate(&take).await?;
+    demo.report.injected("backup", "a backup is made; then a mesh, which is not in it");
+    let later = format!("/meshes/{LATER}");
+    let mesh = json!({"type": "Mesh", "name": LATER});
+    demo.global()?.put(&later, &mesh).await?.success()?;
+    let zones: Vec<(Zone, Api)> = demo
+        .topology
+        .zones
+        .iter()
+        .map(|z| Ok((z.clone(), demo.zone(z)?)))
+        .collect::<anyhow::Result<_>>()?;
+    everywhere(&zones, &later, 200).await?;
+
+    outage::kill_globals(demo).await?;
+    // Kept until the end for later analysis.
+    let lost = demo.topology.globals.iter().map(|g| Wiped::begin(&places.data.join(g.name())));
+    let _lost: Vec<Wiped> = lost.collect::<anyhow::Result<_>>()?;
+    let restore = ["restore", "--from", &file, "--identity", &key, "--config", &config];
+    let said = places.operate(&restore).await?;
+    demo.report.note(said.lines().next().unwrap_or_default());
+    demo.fleet.restart(&first)?;
+    demo.fleet.wait_ready(&first, START).await?;
+    for global in demo.topology.globals.iter().skip(1) {
+        places.reconfigure(&global.name(), |config| config["cluster"]["first_start"] = json!("wait"))?;
+        demo.fleet.restart(&global.name())?;
+    }
+    for global in demo.topology.globals.iter().skip(1) {
+        demo.fleet.wait_ready(&global.name(), START).await?;
+    }
+    let standing = cluster::whole(demo).await?;
+    demo.report.check(
+        "a new global of three nodes stands, with the old tokens and certificates",
+        demo.global()?.get(&later).await?.status == http::StatusCode::NOT_FOUND,
+        format!("{standing:?}; it knows nothing of the later mesh"),
+    );
+
+    // New changes arrive, and what only the zones have is kept.
+    let mesh = json!({"type": "Mesh", "name": NEW});
+    let new = format!("/meshes/{NEW}");
+    demo.global()?.put(&new, &mesh).await?.success()?;
+    everywhere(&zones, &new, 200).await?;
+    let mut held = Vec::new();
+    for (zone, api) in &zones {
+        let listed = api.get_json("/held-removals").await?.to_string();
+        let has = api.get(&later).await?.status;
+        held.push((zone.name.clone(), listed.contains(LATER) && has == http::StatusCode::OK));
+    }
+    demo.report.check(
+        "every zone has the change, and keeps what the backup lacks until somebody decides",
+        held.iter().all(|(_, kept)| *kept),
+        format!("{held:?}"),
+    );
+    for (_, api) in &zones {
+        api.post("/held-removals/global/confirm", &json!({})).await?.success()?;
+    }
+    everywhere(&zones, &later, 404).await?;
+    demo.report.note("confirmed: it is gone in every zone");
+    Ok(())
+}
+
+/// Waits until every zone gives this answer.
+async fn everywhere(zones: &[(Zone, Api)], path: &str, status: u16) -> anyhow::Result<()> {
+    wait_through(&format!("every zone answers GET {path} with {status}"), START, POLL, async || {
+        for (zone, api) in zones {
+            let answer = api.get(path).await?.status;
+            if answer != status {
+                return Ok(Poll::NotYet(format!("{}: {answer}", zone.name)));
+            }
+        }
+        Ok(Poll::Ready(()))
+    })
+    .await?;
+    Ok(())
+}

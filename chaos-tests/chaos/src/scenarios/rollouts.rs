@@ -1,0 +1,257 @@
+//! Rollouts and a CA rotation while the leader, a zone's control plane or the network to a zone fails.
+//!
+//! A rollout changes two policies. It must end as requested, or pause. No zone may ever have the new form of one and the old form of the other.
+//! The traffic of the scenario shows that no call fails.
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use ursa_harness::client::Api;
+use ursa_harness::faults::{Weather, kill};
+use ursa_harness::mesh::{SOON, START};
+use ursa_harness::processes::wait::Pace;
+use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::rollout::{ROLLOUTS, settled};
+
+use crate::scenarios::outage::{self, How};
+use crate::scenarios::stage::Stage;
+
+const LOOK: Duration = Duration::from_millis(50);
+/// The API path that lists both policies, by the common part of their names.
+const POLICIES: &str = "/meshes/default/meshtimeouts?name=a-rolled";
+const ROTATION: &str = "/meshes/default/meshidentities/identity/_rotation";
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Leader,
+    Zone,
+    Network,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    Delivering,
+    Baking,
+    Paused,
+    LastWave,
+}
+
+const FAULTS: [Fault; 3] = [Fault::Leader, Fault::Zone, Fault::Network];
+const PHASES: [Phase; 4] = [Phase::Delivering, Phase::Baking, Phase::Paused, Phase::LastWave];
+
+/// Injects the fault, ends it, and waits until the cluster has recovered.
+async fn suffer(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow::Result<()> {
+    match fault {
+        Fault::Leader => {
+            let name = stage.leader().await?.0.name();
+            stage.demo.report.injected("kill", &format!("{name}, the leader"));
+            kill::begin(&stage.demo.fleet, &name, SOON).await?;
+            stage.background.until_further(20).await?;
+            kill::end(&stage.demo.fleet, &name)?;
+            stage.demo.fleet.wait_ready(&name, START).await?;
+        }
+        Fault::Zone => outage::restart_zone(stage.demo, zone, How::Killed).await?,
+        Fault::Network => {
+            stage.demo.report.injected("partition", &format!("zone {zone} is cut off"));
+            stage.links.of_zone(zone, Weather::CUT);
+            // Longer than the bake time.
+            stage.last(Duration::from_secs(7)).await;
+        }
+    }
+    stage.whole(&format!("{fault:?}")).await.map(drop)
+}
+
+/// Returns the two policies of a round. Their timeouts identify the round.
+fn policies(round: u32) -> Value {
+    let conf = json!({"http": {"requestTimeout": format!("{}s", 20 + round % 40)}});
+    let outbound = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
+    let inbound = json!({"rules": [{"default": conf}]});
+    json!([{"type": "MeshTimeout", "name": "a-rolled-in", "spec": inbound}, {"type": "MeshTimeout", "name": "a-rolled-out", "spec": outbound}])
+}
+
+/// Extracts the timeouts from a list of these policies.
+fn timeouts(policies: &Value) -> Vec<Value> {
+    let timeout = |policy: &Value| {
+        ["/spec/to/0", "/spec/rules/0"]
+            .iter()
+            .find_map(|item| policy.pointer(item)?.pointer("/default/http/requestTimeout").cloned())
+    };
+    policies.as_array().into_iter().flatten().filter_map(timeout).collect()
+}
+
+/// Polls the zones, and returns an error as soon as one has only half of a rollout.
+async fn watch(zones: &[Api], looks: &mut u64) -> anyhow::Result<Infallible> {
+    let mut pace = Pace::every(Duration::from_millis(10));
+    loop {
+        pace.slot().await;
+        for zone in zones {
+            // A zone that is down has no state to look at.
+            let Ok(list) = zone.get_json(POLICIES).await else { continue };
+            let found = timeouts(&list["items"]);
+            anyhow::ensure!(matches!(found.as_slice(), [a, b] if a == b), "a zone has half of a rollout: {list}");
+            *looks += 1;
+        }
+    }
+}
+
+async fn all_have(planes: &[Api], round: u32) -> anyhow::Result<()> {
+    for plane in planes {
+        wait_through(&format!("the policies of round {round} are in force"), START, LOOK, async || {
+            let found = timeouts(&plane.get_json(POLICIES).await?["items"]);
+            Ok(Poll::when(found == timeouts(&policies(round)), (), || format!("{found:?}")))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Runs one rollout with one fault per round. Twelve rounds cover every fault in every phase.
+///
+/// # Errors
+/// If a zone has half of a rollout, or does not get the policies that it should have.
+pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+    let global = stage.demo.global()?;
+    let zones = stage
+        .demo
+        .topology
+        .zones
+        .iter()
+        .map(|zone| stage.demo.zone(zone))
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    let planes: Vec<Api> = zones.iter().chain([&global]).map(Api::fork).collect();
+    global.post("/changesets", &policies(0)).await?.success()?;
+    all_have(&planes, 0).await?;
+    let all = async {
+        let mut in_force = 0;
+        for (round, at) in (1..=rounds).zip(0..) {
+            let (fault, phase, aborts) = (FAULTS[at % FAULTS.len()], PHASES[at % PHASES.len()], at % 5 == 4);
+            let status = one(stage, &global, round, (fault, phase), aborts).await?;
+            let is_as_told = status["phase"] == "Succeeded" || (aborts && status["phase"] == "Aborted");
+            let name = format!("fault {fault:?} in phase {phase:?}: the rollout ends as it was told");
+            stage.demo.report.check(&name, is_as_told, status["message"].to_string());
+            in_force = if status["phase"] == "Succeeded" { round } else { in_force };
+            all_have(&planes, in_force).await?;
+        }
+        anyhow::Ok(())
+    };
+    let mut looks = 0;
+    tokio::select! {
+        done = all => done?,
+        Err(half) = watch(&zones, &mut looks) => return Err(half),
+    }
+    stage
+        .demo
+        .report
+        .check("no zone ever had half of a rollout", looks > 0, format!("{looks} looks"));
+    Ok(())
+}
+
+/// One rollout with one fault. Returns its last status.
+async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (Fault, Phase), aborts: bool) -> anyhow::Result<Value> {
+    let steer = async |action: &str| anyhow::Ok(global.post(&format!("{ROLLOUTS}/r/{action}"), &Value::Null).await?);
+    // A fault on two shared cores slows calls down, and holds reports back.
+    let request =
+        json!({"name": "r", "waves": "east; west", "bake": "5s", "minCalls": 10, "ignore": ["slow", "volume"], "put": policies(round)});
+    global.post(ROLLOUTS, &request).await?.success()?;
+    wait_through(&format!("the phase {phase:?}"), START, LOOK, async || {
+        let status = global.get_json(&format!("{ROLLOUTS}/r")).await?["status"].take();
+        if status["phase"] == "Paused" {
+            steer("_resume").await?;
+        }
+        let is_there = match phase {
+            Phase::Delivering | Phase::Paused => true,
+            Phase::Baking => status["watchedSince"].is_string(),
+            Phase::LastWave => status["wave"] == 2,
+        };
+        Ok(Poll::when(is_there, (), || status.to_string()))
+    })
+    .await?;
+    if matches!(phase, Phase::Paused) {
+        steer("_pause").await?.success()?;
+    }
+    suffer(stage, fault, if matches!(phase, Phase::LastWave) { "west" } else { "east" }).await?;
+    if aborts {
+        // It may have ended by itself.
+        steer("_abort").await?;
+    }
+    for _ in 0..5 {
+        let status = settled(global, "r", START).await?;
+        if status["phase"] != "Paused" {
+            return Ok(status);
+        }
+        stage.demo.report.note(&format!("{}; it is resumed", status["message"]));
+        steer("_resume").await?.success()?;
+    }
+    anyhow::bail!("the rollout pauses again and again without a fault")
+}
+
+/// Returns the zones' root certificates as the global control plane knows them.
+async fn roots(global: &Api) -> anyhow::Result<Vec<Value>> {
+    let trusts = global.get_json("/meshes/default/meshtrusts").await?;
+    let bundles = trusts["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|trust| trust["spec"]["caBundles"].as_array());
+    Ok(bundles.flatten().cloned().collect())
+}
+
+async fn rotation_is(global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+    let look = async || {
+        let rotation = global.get_json("/meshes/default/_authorities").await?["rotations"][0].take();
+        Ok(Poll::when(is(&rotation), rotation.clone(), || rotation.to_string()))
+    };
+    Ok(wait_through(what, START, LOOK * 5, look).await?.0)
+}
+
+/// Rotates the CAs of both zones. Each rotation begins while west is cut off, and has a fault while east changes over.
+///
+/// # Errors
+/// If a rotation does not wait, or does not end.
+pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+    let global = stage.demo.global()?;
+    // Limit the age of connections, because an open connection never presents a new certificate.
+    let renewing = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": "1s"}}}]});
+    let renewing = json!({"type": "MeshTimeout", "name": "a-new-connection-each-second", "spec": renewing});
+    global.post("/changesets?wait=30s", &renewing).await?.success()?;
+    for fault in FAULTS.into_iter().cycle().take(usize::try_from(rounds)?) {
+        let before = roots(&global).await?;
+        stage.links.of_zone("west", Weather::CUT);
+        global
+            .post(ROTATION, &json!({}))
+            .await?
+            .success()
+            .context("the start of a rotation")?;
+        stage.last(Duration::from_secs(5)).await;
+        let waits = rotation_is(&global, "it waits for west", |rotation| {
+            rotation["waitsFor"].to_string().contains("--without west")
+        })
+        .await?;
+        stage.demo.report.check(
+            "no zone changes over while west is offline",
+            waits["step"] == "Trust",
+            waits.to_string(),
+        );
+        stage.whole("west is back").await?;
+        rotation_is(&global, "east changes over", |rotation| rotation["step"] != "Trust").await?;
+        suffer(stage, fault, "east").await?;
+        rotation_is(&global, "the rotation is done", |rotation| rotation["step"] == "Done").await?;
+        let (after, _) = wait_through("each zone has one root", SOON, LOOK, async || {
+            let now = roots(&global).await?;
+            Ok(Poll::when(now.len() == before.len(), now.clone(), || {
+                format!("{} roots", now.len())
+            }))
+        })
+        .await?;
+        let is_new = !after.is_empty() && after.iter().all(|root| !before.contains(root));
+        stage.demo.report.check(
+            &format!("with fault {fault:?}, all roots are replaced"),
+            is_new,
+            format!("{} roots", after.len()),
+        );
+        // New connections are made with only the new roots.
+        stage.last(Duration::from_secs(3)).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,267 @@
+//! The common environment of scenarios with single faults: a running cluster whose programs are connected through [`Links`], a random
+//! generator, and the checks after every fault.
+//!
+//! Before the next fault begins, all nodes must agree on a leader, answer reads and accept writes.
+use std::time::Duration;
+
+use anyhow::Context as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
+use tokio::time::Instant;
+use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::{Demo, SOON, START};
+use ursa_harness::oracles;
+use ursa_harness::oracles::caps::{self, Watch};
+use ursa_harness::oracles::leadership::{self, Expected, Observation, Return, Tries};
+use ursa_harness::oracles::replicas;
+use ursa_harness::processes::wait::pause_until;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::milliseconds;
+use ursa_harness::traffic::probe::WriteProbe;
+
+use crate::scenarios::background::Background;
+use crate::scenarios::cluster::{self, Standing};
+use crate::scenarios::links::Links;
+
+/// Writes that must pass after each fault.
+const AFTER: usize = 20;
+
+/// The environment of a scenario.
+#[derive(Debug)]
+pub struct Stage<'a> {
+    /// The programs.
+    pub demo: &'a mut Demo,
+    /// The links between them.
+    pub links: &'a Links,
+    /// Traffic, writes and reads.
+    pub background: &'a Background,
+    /// Random generator, seeded for the run.
+    pub rng: StdRng,
+    /// Factor for all time limits, for busy machines.
+    pub slack: u32,
+    /// How soon writes were accepted again after each fault, see [`returns_in_time`].
+    pub returns: Vec<Return>,
+}
+
+/// Makes a separate generator, so that later numbers of `rng` do not depend on how many are drawn from it.
+pub fn split(rng: &mut StdRng) -> StdRng {
+    StdRng::seed_from_u64(rng.random())
+}
+
+impl Stage<'_> {
+    /// Waits while a fault lasts.
+    pub async fn last(&self, time: Duration) {
+        pause_until(Instant::now() + time).await;
+    }
+
+    /// The node that leads, and its report about the group.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub async fn leader(&self) -> anyhow::Result<(Global, Standing)> {
+        let standing = cluster::whole(self.demo).await?;
+        let leader = self.node(standing.leader.context("a whole group has a leader")?)?;
+        Ok((leader, standing))
+    }
+
+    /// The node with this id.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn node(&self, id: u64) -> anyhow::Result<Global> {
+        let node = self.demo.topology.globals.iter().find(|g| g.id == id);
+        node.cloned().with_context(|| format!("no node {id}"))
+    }
+
+    /// A random node other than this one.
+    ///
+    /// # Errors
+    /// If there is no other.
+    pub fn another(&mut self, than: u64) -> anyhow::Result<Global> {
+        let others: Vec<&Global> = self.demo.topology.globals.iter().filter(|g| g.id != than).collect();
+        others.choose(&mut self.rng).copied().cloned().context("no other node")
+    }
+
+    /// A separate random generator, for choices whose number depends on the machine.
+    pub fn chance(&mut self) -> StdRng {
+        split(&mut self.rng)
+    }
+
+    /// Waits until the group is complete, and makes this node the leader.
+    ///
+    /// # Errors
+    /// If it does not become the leader.
+    pub async fn lead(&mut self, id: u64) -> anyhow::Result<()> {
+        wait_through(&format!("node {id} leads"), START, POLL, async || {
+            let standing = cluster::whole(self.demo).await?;
+            if standing.leader == Some(id) {
+                return Ok(Poll::Ready(()));
+            }
+            let asked = self.demo.global()?.post("/cluster/leader", &json!({ "id": id })).await?;
+            Ok(Poll::NotYet(format!("{standing:?}; asked to hand over: {}", asked.status)))
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// Removes all faults of the links, and waits until the group is complete and accepts writes. The time until a write is accepted is
+    /// judged at the end. Returns the present leader and term.
+    ///
+    /// # Errors
+    /// If it does not become whole.
+    pub async fn whole(&mut self, after: &str) -> anyhow::Result<Standing> {
+        let probe = self.background.probe_at_once();
+        let start = Instant::now();
+        self.links.heal();
+        // Waits far beyond the limit, so that the report shows how long it took.
+        let accepted = probe.accepted_after(start, "a write is accepted", START).await;
+        probe.stop();
+        self.returns.push(Return {
+            after: after.to_owned(),
+            accepted: accepted.ok(),
+        });
+        let standing = cluster::whole(self.demo).await.with_context(|| format!("after: {after}"))?;
+        self.background.until_further(AFTER).await?;
+        self.demo.report.did(&format!("whole again after: {after}"), start.elapsed());
+        Ok(standing)
+    }
+
+    /// A majority was connected since the fault at `from`, so writes must continue within the judge's limit.
+    pub async fn goes_on(&mut self, probe: WriteProbe, from: Instant, after: &str) {
+        let limit = leadership::LIMIT * self.slack;
+        // Waits far beyond the limit, so that the report shows how long it took.
+        let took = probe.accepted_after(from, "a write is accepted", limit.max(START)).await;
+        probe.stop();
+        self.demo.report.verdict(
+            oracles::LEADERSHIP,
+            &format!("{after}: a majority is connected, writes go on within {}", milliseconds(limit)),
+            took.as_ref().is_ok_and(|took| *took <= limit),
+            took.map_or_else(|error| format!("{error:#}"), milliseconds),
+        );
+    }
+
+    /// Checks that the same process leads in the same term as before ([`leadership`]). The first failure only leads to a repetition.
+    pub fn same_leader(&mut self, tries: &mut Tries, before: Standing, after: Standing, during: &str) {
+        let of = |standing: Standing| (standing.leader.unwrap_or_default(), standing.term);
+        let seen = Observation {
+            before: of(before),
+            after: of(after),
+            accepted: Some(Duration::ZERO),
+        };
+        let wrong = leadership::wrong(Expected::Stays, &seen, self.slack);
+        if !tries.counts(wrong.as_ref()) {
+            self.tried_again(during, &wrong.map(|wrong| wrong.to_string()).unwrap_or_default());
+            return;
+        }
+        let told = |s: Standing| format!("{} in term {}", s.leader.unwrap_or_default(), s.term);
+        self.demo.report.verdict(
+            oracles::LEADERSHIP,
+            &format!("{during}: the leader stays and so does its term"),
+            wrong.is_none(),
+            format!("{} leads, then {}{}", told(before), told(after), tries.told()),
+        );
+    }
+
+    /// Reports that a first attempt failed and is repeated.
+    pub fn tried_again(&mut self, during: &str, why: &str) {
+        self.demo
+            .report
+            .fact(&format!("{during}: the first try failed, it is tried once more"), why.to_owned());
+    }
+}
+
+/// Checks that after the end of each fault a write was accepted within the limit. From that moment on a majority was connected in both
+/// directions.
+pub fn returns_in_time(demo: &mut Demo, returns: &[Return], slack: u32) {
+    let limit = leadership::LIMIT * slack;
+    let late = leadership::late(returns, limit);
+    let longest = returns.iter().filter_map(|one| one.accepted).max().unwrap_or_default();
+    demo.report.verdict(
+        oracles::LEADERSHIP,
+        &format!("whenever a fault is over, a write is accepted within {}", milliseconds(limit)),
+        late.is_empty() && !returns.is_empty(),
+        match late.first() {
+            Some(first) => format!("{} of {} were not, the first {first}", late.len(), returns.len()),
+            None => format!("{} times; longest {}", returns.len(), milliseconds(longest)),
+        },
+    );
+}
+
+/// Checks that all nodes have the same content at the same revision. Must be called when nothing is being written.
+///
+/// # Errors
+/// If they do not come to the same revision in time.
+pub async fn equal_replicas(demo: &mut Demo) -> anyhow::Result<()> {
+    let nodes = demo.nodes()?;
+    let names: Vec<String> = demo.topology.globals.iter().map(Global::name).collect();
+    let (copies, _) = wait_through("a copy of every node at the same revision", SOON, POLL, async || {
+        let mut copies = Vec::new();
+        for (node, name) in nodes.iter().zip(&names) {
+            match replicas::copy(node).await.with_context(|| name.clone())? {
+                Some(copy) => copies.push((name.clone(), copy)),
+                None => return Ok(Poll::NotYet(format!("somebody writes while {name} is read"))),
+            }
+        }
+        let revisions: Vec<u64> = copies.iter().map(|(_, copy)| copy.revision).collect();
+        Ok(Poll::when(replicas::comparable(&copies), copies, || {
+            format!("revisions {revisions:?}")
+        }))
+    })
+    .await?;
+    let found = replicas::differences(&copies);
+    let size = copies.first().map_or((0, 0), |(_, copy)| (copy.resources.len(), copy.revision));
+    demo.report.verdict(
+        oracles::REPLICAS,
+        "all nodes hold the same at the same revision",
+        found.is_empty() && size.0 > 0,
+        match found.first() {
+            Some(first) => format!("{} differences, the first: {first}", found.len()),
+            None => format!("{} resources of {} nodes at revision {}", size.0, copies.len(), size.1),
+        },
+    );
+    Ok(())
+}
+
+/// Checks that memory and disk usage of every process stayed below the limits.
+pub fn within_caps(demo: &mut Demo, watch: &Watch) {
+    let most = watch.most();
+    let over = caps::over(&most);
+    let mib = |bytes: u64| bytes >> 20;
+    let top = most.iter().max_by_key(|(_, used)| used.memory);
+    let detail = match (over.first(), top) {
+        (Some(first), _) => first.clone(),
+        (None, Some((name, used))) => format!(
+            "most memory: {name}, {} MiB; its folder {} MiB; the longest closed log {} KiB",
+            mib(used.memory),
+            mib(used.disk),
+            most.values().map(|used| used.log).max().unwrap_or_default() >> 10
+        ),
+        (None, None) => "nothing was seen".to_owned(),
+    };
+    demo.report.verdict(
+        oracles::CAPS,
+        "memory and disk of every process stay below their caps",
+        over.is_empty() && top.is_some(),
+        detail,
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_comes_after_does_not_depend_on_how_much_was_drawn_beside_it() {
+        let next = |drawn: u32| {
+            let mut rng = StdRng::seed_from_u64(7);
+            let mut beside = split(&mut rng);
+            let _drawn: Vec<u64> = (0..drawn).map(|_| beside.random()).collect();
+            rng.random::<u64>()
+        };
+        assert_eq!(next(0), next(100));
+        let mut rng = StdRng::seed_from_u64(7);
+        assert_ne!(split(&mut rng).random::<u64>(), split(&mut rng).random::<u64>());
+    }
+}

@@ -1,0 +1,97 @@
+//! A node loses its data folder and starts again under its old id. It must be refused with instructions, and the other nodes must not be affected.
+//! Then the old folder is put back, after the others have cut the part of the log that it lacks.
+//!
+//! A node that forgot what it had acknowledged never votes. With its old folder it is accepted, and gets a snapshot.
+use ursa_harness::faults::kill;
+use ursa_harness::faults::wipe::Wiped;
+use ursa_harness::mesh::topology::Global;
+use ursa_harness::mesh::{SOON, START};
+use ursa_harness::oracles;
+use ursa_harness::processes::logs::{self, Allowed};
+use ursa_harness::processes::{POLL, Poll, wait_through};
+
+use crate::scenarios::stage::Stage;
+use crate::scenarios::{compaction, leader, outage};
+
+/// Log lines about a node that is refused, from itself and from the others.
+const REFUSED: [Allowed; 1] = [Allowed {
+    process: "global-",
+    text: WAY_OUT,
+    reason: "the scenario took the folder away",
+}];
+/// The instructions in the log of the node that is refused.
+const WAY_OUT: &str = "or remove node";
+
+/// Wipes and restores the data folder of a node, `rounds` times.
+///
+/// # Errors
+/// If the cluster does not recover.
+pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+    stage.demo.allowed.extend(REFUSED);
+    stage.demo.allowed.extend(leader::ALLOWED);
+    stage.demo.allowed.extend(outage::GONE);
+    for round in 0..rounds {
+        let (leading, _) = stage.leader().await?;
+        // Alternates between a node that certainly has the newest writes, and one that may lack them.
+        let node = if round % 2 == 0 { stage.another(leading.id)? } else { leading };
+        let name = node.name();
+        stage.demo.report.injected("wipe", &format!("{name} loses its data folder"));
+        kill::begin(&stage.demo.fleet, &name, SOON).await?;
+        let others: Vec<Global> = stage.demo.topology.globals.iter().filter(|g| g.id != node.id).cloned().collect();
+        // The newest entry that the node can have.
+        let has = newest(stage, &others).await?;
+        let length = stage.demo.fleet.log_length(&name);
+        let wiped = Wiped::begin(&stage.demo.places.data.join(&name))?;
+        kill::end(&stage.demo.fleet, &name)?;
+        stage.demo.fleet.may_end(&name)?;
+        let ended = wait_through("the wiped node is refused and ends", START, POLL, async || {
+            Ok(match stage.demo.fleet.ended(&name)? {
+                Some(how) => Poll::Ready(how),
+                None => Poll::NotYet("it runs".into()),
+            })
+        })
+        .await;
+        let told = logs::since(&stage.demo.fleet.log(&name), length);
+        let why = told.lines().find(|line| line.contains(WAY_OUT));
+        let (how, refused) = match &ended {
+            Ok((how, _)) => (how.clone(), how == "exit code 1" && why.is_some()),
+            Err(error) => (format!("{error:#}"), false),
+        };
+        stage.demo.report.verdict(
+            oracles::CRASHES,
+            &format!("{name} without its data folder is refused and says why"),
+            refused,
+            format!("{how}: {}", why.unwrap_or("it does not say why")),
+        );
+        let writes = stage.background.until_further(20).await;
+        let purged = compaction::purged_beyond(stage.demo, &others, has).await;
+        let length = stage.demo.fleet.log_length(&name);
+        if ended.is_err() {
+            kill::begin(&stage.demo.fleet, &name, SOON).await?;
+        }
+        wiped.end()?;
+        kill::end(&stage.demo.fleet, &name)?;
+        writes?;
+        purged?;
+        stage.demo.fleet.wait_ready(&name, START).await?;
+        stage.whole("the wiped node has its folder back").await?;
+        let told = logs::since(&stage.demo.fleet.log(&name), length);
+        let installs = told.lines().find(|line| line.contains(compaction::INSTALLS));
+        stage.demo.report.verdict(
+            oracles::COMPACTION,
+            &format!("{name} missed what the others' logs no longer have: it is sent a snapshot"),
+            installs.is_some(),
+            installs.unwrap_or("it was sent none").to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// The newest entry of any of these nodes.
+async fn newest(stage: &Stage<'_>, nodes: &[Global]) -> anyhow::Result<u64> {
+    let mut newest = 0;
+    for node in nodes {
+        newest = newest.max(compaction::kept(stage.demo, &node.name(), node.ip).await?.last);
+    }
+    Ok(newest)
+}

@@ -1,0 +1,160 @@
+//! Three nodes share the store of a zone, and the active node fails in each of three ways. Its proxies move to another node within seconds, and no
+//! request fails. The zone has one connection to the global, whichever node is active.
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde_json::json;
+use tokio::time::Instant;
+use ursa_harness::client::Mode;
+use ursa_harness::mesh::topology::{Global, Zone};
+use ursa_harness::mesh::zone_nodes::{nodes, whole};
+use ursa_harness::mesh::{Demo, SOON, START};
+use ursa_harness::processes::logs::Allowed;
+use ursa_harness::processes::metrics::Metrics;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::milliseconds;
+
+use crate::scenarios::background::Background;
+use crate::scenarios::{cluster, leader, outage};
+
+/// Time limit for all proxies to connect to the next active node. An Envoy waits 3 s for a frozen node before it gives up (`connection_keepalive` in
+/// `zone-cp/server/src/dp/bootstrap/envoy.rs`), and may then try the same node once more.
+const LIMIT: Duration = Duration::from_secs(10);
+/// Longest time for the orderly end of a node.
+const GRACE: Duration = Duration::from_secs(60);
+/// Requests of each pair between two faults: 2 s.
+const BETWEEN: u32 = 400;
+/// Resource files whose changes show, in both zones, that the zone still syncs with the global.
+const CHANGE: [&str; 2] = ["propagation/permission-west-allow.yaml", "propagation/permission-east.yaml"];
+
+const ALLOWED: [Allowed; 2] = [
+    Allowed {
+        process: "zone-west",
+        text: "no node leads the others: this one stands by",
+        reason: "the node stood still while the others elected another one",
+    },
+    Allowed {
+        process: "zone-west",
+        text: "no other node has taken over the lead",
+        reason: "the node ends because another one leads already",
+    },
+];
+
+/// How the active node is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Loss {
+    Killed,
+    /// The node is frozen, like a machine that is cut off, and resumes later.
+    Still,
+    ShutDown,
+}
+
+/// Waits until a node other than `lost` has all proxies of the zone.
+async fn taken_over(demo: &Demo, zone: &Zone, lost: u64) -> anyhow::Result<u64> {
+    let others: Vec<Global> = nodes(zone).into_iter().filter(|node| node.id != lost).collect();
+    let want = f64::from(u32::try_from(zone.proxies().count())?);
+    let (active, _) = wait_through("another node has all proxies", START, POLL, async || {
+        let mut seen = Vec::new();
+        for node in &others {
+            let diagnostics = demo.diagnostics(node.ip).with_mode(Mode::NewConnection);
+            let connected = match diagnostics.get("/metrics").await {
+                Ok(answer) => Metrics::parse(&answer.text()).sum("xds_connected_proxies"),
+                // The node starts over while it becomes active.
+                Err(_) => None,
+            };
+            if connected == Some(want) {
+                return Ok(Poll::Ready(node.id));
+            }
+            seen.push(connected);
+        }
+        Ok(Poll::NotYet(format!("{seen:?} of {want}")))
+    })
+    .await?;
+    Ok(active)
+}
+
+/// Fails the active node and brings it back, `rounds` times, each time in another way.
+///
+/// # Errors
+/// If the zone does not fail over.
+pub async fn run(demo: &mut Demo, background: &Background, zone: &str, rounds: u32) -> anyhow::Result<()> {
+    demo.allowed.extend(ALLOWED);
+    demo.allowed.extend(leader::ALLOWED);
+    demo.allowed.extend(outage::GONE);
+    let zone = demo.topology.zone(zone).clone();
+    for (round, loss) in (0..rounds).zip([Loss::Killed, Loss::Still, Loss::ShutDown].into_iter().cycle()) {
+        background.pass(BETWEEN).await;
+        let active = whole(demo, &zone).await?;
+        let process = zone.node(active.id);
+        let start = Instant::now();
+        let told = match loss {
+            Loss::Killed => {
+                demo.fleet.signal(&process, Signal::SIGKILL)?;
+                "is killed"
+            }
+            Loss::Still => {
+                demo.fleet.signal(&process, Signal::SIGSTOP)?;
+                "stands still"
+            }
+            Loss::ShutDown => {
+                demo.fleet.may_end(&process)?;
+                demo.fleet.signal(&process, Signal::SIGTERM)?;
+                "is shut down"
+            }
+        };
+        let next = taken_over(demo, &zone, active.id).await?;
+        let (took, limit) = (start.elapsed(), LIMIT * demo.slack);
+        demo.report.check(
+            &format!(
+                "{process} {told}: all its proxies are with another node within {}",
+                milliseconds(limit)
+            ),
+            took <= limit,
+            format!("{} is active after {}", zone.node(next), milliseconds(took)),
+        );
+        follows_the_global(demo, &zone, next, CHANGE[round as usize % 2]).await?;
+        match loss {
+            Loss::Still => demo.fleet.signal(&process, Signal::SIGCONT)?,
+            Loss::Killed | Loss::ShutDown => {
+                demo.fleet.wait_gone(&process, GRACE).await?;
+                demo.fleet.restart(&process)?;
+            }
+        }
+        demo.fleet.wait_ready(&process, START).await?;
+    }
+    // The checks at the end look at node 1, as in any other zone.
+    let active = whole(demo, &zone).await?;
+    if active.id != 1 {
+        let api = demo.api(&zone.control_plane(), active.ip)?;
+        api.post("/cluster/leader", &json!({"id": 1})).await?.success()?;
+        taken_over(demo, &zone, active.id).await?;
+        whole(demo, &zone).await?;
+    }
+    Ok(())
+}
+
+/// A change at the global reaches the zone's next active node, over the zone's only stream.
+async fn follows_the_global(demo: &mut Demo, zone: &Zone, active: u64, file: &str) -> anyhow::Result<()> {
+    let (revision, _) = demo.apply(file).await?;
+    let global = demo.global()?;
+    let start = Instant::now();
+    wait_through(
+        &format!("zone {} has applied revision {revision}", zone.name),
+        SOON,
+        POLL,
+        async || {
+            let applied = cluster::zone_revisions(&global).await?;
+            let applied = applied.get(&zone.name).copied().unwrap_or_default();
+            Ok(Poll::when(applied >= revision, (), || format!("it is at {applied}")))
+        },
+    )
+    .await?;
+    demo.report
+        .did(&format!("{} has the next change of the global", zone.node(active)), start.elapsed());
+    let overview = global.get_json(&format!("/zones/{}/_overview", zone.name)).await?;
+    let subscriptions = overview["zoneInsight"]["subscriptions"].as_array().cloned().unwrap_or_default();
+    let open = subscriptions.iter().filter(|stream| stream["disconnectTime"].is_null()).count();
+    demo.report
+        .check("the zone has one connection to the global", open == 1, format!("{open} are open"));
+    Ok(())
+}

@@ -1,0 +1,275 @@
+//! `make demo` without `CHECK=1`: brings the mesh up, prints what to type as soon as its services answer, and keeps it up until Ctrl-C.
+//!
+//! This mode tests nothing. If the user kills a process, the demo only reports it. Every error says what to do.
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::time::Instant;
+use ursa_harness::client::Api;
+use ursa_harness::mesh::bring_up;
+use ursa_harness::mesh::topology::port;
+use ursa_harness::mesh::{Demo, Options, SOON, Stop, after, describe, echo_reply};
+use ursa_harness::processes::wait::{POLL, Poll, wait_through, wait_until};
+use ursa_harness::report::Report;
+
+use crate::names;
+
+/// Interval of the check whether a process has ended.
+const LOOK: Duration = Duration::from_millis(100);
+/// A time limit that no user of the demo reaches.
+const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The variant of the demo to start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Show {
+    /// The mesh on the machine's loopback addresses.
+    Mesh,
+    /// Calls by DNS name, in a separate network namespace.
+    Names,
+}
+
+/// Starts the demo and keeps it running until Ctrl-C or SIGTERM.
+///
+/// # Errors
+/// If it cannot be started. The text says what to do.
+pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Result<()> {
+    // The report's checks are only printed with `CHECK=1`.
+    demo.report = Report::quiet("demo");
+    let fleet = demo.fleet.clone();
+    let mut stop = Stop::listen()?;
+    let began = Instant::now();
+    println!("\nStarting a mesh of two zones on this machine. This takes a few seconds.");
+    let started = tokio::select! {
+        started = start(&mut demo, options, show) => started,
+        ended = fleet.unasked_exit() => Err(anyhow::anyhow!(ended)),
+        name = stop.asked() => {
+            println!("\n{name}: stopping");
+            after::stop(&mut demo, false).await;
+            return Ok(());
+        }
+    };
+    if let Err(error) = started {
+        after::stop(&mut demo, false).await;
+        anyhow::bail!(
+            "the demo did not start: {error:#}\n\nWhat to do: run the same command again when this machine is less busy. If it fails again, the reason is \
+             above or in the logs in {}",
+            fleet.dir().join("logs").display()
+        );
+    }
+    println!("\nThe mesh is up, after {:.0} seconds.", began.elapsed().as_secs_f64());
+    match show {
+        Show::Mesh => print!("{}", first_steps(&demo, options)?),
+        Show::Names => names::tell(&demo),
+    }
+    until_stopped(&demo, stop.asked()).await;
+    after::stop(&mut demo, false).await;
+    println!("Everything has stopped.");
+    Ok(())
+}
+
+/// Brings the mesh up, and returns as soon as its services answer.
+///
+/// # Errors
+/// If a wait times out.
+pub(super) async fn start(demo: &mut Demo, options: &Options, show: Show) -> anyhow::Result<()> {
+    let nodes = match demo.topology.globals.len() {
+        1 => "a global control plane",
+        _ => "a global control plane of three nodes",
+    };
+    let began = Instant::now();
+    bring_up::global(demo).await?;
+    print_progress(nodes, began);
+    let began = Instant::now();
+    // Apply the policies first, so that the proxies start with them and need no update.
+    for file in ["mesh-identity.yaml", "allow-frontend.yaml"] {
+        demo.apply(file).await?;
+    }
+    bring_up::zones(demo).await?;
+    print_progress("the control planes of the zones east and west", began);
+    let began = Instant::now();
+    bring_up::proxies(demo).await?;
+    print_progress(
+        "a frontend in east, a backend in east and in west, each with an Envoy sidecar",
+        began,
+    );
+    let began = Instant::now();
+    if show == Show::Names {
+        names::redirect(demo).await?;
+        print_progress("calls by name", began);
+        return Ok(());
+    }
+    log_in(demo, options).await?;
+    answers(demo).await?;
+    print_progress("the first successful call from the frontend to the backend", began);
+    Ok(())
+}
+
+/// Waits until the backend answers the frontend.
+///
+/// # Errors
+/// If the wait times out.
+pub(super) async fn answers(demo: &Demo) -> anyhow::Result<()> {
+    let api = Api::new(demo.call().target);
+    wait_through("the backend answers the frontend", SOON, POLL, async || {
+        let answer = api.get("/").await?;
+        Ok(echo_reply(&answer).map_or_else(|_| Poll::NotYet(describe(&answer)), Poll::Ready))
+    })
+    .await
+    .map(drop)
+}
+
+fn print_progress(what: &str, since: Instant) {
+    println!("  {:>5.1} s  {what}", since.elapsed().as_secs_f64());
+}
+
+/// Returns the path of the file that the user sources in a shell to work with the demo.
+pub(super) fn env_file(options: &Options) -> anyhow::Result<PathBuf> {
+    Ok(options.out.canonicalize()?.join("env"))
+}
+
+/// Runs `ursactl login` with a configuration file in the demo's folder, so that the user's own configuration stays untouched.
+async fn log_in(demo: &Demo, options: &Options) -> anyhow::Result<()> {
+    let ursactl = demo.places.program("ursactl");
+    anyhow::ensure!(ursactl.is_file(), "{} is missing: `make demo` builds it", ursactl.display());
+    let global = demo.topology.globals.first().context("no global control plane")?.name();
+    let addresses: Vec<String> = demo.topology.globals.iter().map(|g| format!("{}:{}", g.ip, port::API)).collect();
+    let config = demo.places.data.join("ursactl.yaml");
+    let done = tokio::process::Command::new(&ursactl)
+        .env_clear()
+        .args(["login", &addresses.join(","), "--name", "demo"])
+        .arg("--ca-file")
+        .arg(demo.places.ca_file(&global))
+        .arg("--token-file")
+        .arg(demo.places.admin_token_file(&global))
+        .arg("--config")
+        .arg(&config)
+        .output()
+        .await?;
+    anyhow::ensure!(
+        done.status.success(),
+        "ursactl cannot log in: {}",
+        String::from_utf8_lossy(&done.stderr).trim()
+    );
+    let lines = [
+        "# Written by `make demo`: `source` it in a shell to use ursactl with the demo.".to_owned(),
+        format!("export PATH={}:\"$PATH\"", quoted(&demo.places.bin)),
+        format!("export URSACTL_CONFIG={}", quoted(&config)),
+        format!("export ENVOY_BIN={}", quoted(&demo.places.envoy)),
+        format!("export DEMO={}", quoted(&demo.places.data)),
+    ];
+    let file = env_file(options)?;
+    std::fs::write(&file, lines.join("\n") + "\n").with_context(|| format!("cannot write {}", file.display()))
+}
+
+/// Quotes a path for the shell, if it needs quoting.
+fn quoted(path: &Path) -> String {
+    let text = path.display().to_string();
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Returns the instructions for a new user, with the commands in the order to type them.
+fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
+    let here = std::env::current_dir()?;
+    // Paths below this folder are printed relative to it, because the first command enters it.
+    let short = |path: &Path| quoted(path.strip_prefix(&here).unwrap_or(path));
+    let url = format!("http://{}/", demo.topology.proxy("frontend-east").at(port::OUTBOUND));
+    let call = format!("curl {url}");
+    let resource = |file: &str| short(&demo.places.resources.join(file));
+    let curl = match has_program("curl") {
+        true => "",
+        false => " (there is no curl on this machine: `apt-get install curl`)",
+    };
+    let mut text = String::new();
+    let mut add = |what: &dyn Display, commands: &[String]| {
+        text += &format!("\n{what}\n");
+        text.extend(commands.iter().map(|command| format!("    {command}\n")));
+    };
+    add(
+        &"See it in a browser. In a second terminal, type:",
+        &[
+            format!("cd {} && source {}", quoted(&here), short(&env_file(options)?)),
+            "ursactl gui".to_owned(),
+        ],
+    );
+    add(
+        &format_args!("Call the backend as the frontend does{curl}. The answer names \"backend-west\":"),
+        std::slice::from_ref(&call),
+    );
+    add(
+        &"Send the frontend's calls to the other zone. Now \"backend-east\" answers:",
+        &[
+            format!("ursactl apply -f {} --wait", resource("mesh-http-route-0-100.yaml")),
+            call.clone(),
+        ],
+    );
+    add(
+        &"Delete the frontend's permission. Now the answer is \"RBAC: access denied\":",
+        &["ursactl delete meshtrafficpermission allow-frontend --wait".to_owned(), call],
+    );
+    add(
+        &"Restore the permission:",
+        &[format!("ursactl apply -f {} --wait", resource("allow-frontend.yaml"))],
+    );
+    add(
+        &"Roll out a timeout that is too short, while calls run. It reaches one zone, and Ursa rolls it back:",
+        &[
+            format!("for i in {{1..300}}; do curl -so /dev/null '{url}?takes=30'; done & sleep 4"),
+            format!(
+                "ursactl apply -f {} --rollout 'east; west' --bake 30s --follow",
+                resource("mesh-timeout.yaml")
+            ),
+        ],
+    );
+    add(&"Addresses", &addresses(demo));
+    text += "\nMore to try: docs/start/demo.md. Ctrl-C stops everything.\n";
+    Ok(text)
+}
+
+fn addresses(demo: &Demo) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut add = |what: &str, address: &dyn Display| lines.push(format!("{what:<24}{address}"));
+    for global in &demo.topology.globals {
+        add(
+            &format!("global node {}", global.id),
+            &format_args!("https://{}:{}", global.ip, port::API),
+        );
+    }
+    for zone in &demo.topology.zones {
+        add(&format!("zone {}", zone.name), &format_args!("https://{}:{}", zone.ip, port::API));
+    }
+    add("logs", &demo.fleet.dir().join("logs").display());
+    lines
+}
+
+/// Whether the shell would find this program.
+fn has_program(name: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|folder| folder.join(name).is_file())
+}
+
+/// Waits for `stopped`, and reports each process that exits meanwhile.
+async fn until_stopped(demo: &Demo, stopped: impl Future<Output = &'static str>) {
+    let mut told = BTreeSet::new();
+    let watch = wait_until::<(), _>("the end", YEAR, LOOK, async || {
+        for (name, how) in demo.fleet.unasked_exits() {
+            if told.insert(name.clone()) {
+                println!(
+                    "{name} has exited: {how}. Everything else stays up. Its log: {}",
+                    demo.fleet.log(&name).display()
+                );
+            }
+        }
+        Ok(Poll::NotYet(String::new()))
+    });
+    tokio::select! {
+        _year = watch => {}
+        name = stopped => println!("\n{name}: stopping"),
+    }
+}

@@ -1,0 +1,259 @@
+//! Calls by name: an application calls `http://backend.svc.mesh.local` and knows nothing of the mesh.
+//!
+//! This needs a transparent proxy, so this part of the demo runs in a separate network namespace ([`in_own_network`]), with its own control planes.
+//! The machine's network does not change. Root is not needed if users may create namespaces.
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context as _;
+use tokio::time::Instant;
+use ursa_harness::client::{Api, Mode, Target};
+use ursa_harness::mesh::programs::OUTSIDE;
+use ursa_harness::mesh::{Demo, SOON, answered, bring_up, describe, echo_reply};
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::traffic::RequestTemplate;
+use ursa_harness::traffic::load::{Load, Plan};
+use ursa_harness::traffic::switch::{Probe, Side};
+
+use crate::{resolve::resolve, steps};
+
+const RESOURCES: [&str; 5] = [
+    "mesh-identity.yaml",
+    "allow-frontend.yaml",
+    "names/mesh-multi-zone-service.yaml",
+    "names/mesh-external-service.yaml",
+    "names/allow-outside.yaml",
+];
+/// The names that the frontend's application calls, each with the instance that must answer.
+const NAMES: [(&str, &str); 4] = [
+    ("backend.svc.mesh.local", "backend-east"),
+    ("backend.svc.west.mesh.local", "backend-west"),
+    ("backend.mzsvc.mesh.local", "backend-east"),
+    ("api.extsvc.mesh.local", "a server outside"),
+];
+/// Requests per second while endpoints fail.
+const RATE: u32 = 200;
+/// The user whose connections are not redirected. Every program in the namespace runs as root, the proxies too. That causes no loop: only calls to
+/// virtual IPs are redirected, and no proxy makes such calls.
+const SIDECAR_USER: &str = "5678";
+/// The address of the simulated machine, from the range for benchmarks (RFC 2544).
+const ADDRESS: &str = "198.18.0.1/32";
+/// The content of the namespace's `resolv.conf`. Queries to this address are redirected to the sidecar's resolver.
+const NAMESERVER: &str = "nameserver 127.0.0.1\n";
+
+/// Returns a command that runs this program with `arguments` in a new network namespace.
+///
+/// # Errors
+/// If a tool is missing, or this user may not create a namespace. The error says why.
+pub fn in_own_network(arguments: &[String]) -> anyhow::Result<Command> {
+    for tool in ["unshare", "ip", "nft", "mount"] {
+        let found = Command::new("sh").args(["-c", &format!("command -v {tool}")]).output()?;
+        anyhow::ensure!(
+            found.status.success(),
+            "there is no {tool} on the PATH (Debian: apt-get install nftables iproute2)"
+        );
+    }
+    let as_root: &[&str] = if std::fs::metadata("/proc/self")?.uid() == 0 {
+        &[]
+    } else {
+        &["--user", "--map-root-user"]
+    };
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args(as_root).args(["--net", "--mount"]);
+        command
+    };
+    let may = unshare().arg("true").output()?;
+    let why = String::from_utf8_lossy(&may.stderr).trim().to_owned();
+    anyhow::ensure!(may.status.success(), "this user may not create a network namespace: {why}");
+    let mut command = unshare();
+    command
+        .arg(std::env::current_exe().context("cannot find the path of this program")?)
+        .args(arguments);
+    Ok(command)
+}
+
+/// Runs the calls by name as the last step of the demo.
+///
+/// # Errors
+/// If it cannot be started.
+pub async fn run_as_step(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.report.step("9. Calls by name, in a separate network namespace");
+    let option = |name: &str, value: String| [name.to_owned(), value];
+    let out = demo.places.data.join("names");
+    let arguments = [
+        option("--envoy", demo.places.envoy.display().to_string()),
+        option("--resources", demo.places.resources.display().to_string()),
+        option("--bin", demo.places.bin.display().to_string()),
+        option("--out", out.display().to_string()),
+        option("--slack", demo.slack.to_string()),
+    ];
+    let flags = ["--by-name", "--inside", "--check"].map(str::to_owned);
+    let arguments: Vec<String> = flags.into_iter().chain(arguments.into_iter().flatten()).collect();
+    let command = match in_own_network(&arguments) {
+        Ok(command) => command,
+        // In CI this step must not be skipped.
+        Err(why) if std::env::var_os("CI").is_none() => {
+            demo.report.note(&format!("skipped: {why:#}"));
+            return Ok(());
+        }
+        Err(why) => return Err(why),
+    };
+    let status = tokio::process::Command::from(command).status().await?;
+    demo.report.check(
+        "an application calls by name, and another zone answers when its own cannot",
+        status.success(),
+        format!("report: {}", out.join("report.json").display()),
+    );
+    Ok(())
+}
+
+/// Brings loopback up, and gives the namespace its own nameserver.
+pub(crate) fn prepare_network(out: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(out)?;
+    let file = out.join("resolv.conf");
+    std::fs::write(&file, NAMESERVER)?;
+    let file = file.display().to_string();
+    run_command("ip", &["link", "set", "lo", "up"])?;
+    // Callers of virtual IPs need a source address that is not loopback, as on a real machine.
+    run_command("ip", &["address", "add", ADDRESS, "dev", "lo"])?;
+    run_command("mount", &["--bind", &file, "/etc/resolv.conf"])
+}
+
+fn run_command(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+    let done = Command::new(program)
+        .args(arguments)
+        .output()
+        .with_context(|| format!("cannot run {program}"))?;
+    anyhow::ensure!(
+        done.status.success(),
+        "{program} {}: {}",
+        arguments.join(" "),
+        String::from_utf8_lossy(&done.stderr).trim()
+    );
+    Ok(())
+}
+
+/// Starts the mesh, and checks its calls by name.
+pub(crate) async fn act(demo: &mut Demo) -> anyhow::Result<()> {
+    bring_up::run(demo).await?;
+    redirect(demo).await?;
+    let name = "backend.mzsvc.mesh.local";
+    steps::locality::run(demo, name).await?;
+    fail_over(demo, name).await
+}
+
+/// Redirects the connections of the frontend's application to its sidecar, and waits until it can call by name.
+///
+/// # Errors
+/// If the redirection cannot be installed, or a name is not answered in time.
+pub async fn redirect(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.fleet.start(demo.places.outside())?;
+    demo.fleet.wait_ready(OUTSIDE, SOON).await?;
+    for file in RESOURCES {
+        demo.apply(file).await?;
+    }
+    demo.report.step("2. The frontend's application calls by name");
+    let dataplane = demo.places.program("dataplane").display().to_string();
+    run_command(
+        &dataplane,
+        &[
+            "transparent-proxy",
+            "install",
+            "--redirect-inbound=false",
+            "--kuma-dp-user",
+            SIDECAR_USER,
+        ],
+    )?;
+    run_command(&dataplane, &["transparent-proxy", "dns", "on"])?;
+    demo.report.note("dataplane transparent-proxy install --redirect-inbound=false");
+    for (name, instance) in NAMES {
+        let begin = Instant::now();
+        let (address, _) = wait_through(&format!("{name} is answered by {instance}"), SOON, POLL, async || {
+            let Ok(address) = resolve(name).await else {
+                return Ok(Poll::NotYet("there is no such name".into()));
+            };
+            Ok(match Api::new(Target::Tcp(address)).get("/").await {
+                Ok(answer) => match echo_reply(&answer) {
+                    Ok(said) => Poll::when(said.instance == instance, address, || format!("{} answered", said.instance)),
+                    Err(why) => Poll::NotYet(why),
+                },
+                Err(error) => Poll::NotYet(error.to_string()),
+            })
+        })
+        .await?;
+        demo.report
+            .check(&format!("GET http://{name}/"), true, format!("{instance} answers, at {address}"));
+        demo.report.did(&format!("http://{name}/"), begin.elapsed());
+    }
+    Ok(())
+}
+
+/// Kills the backend in the caller's zone and restarts it. No request may fail.
+async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
+    demo.report.step(&format!(
+        "4. kill -9 of the backend in the caller's zone, under constant calls to {name}"
+    ));
+    let mut template = RequestTemplate::get(Target::Tcp(resolve(name).await?));
+    template.within *= demo.slack;
+    let load = Load::start(Plan {
+        name: name.into(),
+        template: template.clone(),
+        rate: RATE,
+        mode: Mode::KeptAlive,
+        judge: answered(),
+    });
+    let side = |old: &'static str| {
+        move |answer: &ursa_harness::client::Answer| match echo_reply(answer) {
+            Ok(said) if said.zone == old => Side::Old,
+            Ok(_) => Side::New,
+            Err(_) => Side::Wrong(describe(answer)),
+        }
+    };
+    let mut probe = Probe::new(Mode::KeptAlive);
+    let died = Instant::now();
+    for process in ["backend-east", "backend-east-app"] {
+        demo.fleet.signal(process, nix::sys::signal::Signal::SIGKILL)?;
+    }
+    let seen = probe.watch(&template, died, SOON, side("east")).await?;
+    demo.report.did("the first answer from zone west", seen.first_new);
+    let mut wrong = seen.wrong;
+    for process in ["backend-east-app", "backend-east"] {
+        demo.fleet.wait_gone(process, SOON).await?;
+        demo.fleet.restart(process)?;
+        demo.fleet.wait_ready(process, SOON).await?;
+    }
+    let seen = probe.watch(&template, Instant::now(), SOON, side("west")).await?;
+    demo.report
+        .did("the backend in east is ready again: the first answer from there", seen.first_new);
+    demo.fleet.remember_new_envoys();
+    wrong.extend(seen.wrong);
+    let outcome = load.stop().await;
+    demo.report.check(
+        "no request failed",
+        outcome.failed == 0 && wrong.is_empty(),
+        format!("{}; {} others failed", outcome.summary(), wrong.len()),
+    );
+    Ok(())
+}
+
+/// Prints the commands that a user can try while the demo runs.
+pub fn tell(demo: &Demo) {
+    let maps = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    // In a user namespace, which does not map all user IDs, `nsenter` must enter that namespace too.
+    let user = if maps.trim().ends_with("4294967295") {
+        ""
+    } else {
+        " --user --preserve-credentials"
+    };
+    println!("\nTo open a shell on the frontend's machine, type in a second terminal:");
+    println!("    nsenter --target {}{user} --net --mount bash", std::process::id());
+    println!("\nIn that shell, call other services by name:");
+    for (name, _) in NAMES {
+        println!("    curl http://{name}/");
+    }
+    println!("\nShow which traffic is redirected to the sidecar:");
+    println!("    {} transparent-proxy show", demo.places.program("dataplane").display());
+    println!("\nCtrl-C stops everything.");
+}

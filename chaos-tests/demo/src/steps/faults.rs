@@ -1,0 +1,38 @@
+//! Between steps 3 and 4: fault injection. While the policy exists, the sidecar of the backend in west answers the frontend's calls with an error.
+//! Its application and the backend in east are not affected.
+use http::StatusCode;
+use ursa_harness::client::Api;
+use ursa_harness::mesh::{Demo, SOON, describe};
+use ursa_harness::processes::{POLL, Poll, wait_through};
+
+/// Applies the fault injection, checks that calls fail, and deletes it.
+///
+/// # Errors
+/// If applying or deleting the policy has no effect.
+pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.report.step("Fault injection: calls to the backend in west fail");
+    let api = Api::new(demo.call().target);
+    demo.apply("mesh-fault-injection.yaml").await?;
+    let (_, took) = wait_for(&api, StatusCode::IM_A_TEAPOT).await?;
+    demo.report.did("the first call has failed", took);
+    let mut failed = 0;
+    for _ in 0..20 {
+        failed += u32::from(api.get("/").await?.status == StatusCode::IM_A_TEAPOT);
+    }
+    demo.report.check("then all calls fail", failed == 20, format!("{failed} of 20"));
+    demo.global()?
+        .delete("/meshes/default/meshfaultinjections/broken-backend")
+        .await?
+        .success()?;
+    let (_, took) = wait_for(&api, StatusCode::OK).await?;
+    demo.report.did("calls are answered again", took);
+    Ok(())
+}
+
+async fn wait_for(api: &Api, status: StatusCode) -> anyhow::Result<((), std::time::Duration)> {
+    wait_through(&format!("{status} from the backend"), SOON, POLL, async || {
+        let answer = api.get("/").await?;
+        Ok(Poll::when(answer.status == status, (), || describe(&answer)))
+    })
+    .await
+}

@@ -1,0 +1,72 @@
+//! Steps 5 to 8: leaders die, the global disappears and returns, and programs are shut down, while traffic continues. Not a single request may fail.
+//!
+//! The faults themselves are in [`ursa_chaos::scenarios`], whose scenarios repeat them longer and harder.
+use anyhow::Context as _;
+use ursa_chaos::scenarios::background::{Background, open_the_way};
+use ursa_chaos::scenarios::outage::{self, How, JOIN_LIMIT};
+use ursa_chaos::scenarios::{graceful, leader};
+use ursa_harness::mesh::Demo;
+
+/// Number of requests per caller and callee that pass after a fault (2 s), so that delayed effects show.
+const CALM: u32 = 400;
+
+/// Runs steps 5 to 8.
+///
+/// # Errors
+/// If a wait times out.
+pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+    if demo.topology.is_cluster() {
+        kills(demo).await.context("step 5")?;
+    }
+    outage(demo).await.context("steps 6 and 7")?;
+    ends(demo).await.context("step 8")?;
+    demo.apply("mesh-http-route-90-10.yaml").await?;
+    Ok(())
+}
+
+async fn kills(demo: &mut Demo) -> anyhow::Result<()> {
+    let rounds = demo.kills;
+    demo.report.step(&format!(
+        "5. kill -9 of the leader, {rounds} times, under constant writes and traffic"
+    ));
+    open_the_way(demo).await?;
+    let background = Background::start(demo, Some("kills")).await?;
+    let done = leader::kill(demo, &background, rounds, leader::DEMO_LIMIT * demo.slack).await;
+    background.finish(demo, "leaders die").await;
+    done
+}
+
+async fn outage(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.report
+        .step("6. The global control plane is down: zone west restarts, and a new sidecar joins it");
+    open_the_way(demo).await?;
+    let background = Background::start(demo, None).await?;
+    let done = async {
+        outage::kill_globals(demo).await?;
+        background.pass(CALM).await;
+        outage::restart_zone(demo, "west", How::Killed).await?;
+        background.pass(CALM).await;
+        outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
+        demo.report.step("7. The global control plane returns");
+        outage::globals_return(demo).await
+    }
+    .await;
+    background.finish(demo, "the global is down and returns").await;
+    done
+}
+
+async fn ends(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.report.step("8. Graceful shutdowns");
+    let cluster = demo.topology.is_cluster();
+    let background = Background::start(demo, cluster.then_some("ends")).await?;
+    let done = async {
+        if cluster {
+            graceful::leader(demo, &background, demo.slack).await?;
+        }
+        graceful::ingress(demo, "west", false).await?;
+        graceful::sidecars(demo).await
+    }
+    .await;
+    background.finish(demo, "graceful shutdowns").await;
+    done
+}

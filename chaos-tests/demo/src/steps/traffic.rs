@@ -1,0 +1,168 @@
+//! After step 4: traffic statistics reveal a wrong timeout. An alarm names the revision that caused it, and clears after a rollback in the browser.
+//! The calls continue for [`super::rollout`].
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use serde_json::Value;
+use tokio::time::Instant;
+use ursa_harness::browser::{self, Tab};
+use ursa_harness::client::{Api, Mode};
+use ursa_harness::mesh::topology::port;
+use ursa_harness::mesh::{Demo, SOON};
+use ursa_harness::processes::{Fleet, Poll, wait_through};
+use ursa_harness::traffic::load::{Load, Plan};
+
+/// Calls per second.
+const RATE: u32 = 25;
+/// A call to this path takes 30 ms, which is longer than the wrong timeout.
+const PATH: &str = "/?takes=30";
+/// Time limit of each wait. An edge has a baseline after two minutes. An alarm fires after about two, and clears after about one.
+const PATIENCE: Duration = Duration::from_secs(300);
+/// Poll interval. The global control plane updates its numbers once a second.
+const LOOK: Duration = Duration::from_millis(250);
+/// The API path of the wrong timeout.
+const POLICY: &str = "/meshes/default/meshtimeouts/impatient-frontend";
+
+/// Runs the alarm step and the rollout step under constant calls.
+///
+/// # Errors
+/// If calls are not counted, or the alarm does not fire or clear.
+pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
+    demo.report.step("Traffic: a wrong timeout, and an alarm that names it");
+    let mut template = demo.call();
+    template.path = PATH.into();
+    let load = Load::start(Plan {
+        name: "calls that take 30 ms".into(),
+        template,
+        rate: RATE,
+        mode: Mode::KeptAlive,
+        // Most of them fail on purpose.
+        judge: Arc::new(|_| Ok("answered".to_owned())),
+    });
+    let found = async {
+        find(demo).await?;
+        super::rollout::run(demo).await
+    }
+    .await;
+    load.stop().await;
+    found
+}
+
+async fn find(demo: &mut Demo) -> anyhow::Result<()> {
+    let global = demo.global()?;
+    let (_, took) = wait_through("the global control plane has the calls", SOON * demo.slack, LOOK, async || {
+        let traffic: Value = global.get("/traffic?service=backend&window=10s").await?.success()?.json()?;
+        let rate = traffic["total"]["callsPerSecond"].as_f64().unwrap_or(0.0);
+        Ok(Poll::when(rate > f64::from(RATE) / 2.0, (), || traffic.to_string()))
+    })
+    .await?;
+    demo.report.did("the global control plane has counted the calls", took);
+    alarms(demo, &global, "the calls have a baseline", |answer| answer["newEdges"] == 0).await?;
+    alarms(demo, &global, "nothing is wrong", |answer| of_backend(answer).is_none()).await?;
+
+    let (revision, _) = demo.apply("mesh-timeout.yaml").await?;
+    let began = Instant::now();
+    for (what, is_certain) in [("notice", false), ("alarm", true)] {
+        let is_there = |answer: &Value| of_backend(answer).is_some_and(|alarm| !is_certain || alarm["certain"] == true);
+        let (answer, _) = alarms(demo, &global, what, is_there).await?;
+        demo.report.did(&format!("the {what} has appeared"), began.elapsed());
+        let alarm = of_backend(&answer).context("no alarm")?;
+        let cause = &alarm["cause"];
+        let is_between = cause["after"].as_u64().zip(cause["revision"].as_u64());
+        demo.report.check(
+            &format!("the {what} names the revision of the wrong timeout"),
+            is_between.is_some_and(|(after, newest)| after < revision && revision <= newest) && cause["zone"].is_null(),
+            format!("revision {revision}: {alarm}"),
+        );
+        if is_certain {
+            // The frontend calls the backend in west, whose route sends some calls to the one in east.
+            let fits = cause["touched"] == 2 && cause["worse"] == 2;
+            demo.report.check("it explains the calls to both zones", fits, cause.to_string());
+        }
+    }
+    let (told, _) = wait_through("an event reports the alarm", SOON * demo.slack, LOOK, async || {
+        let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
+        let told = events["items"][0]["message"].as_str().map(str::to_owned);
+        Ok(told.map_or_else(|| Poll::NotYet(events.to_string()), Poll::Ready))
+    })
+    .await?;
+    demo.report.check(
+        "the event names a revision as the cause",
+        told.contains("because of revision"),
+        told,
+    );
+
+    match browser::driver() {
+        Some(driver) => {
+            let began = Instant::now();
+            roll_back(demo, &driver).await.context("in the browser")?;
+            demo.report.did(
+                "the Traffic page shows the alarm, and its button rolls the change back",
+                began.elapsed(),
+            );
+            let status = global.get(POLICY).await?.status;
+            demo.report.check("the wrong timeout is gone", status == 404, status.to_string());
+        }
+        None => {
+            demo.report
+                .note(&format!("the API rolls the change back, because {}", browser::MISSING));
+            global.delete(POLICY).await?.success()?;
+        }
+    }
+    let (_, took) = alarms(demo, &global, "the alarm is over", |answer| of_backend(answer).is_none()).await?;
+    demo.report.did("the alarm clears after the rollback", took);
+    Ok(())
+}
+
+/// Reads the alarm on the Traffic page and rolls the change back, as a user does. Screenshots go to the folder `gui` beside the programs' folder.
+async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
+    // The browser has its own fleet: its log is not checked, and it stops when this function returns.
+    let dir = demo.places.data.join("browser");
+    std::fs::create_dir_all(&dir)?;
+    let fleet = Fleet::new(&dir)?;
+    let global = demo.topology.globals.first().context("no global control plane")?;
+    let (ca, token) = (demo.places.ca_file(&global.name()), demo.places.admin_token_file(&global.name()));
+    let address = browser::serve(
+        &fleet,
+        "gui",
+        &demo.places.program("ursactl"),
+        (global.ip, port::API).into(),
+        &ca,
+        &token,
+    )
+    .await?;
+    let tab = Tab::open(&fleet, driver).await?;
+    tab.visit(&address).await?;
+    tab.shows("Traffic").await?;
+    tab.click("//nav/a[.='Traffic']").await?;
+    for text in ["impatient-frontend", "Roll back…", "In the last hour:"] {
+        tab.shows(text).await?;
+    }
+    tab.look(&demo.places.bin.with_file_name("gui"), "alarm").await?;
+    tab.click("//section[contains(@class,'case')]//button[.='Roll back…']").await?;
+    tab.shows("This would delete 1 resource").await?;
+    tab.click("//button[.='Roll back now']").await?;
+    tab.shows("All connected zones have it").await
+}
+
+/// Finds the alarm or notice about failed calls to the backend.
+fn of_backend(answer: &Value) -> Option<Value> {
+    let alarms = answer["alarms"].as_array()?;
+    let found = alarms
+        .iter()
+        .find(|alarm| alarm["service"]["name"] == "backend" && alarm["what"] == "failed");
+    found.cloned()
+}
+
+async fn alarms(demo: &Demo, global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
+    wait_through(what, PATIENCE * demo.slack, LOOK, async || {
+        let answer: Value = global.get("/traffic/alarms?service=backend").await?.success()?.json()?;
+        Ok(match is(&answer) {
+            true => Poll::Ready(answer),
+            false => Poll::NotYet(answer.to_string()),
+        })
+    })
+    .await
+}

@@ -1,0 +1,21 @@
+//! Fault `pause`: a process is stopped (SIGSTOP) and continues later (SIGCONT), with its connections still open and everything waiting that others
+//! sent meanwhile. In practice this happens when a virtual machine is migrated, or when a machine swaps.
+use nix::sys::signal::Signal;
+
+use crate::processes::Fleet;
+
+/// Pauses the process.
+///
+/// # Errors
+/// If there is no such process.
+pub fn begin(fleet: &Fleet, process: &str) -> anyhow::Result<()> {
+    fleet.signal(process, Signal::SIGSTOP)
+}
+
+/// Lets it continue.
+///
+/// # Errors
+/// If there is no such process.
+pub fn end(fleet: &Fleet, process: &str) -> anyhow::Result<()> {
+    fleet.signal(process, Signal::SIGCONT)
+}

@@ -1,0 +1,38 @@
+//! What the demo, the chaos scenarios, the benchmarks and the system tests share: it starts the built programs, loads them and judges them.
+//!
+//! The programs are reached only over the network: nothing here links them. Every run produces a report of steps, checks and histograms, and
+//! leaves no process behind, whatever happened.
+//!
+//! - [`processes`]: processes, waiting, logs, addresses, latency stages
+//! - [`mesh`]: a whole mesh of those processes
+//! - [`client`]: HTTP/1.1 over TCP, TLS or a unix socket, without retries
+//! - [`browser`]: drives the GUI with a real Chromium
+//! - [`traffic`]: open-loop load, and probes that time when a change takes effect
+//! - [`echo`]: the application behind the sidecars
+//! - [`faults`]: single faults of networks, processes, disks and clocks
+//! - [`oracles`]: the invariants of histories, logs and resources
+//! - [`envoy_admin`]: statistics and configuration of an Envoy
+//! - [`rollout`]: waits for a rollout
+//! - [`zone_streams`]: the open KDS streams of zones
+//! - [`report`], [`times`]: steps, checks and histograms, as a table and as JSON
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
+)]
+
+pub mod browser;
+pub mod client;
+pub mod echo;
+pub mod envoy_admin;
+pub mod faults;
+pub mod mesh;
+pub mod oracles;
+pub mod processes;
+pub mod report;
+pub mod rollout;
+pub mod times;
+pub mod traffic;
+pub mod zone_streams;
+
+/// The name of the mesh that runs use.
+pub const MESH: &str = "default";

@@ -1,0 +1,332 @@
+//! The mesh that the demo and the chaos scenarios run on: real programs on loopback, with a global control plane, two zones and their Envoys.
+//!
+//! It needs the built programs, an Envoy and the resource files of `deploy/demo`. [`bring_up`] starts it. [`conduct`] runs steps on a [`Demo`], writes a
+//! report with a verdict, and leaves no process behind.
+pub mod after;
+pub mod bring_up;
+pub mod identity;
+pub mod programs;
+pub mod topology;
+pub mod zone_nodes;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use programs::{Places, path_of};
+use tokio::signal::unix::{SignalKind, signal};
+use topology::{Proxy, Topology, Zone, port};
+
+use crate::client::{Answer, Api, Target, Trust};
+use crate::echo::EchoReply;
+use crate::envoy_admin::EnvoyAdmin;
+use crate::processes::logs::Allowed;
+use crate::processes::{Fleet, ports};
+use crate::report::Report;
+use crate::traffic::RequestTemplate;
+use crate::traffic::load::Judge;
+
+/// Time limit for conditions that take tens of milliseconds on an idle machine, and may take seconds on two busy cores. Where a duration
+/// itself is checked, it is measured and has its own limit.
+pub const SOON: Duration = Duration::from_secs(60);
+/// Time limit for the start of a process.
+pub const START: Duration = Duration::from_secs(120);
+
+/// Options of the demo, and of the scenarios that build on it.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Folder of the report and of the run's data.
+    pub out: PathBuf,
+    /// Folder of the resource files.
+    pub resources: PathBuf,
+    /// Folder of the built programs.
+    pub bin: PathBuf,
+    /// The Envoy binary.
+    pub envoy: PathBuf,
+    /// Run and check all steps, then exit, instead of staying up for the user.
+    pub check: bool,
+    /// Nodes of the global control plane: 1 or 3.
+    pub nodes: u8,
+    /// Number of changes in step 4.
+    pub changes: u32,
+    /// Number of leaders that are killed in step 5.
+    pub kills: u32,
+    /// Factor for all time limits; 1 on an idle machine.
+    pub slack: u32,
+}
+
+/// A running demo.
+#[derive(Debug)]
+pub struct Demo {
+    /// The processes and their addresses.
+    pub topology: Topology,
+    /// The paths of programs and data.
+    pub places: Places,
+    /// The processes.
+    pub fleet: Fleet,
+    /// The report so far.
+    pub report: Report,
+    /// Number of changes in step 4.
+    pub changes: u32,
+    /// Number of leaders that are killed in step 5.
+    pub kills: u32,
+    /// Factor for all time limits, from [`Options::slack`].
+    pub slack: u32,
+    /// WARN and ERROR lines that are expected after the faults so far.
+    pub allowed: Vec<Allowed>,
+    /// Panics in other projects' code that are expected after the faults so far.
+    pub known_crashes: Vec<Allowed>,
+    /// Number of PUTs so far; they go to the nodes in turn.
+    turn: usize,
+}
+
+/// Runs `act` with a prepared demo, checks the result and stops all processes. Returns whether every check passed.
+///
+/// # Errors
+/// If the report cannot be written.
+pub async fn conduct(mut demo: Demo, options: &Options, act: impl AsyncFnOnce(&mut Demo) -> anyhow::Result<()>) -> anyhow::Result<bool> {
+    let fleet = demo.fleet.clone();
+    let mut stop = Stop::listen()?;
+
+    let ran = tokio::select! {
+        ran = act(&mut demo) => ran,
+        ended = fleet.unasked_exit() => Err(anyhow::anyhow!(ended)),
+        name = stop.asked() => Err(anyhow::anyhow!("stopped by {name}")),
+    };
+    let complete = ran.is_ok();
+    if let Err(error) = ran {
+        demo.report.check("all steps ran to their end", false, format!("{error:#}"));
+    }
+    let judged = after::judge(&mut demo, complete).await;
+    after::end(&mut demo, judged).await;
+    drop(fleet);
+
+    let (_, failed) = demo.report.finish();
+    let path = options.out.join("report.json");
+    demo.report
+        .write_json(&path)
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    for failure in demo.report.failures() {
+        println!("failed: {failure}");
+    }
+    println!("report: {}    logs: {}", path.display(), demo.fleet.dir().join("logs").display());
+    demo.report.write_summary(&options.out.join("summary.txt"))?;
+    Ok(failed == 0)
+}
+
+impl Demo {
+    /// Checks that all programs exist and all addresses are free, and creates the run's folder.
+    ///
+    /// # Errors
+    /// A program is missing, an address is in use, or the folder was not created by an earlier run.
+    pub fn prepare(title: &str, topology: Topology, options: &Options) -> anyhow::Result<Self> {
+        for program in ["global-cp", "zone-cp", "dataplane", "zone-ingress", "echo-workload"] {
+            let path = options.bin.join(program);
+            anyhow::ensure!(path.is_file(), "{} is missing: `make build` builds it", path.display());
+        }
+        anyhow::ensure!(
+            options.envoy.is_file(),
+            "there is no Envoy at {}: `make envoy` installs one",
+            options.envoy.display()
+        );
+        let addresses = topology.addresses();
+        ports::require_free(addresses.iter().map(|(address, user)| (*address, user.as_str()))).map_err(in_use)?;
+        let data = data_folder(&options.out)?;
+        programs::fresh_folder(&data)?;
+        let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
+        let places = Places {
+            bin: absolute(&options.bin)?,
+            envoy: absolute(&options.envoy)?,
+            resources: absolute(&options.resources)?,
+            data: absolute(&data)?,
+            shim: None,
+            store: None,
+            by_name: false,
+        };
+        let fleet = Fleet::new(&places.data)?;
+        let mut report = Report::new(title);
+        report.about("cores", std::thread::available_parallelism().map_or(0, usize::from));
+        report.about("debug_assertions", cfg!(debug_assertions));
+        report.about("nodes", topology.globals.len());
+        report.about("changes", options.changes);
+        report.about("kills", options.kills);
+        report.about("slack", options.slack);
+        Ok(Self {
+            topology,
+            places,
+            fleet,
+            report,
+            changes: options.changes,
+            kills: options.kills,
+            slack: options.slack,
+            allowed: Vec::new(),
+            known_crashes: Vec::new(),
+            turn: 0,
+        })
+    }
+
+    /// A client of a control plane's API, with its CA and its admin token.
+    ///
+    /// # Errors
+    /// If the control plane has not created these files yet.
+    pub fn api(&self, control_plane: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<Api> {
+        let trust = Trust::from_ca_file(&self.places.ca_file(control_plane))?;
+        let token = self.places.admin_token_file(control_plane);
+        Api::new(Target::Tls((ip, port::API).into(), trust))
+            .with_token_file(&token)
+            .with_context(|| format!("cannot read {}", token.display()))
+    }
+
+    /// A client of the global control plane.
+    ///
+    /// # Errors
+    /// If the control plane has not created its CA and admin token yet.
+    pub fn global(&self) -> anyhow::Result<Api> {
+        let global = self.topology.globals.first().context("no global control plane")?;
+        self.api(&global.name(), global.ip)
+    }
+
+    /// A client of each node of the global control plane, in the order of the topology.
+    ///
+    /// # Errors
+    /// If a node has not created its CA and admin token yet.
+    pub fn nodes(&self) -> anyhow::Result<Vec<Api>> {
+        self.topology.globals.iter().map(|g| self.api(&g.name(), g.ip)).collect()
+    }
+
+    /// A client of a zone's control plane.
+    ///
+    /// # Errors
+    /// If the control plane has not created its CA and admin token yet.
+    pub fn zone(&self, zone: &Zone) -> anyhow::Result<Api> {
+        self.api(&zone.control_plane(), zone.ip)
+    }
+
+    /// A client of a diagnostics port.
+    #[must_use]
+    pub fn diagnostics(&self, ip: std::net::Ipv4Addr) -> Api {
+        Api::new(Target::Tcp((ip, port::DIAGNOSTICS).into()))
+    }
+
+    /// A client of the admin interface of a proxy's Envoy.
+    #[must_use]
+    pub fn envoy(&self, proxy: &Proxy) -> EnvoyAdmin {
+        EnvoyAdmin::in_work_dir(&proxy.work_dir(&self.places.data))
+    }
+
+    /// Sends a resource file to the next node of the global control plane. Returns the revision at which it is committed and how long that took.
+    ///
+    /// # Errors
+    /// If it is refused, or the answer has no revision.
+    pub async fn apply(&mut self, file: &str) -> anyhow::Result<(u64, Duration)> {
+        let resource = self.places.resource(file)?;
+        let nodes = self.nodes()?;
+        let node = nodes.get(self.turn % nodes.len().max(1)).context("no global control plane")?;
+        self.turn += 1;
+        let answer = node
+            .put(&path_of(&resource)?, &resource)
+            .await?
+            .success()
+            .with_context(|| format!("PUT of {file}"))?;
+        let revision = answer
+            .revision()
+            .with_context(|| format!("the answer to the PUT of {file} has no revision"))?;
+        self.report.did(
+            &format!("PUT {} {} (revision {revision})", text(&resource["type"]), text(&resource["name"])),
+            answer.took(),
+        );
+        Ok((revision, answer.took()))
+    }
+
+    /// The central call of the demo: the frontend's request to the backend, through its sidecar's outbound listener.
+    #[must_use]
+    pub fn call(&self) -> RequestTemplate {
+        let mut template = RequestTemplate::get(Target::Tcp(self.topology.proxy("frontend-east").at(port::OUTBOUND)));
+        template.within *= self.slack;
+        template
+    }
+}
+
+/// Accepts answers with status 200 from a workload, and counts them by zone.
+#[must_use]
+pub fn answered() -> Judge {
+    Arc::new(|answer| echo_reply(answer).map(|said| said.zone))
+}
+
+/// Parses a workload's reply from an HTTP response.
+///
+/// # Errors
+/// If the status is not 200 (the error has the status and the start of the body), or the body is not a workload's reply.
+pub fn echo_reply(answer: &Answer) -> Result<EchoReply, String> {
+    if answer.status != http::StatusCode::OK {
+        return Err(describe(answer));
+    }
+    answer.json().map_err(|error| error.to_string())
+}
+
+/// Status and beginning of the body, on one line.
+#[must_use]
+pub fn describe(answer: &Answer) -> String {
+    format!("{} {:?}", answer.status, answer.text().chars().take(120).collect::<String>())
+}
+
+fn text(value: &serde_json::Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Builds the error for addresses that are in use. It names only the first address, because another running demo holds all of them.
+fn in_use(ports::NotFree(taken): ports::NotFree) -> anyhow::Error {
+    let first = taken.first().map(|(address, _, problem)| format!("{address}: {problem}"));
+    anyhow::anyhow!(
+        "the demo needs {} addresses that are not free ({}). If another demo runs, use that one, or stop it with Ctrl-C in its terminal; \
+         `ss -ltnp` shows which program listens on an address",
+        taken.len(),
+        first.unwrap_or_default()
+    )
+}
+
+/// Maximum length of the data folder's path. A unix socket's path has at most 107 bytes, and names below the folder take up to about 50.
+const LONGEST_DATA_PATH: usize = 55;
+
+/// `<out>/data`, or a folder in /tmp if that path is too long for Envoy's admin socket.
+fn data_folder(out: &Path) -> anyhow::Result<PathBuf> {
+    std::fs::create_dir_all(out).with_context(|| format!("cannot make {}", out.display()))?;
+    let data = out.canonicalize()?.join("data");
+    if data.as_os_str().len() <= LONGEST_DATA_PATH {
+        return Ok(data);
+    }
+    let user = std::env::var_os("USER")
+        .unwrap_or_default()
+        .to_string_lossy()
+        .replace(|c: char| !c.is_ascii_alphanumeric(), "");
+    Ok(std::env::temp_dir().join(format!("ursa-demo-{user}")))
+}
+
+/// Listens for Ctrl-C and SIGTERM.
+#[derive(Debug)]
+pub struct Stop {
+    interrupt: tokio::signal::unix::Signal,
+    terminate: tokio::signal::unix::Signal,
+}
+
+impl Stop {
+    /// Starts listening.
+    ///
+    /// # Errors
+    /// If the signal handlers cannot be installed.
+    pub fn listen() -> anyhow::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// Waits for one of the signals, and returns its name.
+    pub async fn asked(&mut self) -> &'static str {
+        tokio::select! {
+            _got = self.interrupt.recv() => "Ctrl-C",
+            _got = self.terminate.recv() => "SIGTERM",
+        }
+    }
+}

@@ -1,0 +1,499 @@
+//! How each program of the demo is started: its configuration, its arguments, and where it reports that it is ready.
+//!
+//! Every process writes only below a folder of its own in the folder of the run.
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use ursa_model::{Kind, Scope};
+
+use super::topology::{Global, MESH, Proxy, Topology, Zone, port};
+use crate::faults::shim::Shim;
+use crate::processes::Spec;
+
+/// The paths of programs, Envoy, resources and data.
+#[derive(Clone, Debug)]
+pub struct Places {
+    /// Folder of the built programs.
+    pub bin: PathBuf,
+    /// The real Envoy binary.
+    pub envoy: PathBuf,
+    /// The demo's resource files.
+    pub resources: PathBuf,
+    /// The run's folder: data, tokens, logs.
+    pub data: PathBuf,
+    /// The library that injects disk and clock faults into the nodes of the global control plane.
+    pub shim: Option<Shim>,
+    /// Sizes for the stores of all control planes; `None`: the programs' defaults.
+    pub store: Option<StoreSizes>,
+    /// Whether the frontend calls by name. Its connections are then redirected to its sidecar, which lists no outbounds.
+    pub by_name: bool,
+}
+
+/// Sizes of a control plane's store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreSizes {
+    /// Number of changes between two snapshots.
+    pub snapshot_every: u64,
+    /// Size of a file of the log.
+    pub segment_bytes: u64,
+}
+
+/// Prefix of the names of the global's nodes.
+const GLOBAL: &str = "global-";
+
+/// The transparent proxy configuration of the frontend's sidecar: only outbound traffic is redirected.
+const REDIRECTED: &str = "{ipFamilyMode: ipv4, redirect: {inbound: {enabled: false}}}";
+
+/// Name of the process that stands for a server outside of the mesh.
+pub const OUTSIDE: &str = "outside";
+/// The address of [`OUTSIDE`]. It must match `names/mesh-external-service.yaml`.
+const OUTSIDE_IP: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 3, 1);
+
+/// Drain times of a sidecar: long enough for running requests, short enough for a demo that ends.
+const DRAIN: [(&str, &str); 2] = [("--drain-time", "3s"), ("--drain-quiet", "200ms")];
+
+impl Places {
+    /// Path of the program with this name.
+    #[must_use]
+    pub fn program(&self, name: &str) -> PathBuf {
+        self.bin.join(name)
+    }
+
+    /// The CA certificate of a control plane's servers: that of the cluster, or the one that it made at its first start.
+    #[must_use]
+    pub fn ca_file(&self, control_plane: &str) -> PathBuf {
+        let cluster = match control_plane.starts_with(GLOBAL) {
+            true => self.cluster_ca(),
+            false => self.zone_pki(control_plane).join("ca"),
+        };
+        let cluster = cluster.join("ca.crt");
+        if cluster.exists() {
+            return cluster;
+        }
+        self.data.join(control_plane).join("tls/ca.crt")
+    }
+
+    /// Folder of the global cluster's CA. It does not exist while the global is a single node.
+    #[must_use]
+    pub fn cluster_ca(&self) -> PathBuf {
+        self.data.join("pki/ca")
+    }
+
+    /// Folder of the CA and the nodes' certificates of a zone's control plane. It does not exist where that is a single node.
+    #[must_use]
+    pub fn zone_pki(&self, control_plane: &str) -> PathBuf {
+        self.data.join("pki").join(control_plane)
+    }
+
+    /// Folder of a node's certificate.
+    #[must_use]
+    pub fn node_pki(&self, global: &Global) -> PathBuf {
+        self.data.join("pki").join(global.name())
+    }
+
+    /// The commands that make the cluster's CA and a certificate for each node, as an operator would.
+    #[must_use]
+    pub fn pki_commands(&self, topology: &Topology) -> Vec<Vec<String>> {
+        let ca = self.cluster_ca().display().to_string();
+        let words = |words: &[&str]| words.iter().map(|&w| w.to_owned()).collect::<Vec<_>>();
+        let mut commands = vec![words(&["pki", "init", "--out", &ca, "--cluster", "demo"])];
+        for global in &topology.globals {
+            let (id, address, out) = (global.id.to_string(), global.ip.to_string(), self.node_pki(global));
+            commands.push(words(&[
+                "pki",
+                "node",
+                "--ca",
+                &ca,
+                "--id",
+                &id,
+                "--address",
+                &address,
+                "--out",
+                &out.display().to_string(),
+            ]));
+        }
+        commands
+    }
+
+    /// File of the admin token that a control plane made at its first start.
+    #[must_use]
+    pub fn admin_token_file(&self, control_plane: &str) -> PathBuf {
+        self.data.join(control_plane).join("admin-user-token")
+    }
+
+    /// File in which the demo stores the token for this process.
+    #[must_use]
+    pub fn token_file(&self, process: &str) -> PathBuf {
+        self.data.join("tokens").join(process)
+    }
+
+    /// Reads a resource file as JSON.
+    ///
+    /// # Errors
+    /// If the file cannot be read or is not YAML.
+    pub fn resource(&self, file: &str) -> anyhow::Result<Value> {
+        let path = self.resources.join(file);
+        let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        serde_saphyr::from_str(&text).with_context(|| format!("{} is not valid YAML", path.display()))
+    }
+
+    /// Runs a `global-cp` command to its end, as an operator does. Returns its output.
+    ///
+    /// # Errors
+    /// If it fails; the error contains its message.
+    pub async fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let mut command = tokio::process::Command::new(self.program("global-cp"));
+        let done = command.args(arguments).env_clear().output().await?;
+        anyhow::ensure!(
+            done.status.success(),
+            "global-cp {} failed: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&done.stderr)
+        );
+        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    }
+
+    /// The configuration file of a control plane.
+    #[must_use]
+    pub fn config_file(&self, process: &str) -> PathBuf {
+        self.data.join("config").join(format!("{process}.yaml"))
+    }
+
+    /// Changes the configuration of a control plane, for its next start.
+    ///
+    /// # Errors
+    /// If the file does not exist or cannot be written.
+    pub fn reconfigure(&self, process: &str, change: impl FnOnce(&mut Value)) -> anyhow::Result<()> {
+        let path = self.config_file(process);
+        let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let mut config: Value = serde_saphyr::from_str(&text).with_context(|| format!("{} is not valid YAML", path.display()))?;
+        change(&mut config);
+        self.write_config(process, &config).map(drop)
+    }
+
+    fn write_config(&self, process: &str, config: &Value) -> anyhow::Result<PathBuf> {
+        let path = self.config_file(process);
+        let text = serde_saphyr::to_string(config).with_context(|| format!("configuration of {process}"))?;
+        std::fs::create_dir_all(self.data.join("config"))?;
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(path)
+    }
+
+    /// Writes the configuration of a global node, and returns how to start it.
+    ///
+    /// # Errors
+    /// If its configuration cannot be written.
+    pub fn global(&self, topology: &Topology, global: &Global) -> anyhow::Result<Spec> {
+        let at = |port: u16| format!("{}:{port}", global.ip);
+        let mut config = json!({
+            "data_dir": self.data.join(global.name()),
+            "node": {"id": global.id},
+            "api": {"address": at(port::API)},
+            "kds": {"address": at(port::KDS)},
+            "diagnostics": {"address": at(port::DIAGNOSTICS)},
+        });
+        if topology.is_cluster() {
+            let pki = self.node_pki(global);
+            let member = |id: u64, address: std::net::SocketAddr| json!({"id": id, "address": address.to_string()});
+            let members: Vec<Value> = topology
+                .globals
+                .iter()
+                .map(|g| member(g.id, (g.ip, port::CLUSTER).into()))
+                .collect();
+            let own = topology.links.nodes.iter().filter(|((from, _), _)| *from == global.id);
+            let detours: Vec<Value> = own.map(|((_, to), address)| member(*to, *address)).collect();
+            config["cluster"] = json!({
+                "listen": at(port::CLUSTER), "members": members, "dial": detours,
+                "cert_file": pki.join("node.crt"), "key_file": pki.join("node.key"), "ca_file": pki.join("ca.crt"),
+            });
+        }
+        let mut spec = self.control_plane("global-cp", &global.name(), config, (global.ip, port::DIAGNOSTICS).into())?;
+        if let Some(shim) = &self.shim {
+            for (name, value) in shim.environment(&global.name())? {
+                spec = spec.env(name, value);
+            }
+        }
+        Ok(spec)
+    }
+
+    /// Writes the configuration of a zone control plane, and returns how to start it.
+    ///
+    /// # Errors
+    /// If its configuration cannot be written.
+    pub fn zone(&self, topology: &Topology, zone: &Zone) -> anyhow::Result<Spec> {
+        self.zone_node(topology, zone, (1, zone.ip))
+    }
+
+    /// Writes the configuration of one node of a zone control plane, and returns how to start it. Node 1 creates the group, and the others join with
+    /// a token.
+    ///
+    /// # Errors
+    /// If its configuration cannot be written.
+    pub fn zone_node(&self, topology: &Topology, zone: &Zone, (id, ip): (u64, std::net::Ipv4Addr)) -> anyhow::Result<Spec> {
+        let at = |port: u16| format!("{ip}:{port}");
+        let first = topology.globals.first().context("a topology without a global control plane")?;
+        let globals: Vec<String> = topology
+            .globals
+            .iter()
+            .map(|to| {
+                let direct = (to.ip, port::KDS).into();
+                let address = topology.links.zones.get(&(zone.name.clone(), to.id)).copied();
+                format!("grpcs://{}", address.unwrap_or(direct))
+            })
+            .collect();
+        let name = zone.node(id);
+        let mut config = json!({
+            "zone": zone.name,
+            "data_dir": self.data.join(&name),
+            "node": {"id": id},
+            "global": {"addresses": globals, "ca_file": self.ca_file(&first.name()), "token_file": self.token_file(&zone.control_plane())},
+            "api": {"address": at(port::API)},
+            "dp_server": {"address": at(port::DP_SERVER)},
+            "diagnostics": {"address": at(port::DIAGNOSTICS)},
+        });
+        if !zone.further_nodes.is_empty() {
+            let pki = self.zone_pki(&zone.control_plane()).join(id.to_string());
+            let members: Vec<Value> = zone
+                .nodes()
+                .take_while(|(other, _)| *other <= id)
+                .map(|(id, ip)| json!({"id": id, "address": format!("{ip}:{}", port::CLUSTER)}))
+                .collect();
+            config["cluster"] = json!({
+                "listen": at(port::CLUSTER), "members": members,
+                "cert_file": pki.join("node.crt"), "key_file": pki.join("node.key"), "ca_file": pki.join("ca.crt"),
+            });
+            if id > 1 {
+                config["cluster"]["first_start"] = json!("join");
+                config["cluster"]["join_token_file"] = json!(self.token_file(&name));
+            }
+        }
+        self.control_plane("zone-cp", &name, config, (ip, port::DIAGNOSTICS).into())
+    }
+
+    fn control_plane(&self, program: &str, name: &str, mut config: Value, ready: std::net::SocketAddr) -> anyhow::Result<Spec> {
+        if let Some(sizes) = self.store {
+            config["store"] = json!({"snapshot_every": sizes.snapshot_every, "segment_bytes": sizes.segment_bytes});
+        }
+        let config = self.write_config(name, &config)?;
+        Ok(Spec::new(name, self.program(program))
+            .arg("run")
+            .opt("--config", config.display())
+            .ready_at(ready, "/ready"))
+    }
+
+    /// Returns how to start the application behind a sidecar.
+    #[must_use]
+    pub fn application(&self, sidecar: &Proxy) -> Spec {
+        let address = sidecar.at(port::APPLICATION);
+        Spec::new(sidecar.application(), self.program("echo-workload"))
+            .opt("--listen", address)
+            .opt("--instance", &sidecar.name)
+            .opt("--zone", &sidecar.zone)
+            .ready_at(address, "/")
+    }
+
+    /// Returns how to start a sidecar.
+    #[must_use]
+    pub fn sidecar(&self, zone: &Zone, sidecar: &Proxy) -> Spec {
+        let folder = if self.by_name { "names" } else { "dataplanes" };
+        let dataplane = self.resources.join(folder).join(format!("{}.yaml", sidecar.name));
+        let spec = self.proxy("dataplane", zone, sidecar).opt("--dataplane-file", dataplane.display());
+        if self.by_name && sidecar.workload == "frontend" {
+            return spec.opt("--transparent-proxy-config", REDIRECTED);
+        }
+        spec
+    }
+
+    /// Returns how to start a zone ingress.
+    #[must_use]
+    pub fn ingress(&self, zone: &Zone, ingress: &Proxy) -> Spec {
+        let spec = self
+            .proxy("zone-ingress", zone, ingress)
+            .opt("--name", &ingress.dataplane)
+            .opt("--mesh", MESH)
+            .opt("--address", ingress.ip)
+            .opt("--port", port::INGRESS);
+        if self.by_name {
+            return spec.opt("--egress-port", port::EGRESS);
+        }
+        spec
+    }
+
+    /// Returns how to start the server outside of the mesh.
+    #[must_use]
+    pub fn outside(&self) -> Spec {
+        let address = (OUTSIDE_IP, port::APPLICATION).into();
+        Spec::new(OUTSIDE, self.program("echo-workload"))
+            .opt("--listen", address)
+            .opt("--instance", "a server outside")
+            .opt("--zone", "none")
+            .ready_at(address, "/")
+    }
+
+    fn proxy(&self, program: &str, zone: &Zone, proxy: &Proxy) -> Spec {
+        let control_planes: Vec<String> = zone.nodes().map(|(_, ip)| format!("https://{ip}:{}", port::DP_SERVER)).collect();
+        let mut spec = Spec::new(&proxy.name, self.program(program))
+            .arg("run")
+            .opt("--cp-address", control_planes.join(","))
+            .opt("--ca-cert-file", self.ca_file(&zone.control_plane()).display())
+            .opt("--dataplane-token-file", self.token_file(&proxy.name).display())
+            .opt("--envoy", self.envoy.display())
+            // One worker thread each, because there are more Envoys than cores.
+            .opt("--concurrency", 1)
+            .opt("--work-dir", proxy.work_dir(&self.data).display())
+            .opt("--readiness-address", proxy.ip)
+            .opt("--readiness-port", port::READINESS)
+            .opt("--diagnostics-address", proxy.at(port::DIAGNOSTICS))
+            .ready_at(proxy.at(port::READINESS), "/ready");
+        for (option, value) in DRAIN {
+            spec = spec.opt(option, value);
+        }
+        spec
+    }
+}
+
+/// The path of a resource in the API, from its `type`, `mesh` and `name`.
+///
+/// # Errors
+/// If a required field is missing, or the type is unknown.
+pub fn path_of(resource: &Value) -> anyhow::Result<String> {
+    let field = |name: &str| resource[name].as_str().with_context(|| format!("a resource without {name}"));
+    let kind: Kind = field("type")?.parse()?;
+    let collection = kind.descriptor().path;
+    match kind.descriptor().scope {
+        Scope::Global => Ok(format!("/{collection}/{}", field("name")?)),
+        Scope::Mesh => Ok(format!("/meshes/{}/{collection}/{}", field("mesh")?, field("name")?)),
+    }
+}
+
+/// Creates the run's folder, or empties it if an earlier run created it.
+///
+/// # Errors
+/// If it contains anything else, or cannot be created.
+pub fn fresh_folder(path: &Path) -> anyhow::Result<()> {
+    let mark = path.join(".ursa-demo");
+    if path.exists() {
+        anyhow::ensure!(
+            mark.exists() || path.read_dir()?.next().is_none(),
+            "{} was not created by the demo: remove it yourself",
+            path.display()
+        );
+        std::fs::remove_dir_all(path).with_context(|| format!("cannot empty {}", path.display()))?;
+    }
+    std::fs::create_dir_all(path.join("tokens")).with_context(|| format!("cannot make {}", path.display()))?;
+    std::fs::write(mark, "Made by the demo; emptied at its next start.\n")?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn places(data: &Path) -> Places {
+        let resources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/demo");
+        Places {
+            bin: "bin".into(),
+            envoy: "envoy".into(),
+            resources,
+            data: data.to_owned(),
+            shim: None,
+            store: None,
+            by_name: false,
+        }
+    }
+
+    #[test]
+    fn every_resource_file_is_yaml_and_has_a_path() {
+        let places = places(Path::new("/nowhere"));
+        for dir in ["", "names", "propagation"] {
+            for file in std::fs::read_dir(places.resources.join(dir))
+                .unwrap()
+                .map(|f| f.unwrap().path())
+                .filter(|f| f.extension().is_some_and(|e| e == "yaml"))
+            {
+                let resource = places.resource(file.to_str().unwrap()).unwrap();
+                assert!(path_of(&resource).unwrap().starts_with("/meshes/default"), "{}", file.display());
+            }
+        }
+        for sidecar in Topology::default().sidecars() {
+            let dataplane = places.resource(&format!("dataplanes/{}.yaml", sidecar.name)).unwrap();
+            assert_eq!(dataplane["name"], sidecar.dataplane.as_str());
+            assert_eq!(dataplane["labels"]["kuma.io/workload"], sidecar.workload.as_str());
+            assert_eq!(dataplane["networking"]["address"], sidecar.ip.to_string());
+        }
+    }
+
+    #[test]
+    fn configurations_are_yaml_and_say_what_was_meant() {
+        let dir = tempfile::tempdir().unwrap();
+        let (places, topology) = (places(dir.path()), Topology::default());
+        let spec = places.zone(&topology, topology.zone("west")).unwrap();
+        assert_eq!(spec.args[..2], ["run", "--config"]);
+        let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(&spec.args[2]).unwrap()).unwrap();
+        assert_eq!(config["global"]["addresses"][0], "grpcs://127.0.100.1:5685");
+        assert_eq!(
+            (config["zone"].as_str(), config["dp_server"]["address"].as_str()),
+            (Some("west"), Some("127.0.2.1:5678"))
+        );
+    }
+
+    #[test]
+    fn sizes_of_the_store_are_written_where_they_are_asked_for_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut places, topology) = (places(dir.path()), Topology::default());
+        let store = |places: &Places| {
+            let specs = [
+                places.global(&topology, &topology.globals[0]).unwrap(),
+                places.zone(&topology, topology.zone("west")).unwrap(),
+            ];
+            specs.map(|spec| {
+                let config: Value = serde_saphyr::from_str(&std::fs::read_to_string(&spec.args[2]).unwrap()).unwrap();
+                config["store"].clone()
+            })
+        };
+        assert_eq!(store(&places), [Value::Null, Value::Null]);
+        places.store = Some(StoreSizes {
+            snapshot_every: 200,
+            segment_bytes: 65_536,
+        });
+        let wanted = json!({"snapshot_every": 200, "segment_bytes": 65_536});
+        assert_eq!(store(&places), [wanted.clone(), wanted]);
+    }
+
+    #[test]
+    fn a_cluster_names_its_members_and_a_link_takes_the_place_of_an_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let (places, mut topology) = (places(dir.path()), Topology::with_globals(3));
+        topology.links.nodes.insert((2, 3), "127.0.100.1:7023".parse().unwrap());
+        topology.links.zones.insert(("west".into(), 1), "127.0.100.1:7101".parse().unwrap());
+        let config = |spec: Spec| -> Value { serde_saphyr::from_str(&std::fs::read_to_string(&spec.args[2]).unwrap()).unwrap() };
+        let node = config(places.global(&topology, &topology.globals[1]).unwrap());
+        assert_eq!(node["cluster"]["members"][2], json!({"id": 3, "address": "127.0.100.3:5683"}));
+        assert_eq!(node["cluster"]["dial"], json!([{"id": 3, "address": "127.0.100.1:7023"}]));
+        let zone = config(places.zone(&topology, topology.zone("west")).unwrap());
+        assert_eq!(zone["global"]["addresses"][0], "grpcs://127.0.100.1:7101");
+        assert_eq!(zone["global"]["addresses"][2], "grpcs://127.0.100.3:5685");
+        let commands = places.pki_commands(&topology);
+        assert_eq!(commands.len(), 4);
+        assert_eq!(
+            commands[3][..6],
+            ["pki", "node", "--ca", &places.cluster_ca().display().to_string(), "--id", "3"]
+        );
+    }
+
+    #[test]
+    fn only_a_folder_of_the_demo_is_emptied() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("data");
+        fresh_folder(&path).unwrap();
+        std::fs::write(path.join("old"), "x").unwrap();
+        fresh_folder(&path).unwrap();
+        assert!(!path.join("old").exists());
+        let precious = dir.path().join("precious");
+        std::fs::create_dir(&precious).unwrap();
+        std::fs::write(precious.join("thesis"), "x").unwrap();
+        assert!(fresh_folder(&precious).is_err());
+        assert!(precious.join("thesis").exists());
+    }
+}

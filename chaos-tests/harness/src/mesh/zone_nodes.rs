@@ -1,0 +1,84 @@
+//! Makes a zone's control plane a group of several nodes.
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::bring_up::write_secret;
+use super::topology::{Global, Zone, port};
+use super::{Demo, START};
+use crate::processes::{POLL, Poll, wait_through};
+
+/// The CA of a zone's nodes, and a certificate for each.
+///
+/// # Errors
+/// If they cannot be made.
+pub async fn certificates(demo: &Demo, zone: &Zone) -> anyhow::Result<()> {
+    let pki = demo.places.zone_pki(&zone.control_plane());
+    let ca = pki.join("ca").display().to_string();
+    demo.places
+        .operate(&["pki", "init", "--out", &ca, "--cluster", &zone.control_plane()])
+        .await?;
+    for (id, ip) in zone.nodes() {
+        let (id, ip) = (id.to_string(), ip.to_string());
+        let out = pki.join(&id).display().to_string();
+        demo.places
+            .operate(&["pki", "node", "--ca", &ca, "--id", &id, "--address", &ip, "--out", &out])
+            .await?;
+    }
+    Ok(())
+}
+
+/// Joins the zone's other nodes to the first one, each with a token, and makes them voters.
+///
+/// # Errors
+/// If a node does not join or get a vote.
+pub async fn join(demo: &mut Demo, zone: &Zone) -> anyhow::Result<()> {
+    let start = Instant::now();
+    let api = demo.zone(zone)?;
+    for (id, ip) in zone.nodes().skip(1) {
+        let invited = json!({"id": id, "address": format!("{ip}:{}", port::CLUSTER)});
+        let answer = api.post("/cluster/members", &invited).await?.success()?.json::<Value>()?;
+        let token = answer["token"].as_str().context("no token for the node")?;
+        write_secret(&demo.places.token_file(&zone.node(id)), token)?;
+        demo.fleet.start(demo.places.zone_node(&demo.topology, zone, (id, ip))?)?;
+        demo.fleet.wait_ready(&zone.node(id), START).await?;
+    }
+    whole(demo, zone).await?;
+    demo.report.did(
+        &format!("the nodes of zone {} share its store, and each has a vote", zone.name),
+        start.elapsed(),
+    );
+    Ok(())
+}
+
+/// The nodes of a zone's control plane.
+#[must_use]
+pub fn nodes(zone: &Zone) -> Vec<Global> {
+    zone.nodes().map(|(id, ip)| Global { id, ip }).collect()
+}
+
+/// Waits until all nodes vote and name the same leader. Returns the active one.
+///
+/// # Errors
+/// If they do not agree in time.
+pub async fn whole(demo: &Demo, zone: &Zone) -> anyhow::Result<Global> {
+    let nodes = nodes(zone);
+    let (active, _) = wait_through("all nodes of the zone agree on the active one", START, POLL, async || {
+        let mut leaders = Vec::new();
+        for node in &nodes {
+            let seen = demo.diagnostics(node.ip).get_json("/cluster").await?;
+            let votes = ["leader", "follower"].iter().any(|role| seen["role"] == *role);
+            if !votes || seen["quorum"] != json!(true) {
+                return Ok(Poll::NotYet(format!("{seen}")));
+            }
+            leaders.push(seen["leader"].as_u64());
+        }
+        let first = leaders.first().copied().flatten();
+        Ok(match first {
+            Some(leader) if leaders.iter().all(|known| *known == first) => Poll::Ready(leader),
+            _ => Poll::NotYet(format!("{leaders:?}")),
+        })
+    })
+    .await?;
+    nodes.into_iter().find(|node| node.id == active).context("a leader that is no node")
+}

@@ -1,0 +1,166 @@
+//! Judges memory and disk space: a fault must not make a process grow without limit. Sampled once a second; a process that was restarted counts with
+//! all its runs.
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use crate::processes::wait::Pace;
+use crate::processes::{Fleet, procfs};
+
+/// Interval of the samples.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Limit for the resident memory of one of our processes. A control plane in a debug build takes a third of it.
+pub const MEMORY: u64 = 512 << 20;
+/// Limit for the data folder of one process. Room for two snapshots and a third that is being written, each with a history of at most
+/// 10,000 revisions (30 MiB); the log; and the node's own database, for which sled uses a multiple of its content.
+pub const DISK: u64 = 256 << 20;
+/// Limit for the closed files of a log. (For the file that is being written, space is reserved in advance.) Normally these hold the entries
+/// of three snapshots (`ursa_chaos::scenarios::compaction`), a fraction of a MiB. There can be more while the log is kept for a node that receives
+/// a snapshot, which takes a minute or two. A log that is never cut exceeds the limit after some minutes.
+pub const LOG: u64 = 16 << 20;
+
+/// The most that a process used, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Used {
+    /// Resident memory.
+    pub memory: u64,
+    /// Size of its folder.
+    pub disk: u64,
+    /// The part of that in closed files of its log.
+    pub log: u64,
+}
+
+/// Samples the usage of processes. Dropping it stops that.
+#[derive(Debug)]
+pub struct Watch {
+    most: Arc<Mutex<BTreeMap<String, Used>>>,
+    _task: JoinSet<()>,
+}
+
+impl Watch {
+    /// Starts sampling all processes of the fleet, whose folders lie below the fleet's under their names.
+    #[must_use]
+    pub fn start(fleet: &Fleet) -> Self {
+        let (most, mut task) = (Arc::<Mutex<BTreeMap<String, Used>>>::default(), JoinSet::new());
+        let (seen, fleet) = (most.clone(), fleet.clone());
+        task.spawn(async move {
+            let mut pace = Pace::every(PERIOD);
+            loop {
+                pace.slot().await;
+                for (name, pid) in fleet.pids() {
+                    let folder = fleet.dir().join(&name);
+                    let now = Used {
+                        memory: procfs::resident(pid).unwrap_or_default(),
+                        disk: size(&folder),
+                        log: closed(&folder.join("log")),
+                    };
+                    let mut seen = seen.lock();
+                    let most = seen.entry(name).or_default();
+                    *most = Used {
+                        memory: most.memory.max(now.memory),
+                        disk: most.disk.max(now.disk),
+                        log: most.log.max(now.log),
+                    };
+                }
+            }
+        });
+        Self { most, _task: task }
+    }
+
+    /// The most that each process has used so far.
+    #[must_use]
+    pub fn most(&self) -> BTreeMap<String, Used> {
+        self.most.lock().clone()
+    }
+}
+
+/// The processes that exceeded a limit.
+#[must_use]
+pub fn over(most: &BTreeMap<String, Used>) -> Vec<String> {
+    most.iter()
+        .filter(|(_, used)| used.memory > MEMORY || used.disk > DISK || used.log > LOG)
+        .map(|(name, used)| {
+            let mib = |bytes: u64| bytes >> 20;
+            format!(
+                "{name}: {} MiB of memory, {} MiB of disk, {} MiB of closed log",
+                mib(used.memory),
+                mib(used.disk),
+                mib(used.log)
+            )
+        })
+        .collect()
+}
+
+/// Total size of all files below a folder. Files that are deleted meanwhile do not count.
+fn size(folder: &Path) -> u64 {
+    let mut queue: Vec<PathBuf> = vec![folder.to_owned()];
+    let mut sum = 0;
+    while let Some(next) = queue.pop() {
+        for entry in std::fs::read_dir(&next).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(meta) if meta.is_dir() => queue.push(entry.path()),
+                Ok(meta) => sum += meta.len(),
+                Err(_vanished) => {}
+            }
+        }
+    }
+    sum
+}
+
+/// Total size of all files of a log except the newest, which is the last by name.
+fn closed(log: &Path) -> u64 {
+    let entries = std::fs::read_dir(log).into_iter().flatten().flatten();
+    let mut files: Vec<PathBuf> = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_some_and(|end| end == "log"))
+        .collect();
+    files.sort();
+    files.pop();
+    files.iter().filter_map(|path| Some(std::fs::metadata(path).ok()?.len())).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::processes::{POLL, Poll, Spec, wait_until};
+
+    #[test]
+    fn who_is_over_its_cap_is_named() {
+        let used = |memory, disk, log| Used { memory, disk, log };
+        let most = BTreeMap::from([
+            ("fine".to_owned(), used(MEMORY, DISK, LOG)),
+            ("fat".to_owned(), used(MEMORY + 1, 0, 0)),
+            ("long".to_owned(), used(0, DISK + 1, 0)),
+            ("uncut".to_owned(), used(0, 0, LOG + 1)),
+        ]);
+        let over = over(&most);
+        let starts: Vec<&str> = over.iter().filter_map(|line| line.split(':').next()).collect();
+        assert_eq!(starts, ["fat", "long", "uncut"]);
+    }
+
+    #[tokio::test]
+    async fn memory_and_disk_of_a_process_are_seen() {
+        let dir = tempfile::tempdir().unwrap();
+        let fleet = Fleet::new(dir.path()).unwrap();
+        std::fs::create_dir_all(fleet.dir().join("a/deep")).unwrap();
+        std::fs::write(fleet.dir().join("a/deep/file"), [0; 1000]).unwrap();
+        std::fs::create_dir_all(fleet.dir().join("a/log")).unwrap();
+        for (name, length) in [("1.log", 10), ("2.log", 20), ("3.log", 100), ("lock", 6)] {
+            std::fs::write(fleet.dir().join("a/log").join(name), vec![1; length]).unwrap();
+        }
+        fleet.start(Spec::new("a", "/bin/sleep").arg("1000")).unwrap();
+        let watch = Watch::start(&fleet);
+        let seen = async || {
+            let most = watch.most();
+            let seen = most
+                .get("a")
+                .is_some_and(|used| used.memory > 10_000 && (used.disk, used.log) == (1136, 30));
+            Ok(Poll::when(seen, (), || format!("{most:?}")))
+        };
+        wait_until("a sample", Duration::from_secs(30), POLL, seen).await.unwrap();
+    }
+}

@@ -1,0 +1,24 @@
+//! Waits for a rollout at the API of a global control plane.
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::client::Api;
+use crate::processes::{Poll, wait_through};
+
+/// Poll interval for a rollout's status.
+const LOOK: Duration = Duration::from_millis(100);
+/// The path of the rollouts.
+pub const ROLLOUTS: &str = "/meshes/default/rollouts";
+
+/// Waits until a rollout has ended or paused, and returns its status. A node that does not answer is asked again.
+///
+/// # Errors
+/// If it still runs after `limit`.
+pub async fn settled(api: &Api, name: &str, limit: Duration) -> anyhow::Result<Value> {
+    let look = async || {
+        let status = api.get_json(&format!("{ROLLOUTS}/{name}")).await?["status"].take();
+        Ok(Poll::when(status["phase"] != "Running", status.clone(), || status.to_string()))
+    };
+    Ok(wait_through(&format!("rollout {name} ends"), limit, LOOK, look).await?.0)
+}

@@ -1,0 +1,387 @@
+//! Follows the changes of registers at every node, like a consumer that keeps its position: each request asks for what came after the last answer.
+//! The results go to [`crate::oracles::streams`].
+//!
+//! A follower asks a single node, one request at a time, and repeats a request without an answer. It has its position before [`Followers::begin`]
+//! returns, and continues up to the revision that [`Followers::stop`] names.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::client::{Answer, Api};
+use crate::oracles::streams::{self, Acknowledged, Batch, Changed, Entry, Excused, Story};
+use crate::processes::wait::{POLL, Pace, Poll, pause_until, wait_through};
+
+/// Pause between two requests.
+const PERIOD: Duration = Duration::from_millis(250);
+/// Deadline of one request.
+const ATTEMPT: Duration = Duration::from_secs(5);
+/// Time for the first request to each node, before the faults, and for the last ones, after them.
+const LAST: Duration = Duration::from_secs(60);
+/// Items per answer: the largest size that the API allows.
+const PAGE: usize = 1000;
+/// Fields of a resource that contain times and no content.
+const TIMES: [&str; 2] = ["creationTime", "modificationTime"];
+/// The kind that is followed, see [`super::registers`].
+const KIND: &str = "MeshTrafficPermission";
+
+/// Running followers. Dropping it stops them and loses their results.
+#[derive(Debug)]
+pub struct Followers {
+    /// The revision up to which they continue, once it is known.
+    stop: watch::Sender<Option<u64>>,
+    tasks: JoinSet<()>,
+    stories: Vec<Arc<Mutex<Story>>>,
+}
+
+/// What the followers received.
+#[derive(Debug)]
+pub struct FollowedHistory {
+    /// The record of each follower.
+    pub stories: Vec<Story>,
+    /// Why some followers ended early.
+    died: Vec<String>,
+}
+
+impl FollowedHistory {
+    /// The errors in the records.
+    #[must_use]
+    pub fn wrong(&self, acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
+        let died = self.died.iter().map(|why| format!("a follower ended before its time: {why}"));
+        died.chain(streams::wrong(&self.stories, acknowledged, excused)).collect()
+    }
+}
+
+struct Follower {
+    api: Api,
+    mesh: String,
+    story: Arc<Mutex<Story>>,
+    at: Option<u64>,
+    anew: bool,
+}
+
+impl Followers {
+    /// Starts a follower at each node. Each must receive everything that is written from now on.
+    ///
+    /// # Errors
+    /// If a node does not report its revision.
+    pub async fn begin(nodes: &[Api], mesh: &str) -> anyhow::Result<Self> {
+        let (stop, mut tasks) = (watch::Sender::new(None), JoinSet::new());
+        let mut stories = Vec::new();
+        for api in nodes {
+            let story = Arc::new(Mutex::new(Story::of(api.target().to_string())));
+            stories.push(story.clone());
+            let mut follower = Follower {
+                api: api.fork().with_deadline(ATTEMPT),
+                mesh: mesh.to_owned(),
+                story,
+                at: None,
+                anew: false,
+            };
+            let place = wait_through("a place in the history", LAST, POLL, async || {
+                let at = follower.place().await?;
+                Ok(match at {
+                    Some(at) => Poll::Ready(at),
+                    None => Poll::NotYet("the answer does not say where it ends".into()),
+                })
+            });
+            let (place, _) = place.await?;
+            follower.at = Some(place);
+            follower.story.lock().begun = Some(place);
+            tasks.spawn(follower.run(stop.subscribe()));
+        }
+        Ok(Self { stop, tasks, stories })
+    }
+
+    /// Waits until each follower has reached the newest revision of its node, and at least this one. Returns what they received. Must be
+    /// called when nothing is being written any more.
+    pub async fn stop(mut self, upto: u64) -> FollowedHistory {
+        self.stop.send_replace(Some(upto));
+        let mut died = Vec::new();
+        while let Some(ended) = self.tasks.join_next().await {
+            died.extend(ended.err().map(|why| why.to_string()));
+        }
+        let stories = self.stories.iter().map(|story| std::mem::take(&mut *story.lock()));
+        FollowedHistory {
+            stories: stories.collect(),
+            died,
+        }
+    }
+}
+
+impl Follower {
+    async fn run(mut self, mut stop: watch::Receiver<Option<u64>>) {
+        let mut pace = Pace::every(PERIOD);
+        let upto = loop {
+            tokio::select! {
+                biased;
+                upto = stop.wait_for(Option::is_some) => break upto.map_or(0, |upto| upto.unwrap_or_default()),
+                _due = pace.slot() => {}
+            }
+            if self.step().await.is_err() {
+                self.story.lock().unanswered += 1;
+                pace = Pace::every(PERIOD);
+            }
+        };
+        // Reads to the end, and then the present content. A node that cannot be reached any more is left out.
+        let end = Instant::now() + LAST;
+        while Instant::now() < end {
+            // A follower that has just started again has no changes yet.
+            if self.step().await.is_ok()
+                && !self.anew
+                && self.at >= Some(upto)
+                && let Ok(all) = self.all().await
+            {
+                self.story.lock().ends(&all);
+                return;
+            }
+            pause_until(Instant::now() + PERIOD).await;
+        }
+    }
+
+    /// The present position of the node.
+    async fn place(&self) -> anyhow::Result<Option<u64>> {
+        let answer = self.api.get(&format!("/_history?{}&size=1", self.what())).await?.success()?;
+        Ok(answer.json::<Value>()?["to"].as_u64())
+    }
+
+    /// Requests the changes after the present position.
+    async fn step(&mut self) -> anyhow::Result<()> {
+        let Some(from) = self.at else {
+            self.at = self.place().await?;
+            return Ok(());
+        };
+        let mut batch = Batch {
+            from,
+            anew: self.anew,
+            ..Batch::default()
+        };
+        let mut until = None;
+        loop {
+            let bound = until.map(|to: u64| format!("&to={to}")).unwrap_or_default();
+            let question = format!("/_history?{}&from={from}&size={PAGE}{bound}", self.what());
+            let answer = self.api.get(&question).await?;
+            if let Some(problem) = self.refused(&answer) {
+                batch.to = from;
+                batch.denied = Some(problem);
+                (self.at, self.anew) = (None, true);
+                break self.story.lock().tell(batch);
+            }
+            if answer.status == http::StatusCode::GONE {
+                (self.at, self.anew) = (None, true);
+                return Ok(());
+            }
+            let page: Value = answer.success()?.json()?;
+            if until.is_none() {
+                batch.to = page["to"].as_u64().unwrap_or_default();
+                batch.history = text(&page["history"]).to_owned();
+            }
+            // Answers have the newest first, batches the oldest first.
+            batch.entries.extend(items(&page).iter().map(entry));
+            match batch.entries.last() {
+                Some(oldest) if !page["next"].is_null() && oldest.revision > from => until = Some(oldest.revision - 1),
+                _ => {
+                    batch.entries.reverse();
+                    batch.values = self.values(from, batch.to).await?;
+                    self.at = Some(batch.to);
+                    // Most answers contain no changes.
+                    if batch.to != from || batch.anew {
+                        self.story.lock().tell(batch);
+                    }
+                    self.anew = false;
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The message, if the node refuses a revision that it has reported itself.
+    fn refused(&self, answer: &Answer) -> Option<String> {
+        (answer.status == http::StatusCode::BAD_REQUEST).then(|| crate::client::head(&answer.text()))
+    }
+
+    async fn values(&self, from: u64, to: u64) -> anyhow::Result<Vec<Changed>> {
+        if from == to {
+            return Ok(Vec::new());
+        }
+        let question = format!("/_changes?{}&from={from}&to={to}", self.what());
+        let some = |value: &Value| (!value.is_null()).then(|| content(value));
+        let changed = |item: &Value| Changed {
+            key: text(&item["name"]).to_owned(),
+            before: some(&item["before"]),
+            after: some(&item["after"]),
+        };
+        Ok(self.pages(&question).await?.iter().map(changed).collect())
+    }
+
+    /// The whole content at the follower's position.
+    async fn all(&self) -> anyhow::Result<BTreeMap<String, Value>> {
+        let at = self.at.unwrap_or_default();
+        let all = self
+            .pages(&format!("/meshes/{}/meshtrafficpermissions?revision={at}", self.mesh))
+            .await?;
+        Ok(all.iter().map(|item| (text(&item["name"]).to_owned(), content(item))).collect())
+    }
+
+    async fn pages(&self, question: &str) -> anyhow::Result<Vec<Value>> {
+        let mut all = Vec::new();
+        loop {
+            let question = format!("{question}&size={PAGE}&offset={}", all.len());
+            let page: Value = self.api.get(&question).await?.success()?.json()?;
+            let found = items(&page);
+            all.extend_from_slice(found);
+            if page["next"].is_null() || found.is_empty() {
+                return Ok(all);
+            }
+        }
+    }
+
+    fn what(&self) -> String {
+        format!("type={KIND}&mesh={}", self.mesh)
+    }
+}
+
+fn items(page: &Value) -> &[Value] {
+    page["items"].as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Removes the times: a resource that was changed and changed back does not appear in `_changes`.
+fn content(resource: &Value) -> Value {
+    let mut content = resource.clone();
+    if let Some(fields) = content.as_object_mut() {
+        fields.retain(|name, _| !TIMES.contains(&name.as_str()));
+    }
+    content
+}
+
+fn entry(item: &Value) -> Entry {
+    let changes = item["changes"].as_array().into_iter().flatten();
+    Entry {
+        revision: item["revision"].as_u64().unwrap_or_default(),
+        changes: changes
+            .map(|change| format!("{} {} {}", text(&change["operation"]), text(&change["type"]), text(&change["name"])))
+            .collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use axum::extract::State;
+    use axum::http::{StatusCode, Uri};
+    use axum::{Json, Router};
+    use serde_json::json;
+
+    use super::*;
+    use crate::client::Target;
+
+    #[test]
+    fn what_was_changed_back_is_the_same_content() {
+        let at = |time: &str, value: u64| json!({"name": "x", "creationTime": time, "modificationTime": time, "spec": {"n": value}});
+        assert_eq!(content(&at("a", 1)), content(&at("b", 1)));
+        assert_ne!(content(&at("a", 1)), content(&at("a", 2)));
+    }
+
+    /// A node in which every revision sets the one resource to the number of the revision.
+    #[derive(Clone, Copy, Default)]
+    struct Node {
+        revision: u64,
+        /// The oldest revision whose changes it still has.
+        kept: u64,
+    }
+
+    fn value(revision: u64) -> Value {
+        json!({"name": "a", "spec": revision})
+    }
+
+    async fn answer(State(node): State<Arc<Mutex<Node>>>, uri: Uri) -> Result<Json<Value>, StatusCode> {
+        let Node { revision, kept } = *node.lock();
+        let query = uri.query().unwrap_or_default();
+        let number = |name: &str| query.split('&').find_map(|part| part.strip_prefix(name)?.parse::<u64>().ok());
+        let from = number("from=");
+        if from.is_some_and(|from| from < kept) {
+            return Err(StatusCode::GONE);
+        }
+        let from = from.unwrap_or(revision);
+        let items: Vec<Value> = match uri.path() {
+            "/_history" => (from + 1..=revision)
+                .rev()
+                .map(|r| json!({"revision": r, "changes": [{"operation": "update", "type": KIND, "name": "a"}]}))
+                .collect(),
+            "/_changes" => vec![json!({"name": "a", "before": value(from), "after": value(revision)})],
+            _ => vec![value(revision)],
+        };
+        Ok(Json(json!({"to": revision, "history": "h", "items": items, "next": null})))
+    }
+
+    async fn started(server: &mut JoinSet<()>) -> (Arc<Mutex<Node>>, Api) {
+        let node = Arc::new(Mutex::new(Node { revision: 3, kept: 0 }));
+        let router = Router::new().fallback(answer).with_state(node.clone());
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let api = Api::new(Target::Tcp(listener.local_addr().unwrap()));
+        server.spawn(async move { axum::serve(listener, router).await.unwrap() });
+        (node, api)
+    }
+
+    fn write(revision: u64) -> Acknowledged {
+        Acknowledged {
+            revision,
+            name: "a".into(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_follower_is_told_everything_up_to_the_revision_that_it_is_stopped_at() {
+        let mut server = JoinSet::new();
+        let (node, api) = started(&mut server).await;
+        let followers = Followers::begin(&[api], "default").await.unwrap();
+        node.lock().revision = 5;
+        // The revision does not exist yet when the follower is told to stop.
+        let later = async { node.lock().revision = 7 };
+        let (told, ()) = tokio::join!(followers.stop(7), later);
+        assert_eq!(told.wrong(&[write(4), write(7)], &Excused::default()), Vec::<String>::new());
+        let story = &told.stories[0];
+        assert_eq!((story.begun, story.told(), story.ended), (Some(3), 4, true));
+    }
+
+    #[tokio::test]
+    async fn one_that_has_to_begin_anew_at_its_very_end_is_found() {
+        let mut server = JoinSet::new();
+        let (node, api) = started(&mut server).await;
+        let followers = Followers::begin(&[api], "default").await.unwrap();
+        *node.lock() = Node { revision: 9, kept: 8 };
+        let told = followers.stop(9).await;
+        let found = told.wrong(&[write(9)], &Excused::default());
+        assert!(found[0].contains("had to begin anew at 9"), "{found:?}");
+        assert!(told.stories[0].ended);
+    }
+
+    #[tokio::test]
+    async fn one_that_dies_is_found() {
+        let mut server = JoinSet::new();
+        let (_node, api) = started(&mut server).await;
+        let name = api.target().to_string();
+        let mut followers = Followers::begin(&[api], "default").await.unwrap();
+        followers.tasks.spawn(async { panic!("as any might") });
+        let away = Excused {
+            away: BTreeSet::from([name]),
+            anew: true,
+        };
+        let found = followers.stop(3).await.wrong(&[], &away);
+        assert!(
+            found.len() == 1 && found[0].starts_with("a follower ended before its time: "),
+            "{found:?}"
+        );
+    }
+}

@@ -1,0 +1,289 @@
+//! Constant load in the background of a scenario: a [`Plan`], and its [`Outcome`] when it is stopped.
+//!
+//! `rate` requests are sent per second, whatever the system does, and each counts once, as correct or as failed. Latency counts from the moment when
+//! a request was due, so a stall counts for every request that it delayed.
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::{Pool, RequestTemplate, fire, in_words};
+use crate::client::{Answer, Conn, Error, Mode};
+use crate::processes::wait::Pace;
+use crate::times::Times;
+
+/// Failures that are kept with their text; further ones are only counted.
+const KEEP_FAILURES: usize = 50;
+
+/// Decides whether an answer is correct. Returns the label under which it is counted, or what is wrong with it.
+pub type Judge = Arc<dyn Fn(&Answer) -> Result<String, String> + Send + Sync>;
+
+/// A load to generate.
+#[derive(Clone)]
+pub struct Plan {
+    /// Name for the report.
+    pub name: String,
+    /// The request.
+    pub template: RequestTemplate,
+    /// Requests per second, at least 1.
+    pub rate: u32,
+    /// A new connection for each request, or as few kept ones as the load needs.
+    pub mode: Mode,
+    /// Decides which answers are correct.
+    pub judge: Judge,
+}
+
+impl fmt::Debug for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}/s, {:?}", self.name, self.rate, self.mode)
+    }
+}
+
+/// The numbers of one second.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Second {
+    /// Correct answers to requests that were due in this second.
+    pub ok: u64,
+    /// Failures of requests that were due in this second.
+    pub failed: u64,
+    /// The slowest correct answer.
+    pub slowest: Duration,
+}
+
+/// One failed request.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// When the request was due, from the start of the load.
+    pub at: Duration,
+    /// The reason.
+    pub why: String,
+}
+
+/// The numbers of a load.
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    /// Number of correct answers.
+    pub ok: u64,
+    /// Number of failures.
+    pub failed: u64,
+    /// Correct answers by label.
+    pub counts: BTreeMap<String, u64>,
+    /// Latency of the correct answers, from when the requests were due.
+    pub times: Times,
+    /// Numbers per second, from the start.
+    pub seconds: Vec<Second>,
+    /// The first failures.
+    pub failures: Vec<Failure>,
+    /// Number of opened connections.
+    pub connections: u64,
+}
+
+impl Outcome {
+    /// Number of all requests.
+    #[must_use]
+    pub fn total(&self) -> u64 {
+        self.ok + self.failed
+    }
+
+    /// A summary in one line: the numbers, and the first failure if there is one.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let first = self
+            .failures
+            .first()
+            .map(|f| format!("; first failure at {:?}: {}", f.at, f.why))
+            .unwrap_or_default();
+        format!("{} of {} right, {} connections{first}", self.ok, self.total(), self.connections)
+    }
+
+    fn count(&mut self, start: Instant, due: Instant, judged: Result<(String, Instant), String>) {
+        let at = due.saturating_duration_since(start);
+        let second = usize::try_from(at.as_secs()).unwrap_or(usize::MAX);
+        while self.seconds.len() <= second {
+            self.seconds.push(Second::default());
+        }
+        let series = &mut self.seconds[second];
+        match judged {
+            Ok((label, received)) => {
+                let took = received.saturating_duration_since(due);
+                self.ok += 1;
+                series.ok += 1;
+                series.slowest = series.slowest.max(took);
+                self.times.record(took);
+                *self.counts.entry(label).or_default() += 1;
+            }
+            Err(why) => {
+                self.failed += 1;
+                series.failed += 1;
+                if self.failures.len() < KEEP_FAILURES {
+                    self.failures.push(Failure { at, why });
+                }
+            }
+        }
+    }
+}
+
+/// A running load. Dropping it stops it at once and loses the numbers; [`Load::stop`] returns them.
+#[derive(Debug)]
+pub struct Load {
+    stop: CancellationToken,
+    task: JoinSet<Outcome>,
+}
+
+impl Load {
+    /// Starts sending.
+    #[must_use]
+    pub fn start(plan: Plan) -> Self {
+        let stop = CancellationToken::new();
+        let mut task = JoinSet::new();
+        task.spawn(run(plan, stop.clone()));
+        Self { stop, task }
+    }
+
+    /// Stops sending, waits for running requests (at most [`RequestTemplate::within`]) and returns the numbers.
+    pub async fn stop(mut self) -> Outcome {
+        self.stop.cancel();
+        match self.task.join_next().await {
+            Some(Ok(outcome)) => outcome,
+            Some(Err(error)) => Outcome {
+                failed: 1,
+                failures: vec![Failure {
+                    at: Duration::ZERO,
+                    why: error.to_string(),
+                }],
+                ..Outcome::default()
+            },
+            None => Outcome::default(),
+        }
+    }
+
+    /// Sends exactly `requests` requests and returns the numbers.
+    pub async fn exactly(plan: Plan, requests: u32) -> Outcome {
+        send(plan, Some(requests), CancellationToken::new()).await
+    }
+}
+
+async fn run(plan: Plan, stop: CancellationToken) -> Outcome {
+    send(plan, None, stop).await
+}
+
+type Done = (Instant, Result<Answer, Error>, Option<Conn>);
+
+async fn send(plan: Plan, limit: Option<u32>, stop: CancellationToken) -> Outcome {
+    let template = Arc::new(plan.template);
+    let mut pace = Pace::every(Duration::from_secs(1) / plan.rate.max(1));
+    let start = Instant::now();
+    let (mut outcome, mut pool, mut sent) = (Outcome::default(), Pool::default(), 0);
+    // Each request ends after its limit at the latest, so their number is bounded by about `rate` times that limit.
+    let mut on_their_way: JoinSet<Done> = JoinSet::new();
+    let settle = |outcome: &mut Outcome, pool: &mut Pool, done: Result<Done, tokio::task::JoinError>| match done {
+        Ok((due, answer, conn)) => {
+            pool.put(plan.mode, conn);
+            let judged = answer.map_err(|e| in_words(&e)).and_then(|a| Ok(((plan.judge)(&a)?, a.received)));
+            outcome.count(start, due, judged);
+        }
+        Err(error) => outcome.count(start, Instant::now(), Err(error.to_string())),
+    };
+    while limit.is_none_or(|limit| sent < limit) {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => break,
+            Some(done) = on_their_way.join_next() => settle(&mut outcome, &mut pool, done),
+            due = pace.slot() => {
+                let (template, conn) = (template.clone(), pool.take());
+                sent = sent.saturating_add(1);
+                on_their_way.spawn(async move {
+                    let (answer, conn) = fire(&template, conn, due).await;
+                    (due, answer, conn)
+                });
+            }
+        }
+    }
+    while let Some(done) = on_their_way.join_next().await {
+        settle(&mut outcome, &mut pool, done);
+    }
+    outcome.connections = pool.opened;
+    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Target;
+    use crate::echo::{Config, EchoReply, Workload};
+    use crate::processes::{POLL, Poll, wait_until};
+
+    fn plan(target: Target, rate: u32, mode: Mode) -> Plan {
+        let judge: Judge = Arc::new(|answer| answer.json::<EchoReply>().map(|said| said.zone).map_err(|e| e.to_string()));
+        Plan {
+            name: "test".into(),
+            template: RequestTemplate::patient(target),
+            rate,
+            mode,
+            judge,
+        }
+    }
+
+    #[tokio::test]
+    async fn it_sends_at_its_rate_and_counts_by_label() {
+        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
+        let start = Instant::now();
+        let kept = Load::exactly(plan(Target::Tcp(workload.address()), 500, Mode::KeptAlive), 100).await;
+        assert!(start.elapsed() >= Duration::from_millis(198), "100 requests at 500/s take 198 ms");
+        assert_eq!(
+            (kept.ok, kept.failed, kept.counts["west"], kept.times.count()),
+            (100, 0, 100, 100),
+            "{kept:?}"
+        );
+        assert!(kept.connections < 100 && workload.connections() < 100);
+        let before = workload.connections();
+        let new = Load::exactly(plan(Target::Tcp(workload.address()), 500, Mode::NewConnection), 50).await;
+        assert_eq!((new.ok, new.connections, workload.connections() - before), (50, 50, 50));
+    }
+
+    #[tokio::test]
+    async fn a_dead_server_fails_every_request_and_the_load_goes_on() {
+        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
+        let address = workload.address();
+        let load = Load::start(plan(Target::Tcp(address), 200, Mode::KeptAlive));
+        let busy = async || Ok(Poll::when(workload.connections() > 0, (), || "no connection yet".into()));
+        wait_until("the load has begun", Duration::from_secs(30), POLL, busy).await.unwrap();
+        drop(workload);
+        let dead = Load::exactly(plan(Target::Tcp(address), 200, Mode::KeptAlive), 20).await;
+        assert_eq!((dead.ok, dead.failed), (0, 20));
+        let outcome = load.stop().await;
+        assert!(outcome.ok > 0 && outcome.failed > 0, "{}", outcome.summary());
+        assert_eq!(outcome.seconds.iter().map(|s| s.ok + s.failed).sum::<u64>(), outcome.total());
+        assert!(!outcome.failures.is_empty());
+    }
+
+    #[tokio::test]
+    async fn silence_is_a_failure_after_the_limit_and_does_not_stop_the_load() {
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut plan = plan(Target::Tcp(silent.local_addr().unwrap()), 1000, Mode::KeptAlive);
+        plan.template.within = crate::traffic::LIMIT;
+        let outcome = Load::exactly(plan, 30).await;
+        assert_eq!((outcome.failed, outcome.connections), (30, 30), "{}", outcome.summary());
+        assert!(outcome.failures[0].why.contains("no answer within 1s"));
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_is_not_expected_is_a_failure() {
+        let workload = Workload::start(Config::local("a", "west")).await.unwrap();
+        let judge: Judge = Arc::new(|answer| Err(format!("got {}", answer.status)));
+        let outcome = Load::exactly(
+            Plan {
+                judge,
+                ..plan(Target::Tcp(workload.address()), 1000, Mode::KeptAlive)
+            },
+            5,
+        )
+        .await;
+        assert_eq!((outcome.ok, outcome.failed), (0, 5));
+        assert_eq!(outcome.failures[0].why, "got 200 OK");
+    }
+}

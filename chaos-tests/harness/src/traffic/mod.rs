@@ -1,0 +1,130 @@
+//! Traffic between workloads, as a client sees it: latency histograms, a series per second, and every failure.
+//!
+//! Nothing is retried. Any answer other than the expected one within [`RequestTemplate::within`] is a failure. Requests are sent on schedule and not
+//! when earlier ones are answered (open loop), so that a stall of the system shows in the numbers instead of reducing the load. The HTTP connection
+//! is in [`crate::client`].
+pub mod follow;
+pub mod load;
+pub mod pairs;
+pub mod probe;
+pub mod registers;
+pub mod sightings;
+pub mod switch;
+pub mod views;
+pub mod waits;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Method, Request, header};
+use http_body_util::Full;
+use tokio::time::Instant;
+
+use crate::client::{Answer, Conn, Error, Mode, Target};
+
+/// Default limit: an answer that arrives later than this after its request was due is a failure.
+pub const LIMIT: Duration = Duration::from_secs(1);
+
+/// A request that is sent repeatedly.
+#[derive(Clone, Debug)]
+pub struct RequestTemplate {
+    /// The server.
+    pub target: Target,
+    /// Path and query.
+    pub path: String,
+    /// Headers in addition to `host`.
+    pub headers: Vec<(HeaderName, HeaderValue)>,
+    /// A later answer is a failure. Counted from the moment when the request was due.
+    pub within: Duration,
+}
+
+impl RequestTemplate {
+    /// A GET of `/` without further headers.
+    #[must_use]
+    pub fn get(target: Target) -> Self {
+        Self {
+            target,
+            path: "/".into(),
+            headers: Vec::new(),
+            within: LIMIT,
+        }
+    }
+
+    /// A GET of `/` for tests, whose answer may take as long as a busy machine needs.
+    #[cfg(test)]
+    fn patient(target: Target) -> Self {
+        Self {
+            within: ursa_test_kit::patience::deadline(),
+            ..Self::get(target)
+        }
+    }
+
+    /// Adds a header.
+    #[must_use]
+    pub fn with(mut self, name: &'static str, value: &'static str) -> Self {
+        self.headers.push((HeaderName::from_static(name), HeaderValue::from_static(value)));
+        self
+    }
+
+    fn request(&self) -> Result<Request<Full<Bytes>>, Error> {
+        let mut request = Request::builder()
+            .method(Method::GET)
+            .uri(&self.path)
+            .header(header::HOST, self.target.authority());
+        for (name, value) in &self.headers {
+            request = request.header(name, value);
+        }
+        Ok(request.body(Full::new(Bytes::new()))?)
+    }
+}
+
+/// The connections of one load.
+#[derive(Debug, Default)]
+struct Pool {
+    idle: Vec<Conn>,
+    opened: u64,
+}
+
+impl Pool {
+    /// An idle connection that is still open. New-connection mode never puts one back, so it never gets one.
+    fn take(&mut self) -> Option<Conn> {
+        let open = std::iter::from_fn(|| self.idle.pop()).find_map(|mut conn| conn.is_open().then_some(conn));
+        self.opened += u64::from(open.is_none());
+        open
+    }
+
+    fn put(&mut self, mode: Mode, conn: Option<Conn>) {
+        self.idle.extend(conn.filter(|_| mode == Mode::KeptAlive));
+    }
+}
+
+/// Sends one request, on `conn` or on a new connection, and gives the connection back if it can be used again.
+/// The answer must be complete [`RequestTemplate::within`] after `due`.
+async fn fire(template: &RequestTemplate, conn: Option<Conn>, due: Instant) -> (Result<Answer, Error>, Option<Conn>) {
+    let exchange = async {
+        let request = template.request()?;
+        let asked = Instant::now();
+        let mut conn = match conn {
+            Some(conn) => conn,
+            None => Conn::open(&template.target).await?,
+        };
+        let answer = conn.send(asked, request).await?;
+        Ok((answer, conn))
+    };
+    match tokio::time::timeout_at(due + template.within, exchange).await {
+        Ok(Ok((answer, conn))) => (Ok(answer), Some(conn)),
+        Ok(Err(error)) => (Err(error), None),
+        Err(_elapsed) => (Err(Error::Deadline(template.within)), None),
+    }
+}
+
+/// The error with its causes, on one line.
+fn in_words(error: &Error) -> String {
+    let mut text = error.to_string();
+    let mut source = std::error::Error::source(error);
+    while let Some(cause) = source {
+        text = format!("{text}: {cause}");
+        source = cause.source();
+    }
+    text
+}

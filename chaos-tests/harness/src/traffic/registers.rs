@@ -1,0 +1,469 @@
+//! Constant writes and reads through the REST API, at all nodes of the global control plane. The result is a [`History`] for
+//! [`crate::oracles::registers`], and what the faults cost the clients.
+//!
+//! Each key has one writer, which begins a value only after the previous one was acknowledged. An attempt without an answer is sent again to the next
+//! node under the same request id ([`Retry::SameId`]), or is the last one of its key ([`Retry::Never`]). A register is a MeshTrafficPermission that
+//! selects no proxy: it is synced to the zones but has no effect there.
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::client::{Answer, Api, Error};
+use crate::oracles::registers::{History, Read, Write};
+use crate::processes::wait::{POLL, Pace, pause_until};
+use crate::times::Times;
+
+/// Deadline of one attempt. If a node does not answer within it, for lack of a leader for instance, the next node is asked.
+const ATTEMPT: Duration = Duration::from_secs(1);
+/// Additional time for a running write after the end of the writing.
+const SETTLE: Duration = Duration::from_secs(60);
+/// Most refusals whose text is kept.
+const KEEP_REFUSALS: usize = 20;
+
+/// The behaviour of a writer when the outcome of a write is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retry {
+    /// It sends the same write again under the same request id until it is acknowledged.
+    SameId,
+    /// It abandons the key and continues with another one.
+    Never,
+}
+
+/// The configuration of writers and readers.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// A client per node, with credentials.
+    pub nodes: Vec<Api>,
+    /// The mesh of the registers.
+    pub mesh: String,
+    /// Prefix of all keys.
+    pub name: String,
+    /// Number of writers, each with a key of its own.
+    pub writers: u32,
+    /// Number of readers, each of which reads every key.
+    pub readers: u32,
+    /// Operations per second of each of them.
+    pub rate: u32,
+    /// The behaviour after an attempt without an answer.
+    pub retry: Retry,
+}
+
+/// Numbers that are not part of the history.
+#[derive(Clone, Debug, Default)]
+pub struct Costs {
+    /// Number of writes that were not acknowledged.
+    pub failed_attempts: u64,
+    /// Number of reads that were not answered.
+    pub failed_reads: u64,
+    /// Time from the first attempt to the acknowledgement.
+    pub writes: Times,
+    /// Time from the request to the answer.
+    pub reads: Times,
+    /// Answers that refuse the request itself, which is always an error, whatever faults the nodes have.
+    pub refusals: Vec<String>,
+}
+
+/// Running writes and reads. Dropping it stops them at once.
+#[derive(Debug)]
+pub struct Registers {
+    stop: CancellationToken,
+    tasks: JoinSet<()>,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    plan: Plan,
+    /// The present key of each writer.
+    keys: Mutex<Vec<String>>,
+    history: Mutex<History>,
+    costs: Mutex<Costs>,
+}
+
+impl Registers {
+    /// Starts writing and reading.
+    #[must_use]
+    pub fn start(plan: Plan) -> Self {
+        let keys = (0..plan.writers).map(|w| key(&plan.name, w, 0)).collect();
+        let shared = Arc::new(Shared {
+            plan,
+            keys: Mutex::new(keys),
+            history: Mutex::default(),
+            costs: Mutex::default(),
+        });
+        let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
+        for writer in 0..shared.plan.writers {
+            tasks.spawn(write(shared.clone(), writer, stop.clone()));
+        }
+        for reader in 0..shared.plan.readers {
+            tasks.spawn(read(shared.clone(), reader, stop.clone()));
+        }
+        Self { stop, tasks, shared }
+    }
+
+    /// Passes the history so far to `look`.
+    pub fn so_far<T>(&self, look: impl FnOnce(&History) -> T) -> T {
+        look(&self.shared.history.lock())
+    }
+
+    /// Stops writing, waits for running writes, reads every key once at every node, and returns the whole history.
+    pub async fn stop(mut self) -> (History, Costs) {
+        self.stop.cancel();
+        while let Some(ended) = self.tasks.join_next().await {
+            if let Err(panicked) = ended {
+                self.shared.refused(format!("a client of the test ended: {panicked}"));
+            }
+        }
+        let mut keys: Vec<String> = self.shared.history.lock().writes.iter().map(|w| w.key.clone()).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        for (node, api) in self.shared.plan.nodes.iter().enumerate() {
+            for key in &keys {
+                self.shared.read_once(api, node, "the last look", key).await;
+            }
+        }
+        (self.shared.history.lock().clone(), self.shared.costs.lock().clone())
+    }
+}
+
+impl Shared {
+    fn refused(&self, why: String) {
+        let mut costs = self.costs.lock();
+        if costs.refusals.len() < KEEP_REFUSALS {
+            costs.refusals.push(why);
+        }
+    }
+
+    /// A client for each node, with connections of its own.
+    fn clients(&self) -> Vec<Api> {
+        self.plan.nodes.iter().map(|api| api.fork().with_deadline(ATTEMPT)).collect()
+    }
+
+    fn pace(&self) -> Pace {
+        Pace::every(Duration::from_secs(1) / self.plan.rate.max(1))
+    }
+
+    async fn read_once(&self, api: &Api, node: usize, client: &str, key: &str) {
+        let began = Instant::now();
+        let value = match api.get(&path(&self.plan.mesh, key)).await {
+            Ok(answer) if answer.status == http::StatusCode::NOT_FOUND => Some(0),
+            Ok(answer) if answer.status.is_success() => value(&answer),
+            Ok(answer) if is_refusal(&answer) => return self.refused(format!("GET {key}: {} {}", answer.status, answer.text())),
+            Ok(_) | Err(_) => {
+                self.costs.lock().failed_reads += 1;
+                return;
+            }
+        };
+        let ended = Instant::now();
+        let Some(value) = value else {
+            return self.refused(format!("GET {key}: no value in the answer"));
+        };
+        self.costs.lock().reads.record(ended - began);
+        self.history.lock().reads.push(Read {
+            client: client.to_owned(),
+            key: key.to_owned(),
+            value,
+            began,
+            ended,
+            node,
+        });
+    }
+}
+
+async fn write(shared: Arc<Shared>, writer: u32, stop: CancellationToken) {
+    let (nodes, mut pace, mesh) = (shared.clients(), shared.pace(), shared.plan.mesh.as_str());
+    let (mut generation, mut value, mut node) = (0, 0, writer as usize);
+    let mut key = key(&shared.plan.name, writer, generation);
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            _due = pace.slot() => {}
+        }
+        value += 1;
+        let (id, began, mut attempts) = (uuid::Uuid::new_v4(), Instant::now(), 0);
+        let body = resource(mesh, &key, value);
+        let acked = loop {
+            let last_began = Instant::now();
+            attempts += 1;
+            node = (node + 1) % nodes.len();
+            // Recorded at the first attempt, because a read may return the value before it is acknowledged.
+            let mut known = Write {
+                key: key.clone(),
+                value,
+                began,
+                last_began,
+                acked: None,
+                attempts,
+                node: usize::MAX,
+                revision: None,
+            };
+            record(&shared, known.clone());
+            match nodes[node].put_once(&path(mesh, &key), &body, id).await {
+                Ok(answer) if answer.status.is_success() => {
+                    (known.acked, known.node, known.revision) = (Some(answer.received), node, answer.revision());
+                    record(&shared, known);
+                    shared.costs.lock().writes.record(answer.received - began);
+                    break true;
+                }
+                Ok(answer) if is_refusal(&answer) => {
+                    shared.refused(format!("PUT {key} = {value}: {} {}", answer.status, answer.text()));
+                    return;
+                }
+                Ok(_) | Err(_) => shared.costs.lock().failed_attempts += 1,
+            }
+            if shared.plan.retry == Retry::Never || (stop.is_cancelled() && began.elapsed() > SETTLE) {
+                break false;
+            }
+            pause_until(last_began + POLL).await;
+        };
+        if !acked {
+            if stop.is_cancelled() {
+                return;
+            }
+            (generation, value) = (generation + 1, 0);
+            key = self::key(&shared.plan.name, writer, generation);
+            if let Some(current) = shared.keys.lock().get_mut(writer as usize) {
+                current.clone_from(&key);
+            }
+        }
+        if attempts > 1 {
+            // A writer that was delayed continues at its rate; it does not make up for missed writes.
+            pace = shared.pace();
+        }
+    }
+}
+
+/// Adds the write, or updates its entry.
+fn record(shared: &Shared, write: Write) {
+    let mut history = shared.history.lock();
+    // The last write of a writer is among the newest entries.
+    let known = history
+        .writes
+        .iter_mut()
+        .rev()
+        .find(|w| w.key == write.key && w.value == write.value);
+    match known {
+        Some(known) => *known = write,
+        None => history.writes.push(write),
+    }
+}
+
+async fn read(shared: Arc<Shared>, reader: u32, stop: CancellationToken) {
+    let (nodes, mut pace) = (shared.clients(), shared.pace());
+    let client = format!("reader {}", reader + 1);
+    let mut turn = reader as usize;
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            _due = pace.slot() => {}
+        }
+        turn += 1;
+        let node = turn % nodes.len();
+        let key = {
+            let keys = shared.keys.lock();
+            keys.get((turn / nodes.len()) % keys.len().max(1)).cloned()
+        };
+        let Some(key) = key else { return };
+        let began = Instant::now();
+        shared.read_once(&nodes[node], node, &client, &key).await;
+        if began.elapsed() > ATTEMPT / 2 {
+            pace = shared.pace();
+        }
+    }
+}
+
+/// Whether the request itself is refused. Answers about too many or too slow requests concern the state of the server instead.
+fn is_refusal(answer: &Answer) -> bool {
+    answer.status.is_client_error()
+        && !matches!(
+            answer.status,
+            http::StatusCode::REQUEST_TIMEOUT | http::StatusCode::TOO_MANY_REQUESTS | http::StatusCode::CONFLICT
+        )
+}
+
+fn key(name: &str, writer: u32, generation: u32) -> String {
+    match generation {
+        0 => format!("{name}-{writer}"),
+        generation => format!("{name}-{writer}-{generation}"),
+    }
+}
+
+/// Path of a key in the API.
+pub fn path(mesh: &str, key: &str) -> String {
+    format!("/meshes/{mesh}/meshtrafficpermissions/{key}")
+}
+
+const VALUE: &str = "spiffe://register/";
+
+/// A permission for a workload that does not exist. The value is part of the name of the permitted caller.
+pub(crate) fn resource(mesh: &str, key: &str, value: u64) -> Value {
+    json!({
+        "type": "MeshTrafficPermission", "mesh": mesh, "name": key,
+        "spec": {
+            "targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "register"}},
+            "rules": [{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": format!("{VALUE}{value}")}}]}}],
+        },
+    })
+}
+
+/// Path and body of a single write that changes nothing for any proxy.
+#[must_use]
+pub fn probe(mesh: &str, name: &str) -> (String, Value) {
+    (path(mesh, name), resource(mesh, name, 1))
+}
+
+fn value(answer: &Answer) -> Option<u64> {
+    let resource: Value = answer.json::<Value>().map_err(|_: Error| ()).ok()?;
+    let text = resource["spec"]["rules"][0]["default"]["allow"][0]["spiffeID"]["value"].as_str()?;
+    text.strip_prefix(VALUE)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use axum::Router;
+    use axum::extract::{Path, State};
+    use axum::http::StatusCode;
+    use axum::routing::get;
+    use axum::{Json, http};
+
+    use super::*;
+    use crate::client::Target;
+    use crate::oracles::registers::Wrong;
+    use crate::processes::{Poll, wait_until};
+
+    /// A store with faults: every `lie`-th read returns an old value; every `fail`-th write is done but not acknowledged; writes are
+    /// alternately kept and lost in runs of `lose`, and lost ones are acknowledged too.
+    #[derive(Default)]
+    struct Store {
+        values: Mutex<BTreeMap<String, Vec<Value>>>,
+        calls: AtomicU64,
+        lie: u64,
+        fail: u64,
+        lose: u64,
+    }
+
+    impl Store {
+        fn every(&self, nth: u64) -> bool {
+            nth > 0 && (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(nth)
+        }
+
+        /// Whether this write is lost: after a run of kept writes, as many are lost.
+        fn loses(&self) -> bool {
+            self.lose > 0 && (self.calls.fetch_add(1, Ordering::Relaxed) / self.lose) % 2 == 1
+        }
+    }
+
+    async fn read_one(State(store): State<Arc<Store>>, Path(name): Path<String>) -> Result<Json<Value>, StatusCode> {
+        let lies = store.every(store.lie);
+        let values = store.values.lock();
+        let values = values.get(&name).ok_or(StatusCode::NOT_FOUND)?;
+        // Old enough to be wrong even while another write is running.
+        let at = values.len().saturating_sub(if lies { 5 } else { 1 });
+        Ok(Json(values[at].clone()))
+    }
+
+    async fn write_one(
+        State(store): State<Arc<Store>>,
+        Path(name): Path<String>,
+        headers: http::HeaderMap,
+        Json(body): Json<Value>,
+    ) -> StatusCode {
+        assert_eq!(headers[crate::client::REQUEST_ID_HEADER].len(), 32);
+        if !store.loses() {
+            store.values.lock().entry(name).or_default().push(body);
+        }
+        if store.every(store.fail) {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else {
+            StatusCode::OK
+        }
+    }
+
+    async fn judged(store: Store, retry: Retry) -> (History, Costs) {
+        let router = Router::new()
+            .route("/meshes/default/meshtrafficpermissions/{name}", get(read_one).put(write_one))
+            .with_state(Arc::new(store));
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut server = JoinSet::new();
+        server.spawn(async move { axum::serve(listener, router).await.unwrap() });
+        let nodes = vec![Api::new(Target::Tcp(address)), Api::new(Target::Tcp(address))];
+        let registers = Registers::start(Plan {
+            nodes,
+            mesh: "default".into(),
+            name: "register".into(),
+            writers: 2,
+            readers: 2,
+            rate: 500,
+            retry,
+        });
+        let enough = async || {
+            let done = registers.so_far(|h| (h.acknowledged(), h.reads.len()));
+            Ok(Poll::when(done.0 > 150 && done.1 > 150, (), || format!("{done:?}")))
+        };
+        wait_until("enough operations", Duration::from_secs(60), POLL, enough)
+            .await
+            .unwrap();
+        registers.stop().await
+    }
+
+    #[tokio::test]
+    async fn a_right_store_passes() {
+        let (history, costs) = judged(Store::default(), Retry::SameId).await;
+        assert!(history.violations().is_empty(), "{}", history.violations()[0]);
+        assert_eq!(
+            (costs.failed_attempts, costs.failed_reads, costs.refusals.len()),
+            (0, 0, 0),
+            "{costs:?}"
+        );
+        assert_eq!(history.acknowledged(), history.writes.len());
+    }
+
+    #[tokio::test]
+    async fn an_attempt_without_an_answer_is_sent_again_or_ends_its_key() {
+        let fails = || Store {
+            fail: 10,
+            ..Store::default()
+        };
+        let (history, costs) = judged(fails(), Retry::SameId).await;
+        assert!(history.violations().is_empty() && costs.failed_attempts > 0);
+        assert_eq!((history.acknowledged(), history.newest().len()), (history.writes.len(), 2));
+        assert!(history.writes.iter().any(|w| w.attempts > 1));
+        let (history, _) = judged(fails(), Retry::Never).await;
+        assert!(history.violations().is_empty());
+        assert!(history.acknowledged() < history.writes.len() && history.newest().len() > 2);
+    }
+
+    #[tokio::test]
+    async fn a_store_that_loses_or_lies_is_caught() {
+        let (history, _) = judged(
+            Store {
+                lose: 20,
+                ..Store::default()
+            },
+            Retry::SameId,
+        )
+        .await;
+        let lost = |v: &crate::oracles::registers::Violation| matches!(v.wrong, Wrong::Missing { .. });
+        assert!(history.violations().iter().any(lost));
+        let (history, _) = judged(
+            Store {
+                lie: 9,
+                ..Store::default()
+            },
+            Retry::SameId,
+        )
+        .await;
+        assert!(!history.violations().is_empty());
+    }
+}

@@ -1,0 +1,139 @@
+//! Sends writes that wait for zones, and checks whether the answers are true. The claims go to [`crate::oracles::applied`]. Each is checked
+//! at once, at the node that made it; whether there was any zone to check is recorded too.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use crate::client::{Answer, Api};
+use crate::oracles;
+use crate::oracles::applied::{self, Claim, ClaimTally, ZoneSeen};
+use crate::processes::wait::Pace;
+use crate::report::Report;
+use crate::traffic::registers;
+use crate::zone_streams;
+
+/// Interval of the writes.
+const PERIOD: Duration = Duration::from_secs(1);
+/// Longest time for which a write waits for zones, as the value of the parameter and as the deadline of the call.
+const WAIT: &str = "5s";
+const CALL: Duration = Duration::from_secs(20);
+/// Header of answers to writes that waited.
+const APPLIED_HEADER: &str = "ursa-applied";
+
+/// Name of the resource that is written.
+const NAME: &str = "waiting";
+
+/// The results of the writes with `?wait` so far.
+#[derive(Debug, Default)]
+pub struct WaitResults {
+    /// The claims in the answers, and the results of checking them.
+    said: ClaimTally,
+    /// Writes whose answers did not claim that all zones have stored them.
+    without: u64,
+}
+
+/// The running writes. Dropping it stops them.
+#[derive(Debug)]
+pub struct Waits {
+    seen: Arc<Mutex<WaitResults>>,
+    task: JoinSet<()>,
+}
+
+impl Waits {
+    /// Starts writing, at each node in turn.
+    #[must_use]
+    pub fn start(nodes: &[Api], mesh: &str) -> Self {
+        let (seen, mut task) = (Arc::<Mutex<WaitResults>>::default(), JoinSet::new());
+        let (nodes, mesh, to) = (nodes.to_vec(), mesh.to_owned(), seen.clone());
+        task.spawn(async move {
+            let (mut pace, mut turn) = (Pace::every(PERIOD), 0_u64);
+            loop {
+                pace.slot().await;
+                turn += 1;
+                let Some(node) = usize::try_from(turn).ok().and_then(|n| nodes.get(n % nodes.len().max(1))) else {
+                    return;
+                };
+                match once(&node.fork().with_deadline(CALL), &mesh, turn, &to).await {
+                    Ok(Some(claim)) => to.lock().said.look_into(&claim),
+                    Ok(None) | Err(_) => {
+                        to.lock().without += 1;
+                        pace = Pace::every(PERIOD);
+                    }
+                }
+            }
+        });
+        Self { seen, task }
+    }
+
+    /// Stops and returns the results.
+    pub async fn stop(mut self) -> WaitResults {
+        self.task.shutdown().await;
+        std::mem::take(&mut *self.seen.lock())
+    }
+}
+
+impl WaitResults {
+    /// Judges the results.
+    pub fn judge(&self, report: &mut Report, during: &str) {
+        let Self { said, without } = self;
+        let name = format!("{during}what ?wait says is stored in every zone is stored there");
+        let looked = format!(
+            "{} claims, {} looks into a zone, {without} writes without a claim",
+            said.claims, said.looks
+        );
+        match said.holds() {
+            None => report.fact(&name, format!("not judged: no zone was online and reported; {looked}")),
+            Some(holds) => drop(report.verdict(
+                oracles::APPLIED,
+                &name,
+                holds,
+                match said.wrong.first() {
+                    Some(first) => format!("{} findings, the first: {first}", said.wrong.len()),
+                    None if !holds => format!("zones were online, and nothing was looked into: {looked}"),
+                    None => looked,
+                },
+            )),
+        }
+    }
+}
+
+/// Path of the resource that is written.
+#[must_use]
+pub fn path(mesh: &str) -> String {
+    registers::path(mesh, NAME)
+}
+
+async fn once(api: &Api, mesh: &str, turn: u64, seen: &Mutex<WaitResults>) -> anyhow::Result<Option<Claim>> {
+    let streams = async || -> anyhow::Result<BTreeMap<String, String>> {
+        let open = zone_streams::streams(api).await?;
+        Ok(open.into_iter().map(|(zone, stream)| (zone, stream.id)).collect())
+    };
+    let stored = async |revision: u64| -> anyhow::Result<BTreeMap<String, u64>> {
+        Ok(applied::stored_in(
+            &api.get_json(&format!("/zones/_applied?revision={revision}")).await?,
+        ))
+    };
+    let before = streams().await?;
+    let online = !stored(1).await?.is_empty();
+    seen.lock().said.online |= online;
+    let question = format!("{}?wait={WAIT}", path(mesh));
+    let answer: Answer = api.put(&question, &registers::resource(mesh, NAME, turn)).await?.success()?;
+    if answer.headers.get(APPLIED_HEADER).is_none_or(|value| value != "true") {
+        return Ok(None);
+    }
+    let revision = answer.revision().context("an answer without a revision")?;
+    let stored = stored(revision).await?;
+    let after = streams().await?.into_iter().map(|(zone, stream)| {
+        let stored = stored.get(&zone).copied();
+        (zone, ZoneSeen { stream, stored })
+    });
+    Ok(Some(Claim {
+        revision,
+        before,
+        after: after.collect(),
+    }))
+}

@@ -1,0 +1,58 @@
+//! Reads which zone has an open KDS stream at which node of the global control plane.
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::client::Api;
+
+/// A zone's open stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stream {
+    /// Its id, which is different for each connection.
+    pub id: String,
+    /// The instance of the node that serves the stream.
+    pub instance: String,
+}
+
+/// The open streams of all zones, as this node knows them.
+///
+/// # Errors
+/// If it does not answer.
+pub async fn streams(node: &Api) -> anyhow::Result<BTreeMap<String, Stream>> {
+    Ok(streams_in(&node.get_json("/zones/_overview").await?))
+}
+
+fn streams_in(overview: &Value) -> BTreeMap<String, Stream> {
+    let list = |v: &Value| v.as_array().cloned().unwrap_or_default();
+    let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
+    let mut open = BTreeMap::new();
+    for zone in list(&overview["items"]) {
+        for subscription in list(&zone["zoneInsight"]["subscriptions"]) {
+            if subscription["disconnectTime"].is_null() {
+                let stream = Stream {
+                    id: text(&subscription["id"]),
+                    instance: text(&subscription["globalInstanceId"]),
+                };
+                open.insert(text(&zone["name"]), stream);
+            }
+        }
+    }
+    open
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_open_streams_count() {
+        let overview = json!({"items": [
+            {"name": "east", "zoneInsight": {"subscriptions": [{"id": "1", "globalInstanceId": "a", "disconnectTime": "x"}, {"id": "2", "globalInstanceId": "b"}]}},
+            {"name": "west", "zoneInsight": {"subscriptions": [{"id": "3", "globalInstanceId": "a", "disconnectTime": "x"}]}}]});
+        let open = streams_in(&overview);
+        assert_eq!(open.len(), 1);
+        assert_eq!((open["east"].id.as_str(), open["east"].instance.as_str()), ("2", "b"));
+    }
+}

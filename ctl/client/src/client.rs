@@ -1,0 +1,291 @@
+//! The client for a control plane's REST API.
+//!
+//! Input: a [`Context`]. Output: responses as JSON, or an [`Error`] with the control plane's message.
+//!
+//! - Each request goes to the first node that responds. A write carries an id, so a retry does not apply it twice.
+//! - The token is only sent over TLS, to a server whose certificate the context's CA has signed.
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::{Method, StatusCode, Uri, body::Bytes, http::response::Parts};
+use rustls::ClientConfig;
+use serde_json::Value;
+use tokio::runtime::{Builder, Runtime};
+use ursa_client::{CONNECT, Change, Connection, PATIENCE, Request, server_name};
+use ursa_runtime::error::Chain;
+use ursa_runtime::tls;
+
+use crate::contexts::Context;
+use crate::error::{Error, Exit, Result};
+
+mod follow;
+mod refusal;
+
+/// The `User-Agent` header.
+const AGENT: &str = concat!("ursactl/", env!("CARGO_PKG_VERSION"));
+/// Connect timeout when there is another node to try.
+const CONNECT_TO_ONE_OF_SEVERAL: Duration = Duration::from_secs(3);
+/// Timeout for checking whether a node responds.
+const PROBE: Duration = Duration::from_secs(5);
+/// Attempts per request when connections break or the outcome is unknown.
+const ATTEMPTS: usize = 4;
+/// Maximum page size of the API.
+pub const PAGE: usize = 1000;
+/// Maximum number of items that are read from a list.
+const MAX_ITEMS: usize = 1_000_000;
+
+/// A successful response.
+#[derive(Clone, Debug, Default)]
+pub struct Answer {
+    pub status: u16,
+    pub body: Value,
+    /// The body if it is not JSON, such as a token.
+    pub text: String,
+    /// The revision of the returned state, or of the change that the request made.
+    pub revision: u64,
+    /// The history that the revision belongs to.
+    pub history: String,
+    /// The resource's `ETag`, for a conditional write.
+    pub tag: String,
+}
+
+/// A blocking client for one control plane. It fails over between the nodes.
+pub struct Client {
+    runtime: Runtime,
+    addresses: Vec<String>,
+    tls: Arc<ClientConfig>,
+    token: String,
+    /// The connection, kept for the next request.
+    open: Option<Connection>,
+    /// Timeout for one response.
+    patience: Duration,
+    attempts: usize,
+}
+
+type Attempt<T> = std::result::Result<T, Broken>;
+
+/// Why one attempt of a request failed.
+enum Broken {
+    /// The next attempt, or another node, may succeed.
+    Again(Error),
+    /// The control plane responded that it is temporarily unavailable. A retry may succeed.
+    Later(Error),
+    /// A retry would fail in the same way on every node.
+    Final(Error),
+}
+
+impl From<ursa_client::Error> for Broken {
+    fn from(error: ursa_client::Error) -> Self {
+        use ursa_client::Error::{Away, Certificate, Malformed, Port};
+        let message = error.to_string();
+        match error {
+            Away(_) => Self::Again(Error::new(Exit::Unreachable, message)),
+            Port(_) | Certificate(_) | Malformed(_) => Self::Final(Error::usage(message)),
+        }
+    }
+}
+
+impl Client {
+    pub fn new(context: &Context) -> Result<Self> {
+        Ok(Self {
+            runtime: runtime()?,
+            addresses: context.addresses.clone(),
+            tls: tls_config(context)?,
+            token: context.token.clone(),
+            open: None,
+            patience: PATIENCE,
+            attempts: ATTEMPTS.max(context.addresses.len()),
+        })
+    }
+
+    /// Another connection to the same control plane, for another thread.
+    pub fn another(&self) -> Result<Self> {
+        Ok(Self {
+            runtime: runtime()?,
+            addresses: self.addresses.clone(),
+            tls: self.tls.clone(),
+            token: self.token.clone(),
+            open: None,
+            patience: self.patience,
+            attempts: self.attempts,
+        })
+    }
+
+    /// Sets a short timeout and turns retries off.
+    pub fn without_retries(mut self, patience: Duration) -> Self {
+        self.patience = patience;
+        self.attempts = 1;
+        self
+    }
+
+    /// Probes one node. Returns the error if it does not respond.
+    pub fn probe(&self, address: &str) -> Option<Error> {
+        let asked = self.another().and_then(|client| {
+            let mut alone = client.without_retries(PROBE);
+            alone.addresses = vec![address.to_owned()];
+            alone.get("/")
+        });
+        // A node that denies access has responded.
+        asked.err().filter(|error| error.exit() != Exit::Denied)
+    }
+
+    /// The address of the node that gets the next request.
+    pub fn address(&self) -> &str {
+        self.addresses.first().map_or("", String::as_str)
+    }
+
+    pub fn get(&mut self, path: &str) -> Result<Value> {
+        self.call(Method::GET, path, None).map(|answer| answer.body)
+    }
+
+    /// Like [`Client::get`], but returns `None` for 404.
+    pub fn find(&mut self, path: &str) -> Result<Option<Value>> {
+        match self.get(path) {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if error.exit() == Exit::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// All items of a list, over all its pages, up to `limit`.
+    pub fn list(&mut self, path: &str, limit: usize) -> Result<Vec<Value>> {
+        let limit = limit.min(MAX_ITEMS);
+        let joint = if path.contains('?') { '&' } else { '?' };
+        let mut next = Some(format!("{path}{joint}size={}", limit.clamp(1, PAGE)));
+        let mut items = Vec::new();
+        while let Some(path) = next.filter(|_| items.len() < limit) {
+            let mut page = self.get(&path)?;
+            next = page["next"].as_str().and_then(path_of);
+            match page["items"].take() {
+                Value::Array(more) if !more.is_empty() => items.extend(more),
+                _ => break,
+            }
+        }
+        items.truncate(limit);
+        Ok(items)
+    }
+
+    /// Sends one request, with retries. A write is applied only once.
+    pub fn call(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer> {
+        self.send(&method, path, body, "")
+    }
+
+    /// Makes a change, and returns the answer.
+    pub fn change(&mut self, change: &Change) -> Result<Value> {
+        let (method, path, body) = change.request();
+        self.call(method, &path, body.as_ref()).map(|answer| answer.body)
+    }
+
+    /// Replaces a resource if its `ETag` still equals `tag`.
+    pub fn replace(&mut self, path: &str, body: &Value, tag: &str) -> Result<Answer> {
+        self.send(&Method::PUT, path, Some(body), tag)
+    }
+
+    fn send(&mut self, method: &Method, path: &str, body: Option<&Value>, tag: &str) -> Result<Answer> {
+        let id = format!("{:032x}", rand::random::<u128>().max(1));
+        let mut attempt = 1;
+        let mut told = None;
+        loop {
+            let asked = self.once(method, path, body, &id, tag);
+            let error = match asked {
+                Ok(answer) => return Ok(answer),
+                Err(Broken::Final(error)) => return Err(error),
+                Err(Broken::Again(error)) => error,
+                Err(Broken::Later(error)) => told.insert(error).clone(),
+            };
+            self.open = None;
+            if attempt >= self.attempts {
+                // Prefer a node's error message to a connection error from another node.
+                return Err(told.unwrap_or(error));
+            }
+            attempt += 1;
+            self.addresses.rotate_left(1);
+        }
+    }
+
+    fn once(&mut self, method: &Method, path: &str, body: Option<&Value>, id: &str, tag: &str) -> Attempt<Answer> {
+        let id = if *method == Method::GET { "" } else { id };
+        let request = self.request(method, path, body, &[("ursa-request-id", id), ("if-match", tag)])?;
+        let mut open = match self.open.take() {
+            Some(open) if !open.is_closed() => open,
+            _ => self.connect()?,
+        };
+        let (head, body) = self.runtime.block_on(open.exchange(request, self.patience))?;
+        let answer = self.read(&head, &body)?;
+        self.open = Some(open);
+        Ok(answer)
+    }
+
+    /// Builds a request. `more` holds extra headers; empty ones are omitted.
+    fn request(&self, method: &Method, path: &str, body: Option<&Value>, more: &[(&'static str, &str)]) -> Attempt<Request> {
+        let mut request = ursa_client::request(self.address(), &self.token, method, path, body)?;
+        for (name, value) in [("user-agent", AGENT)].iter().chain(more) {
+            if let (false, Ok(value)) = (value.is_empty(), value.parse()) {
+                request.headers_mut().insert(*name, value);
+            }
+        }
+        Ok(request)
+    }
+
+    /// Converts a response into an [`Answer`] or an error.
+    fn read(&self, head: &Parts, body: &Bytes) -> Attempt<Answer> {
+        let value: Option<Value> = serde_json::from_slice(body).ok();
+        if !head.status.is_success() {
+            let error = refusal::explain(head.status, value.as_ref(), self.address(), &self.token);
+            // The write was not applied, or the outcome is unknown; its id makes a retry safe. If this node has no leader, another node may have one.
+            return Err(match head.status {
+                StatusCode::GATEWAY_TIMEOUT => Broken::Later(error),
+                StatusCode::SERVICE_UNAVAILABLE if self.addresses.len() > 1 => Broken::Later(error),
+                _ => Broken::Final(error),
+            });
+        }
+        let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        Ok(Answer {
+            status: head.status.as_u16(),
+            text: if value.is_none() {
+                String::from_utf8_lossy(body).into_owned()
+            } else {
+                String::new()
+            },
+            body: value.unwrap_or_default(),
+            revision: text("ursa-revision").parse().unwrap_or(0),
+            history: text("ursa-history").to_owned(),
+            tag: text("etag").to_owned(),
+        })
+    }
+
+    fn connect(&self) -> Attempt<Connection> {
+        let limit = if self.addresses.len() > 1 {
+            CONNECT_TO_ONE_OF_SEVERAL
+        } else {
+            CONNECT
+        };
+        let opening = Connection::open(self.address(), self.tls.clone(), limit.min(self.patience));
+        Ok(self.runtime.block_on(opening)?)
+    }
+}
+
+pub fn runtime() -> Result<Runtime> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Error::failed(format!("cannot start: {error}")))
+}
+
+/// Path and query of a link in an answer.
+fn path_of(link: &str) -> Option<String> {
+    let uri: Uri = link.parse().ok()?;
+    uri.path_and_query().map(|path| path.as_str().to_owned())
+}
+
+/// Trusts the context's CA, or this machine's CAs if it has none. A zone's standby nodes forward connections, so a certificate from the context's CA
+/// may name any of the nodes.
+pub fn tls_config(context: &Context) -> Result<Arc<ClientConfig>> {
+    if !context.ca.is_empty() {
+        let names = context.addresses.iter().filter_map(|address| server_name(address).ok());
+        let config = tls::server_verifier_of(context.ca.as_bytes(), names.collect());
+        let config = config.and_then(|verifier| tls::client_config_by(verifier, &["http/1.1"]));
+        return config.map_err(|error| Error::usage(format!("the {}", Chain(&error))));
+    }
+    let mut config = tls::public_client_config(None).map_err(|error| Error::failed(Chain(&error).to_string()))?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}

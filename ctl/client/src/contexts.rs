@@ -1,0 +1,261 @@
+//! The saved control planes, in `~/.config/ursa/config.yaml` (mode 0600, because it holds tokens). The contexts of kumactl are available too,
+//! read-only.
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use ursa_runtime::{document, fs, text};
+
+use crate::error::{Error, Result};
+
+/// Largest configuration file. A context has a CA and a token, which are some KiB.
+const MAX_FILE: u64 = 4 * 1024 * 1024;
+
+/// One control plane and the credentials for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Context {
+    pub name: String,
+    /// `host:port` of its nodes; the first that answers is used.
+    pub addresses: Vec<String>,
+    /// PEM of the CA of its certificates. Empty: the authorities that this machine trusts.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub ca: String,
+    /// The user's token. Empty for anonymous access, which may read most things.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub token: String,
+    /// The default mesh.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub mesh: String,
+    /// Whether the context comes from kumactl's configuration.
+    #[serde(skip)]
+    pub foreign: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct File {
+    current: String,
+    contexts: Vec<Context>,
+}
+
+/// All contexts, and which one is in use.
+#[derive(Clone, Debug, Default)]
+pub struct Contexts {
+    path: PathBuf,
+    file: File,
+    foreign: Vec<Context>,
+    foreign_current: String,
+}
+
+impl Contexts {
+    /// Reads the file that is named, or the usual one; neither has to exist.
+    pub fn read(named: Option<&Path>) -> Result<Self> {
+        let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
+        let path = match (named, std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from)) {
+            (Some(path), _) => path.to_owned(),
+            (None, Some(folder)) if folder.is_absolute() => folder.join("ursa/config.yaml"),
+            (None, _) => match &home {
+                Some(home) => home.join(".config/ursa/config.yaml"),
+                None => {
+                    return Err(Error::usage(
+                        "the variable HOME is not set: name the configuration file with --config",
+                    ));
+                }
+            },
+        };
+        let file = match open(&path)? {
+            Some(value) if !value.is_object() => return Err(damaged(&path, "it has no fields such as `contexts`")),
+            Some(value) => serde_json::from_value(value).map_err(|error| damaged(&path, &error.to_string()))?,
+            None => File::default(),
+        };
+        // With an explicit configuration file, kumactl's contexts are not read.
+        let (foreign, foreign_current) = match home.filter(|_| named.is_none()) {
+            Some(home) => kumactl(&home.join(".kumactl/config")),
+            None => Default::default(),
+        };
+        Ok(Self {
+            path,
+            file,
+            foreign,
+            foreign_current,
+        })
+    }
+
+    /// Lists ursactl's contexts, then kumactl's. A kumactl context is skipped if its name is taken.
+    pub fn all(&self) -> impl Iterator<Item = &Context> {
+        let own = &self.file.contexts;
+        let others = self.foreign.iter().filter(|other| own.iter().all(|own| own.name != other.name));
+        own.iter().chain(others)
+    }
+
+    pub fn current(&self) -> Option<&Context> {
+        let name = if self.file.current.is_empty() {
+            &self.foreign_current
+        } else {
+            &self.file.current
+        };
+        self.all().find(|context| context.name == *name)
+    }
+
+    pub fn named(&self, name: &str) -> Result<&Context> {
+        self.all().find(|context| context.name == name).ok_or_else(|| {
+            let known: Vec<&str> = self.all().map(|context| context.name.as_str()).collect();
+            let known = if known.is_empty() {
+                "there is none".to_owned()
+            } else {
+                format!("there are: {}", known.join(", "))
+            };
+            Error::usage(format!("there is no context {name:?}; {known}"))
+        })
+    }
+
+    pub fn use_context(&mut self, name: &str) -> Result<()> {
+        self.file.current = self.named(name)?.name.clone();
+        self.write()
+    }
+
+    /// Adds a context or replaces the one of its name, and makes it the current one.
+    pub fn put(&mut self, context: Context) -> Result<()> {
+        self.file.current.clone_from(&context.name);
+        match self.file.contexts.iter_mut().find(|known| known.name == context.name) {
+            Some(known) => *known = context,
+            None => self.file.contexts.push(context),
+        }
+        self.write()
+    }
+
+    pub fn remove(&mut self, name: &str) -> Result<()> {
+        if self.named(name)?.foreign {
+            return Err(Error::usage(format!("{name:?} is a context of kumactl: remove it there")));
+        }
+        self.file.contexts.retain(|context| context.name != name);
+        if self.file.current == name {
+            self.file.current.clear();
+        }
+        self.write()
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn write(&self) -> Result<()> {
+        let failed = |error: &dyn std::fmt::Display| Error::failed(format!("cannot write {}: {error}", self.path.display()));
+        let text = serde_saphyr::to_string(&self.file).map_err(|error| failed(&error))?;
+        if let Some(folder) = self.path.parent().filter(|folder| !folder.as_os_str().is_empty()) {
+            fs::create_dir(folder, 0o700).map_err(|error| failed(&error))?;
+        }
+        fs::write_atomic(&self.path, text.as_bytes(), fs::PRIVATE).map_err(|error| failed(&error))
+    }
+}
+
+/// The content of a file; `None` if there is no such file, or nothing in it.
+fn open(path: &Path) -> Result<Option<Value>> {
+    let text = match text::read(path, MAX_FILE) {
+        Ok(text) => text,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(Error::usage(format!("cannot read {}: {error}", path.display()))),
+    };
+    let value = document::from_yaml(&text).map_err(|reason| damaged(path, &reason))?;
+    Ok(Some(value).filter(|value| !value.is_null()))
+}
+
+fn damaged(path: &Path, reason: &str) -> Error {
+    Error::usage(format!("the configuration {} cannot be used: {reason}", path.display()))
+}
+
+/// Reads kumactl's contexts and the name of its current one. An unreadable file is ignored, because the user did not ask for it.
+/// Source: Kuma, `pkg/config/app/kumactl/v1alpha1/config.proto`; the file is YAML.
+fn kumactl(path: &Path) -> (Vec<Context>, String) {
+    let Ok(Some(file)) = open(path) else { return Default::default() };
+    let text = |value: &Value, pointer: &str| value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let list = |field: &str| file.get(field).and_then(Value::as_array).cloned().unwrap_or_default();
+    let planes = list("controlPlanes");
+    let contexts = list("contexts").into_iter().filter_map(|context| {
+        let plane = planes
+            .iter()
+            .find(|plane| text(plane, "/name") == text(&context, "/controlPlane"))?;
+        let server = plane.pointer("/coordinates/apiServer")?;
+        let ca = text(server, "/caCertFile");
+        Some(Context {
+            name: text(&context, "/name"),
+            addresses: vec![text(server, "/url")],
+            ca: ursa_runtime::tls::read_pem(Path::new(&ca)).unwrap_or_default(),
+            token: text(server, "/authConf/token"),
+            mesh: text(&context, "/defaults/mesh"),
+            foreign: true,
+        })
+    });
+    (contexts.collect(), text(&file, "/currentContext"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    fn context(name: &str) -> Context {
+        Context {
+            name: name.to_owned(),
+            addresses: vec!["cp:5682".to_owned()],
+            ca: "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n".to_owned(),
+            token: "eyJ.a.b".to_owned(),
+            ..Context::default()
+        }
+    }
+
+    #[test]
+    fn contexts_are_kept_in_a_private_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("new/config.yaml");
+        let mut contexts = Contexts::read(Some(&path)).unwrap();
+        assert!(contexts.current().is_none());
+        contexts.put(context("a")).unwrap();
+        contexts.put(context("b")).unwrap();
+        contexts.use_context("a").unwrap();
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+
+        let mut again = Contexts::read(Some(&path)).unwrap();
+        assert_eq!(again.current(), Some(&context("a")));
+        again.remove("a").unwrap();
+        assert!(again.current().is_none() && again.all().count() == 1);
+        let error = again.use_context("x").unwrap_err().to_string();
+        assert!(error.contains("there are: b"), "{error}");
+    }
+
+    #[test]
+    fn a_file_that_is_damaged_is_named_with_the_reason() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("config.yaml");
+        for (text, reason) in [
+            ("contexts: [", "config.yaml"),
+            ("contxts: []", "unknown field"),
+            ("- a", "config.yaml"),
+        ] {
+            std::fs::write(&path, text).unwrap();
+            let error = Contexts::read(Some(&path)).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+        std::fs::write(&path, "").unwrap();
+        assert!(Contexts::read(Some(&path)).is_ok());
+    }
+
+    #[test]
+    fn the_contexts_of_kumactl_are_understood() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("config");
+        let text = "contexts:\n- controlPlane: demo\n  name: demo\ncontrolPlanes:\n- coordinates:\n    apiServer:\n      authConf:\n        token: t\n      \
+                    authType: tokens\n      url: https://cp:5682\n  name: demo\ncurrentContext: demo\n";
+        std::fs::write(&path, text).unwrap();
+        let (contexts, current) = kumactl(&path);
+        assert_eq!(current, "demo");
+        assert_eq!(
+            (contexts[0].addresses[0].as_str(), contexts[0].token.as_str()),
+            ("https://cp:5682", "t")
+        );
+        std::fs::write(&path, "][").unwrap();
+        assert!(kumactl(&path).0.is_empty());
+    }
+}

@@ -1,0 +1,81 @@
+//! The error of a command: a message for the user and an exit code for scripts. Each code tells the caller what it can do next.
+use std::fmt;
+use std::process::ExitCode;
+
+/// The exit code of a command that did not finish normally.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// Refused by the control plane, or impossible.
+    Failed = 1,
+    /// The command line, a file or the configuration is wrong. clap uses the same code.
+    Usage = 2,
+    /// There is no such resource.
+    NotFound = 3,
+    /// The change was made, but has not reached all zones yet.
+    Late = 4,
+    /// No control plane could be reached, or none can answer at the moment: try again.
+    Unreachable = 5,
+    /// Not logged in, or not allowed.
+    Denied = 6,
+    /// `diff` found differences, which it has shown.
+    Differs = 7,
+    /// `auth can-i` has said no.
+    No = 8,
+    /// The reader closed the output, as `head` does. This is not a failure.
+    Closed = 0,
+}
+
+/// Why a command did not do what it was asked for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error {
+    exit: Exit,
+    message: String,
+}
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+impl Error {
+    pub fn new(exit: Exit, message: impl Into<String>) -> Self {
+        Self {
+            exit,
+            message: message.into(),
+        }
+    }
+
+    pub fn failed(message: impl Into<String>) -> Self {
+        Self::new(Exit::Failed, message)
+    }
+
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(Exit::Usage, message)
+    }
+
+    pub fn exit(&self) -> Exit {
+        self.exit
+    }
+
+    /// Prefixes the message with what the command was working on.
+    #[must_use]
+    pub fn about(mut self, what: impl fmt::Display) -> Self {
+        self.message = format!("{what}: {}", self.message);
+        self
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        match exit {
+            // As with kubectl and diff.
+            Exit::Differs | Exit::No => Self::from(Exit::Failed as u8),
+            _ => Self::from(exit as u8),
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Discovers all nodes of this machine's control planes with `GET /cluster`, so that the machine does not depend on the node that enrolled it.
+use std::path::Path;
+
+use serde_json::json;
+use ursa_ctl_client::addresses;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::contexts::Context;
+
+use crate::configuration::{ca_file, global_file};
+use crate::files::{File, Journal, Reader, WORKLOADS};
+use crate::login::login;
+use crate::plane::{Local, Plane, nodes};
+use crate::record::Record;
+use crate::stop::{Result, Stop};
+use crate::system;
+use crate::units::CONTROL_PLANE;
+
+/// Maximum number of addresses in a list: enough for a few nodes and their former addresses.
+const MAX_ADDRESSES: usize = 16;
+
+/// Adds the nodes of the enrolling control plane to the record. `ca` is its CA. Failures are ignored, because the daily renewal tries again.
+pub(crate) fn learn(record: &mut Record, ca: &str) {
+    let ask = || {
+        let context = Context {
+            addresses: addresses(&record.entrance).ok()?,
+            ca: ca.to_owned(),
+            ..Context::default()
+        };
+        let cluster = Client::new(&context).ok()?.get("/cluster").ok()?;
+        let members = nodes(&cluster).into_values();
+        Some(
+            members
+                .filter_map(|member| Some(member.rsplit_once(':')?.0.to_owned()))
+                .collect::<Vec<_>>(),
+        )
+    };
+    let hosts = ask().unwrap_or_default();
+    add(&mut record.entrance, &hosts);
+    match record.plane() {
+        Some(Plane::Zone) => add(&mut record.global, &hosts),
+        // A zone's own proxies ask at localhost.
+        _ => add(&mut record.control_planes, &hosts),
+    }
+}
+
+/// Adds hosts to a list of URLs, with the scheme and port of the first URL. It removes none, because an entry may be a name for all nodes.
+fn add(urls: &mut Vec<String>, hosts: &[String]) {
+    let Some((scheme, port)) = urls.first().and_then(|first| {
+        let (scheme, rest) = first.split_once("://")?;
+        Some((scheme.to_owned(), rest.rsplit_once(':')?.1.to_owned()))
+    }) else {
+        return;
+    };
+    for host in hosts {
+        let url = format!("{scheme}://{host}:{port}");
+        if !urls.contains(&url) && urls.len() < MAX_ADDRESSES {
+            urls.push(url);
+        }
+    }
+}
+
+/// Brings the record and the files of this machine's programs up to date. A sidecar takes the new addresses at its next start.
+pub(crate) fn update(record: &mut Record) -> Result<()> {
+    let before = record.clone();
+    if let Some(plane) = record.plane().filter(|_| record.node > 0) {
+        record.members = Local::of(plane)?.nodes()?;
+    }
+    let ca = match record.plane() {
+        Some(Plane::Zone) => global_file("global-ca.crt"),
+        _ => ca_file(),
+    };
+    if let Ok(ca) = std::fs::read_to_string(ca) {
+        learn(record, &ca);
+    }
+    if *record == before {
+        return Ok(());
+    }
+    for workload in &record.workloads {
+        let path = format!("{WORKLOADS}/{}/proxy.yaml", workload.name);
+        replace(&path, Reader::Proxies, &before.control_planes, &record.control_planes)?;
+    }
+    let zone = Plane::Zone.configuration();
+    if replace(zone, Reader::ControlPlane, &before.global, &record.global)? {
+        // The control plane reads the addresses only at start. Proxies keep running during the restart.
+        system::run("systemctl", &["restart", CONTROL_PLANE])?;
+    }
+    record.write()?;
+    login(record)
+}
+
+/// Replaces the old addresses in a file, and returns whether it did. A list that was edited by hand is left alone.
+fn replace(path: &str, reader: Reader, old: &[String], new: &[String]) -> Result<bool> {
+    if old == new || !Path::new(path).exists() {
+        return Ok(false);
+    }
+    let text = std::fs::read_to_string(path).map_err(|error| Stop::because(format_args!("cannot read {path}"), &error))?;
+    let (old, new) = (json!(old).to_string(), json!(new).to_string());
+    if !text.contains(&old) {
+        eprintln!("{path} was changed by hand and is left alone. The nodes of its control plane are {new}");
+        return Ok(false);
+    }
+    Journal::default().write(&File::new(path, text.replacen(&old, &new, 1), reader))?;
+    println!("{path} names all nodes of its control plane: {new}");
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_added_once() {
+        let mut urls = vec!["https://lb.example.com:5678".to_owned()];
+        let hosts = ["10.0.0.5".to_owned(), "[fd00::6]".to_owned()];
+        for _ in 0..2 {
+            add(&mut urls, &hosts);
+            assert_eq!(
+                urls,
+                ["https://lb.example.com:5678", "https://10.0.0.5:5678", "https://[fd00::6]:5678"]
+            );
+        }
+        let many: Vec<String> = (0..99).map(|n| format!("10.0.1.{n}")).collect();
+        add(&mut urls, &many);
+        assert_eq!(urls.len(), MAX_ADDRESSES);
+        let mut none = Vec::new();
+        add(&mut none, &hosts);
+        assert!(none.is_empty());
+    }
+}

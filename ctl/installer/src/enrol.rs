@@ -1,0 +1,75 @@
+//! Redeems an enrolment token at its control plane, to get this machine's credentials. Nothing is sent until the server's certificate has been
+//! verified with the CA in the token.
+use hyper::Method;
+use serde::Deserialize;
+use serde_json::json;
+use ursa_ctl_client::addresses;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::error::{Error, Exit};
+
+use crate::stop::{Result, Stop};
+use crate::token::Token;
+
+/// What the control plane answers.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Admission {
+    /// PEM of the CA of the control plane's certificates.
+    pub ca: String,
+    /// Where zones connect at a global control plane, or proxies at a zone's.
+    pub addresses: Vec<String>,
+    pub token: String,
+    /// RFC 3339.
+    #[serde(default)]
+    pub valid_until: String,
+}
+
+/// A client for the control plane that issued a token, verified with the token's CA.
+pub(crate) struct Issuer {
+    client: Client,
+    /// `host:port` of the node that answered.
+    pub address: String,
+}
+
+impl Issuer {
+    /// Connects to the token's control plane. Changes nothing on either side.
+    pub(crate) fn find(token: &Token) -> Result<Self> {
+        if token.has_expired() {
+            return Err(Stop::refused(format!("the token expired at {}: ask for a new one", token.expires)));
+        }
+        let context = Context {
+            addresses: addresses(&token.addresses).map_err(|why| Stop::usage(format!("the token is damaged: {why}")))?,
+            ca: token.ca.clone(),
+            ..Context::default()
+        };
+        let unreachable = |why: Error| {
+            Stop::refused(format!(
+                "the control plane of the token cannot be reached: {why}\nAllow connections from this machine to {}, and check that the clocks agree",
+                token.addresses.join(" or ")
+            ))
+        };
+        let mut client = Client::new(&context).map_err(unreachable)?;
+        client.get("/").map_err(unreachable)?;
+        let address = client.address().to_owned();
+        Ok(Self { client, address })
+    }
+
+    /// Redeems the token. One `installation` may repeat the request if the response was lost.
+    pub(crate) fn enter(&mut self, token: &Token, installation: &str) -> Result<Admission> {
+        let shown = json!({"secret": token.secret, "installation": installation});
+        let path = format!("/enrolments/{}/redeem", token.id);
+        let answer = self.client.call(Method::POST, &path, Some(&shown)).map_err(|why| refusal(&why))?;
+        serde_json::from_value(answer.body).map_err(|error| Stop::refused(format!("{} answers something unknown: {error}", self.address)))
+    }
+}
+
+fn refusal(why: &Error) -> Stop {
+    match why.exit() {
+        // The token may have been redeemed, and only the response lost.
+        Exit::Unreachable => Stop::failed(format!(
+            "the token could not be redeemed: {why}\nRun the same command again: the token may still work"
+        )),
+        _ => Stop::refused(format!("the control plane refuses the token: {why}")),
+    }
+}

@@ -1,0 +1,220 @@
+//! Ursa's files on a machine, and a journal that can roll changes back.
+use std::fs::{self, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use similar::{ChangeTag, TextDiff};
+
+use crate::stop::{Result, Stop};
+use crate::system;
+
+pub(crate) const CONFIGURATION: &str = "/etc/ursa";
+pub(crate) const WORKLOADS: &str = "/etc/ursa/workloads";
+pub(crate) const CREDENTIALS: &str = "/etc/ursa/credentials";
+pub(crate) const STATE: &str = "/var/lib/ursa";
+pub(crate) const ZONE_INGRESS: &str = "/etc/ursa/zone-ingress.yaml";
+
+/// Who may read a file, besides root: the group of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    Root,
+    ControlPlane,
+    Proxies,
+}
+
+impl Reader {
+    fn group(self) -> &'static str {
+        match self {
+            Self::Root => "root",
+            Self::ControlPlane => "ursa-cp",
+            Self::Proxies => "ursa-proxy",
+        }
+    }
+
+    pub(crate) fn mode(self) -> u32 {
+        if self == Self::Root { 0o600 } else { 0o640 }
+    }
+
+    /// The group's id. The package makes the groups.
+    pub(crate) fn id(self) -> Result<u32> {
+        let groups = fs::read_to_string("/etc/group").map_err(|error| Stop::because("cannot read /etc/group", &error))?;
+        group_id(&groups, self.group()).ok_or_else(|| {
+            let name = self.group();
+            Stop::failed(format!(
+                "there is no group {name}, which the package makes: `systemd-sysusers ursa.conf`"
+            ))
+        })
+    }
+}
+
+fn group_id(groups: &str, name: &str) -> Option<u32> {
+    let line = groups.lines().find(|line| line.split(':').next() == Some(name))?;
+    line.split(':').nth(2)?.parse().ok()
+}
+
+/// A file to write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct File {
+    pub path: PathBuf,
+    pub text: String,
+    pub reader: Reader,
+}
+
+impl File {
+    pub(crate) fn new(path: impl Into<PathBuf>, text: impl Into<String>, reader: Reader) -> Self {
+        Self {
+            path: path.into(),
+            text: text.into(),
+            reader,
+        }
+    }
+
+    /// Returns the file's current content if it differs from `text`.
+    pub(crate) fn other(&self) -> Option<String> {
+        fs::read_to_string(&self.path).ok().filter(|text| *text != self.text)
+    }
+}
+
+/// A file as it was.
+struct Before {
+    path: PathBuf,
+    content: Option<(Vec<u8>, u32, u32, u32)>,
+}
+
+/// A service as it was.
+struct Unit {
+    name: String,
+    ran: bool,
+}
+
+/// Records the changes that a command makes to this machine. [`Journal::undo`] rolls them back; dropping the journal keeps them.
+#[derive(Default)]
+pub(crate) struct Journal {
+    files: Vec<Before>,
+    units: Vec<Unit>,
+}
+
+impl Journal {
+    /// Writes a file, and its folder if it is missing. One that is already so is not touched.
+    pub(crate) fn write(&mut self, file: &File) -> Result<()> {
+        let failed = |error: std::io::Error| Stop::because(format_args!("cannot write {}", file.path.display()), &error);
+        let (group, mode) = (file.reader.id()?, file.reader.mode());
+        let before = fs::metadata(&file.path).ok().map(|is| (is.mode() & 0o7777, is.uid(), is.gid()));
+        let content = fs::read(&file.path).ok();
+        if content.as_deref() == Some(file.text.as_bytes()) && before == Some((mode, 0, group)) {
+            return Ok(());
+        }
+        if let Some(folder) = file.path.parent() {
+            ursa_runtime::fs::create_dir(folder, 0o755).map_err(failed)?;
+        }
+        self.files.push(Before {
+            path: file.path.clone(),
+            content: content
+                .zip(before)
+                .map(|(content, (mode, owner, group))| (content, mode, owner, group)),
+        });
+        replace(&file.path, file.text.as_bytes(), mode, 0, group).map_err(failed)
+    }
+
+    /// Writes a file that the operator may edit. If the existing file differs, it keeps that file and prints the diff, unless `force` is set.
+    pub(crate) fn offer(&mut self, file: &File, force: bool) -> Result<()> {
+        match file.other() {
+            Some(theirs) if !force => {
+                eprintln!("{} is kept as it is. With --force it would change:", file.path.display());
+                for change in TextDiff::from_lines(&theirs, &file.text).iter_all_changes() {
+                    match change.tag() {
+                        ChangeTag::Delete => eprint!("  - {change}"),
+                        ChangeTag::Insert => eprint!("  + {change}"),
+                        ChangeTag::Equal => {}
+                    }
+                }
+                Ok(())
+            }
+            _ => self.write(file),
+        }
+    }
+
+    /// Enables and starts a service. Restarts a running one if one of `files` has changed.
+    pub(crate) fn start(&mut self, unit: &str, files: &[&Path]) -> Result<()> {
+        let ran = system::is_active(unit);
+        let changed = self.files.iter().any(|before| files.contains(&before.path.as_path()));
+        if ran && !changed && system::succeeds("systemctl", &["is-enabled", "--quiet", unit]) {
+            return Ok(());
+        }
+        self.units.push(Unit {
+            name: unit.to_owned(),
+            ran,
+        });
+        system::run("systemctl", &["enable", "--now", "--quiet", unit])?;
+        if ran && changed {
+            system::run("systemctl", &["restart", unit])?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.units.is_empty()
+    }
+
+    /// Rolls back all changes in reverse order, and warns about those that fail.
+    pub(crate) fn undo(self) {
+        let warn = |done: Result<String>| done.map_or_else(|why| eprintln!("warning: {why}"), drop);
+        for unit in self.units.iter().rev().filter(|unit| !unit.ran) {
+            warn(system::run("systemctl", &["disable", "--now", "--quiet", &unit.name]));
+        }
+        for before in self.files.into_iter().rev() {
+            let done = match &before.content {
+                Some((content, mode, owner, group)) => replace(&before.path, content, *mode, *owner, *group),
+                None => fs::remove_file(&before.path),
+            };
+            // The folder of a workload goes with its last file.
+            if let Some(folder) = before.path.parent().filter(|folder| folder.starts_with(WORKLOADS)) {
+                let _ = fs::remove_dir(folder);
+            }
+            if let Err(error) = done {
+                eprintln!("warning: {} stays as it is: {error}", before.path.display());
+            }
+        }
+        for unit in self.units.iter().filter(|unit| unit.ran) {
+            warn(system::run("systemctl", &["restart", &unit.name]));
+        }
+    }
+}
+
+/// Replaces a file atomically, with the owner and mode already set.
+pub(crate) fn replace(path: &Path, content: &[u8], mode: u32, owner: u32, group: u32) -> std::io::Result<()> {
+    let folder = path.parent().unwrap_or(Path::new("/"));
+    let mut file = tempfile::Builder::new().prefix(".ursa-").tempfile_in(folder)?;
+    file.write_all(content)?;
+    chown(file.path(), Some(owner), Some(group))?;
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    fs::File::open(folder)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_are_found_by_their_whole_name() {
+        let groups = "root:x:0:\nursa-cp-old:x:7:\nursa-cp:x:998:\n";
+        assert_eq!(group_id(groups, "ursa-cp"), Some(998));
+        assert_eq!(group_id(groups, "ursa"), None);
+    }
+
+    #[test]
+    fn a_file_has_its_mode_and_nothing_is_left_beside_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("token");
+        let me = fs::metadata(folder.path()).unwrap();
+        for text in ["old", "new"] {
+            replace(&path, text.as_bytes(), 0o640, me.uid(), me.gid()).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+        }
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o640);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+}

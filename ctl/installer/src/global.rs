@@ -1,0 +1,152 @@
+//! Makes this machine a global control plane, to which zones connect: alone, or as a further node of one that is on other machines.
+use std::net::IpAddr;
+
+use crate::configuration::{self};
+use crate::files::{File, Journal};
+use crate::login::{login, tell_problems};
+use crate::node::{self, PORT};
+use crate::packages::with_package;
+use crate::plane::{Local, Plane};
+use crate::record::Record;
+use crate::setup::{Install, check_machine, own_address, show};
+use crate::stop::{Left, Result, Stop};
+use crate::token::{Share, Token};
+use crate::units::{DIAGNOSTICS, TIMER, ready};
+use crate::{Check, system};
+
+const UNIT: &str = "ursa-global-cp.service";
+const PORTS: [(u16, &str); 3] = [(DIAGNOSTICS, UNIT), (5682, UNIT), (5685, UNIT)];
+/// An address reserved for documentation (RFC 5737), used to look up the default route.
+const ELSEWHERE: &str = "192.0.2.1:9";
+
+/// `ursactl vm install --global`
+pub(crate) fn install(arguments: &Install, problems: Check, mut record: Record) -> Result<()> {
+    check(&record)?;
+    take_name(arguments, &mut record);
+    check_machine(&PORTS)?;
+    let address = own_address(arguments.address, &record, ELSEWHERE)?;
+    if arguments.dry_run {
+        return show(&[configuration::global_cp(&names(&record, address))], &[UNIT]);
+    }
+    with_package(arguments.bundle.as_deref(), || finish(arguments, problems, record, address))
+}
+
+/// Joins an existing global control plane, with a token from `invite-node`.
+pub(crate) fn further_node(arguments: &Install, problems: Check, mut record: Record, token: Token, share: Share) -> Result<()> {
+    check(&record)?;
+    node::check(&share, &record, Plane::Global)?;
+    check_machine(&PORTS)?;
+    let address = own_address(Some(share.address), &record, "")?;
+    take_name(arguments, &mut record);
+    let names = names(&record, address);
+    if arguments.dry_run {
+        return show(&[file(&names, share.id, &share.members)], &[UNIT]);
+    }
+    with_package(arguments.bundle.as_deref(), || {
+        node::take(&mut record, token, share, Plane::Global, &names)?;
+        finish(arguments, problems, record, address)
+    })
+}
+
+fn check(record: &Record) -> Result<()> {
+    if record.is_zone() {
+        return Err(Stop::refused(format!(
+            "this machine is the zone {} already, and a global control plane needs the same ports: use another machine, or first run `ursactl vm uninstall`",
+            record.zone
+        )));
+    }
+    Ok(())
+}
+
+/// Records `--advertised-address`. Without the flag, the recorded name stays.
+fn take_name(arguments: &Install, record: &mut Record) {
+    if let Some(name) = &arguments.advertised_address {
+        record.advertised.clone_from(name);
+    }
+}
+
+/// All names of this machine, for the certificate.
+fn names(record: &Record, address: IpAddr) -> Vec<String> {
+    let mut names = vec![record.advertised.clone(), address.to_string()];
+    names.retain(|name| !name.is_empty());
+    names.extend(system::names());
+    let mut seen = std::collections::BTreeSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    names
+}
+
+fn file(names: &[String], node: u64, members: &std::collections::BTreeMap<u64, String>) -> File {
+    let mut file = configuration::global_cp(names);
+    if node > 0 {
+        file.text += &configuration::cluster(Plane::Global, node, members);
+    }
+    file
+}
+
+fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpAddr) -> Result<()> {
+    let known = record.is_global;
+    record.address = address.to_string();
+    record.is_global = true;
+    record.write()?;
+    let mut journal = Journal::default();
+    let file = file(&names(&record, address), record.node, &record.members);
+    match start(&mut journal, arguments, &file, &record) {
+        Ok(()) => {}
+        Err(why) if why.left == Left::NotReady => return Err(why),
+        Err(why) => {
+            journal.undo();
+            record.is_global = known;
+            record.write()?;
+            return Err(Stop::failed(format!("{why}\nThe changes were rolled back")));
+        }
+    }
+    login(&record)?;
+    if journal.is_empty() {
+        println!("This machine is a global control plane already: nothing was changed.");
+    } else {
+        tell(&record);
+        tell_problems(&record, problems);
+    }
+    Ok(())
+}
+
+fn start(journal: &mut Journal, arguments: &Install, file: &File, record: &Record) -> Result<()> {
+    journal.offer(file, arguments.force)?;
+    journal.start(UNIT, &[&file.path])?;
+    ready(UNIT, DIAGNOSTICS)?;
+    journal.start(TIMER, &[])?;
+    if record.node > 1 {
+        eprintln!("Waiting until this machine has all data, and a vote");
+        let promoted = Local::of(Plane::Global).and_then(|mut local| local.promote_node(record.node));
+        promoted.map_err(|why| {
+            Stop::late(format!(
+                "{why}\nIt keeps copying: `ursactl vm install --global` finishes when it has all data"
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+fn tell(record: &Record) {
+    let hosts = record.hosts().join(", ");
+    if record.node > 1 {
+        println!(
+            "This machine is node {} of the global control plane, which is at {hosts}.",
+            record.node
+        );
+    } else {
+        println!(
+            "This machine is the global control plane.\n\n\
+            Add the first zone:\n  \
+            sudo ursactl zone enroll east > token         here\n  \
+            sudo ./install.sh --token-file token          on the machine that becomes the zone, in the unpacked bundle, with that file\n\n\
+            Others must reach {hosts} at:\n  5682, 5685  from zones; people need 5682 alone, for ursactl\n\n\
+            Three machines survive the loss of one:       sudo ursactl vm invite-node ADDRESS > token\n\
+            Zones, proxies, policies, in a browser:       sudo ursactl gui\n\
+            When something is wrong:                      sudo ursactl vm doctor"
+        );
+    }
+    if record.node > 0 {
+        println!("The machines must reach each other at port {PORT}.");
+    }
+}

@@ -1,0 +1,289 @@
+//! `ursactl vm install`: uses an administrator's token to make this machine a zone, or the host of a workload in a remote zone.
+//!
+//! Nothing is changed before all checks have passed. If a step fails, the command rolls its changes back. It keeps the credentials, so running it
+//! again resumes the installation.
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::configuration::{self, ca_file, global_file};
+use crate::discovery::learn;
+use crate::enrol::{Admission, Issuer};
+use crate::files::{CREDENTIALS, File, Journal, Reader};
+use crate::login::{login, tell_problems};
+use crate::packages::with_package;
+use crate::plane::{self, Local, Plane};
+use crate::record::Record;
+use crate::setup::{Install, check_machine, own_address, show};
+use crate::stop::{Left, Result, Stop};
+use crate::system::{self, wait_for};
+use crate::token::{Kind, Token, VARIABLE};
+use crate::units::{
+    CONTROL_PLANE, DIAGNOSTICS, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT, TIMER, ready, recent_log_lines,
+};
+use crate::workload::{Credentials, join, plan};
+use crate::{Check, global, node};
+
+/// The mesh of the ingress. A zone has one ingress for each mesh, and this command makes the first.
+const MESH: &str = "default";
+/// How long a zone may take to connect to its global control plane and get the mesh.
+const ONLINE: Duration = Duration::from_secs(60);
+/// The ports that a zone needs, each with the unit that listens on it.
+const PORTS: [(u16, &str); 6] = [
+    (5678, CONTROL_PLANE),
+    (DIAGNOSTICS, CONTROL_PLANE),
+    (5682, CONTROL_PLANE),
+    (INGRESS_READINESS, INGRESS_UNIT),
+    (INGRESS_PORT, INGRESS_UNIT),
+    (EGRESS_PORT, INGRESS_UNIT),
+];
+
+/// `ursactl vm install`
+pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
+    if !arguments.dry_run {
+        system::check_rights()?;
+    }
+    let record = Record::read()?;
+    if arguments.global {
+        return global::install(arguments, problems, record);
+    }
+    let Some(token) = Token::given(arguments.token_file.as_deref())? else {
+        // Resume an installation that failed after enrolment.
+        return match record.plane() {
+            Some(Plane::Zone) => zone(arguments, problems, record, None),
+            Some(Plane::Global) => global::install(arguments, problems, record),
+            None => Err(Stop::usage(format!(
+                "a token is needed: --token-file FILE, or {VARIABLE}. An administrator makes it with `ursactl zone enroll NAME`. A global control plane \
+                 needs none: --global"
+            ))),
+        };
+    };
+    let is_node = matches!(token.kind, Kind::Node | Kind::GlobalNode);
+    if record.is_zone() && !is_node && (token.kind == Kind::Workload || token.name != record.zone) {
+        return Err(Stop::refused(format!(
+            "this machine is the zone {} already. A service on it needs no token: `ursactl vm add-workload NAME --port PORT`. To make it something else: `ursactl vm uninstall`",
+            record.zone
+        )));
+    }
+    if record.is_global && matches!(token.kind, Kind::Zone | Kind::Node) {
+        return Err(Stop::refused(
+            "this machine is a global control plane, and a zone needs the same ports: use another machine for the zone",
+        ));
+    }
+    match token.kind {
+        Kind::Zone if record.enrolment == token.id && has_credentials() => zone(arguments, problems, record, None),
+        Kind::Zone => zone(arguments, problems, record, Some(token)),
+        Kind::Workload => workload(arguments, record, &token),
+        Kind::Node | Kind::GlobalNode => further_node(arguments, problems, record, token),
+    }
+}
+
+fn has_credentials() -> bool {
+    ["global-ca.crt", "zone.token"]
+        .iter()
+        .all(|name| Path::new(&global_file(name)).is_file())
+}
+
+/// Makes the machine a zone. Without a token it resumes after an earlier enrolment.
+fn zone(arguments: &Install, problems: Check, record: Record, token: Option<Token>) -> Result<()> {
+    check_machine(&PORTS)?;
+    let entrance = token.map(|token| Issuer::find(&token).map(|issuer| (token, issuer))).transpose()?;
+    let control_plane = entrance.as_ref().map_or("", |(_, issuer)| &issuer.address);
+    let address = own_address(arguments.address, &record, control_plane)?;
+    if arguments.dry_run {
+        let name = entrance.as_ref().map_or(&record.zone, |(token, _)| &token.name);
+        let global = ["(as the global control plane answers)".to_owned()];
+        let files = [
+            zone_file(&record, name, &global, address),
+            ingress_file(&record, arguments, address),
+        ];
+        return show(&files, &[CONTROL_PLANE, INGRESS_UNIT]);
+    }
+    with_package(arguments.bundle.as_deref(), || {
+        become_zone(arguments, problems, record, entrance, address)
+    })
+}
+
+fn become_zone(arguments: &Install, problems: Check, mut record: Record, entrance: Option<(Token, Issuer)>, address: IpAddr) -> Result<()> {
+    if let Some((token, mut issuer)) = entrance {
+        let admission = enter(&mut record, &token, &mut issuer)?;
+        let ca = admission.ca.clone();
+        // The credentials are kept even if a later step fails.
+        let mut kept = Journal::default();
+        kept.write(&File::new(global_file("global-ca.crt"), admission.ca, Reader::ControlPlane))?;
+        kept.write(&File::new(global_file("zone.token"), admission.token, Reader::ControlPlane))?;
+        record.global = admission.addresses;
+        record.zone = token.name;
+        learn(&mut record, &ca);
+    }
+    finish(arguments, problems, record, address)
+}
+
+/// Joins an existing control plane as a further node, with a token from `invite-node`.
+fn further_node(arguments: &Install, problems: Check, mut record: Record, mut token: Token) -> Result<()> {
+    let share = token
+        .share
+        .take()
+        .ok_or_else(|| Stop::usage("the token is damaged: ask for a new one"))?;
+    if token.kind == Kind::GlobalNode {
+        if record.enrolment != token.id {
+            Issuer::find(&token)?;
+        }
+        return global::further_node(arguments, problems, record, token, share);
+    }
+    let address = own_address(Some(share.address), &record, "")?;
+    node::check(&share, &record, Plane::Zone)?;
+    check_machine(&PORTS)?;
+    if record.enrolment != token.id {
+        Issuer::find(&token)?;
+    }
+    if arguments.dry_run {
+        let planned = Record {
+            node: share.id,
+            members: share.members.clone(),
+            ..record
+        };
+        let zone = zone_file(&planned, &token.name, &share.of_zone.global, address);
+        return show(&[zone, ingress_file(&planned, arguments, address)], &[CONTROL_PLANE, INGRESS_UNIT]);
+    }
+    with_package(arguments.bundle.as_deref(), || {
+        node::take(&mut record, token, share, Plane::Zone, &[address.to_string()])?;
+        finish(arguments, problems, record, address)
+    })
+}
+
+/// Starts the zone's services. The credentials must already be in place.
+fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpAddr) -> Result<()> {
+    record.address = address.to_string();
+    record.control_planes = vec!["https://localhost:5678".to_owned()];
+    record.write()?;
+
+    let mut journal = Journal::default();
+    match start(&mut journal, arguments, &record, address) {
+        Ok(()) => {}
+        Err(why) if why.left == Left::NotReady => return Err(why),
+        Err(why) => {
+            journal.undo();
+            return Err(Stop::failed(format!(
+                "{why}\nThe changes were rolled back. The machine stays enrolled: `ursactl vm install` continues from here"
+            )));
+        }
+    }
+    login(&record)?;
+    let zone = &record.zone;
+    if journal.is_empty() {
+        println!("This machine is the zone {zone} already: nothing was changed.");
+    } else {
+        println!(
+            "This machine is the zone {zone}, and connected to its global control plane.\n\n\
+            Others must reach {address} at:\n  {INGRESS_PORT}  from other zones\n  5678, {EGRESS_PORT}  from proxies of this zone on other machines\n  \
+            5682  from people, by ursactl\n\n\
+            A service of this machine:   sudo ursactl vm add-workload web --port 8080\n\
+            One of another machine:      sudo ursactl vm invite web\n\
+            When something is wrong:     sudo ursactl vm doctor"
+        );
+        tell_problems(&record, problems);
+    }
+    Ok(())
+}
+
+/// Redeems the token. The installation id is saved first, so that this machine can retry.
+fn enter(record: &mut Record, token: &Token, issuer: &mut Issuer) -> Result<Admission> {
+    if record.installation.is_empty() {
+        record.installation = format!("{:032x}", rand::random::<u128>());
+        record.write()?;
+    }
+    eprintln!("Enrolling at {}", issuer.address);
+    let admission = issuer.enter(token, &record.installation)?;
+    record.enrolment.clone_from(&token.id);
+    record.entrance.clone_from(&token.addresses);
+    Ok(admission)
+}
+
+fn zone_file(record: &Record, name: &str, global: &[String], address: IpAddr) -> File {
+    let mut file = configuration::zone_cp(name, global, &[address.to_string()]);
+    if record.node > 0 {
+        file.text += &configuration::cluster(Plane::Zone, record.node, &record.members);
+    }
+    file
+}
+
+fn ingress_file(record: &Record, arguments: &Install, address: IpAddr) -> File {
+    configuration::zone_ingress(&node::ingress(record.node), address, arguments.advertised_address.as_deref())
+}
+
+fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: IpAddr) -> Result<()> {
+    let file = zone_file(record, &record.zone, &record.global, address);
+    journal.offer(&file, arguments.force)?;
+    journal.start(CONTROL_PLANE, &[&file.path])?;
+    ready(CONTROL_PLANE, DIAGNOSTICS)?;
+    let mut local = Local::of(Plane::Zone)?;
+    // A standby node has no connection of its own to the global control plane.
+    let mut online = || ((plane::is_online() || node::stands_by()) && local.has_mesh(MESH)).then_some(());
+    if online().is_none() {
+        eprintln!("Waiting until the zone is online at {}", record.global.join(", "));
+    }
+    if wait_for(ONLINE, online).is_none() {
+        return Err(Stop::late(format!(
+            "the zone runs, and was not online at its global control plane after {} s. It keeps trying; `ursactl vm install` finishes when it is\n{}",
+            ONLINE.as_secs(),
+            recent_log_lines(CONTROL_PLANE)
+        )));
+    }
+
+    let token = format!("{CREDENTIALS}/{INGRESS}.token");
+    if !Path::new(&token).is_file() {
+        journal.write(&File::new(
+            token,
+            local.ingress_token(MESH, &node::ingress(record.node))?,
+            Reader::Proxies,
+        ))?;
+    }
+    let ca = Plane::Zone.ca();
+    let ca = std::fs::read_to_string(&ca).map_err(|error| Stop::because(format_args!("cannot read {ca}"), &error))?;
+    journal.write(&File::new(ca_file(), ca, Reader::Proxies))?;
+    let file = ingress_file(record, arguments, address);
+    journal.offer(&file, arguments.force)?;
+    journal.start(INGRESS_UNIT, &[&file.path])?;
+    journal.start(TIMER, &[])?;
+    ready(INGRESS_UNIT, INGRESS_READINESS)
+}
+
+/// A service of this machine joins the mesh of a zone that is on other machines.
+fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()> {
+    let mesh = token.mesh.as_deref().unwrap_or(MESH);
+    let read = |path: String| std::fs::read_to_string(path).ok();
+    let known = record
+        .workload(&token.name)
+        .and_then(|known| read(known.token_file()))
+        .zip(read(ca_file()));
+    let known = known.filter(|_| record.enrolment == token.id);
+    let mut issuer = if known.is_none() { Some(Issuer::find(token)?) } else { None };
+    if let Some(issuer) = &issuer {
+        record.address = own_address(arguments.address, &record, &issuer.address)?.to_string();
+    }
+    if arguments.dry_run {
+        println!(
+            "The workload {} of this machine, {}, would join the mesh {mesh}.",
+            token.name, record.address
+        );
+        return Ok(());
+    }
+    with_package(arguments.bundle.as_deref(), || {
+        let planned = plan(&record, &token.name, mesh, &arguments.service, arguments.force)?;
+        let credentials = match (known, &mut issuer) {
+            (Some((token, ca)), _) => Credentials { token, ca },
+            (None, Some(issuer)) => {
+                let admission = enter(&mut record, token, issuer)?;
+                record.control_planes = admission.addresses;
+                learn(&mut record, &admission.ca);
+                Credentials {
+                    token: admission.token,
+                    ca: admission.ca,
+                }
+            }
+            (None, None) => return Err(Stop::refused("the credentials of this machine are missing: ask for a new token")),
+        };
+        join(&mut record, planned, credentials, arguments.force)
+    })
+}

@@ -1,0 +1,40 @@
+//! Makes a token by which a service of another machine joins the mesh.
+use clap::Args;
+
+use crate::plane::{Local, Plane};
+use crate::record::Record;
+use crate::stop::{Result, Stop};
+use crate::system;
+
+#[derive(Args, Clone, Debug)]
+pub struct Invite {
+    /// Name of the workload, which becomes the name of the service in the mesh
+    pub name: String,
+    /// The mesh
+    #[arg(short, long, value_name = "NAME", default_value = "default")]
+    pub mesh: String,
+    /// How long the token is valid, at most 720h
+    #[arg(long, value_name = "TIME", default_value = "1h")]
+    pub valid_for: String,
+}
+
+/// `ursactl vm invite`
+pub(crate) fn invite(arguments: &Invite) -> Result<()> {
+    system::check_rights()?;
+    let mut record = Record::read()?;
+    if !record.is_zone() {
+        return Err(Stop::refused("this machine is not a zone: run this command on the zone's machine"));
+    }
+    let mut zone = Local::of(Plane::Zone)?;
+    // Ask the control plane, because local files do not list nodes that joined later.
+    record.members = zone.nodes()?;
+    let addresses: Vec<String> = record.hosts().iter().map(|host| format!("https://{host}:5682")).collect();
+    let made = zone.invite(&arguments.mesh, &arguments.name, &addresses, &arguments.valid_for)?;
+    let text = |field: &str| made.get(field).and_then(serde_json::Value::as_str).unwrap_or_default();
+    println!("{}", text("token"));
+    eprintln!(
+        "One machine can join with this token, until {}. On that machine, in the unpacked bundle, with the token in a file:\n  sudo ./install.sh --token-file FILE --port PORT",
+        text("expires")
+    );
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! `ursactl vm`: makes this machine a global control plane, a zone, or the host of a service with a sidecar. The package `ursa` (`deploy/vm`) only
+//! provides the programs and systemd units; all decisions are made here.
+#![warn(unreachable_pub)]
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may wait and measure"))]
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::error::Result;
+
+mod configuration;
+mod discovery;
+mod doctor;
+mod enrol;
+mod files;
+mod global;
+mod install;
+mod invite;
+mod login;
+mod node;
+mod packages;
+mod plane;
+mod record;
+mod renew;
+mod setup;
+mod stop;
+mod system;
+mod token;
+mod uninstall;
+mod units;
+mod upgrade;
+mod workload;
+
+const EXITS: &str = "\
+Exit codes: 0 done, or nothing to do; 1 failed and rolled back; 2 usage error; 3 a check failed, and nothing was changed;
+4 installed, but not ready in time.";
+
+#[derive(Subcommand)]
+pub enum Command {
+    /// Set this machine up as a global control plane or, with an administrator's token, as a zone, a further node or a service host
+    #[command(after_help = EXITS)]
+    Install(Box<setup::Install>),
+    /// Add a sidecar to a service on this machine; the machine must be a zone
+    #[command(after_help = EXITS)]
+    AddWorkload(workload::Add),
+    /// Remove a service's sidecar, so that the service is reached directly
+    RemoveWorkload(workload::Remove),
+    /// Create a token with which a service on another machine joins the mesh
+    Invite(invite::Invite),
+    /// Create a token with which another machine joins this control plane as a node, for high availability
+    InviteNode(node::InviteNode),
+    /// Renew tokens before they expire, and discover new control plane nodes; a timer runs this daily
+    Renew(renew::Renew),
+    /// Diagnose problems on this machine, and suggest fixes
+    Doctor(doctor::Doctor),
+    /// Upgrade to the version in a bundle, and roll back if it does not work
+    #[command(after_help = EXITS)]
+    Upgrade(upgrade::Upgrade),
+    /// Roll back to the previous version
+    Rollback,
+    /// Remove Ursa from this machine; its services are reached directly again
+    Uninstall(uninstall::Uninstall),
+}
+
+/// Returns, as text, the problems that `ursactl check` finds at a control plane.
+pub type Check = fn(Context) -> Result<String>;
+
+/// Runs one command. It prints its own messages: results on standard output, all else on standard error.
+pub fn run(command: Command, check: Check) -> ExitCode {
+    let done = match command {
+        Command::Install(arguments) => install::install(&arguments, check),
+        Command::AddWorkload(arguments) => workload::add(&arguments),
+        Command::RemoveWorkload(arguments) => workload::remove(&arguments),
+        Command::Invite(arguments) => invite::invite(&arguments),
+        Command::InviteNode(arguments) => node::invite(&arguments),
+        Command::Renew(arguments) => renew::renew(&arguments),
+        Command::Doctor(arguments) => doctor::doctor(&arguments),
+        Command::Upgrade(arguments) => upgrade::upgrade(&arguments),
+        Command::Rollback => upgrade::rollback(),
+        Command::Uninstall(arguments) => uninstall::uninstall(&arguments),
+    };
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(stop) => {
+            eprintln!("error: {stop}");
+            ExitCode::from(&stop)
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Logs root's `ursactl` in to the control plane on this machine.
+use std::path::PathBuf;
+
+use ursa_ctl_client::contexts::{Context, Contexts};
+use ursa_ctl_client::error::Error;
+
+use crate::Check;
+use crate::plane::Plane;
+use crate::record::Record;
+use crate::stop::{Result, Stop};
+
+/// Name of the context for a global control plane. A zone's context has the zone's name.
+const GLOBAL: &str = "global";
+
+/// Returns the path of root's context file. It ignores the environment: under sudo, that could put a root-owned file in another user's home.
+fn file() -> Result<PathBuf> {
+    let users = std::fs::read_to_string("/etc/passwd").map_err(|error| Stop::because("cannot read /etc/passwd", &error))?;
+    let home = home(&users).unwrap_or("/root");
+    Ok(PathBuf::from(home).join(".config/ursa/config.yaml"))
+}
+
+fn home(users: &str) -> Option<&str> {
+    let mut users = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
+    users.find(|fields| fields.get(2) == Some(&"0"))?.get(5).copied()
+}
+
+fn name(record: &Record, plane: Plane) -> &str {
+    match plane {
+        Plane::Zone => &record.zone,
+        Plane::Global => GLOBAL,
+    }
+}
+
+/// Adds or updates the context. If another context is current, it stays current.
+pub(crate) fn login(record: &Record) -> Result<()> {
+    let Some(plane) = record.plane() else { return Ok(()) };
+    let failed = |why: Error| Stop::failed(format!("ursactl is not logged in here: {why}"));
+    let context = Context {
+        name: name(record, plane).to_owned(),
+        addresses: match plane {
+            // A standby node forwards requests to the active one.
+            Plane::Zone => vec!["localhost:5682".to_owned()],
+            // They are also what the tokens of `zone enroll` name, so that zones find every node.
+            Plane::Global => record.hosts().iter().map(|host| format!("{host}:5682")).collect(),
+        },
+        ca: std::fs::read_to_string(plane.ca()).map_err(|error| Stop::because(format_args!("cannot read {}", plane.ca()), &error))?,
+        token: plane.administrator()?,
+        ..Context::default()
+    };
+    let mut contexts = Contexts::read(Some(&file()?)).map_err(failed)?;
+    let known = contexts.all().find(|known| known.name == context.name).cloned();
+    let context = Context {
+        mesh: known.as_ref().map(|known| known.mesh.clone()).unwrap_or_default(),
+        ..context
+    };
+    if known.as_ref() == Some(&context) {
+        return Ok(());
+    }
+    let in_use = contexts.current().map(|current| current.name.clone());
+    contexts.put(context).map_err(failed)?;
+    in_use.map_or(Ok(()), |name| contexts.use_context(&name)).map_err(failed)
+}
+
+/// Prints the problems that `ursactl check` finds. They do not make the installation fail.
+pub(crate) fn tell_problems(record: &Record, check: Check) {
+    let Some(plane) = record.plane() else { return };
+    let contexts = file().ok().and_then(|file| Contexts::read(Some(&file)).ok());
+    let context = contexts.and_then(|contexts| contexts.all().find(|known| known.name == name(record, plane)).cloned());
+    match context.map(check) {
+        Some(Ok(found)) => println!("\nursactl check: {}", found.trim_start()),
+        Some(Err(_)) | None => println!("\nTo check the installation:  sudo ursactl check"),
+    }
+}
+
+/// Removes the context, and the file if there is nothing else in it.
+pub(crate) fn logout(record: &Record) -> Result<()> {
+    let Some(plane) = record.plane() else { return Ok(()) };
+    let file = file()?;
+    if !file.exists() {
+        return Ok(());
+    }
+    let failed = |why: Error| Stop::failed(format!("cannot remove the context of ursactl: {why}"));
+    let mut contexts = Contexts::read(Some(&file)).map_err(failed)?;
+    let name = name(record, plane);
+    if contexts.all().any(|known| known.name == name) {
+        contexts.remove(name).map_err(failed)?;
+    }
+    if contexts.all().next().is_none() {
+        let _ = std::fs::remove_file(&file);
+        // The folders go if they are empty.
+        let _ = file.ancestors().skip(1).take(2).try_for_each(std::fs::remove_dir);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_home_of_root_is_found_by_its_number() {
+        assert_eq!(
+            home("daemon:x:1:1::/:/bin/sh\nadmin:x:0:0:root:/home/admin:/bin/sh\n"),
+            Some("/home/admin")
+        );
+        assert_eq!(home("daemon:x:1:1::/:/bin/sh\n"), None);
+    }
+}

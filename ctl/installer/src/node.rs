@@ -1,0 +1,358 @@
+//! Sets up a control plane with several nodes, which share its store. In a zone, one node is active and the others stand by. In a global control
+//! plane, all nodes serve requests.
+//!
+//! The first machine becomes node 1 when it invites the second. A node token contains the control plane's secrets: the CA key, an administrator's
+//! token and, for a zone, its token for the global control plane. So it must be protected like the machines themselves, although only one machine can
+//! join with it.
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use clap::Args;
+use serde_json::json;
+use time::{Duration, OffsetDateTime};
+use ursa_pki::CaMaterial;
+use ursa_pki::node::{ClusterCa, ClusterName};
+
+use crate::configuration::{self, ca_file, global_file, node_file};
+use crate::files::{CREDENTIALS, File, Journal, Reader};
+use crate::login::login;
+use crate::plane::{Local, Plane};
+use crate::record::Record;
+use crate::stop::{Result, Stop};
+use crate::system;
+use crate::token::{self, Kind, Share, Token, ZoneShare};
+use crate::units::{DIAGNOSTICS, INGRESS, ready};
+
+/// Where the nodes of a control plane talk to each other.
+pub(crate) const PORT: u16 = 5683;
+/// Lifetime of a node certificate. Nothing renews it, so it must outlast the machine.
+const LIFE: Duration = Duration::days(3650);
+const MESH: &str = "default";
+/// The cluster name in the node certificates of a global control plane. A zone uses its own name.
+const GLOBAL: &str = "global";
+
+#[derive(Args, Clone, Debug)]
+pub struct InviteNode {
+    /// IP address at which this machine reaches the new node
+    pub address: IpAddr,
+    /// How long the token is valid, at most 720h
+    #[arg(long, value_name = "TIME", default_value = "1h")]
+    pub valid_for: String,
+}
+
+impl std::fmt::Debug for Share {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut shown = f.debug_struct("Share");
+        shown.field("id", &self.id).field("members", &self.members).finish_non_exhaustive()
+    }
+}
+
+/// Name of the ingress on a node, which is unique in the zone.
+pub(crate) fn ingress(node: u64) -> String {
+    match node {
+        0 | 1 => INGRESS.to_owned(),
+        node => format!("{INGRESS}-{node}"),
+    }
+}
+
+fn read(path: &str) -> Result<String> {
+    std::fs::read_to_string(path).map_err(|error| Stop::because(format_args!("cannot read {path}"), &error))
+}
+
+fn authority(plane: Plane, name: &str) -> Result<(CaMaterial, ClusterCa)> {
+    let material = CaMaterial {
+        cert_pem: read(&plane.ca())?,
+        key_pem: read(&plane.ca_key())?,
+    };
+    let ca = signer(&material, name)?;
+    Ok((material, ca))
+}
+
+fn signer(material: &CaMaterial, name: &str) -> Result<ClusterCa> {
+    let name: ClusterName = name
+        .parse()
+        .map_err(|error| Stop::because("the name of the control plane", &error))?;
+    ClusterCa::of_servers(material, name).map_err(|error| Stop::because("the CA of the control plane", &error))
+}
+
+/// Issues a node's certificate and key, valid for the other nodes and for clients that use one of `names`.
+fn certificate(ca: &ClusterCa, id: u64, names: &[String]) -> Result<(String, String)> {
+    let mut all = ursa_runtime::tls::local_names();
+    all.extend(names.iter().cloned());
+    all.sort();
+    all.dedup();
+    let made = ca.issue(id, &all, LIFE, OffsetDateTime::now_utc());
+    let made = made.map_err(|error| Stop::because("cannot make the node's certificate", &error))?;
+    Ok((made.cert_pem, made.key_pem))
+}
+
+/// Reads `tls.extra_sans` from a configuration: the names that the current certificate covers.
+fn names_in(configuration: &str) -> Vec<String> {
+    let read = ursa_runtime::document::from_yaml(configuration).unwrap_or_default();
+    let names = read.pointer("/tls/extra_sans").and_then(serde_json::Value::as_array);
+    names
+        .into_iter()
+        .flatten()
+        .filter_map(|name| Some(name.as_str()?.to_owned()))
+        .collect()
+}
+
+fn host_port(address: IpAddr, port: u16) -> String {
+    std::net::SocketAddr::from((address, port)).to_string()
+}
+
+/// `ursactl vm invite-node`
+pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
+    system::check_rights()?;
+    let mut record = Record::read()?;
+    let plane = record
+        .plane()
+        .ok_or_else(|| Stop::refused("this machine has no control plane: run this command on one of the control plane's nodes"))?;
+    let node_already = || {
+        Stop::refused(format!(
+            "{} is a node of this control plane already: `curl localhost:{DIAGNOSTICS}/cluster` shows them",
+            arguments.address
+        ))
+    };
+    if record.address == arguments.address.to_string() {
+        return Err(node_already());
+    }
+    let name = match plane {
+        Plane::Zone => record.zone.clone(),
+        Plane::Global => GLOBAL.to_owned(),
+    };
+    let (material, ca) = authority(plane, &name)?;
+    if record.node == 0 {
+        become_first(&mut record, plane, &ca, &material)?;
+    }
+    let mut local = Local::of(plane)?;
+    // Do not use the record: it also lists machines that never joined, and those may be invited again.
+    if local.nodes()?.values().any(|node| *node == host_port(arguments.address, PORT)) {
+        return Err(node_already());
+    }
+    let (id, join, until) = local.add_node(&host_port(arguments.address, PORT), &arguments.valid_for)?;
+    record.members = local.nodes()?;
+    record.members.insert(id, host_port(arguments.address, PORT));
+    record.write()?;
+    login(&record)?;
+    let (certificate, key) = certificate(&ca, id, &[arguments.address.to_string()])?;
+    let share = Share {
+        id,
+        address: arguments.address,
+        members: record.members.clone(),
+        join,
+        certificate,
+        key,
+        ca_key: material.key_pem,
+        admin: plane.administrator()?,
+        of_zone: match plane {
+            Plane::Global => ZoneShare::default(),
+            Plane::Zone => ZoneShare {
+                ingress: local.ingress_token(MESH, &ingress(id))?,
+                global: record.global.clone(),
+                entrance: record.entrance.clone(),
+                global_ca: read(&global_file("global-ca.crt"))?,
+                global_token: read(&global_file("zone.token"))?,
+            },
+        },
+    };
+    let (kind, what) = match plane {
+        Plane::Zone => (Kind::Node, format!("zone {name}")),
+        Plane::Global => (Kind::GlobalNode, "the global control plane".to_owned()),
+    };
+    let hosts = record.members.iter().filter(|(node, _)| **node != id);
+    let hosts = hosts.filter_map(|(_, member)| member.rsplit_once(':').map(|(host, _)| format!("https://{host}:5682")));
+    println!(
+        "{}",
+        token::encode(&json!({
+            "kind": kind, "id": format!("node-{id}"), "secret": "", "name": name, "addresses": hosts.collect::<Vec<_>>(),
+            "ca": material.cert_pem, "expires": until, "share": share,
+        }))
+    );
+    eprintln!(
+        "This token makes the machine {} node {id} of {what}. It holds keys of the control plane: keep it secret, and delete it when that machine runs.\n\
+         There, in the unpacked bundle, with the token in a file:\n  sudo ./install.sh --token-file FILE\n\
+         The nodes must reach each other at port {PORT}. Two nodes do not survive the loss of one, three do.",
+        arguments.address
+    );
+    Ok(())
+}
+
+/// Restarts this machine's control plane as a group of one node. Proxies keep running.
+fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &CaMaterial) -> Result<()> {
+    let address: IpAddr = record
+        .address
+        .parse()
+        .map_err(|_| Stop::refused("the address of this machine is not known: `ursactl vm install --address IP`"))?;
+    let (path, unit) = (plane.configuration(), plane.unit());
+    let text = read(path)?;
+    if text.lines().any(|line| line.starts_with("cluster:")) {
+        return Err(Stop::refused(format!(
+            "{path} has a section `cluster` already, which this command did not write"
+        )));
+    }
+    eprintln!("Restarting the control plane as the first of several nodes. Traffic continues meanwhile");
+    let members = BTreeMap::from([(1, host_port(address, PORT))]);
+    let (certificate, key) = certificate(ca, 1, &[vec![address.to_string()], names_in(&text)].concat())?;
+    let mut journal = Journal::default();
+    let changed = (|| {
+        journal.write(&File::new(node_file("ca"), material.cert_pem.as_str(), Reader::ControlPlane))?;
+        journal.write(&File::new(node_file("crt"), certificate, Reader::ControlPlane))?;
+        journal.write(&File::new(node_file("key"), key, Reader::ControlPlane))?;
+        let text = format!("{}\n{}", text.trim_end(), configuration::cluster(plane, 1, &members));
+        journal.write(&File::new(path, text, Reader::ControlPlane))?;
+        system::run("systemctl", &["restart", unit])?;
+        ready(unit, DIAGNOSTICS)
+    })();
+    if let Err(why) = changed {
+        journal.undo();
+        system::run("systemctl", &["restart", unit])?;
+        return Err(Stop::failed(format!("{why}\nThe changes were rolled back")));
+    }
+    (record.node, record.members) = (1, members);
+    record.write()
+}
+
+/// Writes the token's credentials and updates the record. Reissues the node certificate for all names of this machine.
+pub(crate) fn take(record: &mut Record, token: Token, share: Share, plane: Plane, names: &[String]) -> Result<()> {
+    let material = CaMaterial {
+        cert_pem: token.ca.clone(),
+        key_pem: share.ca_key.clone(),
+    };
+    let (certificate, key) = certificate(&signer(&material, &token.name)?, share.id, names)?;
+    let mut kept = Journal::default();
+    let mut write = |path: String, text: &str, reader| kept.write(&File::new(path, text, reader));
+    write(node_file("crt"), &certificate, Reader::ControlPlane)?;
+    write(node_file("key"), &key, Reader::ControlPlane)?;
+    write(node_file("join"), &share.join, Reader::ControlPlane)?;
+    write(node_file("ca"), &token.ca, Reader::ControlPlane)?;
+    write(plane.given("ca.key"), &share.ca_key, Reader::Root)?;
+    write(format!("{CREDENTIALS}/admin.token"), &share.admin, Reader::Root)?;
+    if plane == Plane::Zone {
+        let of_zone = share.of_zone;
+        write(ca_file(), &token.ca, Reader::Proxies)?;
+        write(global_file("global-ca.crt"), &of_zone.global_ca, Reader::ControlPlane)?;
+        write(global_file("zone.token"), &of_zone.global_token, Reader::ControlPlane)?;
+        write(format!("{CREDENTIALS}/{INGRESS}.token"), &of_zone.ingress, Reader::Proxies)?;
+        record.zone = token.name;
+        record.global = of_zone.global;
+        record.entrance = of_zone.entrance;
+    } else {
+        write(plane.given("ca.crt"), &token.ca, Reader::ControlPlane)?;
+    }
+    record.enrolment = token.id;
+    (record.node, record.members) = (share.id, share.members);
+    Ok(())
+}
+
+/// This node's role, and which node is active.
+pub(crate) struct Standing {
+    /// `leader` is the active one, `follower` stands by, and `learner` copies the data.
+    pub role: String,
+    pub active: Option<u64>,
+}
+
+pub(crate) fn standing() -> Option<Standing> {
+    let (_, text) = system::ask(DIAGNOSTICS, "/cluster")?;
+    let seen: serde_json::Value = serde_json::from_str(&text).ok()?;
+    Some(Standing {
+        role: seen["role"].as_str()?.to_owned(),
+        active: seen["leader"].as_u64(),
+    })
+}
+
+/// Returns the health of each other node. Empty if this node is not running or has no quorum.
+fn others() -> Vec<bool> {
+    let cluster = system::ask(DIAGNOSTICS, "/cluster").and_then(|(_, text)| serde_json::from_str::<serde_json::Value>(&text).ok());
+    let cluster = cluster.filter(|cluster| cluster["quorum"] == true).unwrap_or_default();
+    let members = cluster["members"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let others = members.iter().filter(|member| member["thisNode"] != true);
+    others.map(|member| member["healthy"] == true).collect()
+}
+
+/// Whether this node can leave: a majority of the other nodes must be healthy. A node that is alone or not running can always leave.
+pub(crate) fn can_leave() -> bool {
+    let others = others();
+    others.is_empty() || others.iter().filter(|works| **works).count() > others.len() / 2
+}
+
+/// Whether this node has other nodes and a quorum.
+pub(crate) fn is_among_others() -> bool {
+    !others().is_empty()
+}
+
+/// Whether this node is on standby, so that another node holds the connection to the global control plane.
+pub(crate) fn stands_by() -> bool {
+    standing().is_some_and(|standing| standing.role == "follower" && standing.active.is_some())
+}
+
+/// Refuses a token on a machine that cannot be the node it was made for.
+pub(crate) fn check(share: &Share, record: &Record, plane: Plane) -> Result<()> {
+    if record.plane().is_some_and(|present| present != plane || record.node != share.id) {
+        return Err(Stop::refused(
+            "this machine has a control plane already: to make it another node, first `ursactl vm uninstall`",
+        ));
+    }
+    let unit = plane.unit();
+    if let Some(program) = system::taken_by(PORT).filter(|_| !system::is_active(unit)) {
+        return Err(Stop::refused(format!(
+            "port {PORT} is taken by {program}, and {unit} needs it: stop that first"
+        )));
+    }
+    if record.plane().is_none() && Path::new(plane.data()).join("log").exists() {
+        return Err(Stop::refused(format!(
+            "the data of an earlier control plane are in {}: move them away first",
+            plane.data()
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_node_has_an_ingress_of_its_own() {
+        assert_eq!(
+            [0, 1, 2, 3].map(ingress),
+            ["zone-ingress", "zone-ingress", "zone-ingress-2", "zone-ingress-3"]
+        );
+    }
+
+    #[test]
+    fn the_cas_of_servers_sign_nodes() {
+        let dir = tempfile::tempdir().unwrap();
+        ursa_runtime::tls::install_provider();
+        ursa_runtime::tls::ServerTls::load_or_create(dir.path(), &["localhost".to_owned()]).unwrap();
+        let text = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        let material = CaMaterial {
+            cert_pem: text("ca.crt"),
+            key_pem: text("ca.key"),
+        };
+        let ca = ClusterCa::of_servers(&material, "east".parse().unwrap()).unwrap();
+        let (certificate, key) = certificate(&ca, 2, &["10.0.0.7".to_owned()]).unwrap();
+        assert!(certificate.contains("BEGIN CERTIFICATE") && key.contains("PRIVATE KEY"));
+        assert!(ClusterCa::load(&material).is_err(), "it names no cluster by itself");
+    }
+
+    #[test]
+    fn a_node_keeps_the_names_that_the_machine_had() {
+        let file = configuration::global_cp(&["10.0.0.7".to_owned(), "global.example.com".to_owned()]);
+        assert_eq!(names_in(&file.text), ["10.0.0.7", "global.example.com"]);
+        assert!(names_in("zone: east").is_empty());
+    }
+
+    #[test]
+    fn a_token_has_one_form_for_both_control_planes() {
+        let share = json!({"id": 2, "address": "10.0.0.7", "members": {"1": "10.0.0.6:5683"}, "join": "j", "certificate": "c", "key": "k",
+            "ca_key": "ck", "admin": "a"});
+        let global: Share = serde_json::from_value(share.clone()).unwrap();
+        assert!(global.of_zone == ZoneShare::default() && global.members[&1] == "10.0.0.6:5683");
+        let mut of_zone = share;
+        of_zone["global"] = json!(["grpcs://10.0.0.1:5685"]);
+        let of_zone: Share = serde_json::from_value(of_zone).unwrap();
+        assert_eq!(of_zone.of_zone.global, ["grpcs://10.0.0.1:5685"]);
+    }
+}

@@ -1,0 +1,202 @@
+//! The zone or global control plane on this machine: its paths, and an administrator's client for it.
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use hyper::Method;
+use serde_json::{Value, json};
+use ursa_client::Change;
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::contexts::Context;
+use ursa_ctl_client::error::Error;
+
+use crate::files::CREDENTIALS;
+use crate::stop::{Result, Stop};
+use crate::system;
+use crate::units::{DIAGNOSTICS, INGRESS};
+
+/// Token lifetime of one year. [`super::renew`] renews tokens before they expire.
+const TOKEN_LIFE: &str = "8760h";
+const MAX_BYTES: u64 = 1024 * 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plane {
+    Zone,
+    /// Zones connect to it.
+    Global,
+}
+
+impl Plane {
+    pub(crate) fn unit(self) -> &'static str {
+        match self {
+            Self::Zone => "ursa-zone-cp.service",
+            Self::Global => "ursa-global-cp.service",
+        }
+    }
+
+    pub(crate) fn configuration(self) -> &'static str {
+        match self {
+            Self::Zone => "/etc/ursa/zone-cp.yaml",
+            Self::Global => "/etc/ursa/global-cp.yaml",
+        }
+    }
+
+    pub(crate) fn data(self) -> &'static str {
+        match self {
+            Self::Zone => "/var/lib/ursa/zone-cp",
+            Self::Global => "/var/lib/ursa/global-cp",
+        }
+    }
+
+    /// Path of a credential that a further node received in its token.
+    pub(crate) fn given(self, what: &str) -> String {
+        match self {
+            Self::Zone => format!("{CREDENTIALS}/zone-{what}"),
+            Self::Global => format!("{CREDENTIALS}/global-{what}"),
+        }
+    }
+
+    /// Returns the path `given` if it exists (a further node), or else the file that the control plane generated (the first node).
+    fn either(self, given: String, made: &str) -> String {
+        if Path::new(&given).exists() {
+            given
+        } else {
+            format!("{}/{made}", self.data())
+        }
+    }
+
+    /// The CA of its servers.
+    pub(crate) fn ca(self) -> String {
+        self.either(self.given("ca.crt"), "tls/ca.crt")
+    }
+
+    /// The CA's key, by which further nodes get their certificates.
+    pub(crate) fn ca_key(self) -> String {
+        self.either(self.given("ca.key"), "tls/ca.key")
+    }
+
+    /// The token of its first administrator.
+    pub(crate) fn administrator(self) -> Result<String> {
+        let path = self.either(format!("{CREDENTIALS}/admin.token"), "admin-user-token");
+        ursa_runtime::text::jwt(&read(&path)?).map_err(|why| Stop::failed(format!("{path}: {why}")))
+    }
+}
+
+/// The control plane on this machine.
+pub(crate) struct Local(Client);
+
+impl Local {
+    /// Creates the client. The control plane must have started once, because that creates its CA and administrator's token.
+    pub(crate) fn of(plane: Plane) -> Result<Self> {
+        let context = Context {
+            // A node of a zone that stands by passes this on to the active one.
+            addresses: vec!["localhost:5682".to_owned()],
+            ca: read(&plane.ca())?,
+            token: plane.administrator()?,
+            ..Context::default()
+        };
+        Client::new(&context).map(Self).map_err(|why| asked(&why))
+    }
+
+    /// Adds a node to the group. Returns its id, its single-use token and the token's expiry time.
+    pub(crate) fn add_node(&mut self, address: &str, valid_for: &str) -> Result<(u64, String, String)> {
+        let answer = self.change(&Change::AddNode(None, address.to_owned(), valid_for.to_owned()))?;
+        let text = |field: &str| answer[field].as_str().unwrap_or_default().to_owned();
+        Ok((answer["id"].as_u64().unwrap_or_default(), text("token"), text("validUntil")))
+    }
+
+    /// Gives a node its vote, once it has all data. May be asked again.
+    pub(crate) fn promote_node(&mut self, id: u64) -> Result<()> {
+        self.change(&Change::PromoteNode(id, None)).map(drop)
+    }
+
+    /// Takes a node out of the group, for good.
+    pub(crate) fn remove_node(&mut self, id: u64) -> Result<()> {
+        self.change(&Change::RemoveNode(id)).map(drop)
+    }
+
+    fn change(&mut self, change: &Change) -> Result<Value> {
+        self.0.change(change).map_err(|why| asked(&why))
+    }
+
+    /// Where the nodes reach each other.
+    pub(crate) fn nodes(&mut self) -> Result<BTreeMap<u64, String>> {
+        self.0.get("/cluster").map(|cluster| nodes(&cluster)).map_err(|why| asked(&why))
+    }
+
+    /// Is the mesh there? A zone gets it from its global control plane.
+    pub(crate) fn has_mesh(&mut self, mesh: &str) -> bool {
+        matches!(self.0.find(&format!("/meshes/{mesh}")), Ok(Some(_)))
+    }
+
+    /// The token of an ingress and egress of the zone.
+    pub(crate) fn ingress_token(&mut self, mesh: &str, name: &str) -> Result<String> {
+        let tags = json!({"kuma.io/listener-zoneingress": ["enabled"], "kuma.io/listener-zoneegress": ["enabled"]});
+        self.token(&json!({"mesh": mesh, "name": name, "workload": INGRESS, "tags": tags, "validFor": TOKEN_LIFE}))
+    }
+
+    pub(crate) fn workload_token(&mut self, mesh: &str, workload: &str) -> Result<String> {
+        self.token(&json!({"mesh": mesh, "workload": workload, "validFor": TOKEN_LIFE}))
+    }
+
+    fn token(&mut self, asked_for: &Value) -> Result<String> {
+        let answer = self
+            .0
+            .call(Method::POST, "/tokens/dataplane", Some(asked_for))
+            .map_err(|why| asked(&why))?;
+        Ok(answer.text.trim().to_owned())
+    }
+
+    /// A token for a machine on which a workload runs: `addresses` are where it reaches the zone.
+    pub(crate) fn invite(&mut self, mesh: &str, workload: &str, addresses: &[String], valid_for: &str) -> Result<Value> {
+        let invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for});
+        let answer = self
+            .0
+            .call(Method::POST, "/enrolments", Some(&invited))
+            .map_err(|why| asked(&why))?;
+        Ok(answer.body)
+    }
+}
+
+/// Extracts the node addresses from a `GET /cluster` response. A standalone node has none.
+pub(crate) fn nodes(cluster: &Value) -> BTreeMap<u64, String> {
+    let members = cluster["members"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let member = |member: &Value| Some((member["id"].as_u64()?, member["address"].as_str()?.to_owned()));
+    let members = members.iter().filter_map(member);
+    members.filter(|(_, address)| !address.is_empty()).collect()
+}
+
+fn read(path: &str) -> Result<String> {
+    ursa_runtime::text::read(Path::new(path), MAX_BYTES).map_err(|error| Stop::because(format_args!("cannot read {path}"), &error))
+}
+
+fn asked(why: &Error) -> Stop {
+    Stop::failed(format!("the control plane on this machine: {why}"))
+}
+
+/// Is the zone connected to its global control plane?
+pub(crate) fn is_online() -> bool {
+    system::ask(DIAGNOSTICS, "/metrics").is_some_and(|(_, metrics)| has_connection(&metrics))
+}
+
+/// Before the first connection there is no such metric.
+fn has_connection(metrics: &str) -> bool {
+    let samples = metrics.lines().filter(|line| line.starts_with("kds_zone_active_connections"));
+    samples
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .any(|value| value > 0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_seen_in_the_metrics() {
+        let sample =
+            |value: u8| format!("# TYPE kds_zone_active_connections gauge\nkds_zone_active_connections{{zone=\"east\"}} {value}\nup 1\n");
+        assert_eq!(
+            [sample(1), sample(0), "up 1".to_owned()].map(|metrics| has_connection(&metrics)),
+            [true, false, false]
+        );
+    }
+}

@@ -1,0 +1,191 @@
+//! The record of what is installed on this machine: `/var/lib/ursa/install.json`. Repeated commands, `upgrade` and `uninstall` read it.
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::files::{CREDENTIALS, Reader, STATE, replace};
+use crate::plane::Plane;
+use crate::stop::{Result, Stop};
+
+const FILE: &str = "install.json";
+const MAX_BYTES: u64 = 4 * 1024 * 1024;
+
+/// One service with a sidecar.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Workload {
+    pub name: String,
+    pub mesh: String,
+    /// Where the service listens.
+    pub ports: Vec<u16>,
+    /// The protocol of these ports.
+    pub protocol: String,
+    /// The sidecar's index on this machine, which determines its ports.
+    pub slot: u16,
+}
+
+impl Workload {
+    pub(crate) fn unit(&self) -> String {
+        format!("ursa-sidecar@{}.service", self.name)
+    }
+
+    pub(crate) fn token_file(&self) -> String {
+        format!("{CREDENTIALS}/workload-{}.token", self.name)
+    }
+
+    /// Where its sidecar says whether it is ready. The ingress has 9902.
+    pub(crate) fn readiness_port(&self) -> u16 {
+        9910 + self.slot
+    }
+
+    /// The sidecar's inbound and outbound ports. The first sidecar has the usual ones, 15006 and 15001.
+    pub(crate) fn redirect_ports(&self) -> (u16, u16) {
+        let step = 1000 * self.slot;
+        (15006 + step, 15001 + step)
+    }
+
+    /// Where its sidecar resolves names of the mesh.
+    pub(crate) fn resolver_port(&self) -> u16 {
+        15053 + 1000 * self.slot
+    }
+}
+
+/// Maximum number of sidecars per machine. More would need ports in the ephemeral range.
+pub(crate) const MAX_WORKLOADS: u16 = 16;
+
+/// This machine's role and settings in the mesh.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// A random id by which the control plane recognizes this machine when it retries the enrolment.
+    pub installation: String,
+    /// The id of the token that enrolled this machine.
+    pub enrolment: String,
+    /// URLs of the control plane that enrolled this machine.
+    pub entrance: Vec<String>,
+    /// The name of this machine's zone. Empty if the machine is not a zone.
+    pub zone: String,
+    /// It is a global control plane, or a node of one.
+    pub is_global: bool,
+    /// The address by which other machines reach it.
+    pub address: String,
+    /// The public host name of a global control plane, if it has one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub advertised: String,
+    /// Where a zone connects to its global control plane.
+    pub global: Vec<String>,
+    /// URLs of the zone control plane that the proxies ask.
+    pub control_planes: Vec<String>,
+    /// This machine's number among the nodes of the zone; 0 while it is the only one.
+    pub node: u64,
+    /// Where the nodes reach each other, as far as this machine was told.
+    pub members: BTreeMap<u64, String>,
+    pub workloads: Vec<Workload>,
+}
+
+impl Record {
+    pub(crate) fn read() -> Result<Self> {
+        Self::read_from(Path::new(STATE))
+    }
+
+    fn read_from(folder: &Path) -> Result<Self> {
+        let path = folder.join(FILE);
+        match ursa_runtime::fs::read_bounded(&path, MAX_BYTES) {
+            Ok(bytes) => {
+                serde_json::from_slice(&bytes).map_err(|error| Stop::refused(format!("{} cannot be read: {error}", path.display())))
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(Stop::refused(format!("cannot read {}: {error}", path.display()))),
+        }
+    }
+
+    pub(crate) fn write(&self) -> Result<()> {
+        let failed = |error: std::io::Error| Stop::because(format_args!("cannot write {STATE}/{FILE}"), &error);
+        ursa_runtime::fs::create_dir(Path::new(STATE), 0o755).map_err(failed)?;
+        let text = serde_json::to_string_pretty(self).map_err(|error| Stop::because("cannot write what was installed", &error))?;
+        replace(&Path::new(STATE).join(FILE), text.as_bytes(), Reader::Root.mode(), 0, 0).map_err(failed)
+    }
+
+    pub(crate) fn is_zone(&self) -> bool {
+        !self.zone.is_empty()
+    }
+
+    /// The control plane on this machine. One with nothing but sidecars has none.
+    pub(crate) fn plane(&self) -> Option<Plane> {
+        match (self.is_global, self.is_zone()) {
+            (true, _) => Some(Plane::Global),
+            (_, true) => Some(Plane::Zone),
+            _ => None,
+        }
+    }
+
+    /// Where others reach the nodes of its control plane, this one first; with brackets around an address of IPv6.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        let bracketed = |host: &str| match host.contains(':') {
+            true => format!("[{host}]"),
+            false => host.to_owned(),
+        };
+        let members = self
+            .members
+            .values()
+            .filter_map(|member| Some(member.rsplit_once(':')?.0.to_owned()));
+        let mut hosts = Vec::new();
+        for host in [bracketed(&self.advertised), bracketed(&self.address)].into_iter().chain(members) {
+            if !host.is_empty() && !hosts.contains(&host) {
+                hosts.push(host);
+            }
+        }
+        hosts
+    }
+
+    pub(crate) fn workload(&self, name: &str) -> Option<&Workload> {
+        self.workloads.iter().find(|workload| workload.name == name)
+    }
+
+    /// The first slot that no sidecar has.
+    pub(crate) fn free_slot(&self) -> Option<u16> {
+        (0..MAX_WORKLOADS).find(|slot| self.workloads.iter().all(|workload| workload.slot != *slot))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_without_a_record_is_nothing_yet() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(Record::read_from(folder.path()), Ok(Record::default()));
+        std::fs::write(folder.path().join(FILE), r#"{"zone": "east", "of_a_later_version": 1}"#).unwrap();
+        assert!(Record::read_from(folder.path()).unwrap().is_zone());
+        std::fs::write(folder.path().join(FILE), "{").unwrap();
+        assert!(Record::read_from(folder.path()).is_err());
+    }
+
+    #[test]
+    fn all_nodes_are_named_once() {
+        let record = Record {
+            address: "fd00::5".to_owned(),
+            members: BTreeMap::from([(1, "10.0.0.1:5683".to_owned()), (2, "[fd00::5]:5683".to_owned())]),
+            ..Record::default()
+        };
+        assert_eq!(record.hosts(), ["[fd00::5]", "10.0.0.1"]);
+    }
+
+    #[test]
+    fn sidecars_have_ports_of_their_own() {
+        let workload = |slot| Workload {
+            slot,
+            ..Workload::default()
+        };
+        let record = Record {
+            workloads: vec![workload(0), workload(2)],
+            ..Record::default()
+        };
+        assert_eq!(record.free_slot(), Some(1));
+        assert_eq!(workload(0).redirect_ports(), (15006, 15001));
+        let last = workload(MAX_WORKLOADS - 1);
+        assert_eq!((last.redirect_ports(), last.readiness_port()), ((30006, 30001), 9925));
+    }
+}

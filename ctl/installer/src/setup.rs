@@ -1,0 +1,110 @@
+//! The flags of `ursactl vm install`, and the steps that installing a zone and a global control plane have in common.
+use std::net::{IpAddr, UdpSocket};
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::files::File;
+use crate::record::Record;
+use crate::stop::{Result, Stop};
+use crate::system::{self, is_active};
+use crate::workload::Service;
+
+/// Free disk space needed for the store, its snapshots and events. The store refuses writes on a full disk.
+const NEEDED_MEBIBYTES: u64 = 512;
+
+#[derive(Args, Clone, Debug)]
+pub struct Install {
+    /// Install a global control plane, to which zones connect; needs no token
+    #[arg(long, conflicts_with = "token_file")]
+    pub global: bool,
+    /// File with the token from an administrator, or `-` for standard input; or put the token itself in URSA_ENROLMENT_TOKEN
+    #[arg(long, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+    /// IP address at which other machines reach this one [default: the address it uses to reach the control plane]
+    #[arg(long, value_name = "IP")]
+    pub address: Option<IpAddr>,
+    /// Public host name of this machine, such as a load balancer's; zones use it to reach this zone or global control plane
+    #[arg(long, value_name = "HOST", value_parser = host)]
+    pub advertised_address: Option<String>,
+    #[command(flatten, next_help_heading = "For the token of a workload")]
+    pub service: Service,
+    /// Unpacked bundle to install the package from, if it is missing; install.sh sets this
+    #[arg(long, value_name = "DIR", help_heading = "How")]
+    pub bundle: Option<PathBuf>,
+    /// Print what would be done, and change nothing
+    #[arg(long, help_heading = "How")]
+    pub dry_run: bool,
+    /// Overwrite files that were edited by hand
+    #[arg(long, help_heading = "How")]
+    pub force: bool,
+}
+
+/// Validates a host name or IP address for use in a certificate.
+fn host(text: &str) -> std::result::Result<String, String> {
+    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c));
+    match text.parse::<IpAddr>().is_ok() || text.len() <= 253 && text.split('.').all(is_label) {
+        true => Ok(text.to_owned()),
+        false => Err("give a name or an IP address alone, such as global.example.com".to_owned()),
+    }
+}
+
+/// Returns this machine's address: the given one, the recorded one, or the source address of the route to the control plane.
+pub(crate) fn own_address(given: Option<IpAddr>, record: &Record, control_plane: &str) -> Result<IpAddr> {
+    if let Some(address) = given {
+        let is_ours = !address.is_unspecified() && UdpSocket::bind((address, 0)).is_ok();
+        return if is_ours {
+            Ok(address)
+        } else {
+            Err(Stop::refused(format!(
+                "--address: {address} is not an address of this machine: `ip address` lists them"
+            )))
+        };
+    }
+    if let Ok(address) = record.address.parse() {
+        return Ok(address);
+    }
+    let found = system::address_towards(control_plane).filter(|address| !address.is_loopback());
+    found.ok_or_else(|| Stop::refused("at which address do other machines reach this one? Give --address IP"))
+}
+
+/// Checks that the ports are free and that the disk has room for the store.
+pub(crate) fn check_machine(ports: &[(u16, &str)]) -> Result<()> {
+    for (port, unit) in ports {
+        if let Some(program) = system::taken_by(*port).filter(|_| !is_active(unit)) {
+            return Err(Stop::refused(format!(
+                "port {port} is taken by {program}, and {unit} needs it: stop that first"
+            )));
+        }
+    }
+    match system::free_mebibytes("/var/lib") {
+        Some(free) if free < NEEDED_MEBIBYTES => Err(Stop::refused(format!(
+            "/var/lib has {free} MiB left, and a control plane needs {NEEDED_MEBIBYTES}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Prints the files and units of a dry run.
+pub(crate) fn show(files: &[File], units: &[&str]) -> Result<()> {
+    for file in files {
+        println!("# {} (mode {:o})\n{}", file.path.display(), file.reader.mode(), file.text);
+    }
+    println!("# Then, if it is not so already:\nsystemctl enable --now {}", units.join(" "));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_is_called_by_a_name_or_an_address() {
+        for good in ["global.example.com", "10.0.0.5", "fd00::5", "lb_1"] {
+            assert_eq!(host(good).as_deref(), Ok(good));
+        }
+        for wrong in ["", "a b", "https://a", "a:5682", "[fd00::5]", "a..b", &"a".repeat(64)] {
+            assert!(host(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Takes this machine out of its mesh, so that its services are reached as before Ursa.
+use std::io::{IsTerminal, Write};
+use std::path::Path;
+
+use clap::Args;
+
+use crate::files::{CONFIGURATION, STATE};
+use crate::login::logout;
+use crate::packages::{Packages, remove};
+use crate::plane::{Local, Plane};
+use crate::record::Record;
+use crate::stop::{Result, Stop};
+use crate::units::{INGRESS_UNIT, TIMER};
+use crate::workload::redirect_to;
+use crate::{node, system};
+
+const USERS: [&str; 2] = ["ursa-cp", "ursa-proxy"];
+
+#[derive(Args, Clone, Debug)]
+pub struct Uninstall {
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Keep /etc/ursa and /var/lib/ursa for a later `ursactl vm install`
+    #[arg(long)]
+    pub keep_data: bool,
+}
+
+/// `ursactl vm uninstall`
+pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
+    system::check_rights()?;
+    let record = Record::read()?;
+    let package = Packages::of_machine();
+    if package.is_none() && !Path::new(STATE).exists() && !Path::new(CONFIGURATION).exists() {
+        println!("Ursa is not on this machine: nothing was changed.");
+        return Ok(());
+    }
+    if !arguments.yes && !confirmed(&record)? {
+        return Err(Stop::refused("nothing was changed"));
+    }
+
+    // Wait for other package installations before stopping anything.
+    let package = package.map(|package| package.lock().map(|lock| (package, lock))).transpose()?;
+
+    let plane = record.plane();
+    if let Some(plane) = plane.filter(|_| record.node > 0) {
+        leave(plane, record.node)?;
+    }
+    stop(TIMER);
+    // Remove the redirection before stopping the sidecars, so that the services stay reachable.
+    redirect_to(&[])?;
+    for workload in &record.workloads {
+        eprintln!("Draining the sidecar of {}", workload.name);
+        stop(&workload.unit());
+    }
+    if record.is_zone() {
+        eprintln!("Draining the ingress");
+        stop(INGRESS_UNIT);
+    }
+    if let Some(plane) = plane {
+        stop(plane.unit());
+        if !arguments.keep_data
+            && let Err(why) = logout(&record)
+        {
+            eprintln!("warning: {why}");
+        }
+    }
+    // The connections through the sidecars have ended, so the last rules can be removed.
+    redirect_to(&[])?;
+    if let Some((package, lock)) = package {
+        package.remove(&lock)?;
+    }
+    if arguments.keep_data {
+        println!("Ursa is removed. {CONFIGURATION} and {STATE} are still there.");
+    } else {
+        for folder in [CONFIGURATION, STATE] {
+            remove(folder)?;
+        }
+        for user in USERS {
+            if system::succeeds("getent", &["passwd", user]) {
+                system::run("userdel", &[user])?;
+            }
+        }
+        println!("Ursa is removed, with all its data.");
+    }
+    if record.is_zone() && record.members.len() < 2 {
+        println!(
+            "The global control plane still knows the zone {}, which this machine may not change. There: ursactl delete zone {}",
+            record.zone, record.zone
+        );
+    }
+    Ok(())
+}
+
+/// Removes this node from its group, so that the others do not wait for it. Call it before stopping anything: the group may need this node's vote.
+fn leave(plane: Plane, id: u64) -> Result<()> {
+    let refused = |why: &str| {
+        Err(Stop::refused(format!(
+            "the other machines of this control plane cannot do without this one now{why}. First start the unreachable nodes, or remove a lost one \
+             permanently: ursactl cluster remove ID"
+        )))
+    };
+    if !node::can_leave() {
+        return refused("");
+    }
+    match Local::of(plane).and_then(|mut local| local.remove_node(id)) {
+        Ok(()) => Ok(()),
+        // The leader knows better than this node which nodes respond.
+        Err(why) if node::is_among_others() => refused(&format!(": {why}")),
+        // A single node takes the control plane with it, and a broken node cannot ask to leave.
+        Err(why) => {
+            eprintln!(
+                "warning: this machine has not left its control plane: {why}\nIf there are other machines, on one of them: ursactl cluster remove {id}"
+            );
+            Ok(())
+        }
+    }
+}
+
+fn confirmed(record: &Record) -> Result<bool> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Stop::usage("there is no terminal to ask on: pass --yes"));
+    }
+    let what = match record.plane() {
+        Some(Plane::Zone) => format!("the zone {}", record.zone),
+        Some(Plane::Global) if record.members.len() < 2 => "the global control plane, with all policies,".to_owned(),
+        Some(Plane::Global) => "this node of the global control plane".to_owned(),
+        None => "Ursa".to_owned(),
+    };
+    print!(
+        "Remove {what} from this machine, and take {} services out of the mesh? [y/N] ",
+        record.workloads.len()
+    );
+    let mut answer = String::new();
+    let asked = std::io::stdout().flush().and_then(|()| std::io::stdin().read_line(&mut answer));
+    asked.map_err(|error| Stop::usage(format!("cannot read the answer: {error}")))?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+fn stop(unit: &str) {
+    if let Err(why) = system::run("systemctl", &["disable", "--now", "--quiet", unit]) {
+        eprintln!("warning: {why}");
+    }
+}

@@ -1,0 +1,248 @@
+//! Upgrades the package, and rolls back if the new version does not work.
+//!
+//! The old package and the control plane's data are copied before anything is replaced. Proxies keep running while the control plane is down. Then
+//! they are drained and restarted one by one.
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::node;
+use crate::packages::{Lock, PRESENT, Packages, check_architecture, copy, fresh, keep, remove};
+use crate::plane::{self, Plane};
+use crate::record::Record;
+use crate::stop::{Result, Stop};
+use crate::system::{self, wait_for};
+use crate::units::{DIAGNOSTICS, INGRESS_READINESS, INGRESS_UNIT, ready};
+use crate::workload::redirect_to;
+
+/// Folder with the previous package, and the control plane's data from before the upgrade.
+const PREVIOUS: &str = "/var/lib/ursa/previous";
+/// Folder with the old package and data during an upgrade. If it exists afterwards, the upgrade was interrupted.
+pub(crate) const UNFINISHED: &str = "/var/lib/ursa/upgrade";
+/// Where a bundle is unpacked.
+const UNPACKED: &str = "/var/lib/ursa/bundle";
+/// The file with the store's format level, by which an older program detects data that it cannot read.
+const LEVEL: &str = "level";
+const ONLINE: Duration = Duration::from_secs(60);
+
+#[derive(Args, Clone, Debug)]
+pub struct Upgrade {
+    /// The bundle: ursa-VERSION-linux-amd64.tar.gz (or -arm64), or the folder that it was unpacked to
+    pub bundle: PathBuf,
+}
+
+/// `ursactl vm upgrade`
+pub(crate) fn upgrade(arguments: &Upgrade) -> Result<()> {
+    system::check_rights()?;
+    let done = upgrade_to(&arguments.bundle);
+    remove(UNPACKED)?;
+    done
+}
+
+fn upgrade_to(bundle: &Path) -> Result<()> {
+    let record = Record::read()?;
+    let kind = Packages::of_machine()
+        .ok_or_else(|| Stop::refused("the package `ursa` is not installed here: install.sh of the bundle installs it"))?;
+    if Path::new(UNFINISHED).exists() {
+        return Err(Stop::refused(
+            "an upgrade was interrupted: first `ursactl vm rollback`, which goes back to where it began",
+        ));
+    }
+    let package = check_bundle(kind, bundle).map_err(Stop::before_any_change)?;
+    let (from, to) = (kind.installed_version()?, kind.version_of(&package)?);
+    if from == to {
+        println!("Version {to} is installed already: nothing was changed.");
+        return Ok(());
+    }
+    let present = kind
+        .find(Path::new(PRESENT))
+        .filter(|package| kind.version_of(package).is_ok_and(|version| version == from));
+    let present = present.ok_or_else(|| {
+        let extension = kind.extension();
+        Stop::refused(format!(
+            "a rollback would be impossible: put the .{extension} of version {from}, from its bundle, into {PRESENT}"
+        ))
+    })?;
+
+    // Before anything is stopped.
+    let lock = kind.lock()?;
+    let was_connected = is_connected(&record);
+    eprintln!("Replacing {from} with {to}. Traffic continues meanwhile");
+    prepare(&present, &record)?;
+    if let Err(why) = replace(kind, &package, &record, was_connected, &lock) {
+        eprintln!("{why}\nRolling back to {from}");
+        go_back(kind, &record, &lock).map_err(|again| {
+            Stop::failed(format!(
+                "version {to} does not work here, and the rollback failed too: {again}\nTry again: ursactl vm rollback"
+            ))
+        })?;
+        return Err(Stop::failed(format!(
+            "version {to} does not work here, so {from} runs again, with its data as they were"
+        )));
+    }
+    keep(&package)?;
+    remove(PREVIOUS)?;
+    fs::rename(UNFINISHED, PREVIOUS).map_err(|error| Stop::because(format_args!("cannot make {PREVIOUS}"), &error))?;
+    println!("Version {to} runs. `ursactl vm rollback` goes back to {from}.");
+    Ok(())
+}
+
+/// Stops the control plane and saves what a rollback needs: the package and the data.
+fn prepare(present: &Path, record: &Record) -> Result<()> {
+    let keep = || -> Result<()> {
+        fresh(UNFINISHED)?;
+        copy(present, Path::new(UNFINISHED))?;
+        if let Some(plane) = record.plane() {
+            system::run("systemctl", &["stop", plane.unit()])?;
+            // In a group, the other nodes have the data. Restoring an older copy would undo what this node has acknowledged to them.
+            if record.node > 0 {
+                return Ok(());
+            }
+            // Rename only the complete copy, so that a rollback never restores a partial one.
+            let part = Path::new(UNFINISHED).join("part");
+            copy(Path::new(plane.data()), &part)?;
+            fs::rename(&part, kept_data(UNFINISHED, plane)).map_err(|error| Stop::because("cannot keep the data", &error))?;
+        }
+        Ok(())
+    };
+    keep().inspect_err(|_| {
+        for done in [
+            remove(UNFINISHED),
+            record
+                .plane()
+                .map_or(Ok(()), |plane| system::run("systemctl", &["start", plane.unit()]).map(drop)),
+        ] {
+            if let Err(why) = done {
+                eprintln!("warning: {why}");
+            }
+        }
+    })
+}
+
+fn kept_data(folder: &str, plane: Plane) -> PathBuf {
+    let name = Path::new(plane.data()).file_name().unwrap_or_default();
+    Path::new(folder).join(name)
+}
+
+/// Whether the control plane works: a zone is connected to the global one or is on standby, and a global one has a leader.
+fn is_connected(record: &Record) -> bool {
+    match record.plane() {
+        Some(Plane::Zone) => plane::is_online() || node::stands_by(),
+        Some(Plane::Global) => node::standing().is_some_and(|standing| standing.active.is_some()),
+        None => false,
+    }
+}
+
+/// Unpacks the bundle and finds its package, undamaged.
+fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
+    let folder = if bundle.is_dir() {
+        bundle
+    } else {
+        fresh(UNPACKED)?;
+        system::run("tar", &["-xzf", &bundle.to_string_lossy(), "--strip-components=1", "-C", UNPACKED])?;
+        Path::new(UNPACKED)
+    };
+    let check = "cd \"$0\" && sha256sum --check --quiet --strict SHA256SUMS";
+    system::run("sh", &["-c", check, &folder.to_string_lossy()]).map_err(|why| Stop::refused(format!("the bundle is damaged: {why}")))?;
+    let missing = || Stop::refused(format!("{} has no .{}", bundle.display(), kind.extension()));
+    let package = kind.find(folder).ok_or_else(missing)?;
+    check_architecture(&package, std::env::consts::ARCH)?;
+    Ok(package)
+}
+
+fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool, lock: &Lock) -> Result<()> {
+    kind.replace(package, lock)?;
+    start_all(record)?;
+    // The active machine of a zone stands by afterwards, since another one has taken over.
+    if was_connected && wait_for(ONLINE, || is_connected(record).then_some(())).is_none() {
+        return Err(Stop::failed("the control plane does not connect to the others any more"));
+    }
+    Ok(())
+}
+
+/// Restarts the control plane and then each proxy, waiting for each to be ready.
+fn start_all(record: &Record) -> Result<()> {
+    if let Some(plane) = record.plane() {
+        restart(plane.unit(), DIAGNOSTICS)?;
+    }
+    if record.is_zone() {
+        restart(INGRESS_UNIT, INGRESS_READINESS)?;
+    }
+    if !record.workloads.is_empty() {
+        // Each version has its own unit for the redirection, and its own rules.
+        redirect_to(&record.workloads)?;
+        system::run("systemctl", &["restart", "ursa-redirect.service"])?;
+    }
+    record
+        .workloads
+        .iter()
+        .try_for_each(|workload| restart(&workload.unit(), workload.readiness_port()))
+}
+
+fn restart(unit: &str, port: u16) -> Result<()> {
+    eprintln!("Restarting {unit}");
+    system::run("systemctl", &["restart", unit])?;
+    ready(unit, port)
+}
+
+/// Restores the version and data from before the upgrade. Safe to repeat.
+fn go_back(kind: Packages, record: &Record, lock: &Lock) -> Result<()> {
+    let package = kind
+        .find(Path::new(UNFINISHED))
+        .ok_or_else(|| Stop::failed(format!("the package in {UNFINISHED} is gone")))?;
+    if let Some(plane) = record.plane() {
+        system::run("systemctl", &["stop", plane.unit()])?;
+        let data = kept_data(UNFINISHED, plane);
+        if data.is_dir() {
+            remove(plane.data())?;
+            copy(&data, Path::new(plane.data()))?;
+        }
+    }
+    kind.replace(&package, lock)?;
+    start_all(record)?;
+    keep(&package)?;
+    remove(UNFINISHED)
+}
+
+/// `ursactl vm rollback`
+pub(crate) fn rollback() -> Result<()> {
+    system::check_rights()?;
+    let record = Record::read()?;
+    let kind = Packages::of_machine().ok_or_else(|| Stop::refused("the package `ursa` is not installed here"))?;
+    let lock = kind.lock()?;
+    if Path::new(UNFINISHED).exists() {
+        remove(UNPACKED)?;
+        go_back(kind, &record, &lock)?;
+        println!(
+            "The upgrade that was interrupted is undone: version {} runs.",
+            kind.installed_version()?
+        );
+        return Ok(());
+    }
+    let package = kind
+        .find(Path::new(PREVIOUS))
+        .ok_or_else(|| Stop::refused("there is no version to go back to: this machine was not upgraded, or went back already"))?;
+    let level = |folder: &Path| fs::read(folder.join(LEVEL)).ok();
+    let can_read = |plane: Plane| level(Path::new(plane.data())) == level(&kept_data(PREVIOUS, plane));
+    if record.plane().is_some_and(|plane| record.node == 0 && !can_read(plane)) {
+        return Err(Stop::refused(
+            "the previous version cannot read the current data. To use it, reinstall: `ursactl vm uninstall`, and install.sh of its bundle",
+        ));
+    }
+    // Keep the current data: it is newer than the copy, and the previous version can read it.
+    let version = kind.version_of(&package)?;
+    let changed = kind.replace(&package, &lock).and_then(|()| start_all(&record));
+    if let Err(why) = changed {
+        let present = kind.find(Path::new(PRESENT)).ok_or_else(|| why.clone())?;
+        kind.replace(&present, &lock).and_then(|()| start_all(&record))?;
+        return Err(Stop::failed(format!(
+            "version {version} does not work any more, so the present one runs again: {why}"
+        )));
+    }
+    keep(&package)?;
+    remove(PREVIOUS)?;
+    println!("Version {version} runs again.");
+    Ok(())
+}
