@@ -3,7 +3,7 @@ import { html } from './preact.js';
 import { Changes } from './difference.js';
 import { Problem, to, useAnswer } from './parts.js';
 import { useRevision } from './revisions.js';
-import { TakeBack } from './takeback.js';
+import { TakeBack } from './rollback.js';
 
 /** From this score on, a change is the probable cause. */
 const PROBABLE = 0.6;

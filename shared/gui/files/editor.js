@@ -6,7 +6,7 @@ import { Button } from './keyboard.js';
 import { Problem, useAnswer } from './parts.js';
 import { Plan } from './plan.js';
 import { StartRollout } from './rollouts.js';
-import { Done } from './takeback.js';
+import { Done } from './rollback.js';
 
 /** `read`: the answer that the text is from, if it is of a resource that is there. Nobody's change since then is overwritten. */
 export function Editor({ text: given, read }) {

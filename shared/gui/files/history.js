@@ -5,7 +5,7 @@ import { Changes, nameOf } from './difference.js';
 import { Skippable } from './keyboard.js';
 import { Ago, Problem, to, useAnswer } from './parts.js';
 import { useRevision } from './revisions.js';
-import { RollBack, TakeBack } from './takeback.js';
+import { RollBack, TakeBack } from './rollback.js';
 
 /** Revisions of a page, and changes that are named in a line. */
 const SIZE = 50;

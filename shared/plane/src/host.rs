@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 use ursa_model::Kind;
-use ursa_rest::{Api, Backend, Entrance, GuiFiles, Info, Site, bootstrap, provider::Provider};
+use ursa_rest::{Api, Backend, Entrance, GuiFiles, Info, Site, bootstrap, oidc::Provider};
 use ursa_runtime::{
     Backoff, CancellationToken, Readiness, ReadinessGuard, SharedRegistry, Stages, descriptors,
     diagnostics::{self, new_registry_of},

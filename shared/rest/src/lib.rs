@@ -42,12 +42,12 @@ mod insight;
 mod inspect;
 mod keys;
 mod kubernetes;
+pub mod oidc;
 mod openapi;
 mod parameters;
 mod past;
 mod plan;
 mod position;
-pub mod provider;
 mod query;
 mod roles;
 mod rollback;
@@ -174,7 +174,7 @@ pub struct Api {
     /// Records events for denied access and issued tokens.
     pub events: Recorder,
     /// The OpenID Connect provider for user authentication. With `None`, only this control plane's own tokens are accepted.
-    pub provider: Option<provider::Provider>,
+    pub provider: Option<oidc::Provider>,
     /// The files that are served at `/gui/`. Default: none.
     pub gui: GuiFiles,
 }

@@ -1,7 +1,7 @@
 //! Configuration of authentication for the REST API.
 
 use serde::{Deserialize, Serialize};
-use ursa_rest::provider::Settings;
+use ursa_rest::oidc::Settings;
 use ursa_runtime::config::Problems;
 
 /// How users authenticate.

@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 
 use super::*;
-use crate::provider::Settings;
+use crate::oidc::Settings;
 
 /// What signs for a provider, and a server that believes it.
 struct Login {

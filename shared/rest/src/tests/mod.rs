@@ -15,7 +15,7 @@ use ursa_runtime::Stages;
 use ursa_state::{Changeset, Command, Op, Put, RequestId};
 use uuid::Uuid;
 
-use crate::{Api, Entrance, Info, Site, bootstrap, keys, provider::Provider, router, testing::Memory};
+use crate::{Api, Entrance, Info, Site, bootstrap, keys, oidc::Provider, router, testing::Memory};
 
 mod auth;
 mod bad_calls;

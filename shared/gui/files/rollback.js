@@ -1,4 +1,4 @@
-// Takes changes back: first shows what would change, then asks, then does it and says how it went.
+// Rolls changes back: shows what would change, asks, and then reports the result.
 import { html, useEffect, useRef, useState } from './preact.js';
 import { abortsRollout, apply, rollBack } from './api.js';
 import { Changes, nameOf } from './difference.js';
