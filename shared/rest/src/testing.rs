@@ -96,6 +96,25 @@ impl Memory {
         memory
     }
 
+    /// The stored state, for [`Self::from_snapshot`].
+    pub fn snapshot(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.inner.lock().state.write_snapshot(&mut bytes).unwrap();
+        bytes
+    }
+
+    /// A backend with the state of a [`Self::snapshot`].
+    pub fn from_snapshot(site: &Site, snapshot: &[u8]) -> Self {
+        let (memory, state) = (Self::new(site), State::read_snapshot(snapshot).unwrap());
+        memory.views.send_replace(state.view().clone());
+        *memory.inner.lock() = Inner {
+            index: state.applied_index(),
+            state,
+            ..Inner::default()
+        };
+        memory
+    }
+
     /// A backend of its own with the same content and no faults.
     pub fn fork(&self) -> Self {
         let inner = self.inner.lock();

@@ -92,7 +92,7 @@ fn zone_site(federated: bool) -> Site {
     }
 }
 
-/// Making RSA keys is slow, so the defaults are made once per site and copied.
+/// The default resources of each site, which tests copy.
 static GLOBAL: OnceCell<(Memory, String)> = OnceCell::const_new();
 static FEDERATED: OnceCell<(Memory, String)> = OnceCell::const_new();
 
@@ -104,19 +104,36 @@ async fn bootstrapped(site: &Site) -> (Memory, String) {
     (memory, made.admin_token.unwrap())
 }
 
+/// Like [`bootstrapped`], but the processes of one nextest run share the result through a file, because making RSA keys is slow.
+async fn bootstrapped_once(name: &str, site: &Site) -> (Memory, String) {
+    let Ok(run) = std::env::var("NEXTEST_RUN_ID") else {
+        return bootstrapped(site).await;
+    };
+    let path = std::env::current_exe().unwrap().with_extension(format!("{name}-defaults"));
+    if let Some(snapshot) = std::fs::read(&path).unwrap_or_default().strip_prefix(run.as_bytes()) {
+        let memory = Memory::from_snapshot(site, snapshot);
+        let token = bootstrap::admin_token_in(&memory.now().durable).unwrap();
+        return (memory, token);
+    }
+    let (memory, token) = bootstrapped(site).await;
+    let content = [run.into_bytes(), memory.snapshot()].concat();
+    ursa_runtime::fs::write_atomic(&path, &content, ursa_runtime::fs::PRIVATE).unwrap();
+    (memory, token)
+}
+
 impl Server {
     async fn global() -> Self {
-        let (memory, admin) = GLOBAL.get_or_init(|| bootstrapped(&Site::Global)).await;
+        let (memory, admin) = GLOBAL.get_or_init(|| bootstrapped_once("global", &Site::Global)).await;
         Self::over(Site::Global, memory.fork(), admin.clone())
     }
 
     /// A federated zone that has received the mesh `default` and its signing key.
     async fn zone() -> Self {
         let site = zone_site(true);
-        let (memory, admin) = FEDERATED.get_or_init(|| bootstrapped(&site)).await;
+        let (memory, admin) = FEDERATED.get_or_init(|| bootstrapped_once("zone", &site)).await;
         let server = Self::over(site, memory.fork(), admin.clone());
         server.store(Kind::Mesh, "", "default", &[("kuma.io/origin", "global")], json!({}));
-        let global = GLOBAL.get_or_init(|| bootstrapped(&Site::Global)).await.0.now();
+        let global = GLOBAL.get_or_init(|| bootstrapped_once("global", &Site::Global)).await.0.now();
         let key = global
             .get(&ResourceKey::new(Kind::Secret, "default", "dataplane-token-signing-key-default-1").unwrap())
             .unwrap()

@@ -104,19 +104,20 @@ fn saving_can_be_cut_short_anywhere() {
 
 #[test]
 fn a_damaged_newest_gives_way_to_the_older() {
+    let original = SimDisk::new(1);
+    let (snapshots, ..) = open(&original);
+    let (old, new) = (state(5), state(9));
+    snapshots.save(&meta(&old), &old).unwrap();
+    let newest = snapshots.save(&meta(&new), &new).unwrap().path;
+    let files = original.files(Path::new(DIR)).unwrap();
     for bit in 0..8 {
-        let disk = SimDisk::new(1);
-        let (snapshots, ..) = open(&disk);
-        let (old, new) = (state(5), state(9));
-        snapshots.save(&meta(&old), &old).unwrap();
-        let newest = snapshots.save(&meta(&new), &new).unwrap().path;
-        let len = disk.files(Path::new(DIR)).unwrap()[newest.file_name().unwrap().to_str().unwrap()].len();
-        for at in 0..len {
+        for at in 0..files[newest.file_name().unwrap().to_str().unwrap()].len() {
             // A copy, so that each byte is damaged on its own.
             let disk = SimDisk::new(1);
-            let (snapshots, ..) = open(&disk);
-            snapshots.save(&meta(&old), &old).unwrap();
-            snapshots.save(&meta(&new), &new).unwrap();
+            disk.create_dir(Path::new(DIR)).unwrap();
+            for (name, bytes) in &files {
+                disk.create(&Path::new(DIR).join(name)).unwrap().write_at(0, bytes).unwrap();
+            }
             disk.damage(&newest, |bytes| bytes[at] ^= 1 << bit).unwrap();
             let (_, loaded, damaged) = open(&disk);
             assert!(same(&loaded.unwrap().state, &old), "byte {at}");
