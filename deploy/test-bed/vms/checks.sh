@@ -18,7 +18,7 @@ finish() {
   printf '%d passed, %d failed\n' "$passed" "$failed"
   trap - EXIT
   [ "$failed" = 0 ] && [ "$passed" -gt 0 ]
-  exit
+  exit $? # In a trap, a bare `exit` has the status from before the trap.
 }
 trap finish EXIT
 trap 'failed=$((failed + 1)); exit' INT TERM
