@@ -68,7 +68,7 @@ run_whole_page() {
 has_replicas() { [ "$(kubectl -n shop get deployment web -o 'jsonpath={.spec.replicas}')" = "$1" ]; }
 
 run_page docs/start/install-kubernetes.md
-sed -n '/^## Apply a policy with kubectl/,/^## Which/{/^```yaml/,/^```/{/^```/!p}}' "$here/../../docs/reference/policies.md" >"$out/policy.yaml"
+(cd "$here/../.." && sed -n '/^## Apply a policy with kubectl/,/^## Which/{/^```yaml/,/^```/{/^```/!p}}' docs/reference/policies.md) >"$out/policy.yaml"
 check "the cluster accepts the kubectl example of docs/reference/policies.md" kubectl apply --dry-run=server -f "$out/policy.yaml"
 run_whole_page docs/guides/scale-to-zero.md
 PATIENCE=0 check "  and the Deployment has one replica" has_replicas 1
