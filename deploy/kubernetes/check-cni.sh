@@ -63,7 +63,8 @@ YAML
 call="wget -q -O- http://web.mesh"
 outside="kuma.io/sidecar-injection: disabled"
 phase() { [ "$(s get pod "$1" -o 'jsonpath={.status.phase}')" = "$2" ]; }
-all_succeeded() { s get pods -l group=many && [ "$(s get pods -l group=many --field-selector status.phase=Succeeded -o name | wc -l)" = "$PODS" ]; }
+unfinished() { s get pods -l group=many --field-selector status.phase!=Succeeded "$@"; }
+all_succeeded() { unfinished && [ "$(s get pods -l group=many --field-selector status.phase=Succeeded -o name | wc -l)" = "$PODS" ]; }
 never_restarted() { [ "$(s get pod "$1" -o 'jsonpath={.status.initContainerStatuses[*].restartCount}')" = 0 ]; }
 calls() { s exec client -- $call; }
 manual() {
@@ -131,6 +132,11 @@ for n in $(seq "$PODS"); do
   [ "$n" != $((PODS * 3 / 4 + 1)) ] || kubectl -n kube-system delete pod -l app.kubernetes.io/name=ursa-cni --wait=false >/dev/null
 done
 check "$PODS Pods start while the agent is killed and replaced: each first call succeeds" all_succeeded
+for name in $(unfinished -o name); do
+  echo "--- $name"
+  s describe "$name" | sed -n '/^Events/,$p'
+  s logs "$name" --all-containers --prefix --ignore-errors --tail 40 || true
+done
 
 if [ "$KILL_PODS" ]; then
   $KILL_PODS
