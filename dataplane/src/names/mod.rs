@@ -21,7 +21,7 @@ use ursa_proxy::program::{Beside, Error};
 use ursa_proxy::readiness::Phase;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::throttle::Throttle;
-use ursa_runtime::{CancellationToken, OnExit, ReadinessGuard, serve};
+use ursa_runtime::{CancellationToken, OnExit, ReadinessGuard, heartbeat, serve};
 
 mod forward;
 mod kept;
@@ -37,8 +37,10 @@ use nameservers::Nameservers;
 use server::{Metrics, Resolver};
 use table::Table;
 
-/// How long the proxy waits for its first names before it is ready without them. Source: kuma-dp.
+/// The shortest time that the proxy waits for its first names before it is ready without them. Source: kuma-dp.
 const FIRST_TABLE: Duration = Duration::from_secs(15);
+/// How often an Envoy that is late is asked whether it is ready.
+const ASK_ENVOY_EVERY: Duration = Duration::from_secs(1);
 
 /// Settings of the resolver.
 #[derive(Clone, Debug)]
@@ -98,7 +100,7 @@ pub(crate) fn start(settings: Settings, beside: Beside) -> BoxFuture<'static, Re
 
 /// Watches the names once Envoy has started. The control plane knows a proxy only after its Envoy connects.
 async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessGuard; 2], cancel: CancellationToken) {
-    // Dropped when the first table arrives, or after `FIRST_TABLE`.
+    // Dropped when the first table arrives, or when none is expected any more.
     let waiting = Mutex::new(Some(not_ready));
     let started = tokio::select! {
         biased;
@@ -114,14 +116,34 @@ async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessG
     };
     let patience = async {
         Deadline::after(FIRST_TABLE).passed().await;
+        // Without the names of an earlier run, the application's first calls would fail. A control plane that is only slow will still send them.
+        if waiting.lock().is_some() && publisher.table.borrow().is_none() {
+            envoy_is_ready(&beside.phases, &cancel).await;
+            beside.names.declined().await;
+        }
         if waiting.lock().take().is_some() {
-            warn!(after = ?FIRST_TABLE, "the control plane has sent no names of the mesh yet: ready without them");
+            warn!("the control plane has sent no names of the mesh yet: ready without them");
         }
         std::future::pending::<()>().await;
     };
     tokio::select! {
         () = beside.names.follow(changed, &cancel) => {}
         () = patience => {}
+    }
+}
+
+/// Waits until Envoy has its configuration, or `cancel`. Before that, a control plane may not know the proxy.
+async fn envoy_is_ready(phases: &watch::Receiver<Phase>, cancel: &CancellationToken) {
+    let mut ticker = heartbeat::every(ASK_ENVOY_EVERY, cancel);
+    loop {
+        let phase = phases.borrow().clone();
+        let is_ready = match phase {
+            Phase::Running(admin) => admin.ready().await.is_ok_and(|state| state.live),
+            Phase::Starting | Phase::Terminating => false,
+        };
+        if is_ready || !ticker.tick().await {
+            return;
+        }
     }
 }
 

@@ -10,6 +10,7 @@
 //! ```
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 use tracing::{debug, info, warn};
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::{Deadline, within};
@@ -121,6 +123,7 @@ pub struct NamesFeed {
     mesh: String,
     name: String,
     token: Token,
+    declined: Arc<Notify>,
 }
 
 impl NamesFeed {
@@ -131,12 +134,18 @@ impl NamesFeed {
             mesh: mesh.into(),
             name: name.into(),
             token,
+            declined: Arc::default(),
         }
     }
 
     /// Mesh and name of the proxy.
     pub fn proxy(&self) -> (&str, &str) {
         (&self.mesh, &self.name)
+    }
+
+    /// Waits until a control plane next answers a request for names without a new table. A failed connection or a timeout is no answer.
+    pub async fn declined(&self) {
+        self.declined.notified().await;
     }
 
     /// Calls `changed` with each new table, until `cancel`. Polls the control planes that Envoy connects to, and stays with one as long as it
@@ -208,7 +217,11 @@ impl NamesFeed {
                     return failure.into();
                 }
             };
-            match judge(status, &body) {
+            let judged = judge(status, &body);
+            if pauses.topic.path == NAMES.path && !matches!(judged, Ok(Some(_))) {
+                self.declined.notify_waiters();
+            }
+            match judged {
                 Ok(Some(answer)) if version.as_ref() != Some(&answer.version) => {
                     debug!(%control_plane, version = answer.version, "received {}", pauses.topic.what);
                     *version = Some(answer.version);

@@ -107,6 +107,35 @@ async fn a_proxy_that_is_not_known_yet_asks_until_it_is() {
 }
 
 #[tokio::test]
+async fn only_an_answer_counts_as_declining() {
+    let fixture = Fixture::new();
+    let cp = fixture.control_plane(&fixture.tasks).await;
+    let feed = |cp: &FakeControlPlane| NamesFeed::new(Fixture::client(&[cp]), "default", "web-1", Token::new(None));
+    let cancel = ursa_runtime::CancellationToken::new();
+    let answered = feed(&cp);
+    tokio::select! {
+        () = answered.declined() => assert!(!cp.requests_for_names().is_empty()),
+        () = answered.follow(drop, &cancel) => panic!("it follows until it is cancelled"),
+    }
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut closing = cp;
+    closing.url = format!("https://{}", listener.local_addr().unwrap());
+    let unanswered = feed(&closing);
+    let close_three_connections = async {
+        for _ in 0..3 {
+            drop(listener.accept().await.unwrap());
+        }
+    };
+    tokio::select! {
+        biased;
+        () = unanswered.declined() => panic!("nobody has answered"),
+        () = unanswered.follow(drop, &cancel) => panic!("it follows until it is cancelled"),
+        () = close_three_connections => {}
+    }
+}
+
+#[tokio::test]
 async fn a_lost_control_plane_is_replaced_by_the_next_one() {
     let fixture = Fixture::new();
     let first_tasks = Tasks::new();
