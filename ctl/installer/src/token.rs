@@ -142,14 +142,14 @@ pub(crate) struct Share {
     pub of_zone: ZoneShare,
 }
 
-/// What only a node of a zone has; empty for one of a global control plane.
+/// The addresses and credentials that a new node of a zone needs. All are empty for a node of a global control plane.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ZoneShare {
     /// The token of this machine's ingress.
     pub ingress: String,
     pub global: Vec<String>,
-    /// As [`crate::record::Record::entrance`].
+    /// URLs of the control plane that enrolled the zone.
     pub entrance: Vec<String>,
     pub global_ca: String,
     pub global_token: String,

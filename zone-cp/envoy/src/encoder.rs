@@ -31,7 +31,7 @@ impl fmt::Debug for Encoder {
 }
 
 impl Encoder {
-    /// What this mesh's proxies have in common.
+    /// Returns the cache of endpoints and outbounds that the proxies of a mesh share. Creates it on first use.
     pub(super) fn for_all(&self, world: &World, mesh: &Arc<str>) -> Arc<ForAll> {
         let mut meshes = self.meshes.lock();
         if let Some(known) = meshes.get(mesh) {
