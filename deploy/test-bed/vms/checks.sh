@@ -10,6 +10,7 @@ passed=0 failed=0
 source "$HERE/mesh.sh"
 
 finish() {
+  local status=$?
   if [ -z "${KEEP:-}" ]; then
     global_stop
     "$HERE/down.sh" "${all[@]}"
@@ -17,7 +18,7 @@ finish() {
   fi
   printf '%d passed, %d failed\n' "$passed" "$failed"
   trap - EXIT
-  [ "$failed" = 0 ] && [ "$passed" -gt 0 ]
+  [ "$status" = 0 ] && [ "$failed" = 0 ] && [ "$passed" -gt 0 ]
   exit $? # In a trap, a bare `exit` has the status from before the trap.
 }
 trap finish EXIT
