@@ -9,7 +9,7 @@ use ursa_ctl_client::contexts::Context;
 use crate::configuration::{ca_file, global_file};
 use crate::files::{File, Journal, Reader, WORKLOADS};
 use crate::login::login;
-use crate::plane::{Local, Plane, nodes};
+use crate::plane::{Local, Plane, hosts, nodes};
 use crate::record::Record;
 use crate::stop::{Result, Stop};
 use crate::system;
@@ -18,23 +18,23 @@ use crate::units::CONTROL_PLANE;
 /// Maximum number of addresses in a list: enough for a few nodes and their former addresses.
 const MAX_ADDRESSES: usize = 16;
 
-/// Adds the nodes of the enrolling control plane to the record. `ca` is its CA. Failures are ignored, because the daily renewal tries again.
+/// Adds the nodes of the enrolling control plane to the record. `ca` is its CA. A failure is only printed, because the known nodes stay in use.
 pub(crate) fn learn(record: &mut Record, ca: &str) {
+    if record.entrance.is_empty() {
+        return;
+    }
     let ask = || {
         let context = Context {
-            addresses: addresses(&record.entrance).ok()?,
+            addresses: addresses(&record.entrance)?,
             ca: ca.to_owned(),
             ..Context::default()
         };
-        let cluster = Client::new(&context).ok()?.get("/cluster").ok()?;
-        let members = nodes(&cluster).into_values();
-        Some(
-            members
-                .filter_map(|member| Some(member.rsplit_once(':')?.0.to_owned()))
-                .collect::<Vec<_>>(),
-        )
+        Client::new(&context)?.get("/cluster")
     };
-    let hosts = ask().unwrap_or_default();
+    let hosts: Vec<String> = match ask() {
+        Ok(cluster) => hosts(&nodes(&cluster)).map(str::to_owned).collect(),
+        Err(why) => return eprintln!("Cannot ask the control plane for its other nodes; `ursactl vm renew` asks again every day: {why}"),
+    };
     add(&mut record.entrance, &hosts);
     match record.plane() {
         Some(Plane::Zone) => add(&mut record.global, &hosts),

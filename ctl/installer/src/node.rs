@@ -17,7 +17,7 @@ use ursa_pki::node::{ClusterCa, ClusterName};
 use crate::configuration::{self, ca_file, global_file, node_file};
 use crate::files::{CREDENTIALS, File, Journal, Reader};
 use crate::login::login;
-use crate::plane::{Local, Plane};
+use crate::plane::{Local, Plane, hosts};
 use crate::record::Record;
 use crate::stop::{Result, Stop};
 use crate::system;
@@ -214,13 +214,19 @@ fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &Ca
     record.write()
 }
 
-/// Writes the token's credentials and updates the record. Reissues the node certificate for all names of this machine.
+/// Writes the token's credentials and updates the record. Reissues the node certificate for all names of this machine, and in a zone
+/// also for the addresses of the other nodes.
 pub(crate) fn take(record: &mut Record, token: Token, share: Share, plane: Plane, names: &[String]) -> Result<()> {
     let material = CaMaterial {
         cert_pem: token.ca.clone(),
         key_pem: share.ca_key.clone(),
     };
-    let (certificate, key) = certificate(&signer(&material, &token.name)?, share.id, names)?;
+    let mut names = names.to_vec();
+    if plane == Plane::Zone {
+        // A standby node forwards connections unchanged, so a client that knows only an earlier node gets this certificate when this node is active.
+        names.extend(hosts(&share.members).map(|host| host.trim_matches(['[', ']']).to_owned()));
+    }
+    let (certificate, key) = certificate(&signer(&material, &token.name)?, share.id, &names)?;
     let mut kept = Journal::default();
     let mut write = |path: String, text: &str, reader| kept.write(&File::new(path, text, reader));
     write(node_file("crt"), &certificate, Reader::ControlPlane)?;

@@ -165,6 +165,11 @@ pub(crate) fn nodes(cluster: &Value) -> BTreeMap<u64, String> {
     members.filter(|(_, address)| !address.is_empty()).collect()
 }
 
+/// The nodes' addresses without ports. An IPv6 address keeps its brackets.
+pub(crate) fn hosts(nodes: &BTreeMap<u64, String>) -> impl Iterator<Item = &str> {
+    nodes.values().filter_map(|address| Some(address.rsplit_once(':')?.0))
+}
+
 fn read(path: &str) -> Result<String> {
     ursa_runtime::text::read(Path::new(path), MAX_BYTES).map_err(|error| Stop::because(format_args!("cannot read {path}"), &error))
 }

@@ -17,7 +17,13 @@ source "$HERE/checks.sh"
 # active MACHINE: the number of the active node, as this one knows it.
 active() { on "$1" curl -sf http://127.0.0.1:5680/cluster | grep -o '"leader":[0-9]*' | head -n 1 | cut -d: -f2; }
 is_other() { local now; now=$(active "$2") && [ -n "$now" ] && [ "$now" != "$1" ]; }
+# takes_over NODE MACHINE: makes that node the active one. It fails while the node has no vote yet.
+takes_over() { on "$2" ursactl cluster transfer --to "$1"; [ "$(active "$2")" = "$1" ]; }
+# stands_by MACHINE: its doctor finds no fault, and says that it stands by.
+stands_by() { local said; said=$(on "$1" ursactl vm doctor 2>&1); local status=$?; echo "$said"; [ "$status" = 0 ] && [[ $said == *"stands by"* ]]; }
 connected() { on "$1" curl -sf http://127.0.0.1:5680/metrics | grep -E "^xds_connected_proxies.* [1-9]"; }
+# The active node's API opens a moment after its election.
+learns() { on "$other" ursactl vm renew 2>&1 | grep "names all nodes"; }
 
 enrol east | give "$zone"
 check "a machine becomes a zone" "This machine is the zone east.*exit 0" install "$zone"
@@ -31,9 +37,11 @@ for name in "${more[@]}"; do
   check "$name shares it" "This machine is the zone east.*exit 0" install "$name"
 done
 check "an address is used once" "is a node of this control plane already.*exit 3" on "$zone" ursactl vm invite-node "$(address "$second")"
-check "the doctor knows who is active" "stands by for zone east.*exit 0" comes on "$second" ursactl vm doctor
+# The service knows only the first machine, which must pass its requests on.
+check "the second machine takes over" "exit 0" comes takes_over 2 "$second"
+check "the doctor knows who is active" "stands by for zone east.*exit 0" comes stands_by "$zone"
 
-check "the service learns of the other machines" "$(address "$zone"):5678.*$(address "$second"):5678.*$(address "$third"):5678.*exit 0" on "$other" ursactl vm renew
+check "the service learns of the other machines" "$(address "$zone"):5678.*$(address "$second"):5678.*$(address "$third"):5678.*exit 0" comes learns
 check "and asks them, too" "exit 0" on "$other" grep -q "$(address "$third"):5678" /etc/ursa/workloads/db/proxy.yaml
 # names TOKEN...: the addresses in a token.
 names() { "$@" 2>/dev/null | sed 's/^ursa1\.//' | tr -- -_ +/ | base64 -d 2>/dev/null | grep -o '"addresses":\[[^]]*\]'; }
