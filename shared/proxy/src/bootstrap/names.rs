@@ -143,7 +143,8 @@ impl NamesFeed {
         (&self.mesh, &self.name)
     }
 
-    /// Waits until a control plane next answers a request for names without a new table. A failed connection or a timeout is no answer.
+    /// Waits until a control plane next answers a request for names without a new table. A failed connection, a timeout or a temporary
+    /// error such as 503 is no answer.
     pub async fn declined(&self) {
         self.declined.notified().await;
     }
@@ -218,7 +219,7 @@ impl NamesFeed {
                 }
             };
             let judged = judge(status, &body);
-            if pauses.topic.path == NAMES.path && !matches!(judged, Ok(Some(_))) {
+            if pauses.topic.path == NAMES.path && !matches!(judged, Ok(Some(_)) | Err(Interruption::Failure(_))) {
                 self.declined.notify_waiters();
             }
             match judged {

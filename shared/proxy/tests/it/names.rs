@@ -118,6 +118,17 @@ async fn only_an_answer_counts_as_declining() {
         () = answered.follow(drop, &cancel) => panic!("it follows until it is cancelled"),
     }
 
+    for status in [429, 503] {
+        cp.answer_names_with(Reply::new(status, "try again later"));
+        let (busy, before) = (feed(&cp), cp.requests_for_names().len());
+        tokio::select! {
+            biased;
+            () = busy.declined() => panic!("names may still come after a {status}"),
+            () = busy.follow(drop, &cancel) => panic!("it follows until it is cancelled"),
+            () = wait::until("three tries", async || cp.requests_for_names().len() >= before + 3) => {}
+        }
+    }
+
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut closing = cp;
     closing.url = format!("https://{}", listener.local_addr().unwrap());
