@@ -336,8 +336,8 @@ async fn who_is_told_to_stop_fails_no_call() {
     let (Some(bin), Some(envoy)) = (bin, ursa_test_kit::envoy::find()) else {
         return;
     };
-    // The path must be short, because it holds Envoy's admin sockets.
-    let dir = tempfile::Builder::new().prefix("ursa-stop-").tempdir_in("/tmp").unwrap().keep();
+    // The path must be short, because it holds Envoy's admin sockets. It is in memory, because other tests can block the disk for seconds.
+    let dir = tempfile::Builder::new().prefix("ursa-stop-").tempdir_in("/dev/shm").unwrap().keep();
     println!("If this test fails, its logs stay in {}", dir.join("logs").display());
     let world = World {
         fleet: Fleet::new(&dir).unwrap(),
