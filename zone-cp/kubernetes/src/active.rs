@@ -110,7 +110,7 @@ impl Candidate {
         })
     }
 
-    /// The Lease as this Pod would write it over `before`.
+    /// Builds the Lease that replaces `before`.
     fn lease(&self, before: Option<&Lease>, holder: &str) -> Lease {
         let known = before.and_then(|lease| lease.spec.clone()).unwrap_or_default();
         let now = Some(MicroTime(Timestamp::now()));
@@ -132,7 +132,7 @@ impl Candidate {
         }
     }
 
-    /// Writes the Lease, unless somebody else has changed it since `before`: then `None`.
+    /// Writes the Lease. Returns `None` if somebody else has changed it since `before`.
     async fn write(&self, before: Option<&Lease>, holder: &str) -> Result<Option<Lease>, Error> {
         let lease = self.lease(before, holder);
         let written = match before {
@@ -230,7 +230,7 @@ impl Candidate {
         duration(lease)
     }
 
-    /// Renews the Lease. `false`: somebody else has it.
+    /// Renews the Lease. Returns `false` if another Pod holds it.
     async fn renew(&self) -> Result<bool, Error> {
         loop {
             let lease = self.leases.get_opt(&self.name).await?;

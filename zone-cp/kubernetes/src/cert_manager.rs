@@ -85,7 +85,7 @@ fn condition<'a>(status: &'a Value, kind: &str) -> Option<&'a Value> {
     status["conditions"].as_array()?.iter().find(|condition| condition["type"] == kind)
 }
 
-/// `None` while cert-manager has not decided.
+/// Returns the certificate or the refusal in a request's status, or `None` while cert-manager has not decided.
 fn outcome(status: &Value) -> Option<Result<String, String>> {
     let pem = |field: &str| String::from_utf8(STANDARD.decode(status[field].as_str()?).ok()?).ok();
     if let Some(certificate) = pem("certificate") {

@@ -152,7 +152,7 @@ async fn post(client: &Client, about: &About, event: &Event) -> Result<(), Error
         Some(namespace) => Api::namespaced_with(client.clone(), namespace, &about.resource),
         None => Api::all_with(client.clone(), &about.resource),
     };
-    // `kubectl describe` asks for the events of this one object, not of others that had its name.
+    // `kubectl describe` selects events by the object's uid.
     let uid = match objects.get_opt(&about.name).await? {
         Some(object) => object.metadata.uid,
         // The API server rejected the object, so it does not exist. `kubectl events` shows the reason.

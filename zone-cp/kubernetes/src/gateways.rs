@@ -50,7 +50,7 @@ const OWNER: &str = "ursa.io/gateway";
 /// The entry in the list of namespaces that means all of them.
 const ALL_NAMESPACES: &str = "*";
 
-/// Does nothing if `namespaces` is empty.
+/// Starts to run the Gateways in `namespaces`. Does nothing if the list is empty.
 pub(super) fn start(client: &Client, namespaces: &[String], place: Installation, sidecar: Sidecar, host: &Host) {
     if namespaces.is_empty() {
         return;
@@ -77,7 +77,7 @@ struct Keeper {
     plane: Plane,
     events: Recorder,
     zone: Zone,
-    /// By the uid of a Gateway, the objects that were last written for it.
+    /// The objects that were last written for each Gateway, by its uid.
     applied: BTreeMap<String, Vec<(Type, Value)>>,
 }
 

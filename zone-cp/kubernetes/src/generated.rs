@@ -17,7 +17,7 @@ use ursa_state::{
 
 use super::{inject::INJECTION, objects::Installation};
 
-/// Largest changeset, as for derived resources.
+/// Maximum size of a changeset in bytes.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 
 /// Returns the labels of a resource that is generated from a namespaced object.

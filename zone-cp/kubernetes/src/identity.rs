@@ -53,7 +53,7 @@ struct Request {
     account_token: String,
 }
 
-/// The route, to be served beside the others for proxies.
+/// Builds the router for `POST /token`, which the data-plane server adds to its own.
 pub(super) fn router(client: &Client, namespace: &str, views: watch::Receiver<View>) -> Router {
     let identity = Identity {
         reviews: Api::all(client.clone()),
@@ -126,7 +126,7 @@ impl Identity {
             let stored = view.get(&key).ok_or_else(|| unavailable(format!("{key} does not exist yet")))?;
             claims.workload = stored.label(labels::WORKLOAD).unwrap_or_default().to_owned();
         }
-        // Signing takes a millisecond.
+        // Signing takes a millisecond, which is too long for an async thread.
         let signed = tokio::task::spawn_blocking(move || sign(&view, &claims)).await;
         signed
             .map_err(|error| error.to_string())
@@ -135,7 +135,7 @@ impl Identity {
     }
 }
 
-/// `None`: the token is not bound to a Pod.
+/// Returns the Pod and account of a reviewed token, or `None` if the token is not bound to a Pod.
 fn caller(status: &TokenReviewStatus) -> Option<Caller> {
     let user = status.user.as_ref()?;
     let (namespace, account) = user.username.as_deref()?.strip_prefix("system:serviceaccount:")?.split_once(':')?;

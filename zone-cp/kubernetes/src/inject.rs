@@ -27,8 +27,8 @@ const TRANSPARENT: &str = "--transparent-proxy";
 /// Termination message policy: `kubectl describe` shows the end of a failed container's log.
 const ENDED: &str = "FallbackToLogsOnError";
 const CONTROL_PLANE: &str = "--cp-address=";
-/// Where the sidecar answers the probes of the containers; [`PROBE_PORT`] gives another one. With 0 it answers none, and their own ports are not
-/// redirected, as with Kuma (`RealProbePorts`, `pkg/plugins/runtime/k8s/probes`).
+/// Default port on which the sidecar answers the containers' probes. The annotation [`PROBE_PORT`] changes it. With 0 the sidecar answers none, and
+/// the probes' own ports are not redirected, as with Kuma (`RealProbePorts`, `pkg/plugins/runtime/k8s/probes`).
 const PROBES: u16 = 9001;
 const PROBE_PORT: &str = "kuma.io/application-probe-proxy-port";
 /// The sidecar's ports for redirected traffic.
@@ -198,7 +198,8 @@ fn own_volumes() -> [Value; 2] {
     ]
 }
 
-/// The container and the volumes of a Pod that has nothing but a proxy, and is not redirected. It ends `stop_delay` seconds after its Pod.
+/// Builds the container and volumes of a Pod that runs only a proxy, without redirection. The proxy stops `stop_delay` seconds after the Pod is told
+/// to.
 pub(super) fn proxy_alone(mesh: &str, sidecar: &Sidecar, stop_delay: u64) -> (Value, Vec<Value>) {
     let mut container = run(mesh, sidecar, 0, &BTreeSet::new());
     if let Some(args) = container["args"].as_array_mut() {
@@ -212,7 +213,7 @@ pub(super) fn proxy_alone(mesh: &str, sidecar: &Sidecar, stop_delay: u64) -> (Va
     (container, own_volumes().into_iter().chain(spire).collect())
 }
 
-/// Makes the sidecar wait until the Pod is redirected, and fit for the Pod security level `restricted`.
+/// Makes the sidecar wait until the Pod is redirected, and makes it meet the Pod security level `restricted`.
 /// Source: <https://kubernetes.io/docs/concepts/security/pod-security-standards/#restricted>.
 fn wait_for_cni(pod: &Value, container: &mut Value) {
     let field = format!("metadata.annotations['{REDIRECT}']");
@@ -227,7 +228,7 @@ fn wait_for_cni(pod: &Value, container: &mut Value) {
     }
 }
 
-/// The value of [`REDIRECT`] that does what this init container would do.
+/// Converts the init container's flags into the value of the annotation [`REDIRECT`].
 fn flags_of(init: &Value) -> Value {
     let flags: Value = init["args"].as_array().into_iter().flatten().skip(INSTALL.len()).cloned().collect();
     flags.to_string().into()

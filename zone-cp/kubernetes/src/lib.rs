@@ -17,6 +17,7 @@
 //! - [`cert_manager`] has the zone's CAs signed.
 //! - [`scale`] starts a Deployment that has no replicas.
 //! - [`events`] posts warnings as Kubernetes events.
+//! - [`gateway_api`] has the types of the Gateway API.
 //! - [`service_routes`] and [`routes`] apply the Gateway API's HTTPRoutes and GRPCRoutes to the mesh.
 //! - [`gateways`] runs the Gateway API's Gateways.
 //!
@@ -33,6 +34,7 @@ mod cert_manager;
 mod config;
 pub mod crds;
 mod events;
+mod gateway_api;
 mod gateways;
 mod generated;
 mod identity;
@@ -67,7 +69,7 @@ const MANAGER: &str = "ursa-zone-cp";
 /// Timeout for answers of the API server. A healthy watch never reaches it, because it gets a bookmark every minute.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// The Service that sidecars call, whatever the release of Helm is called: Pods stay when the chart is installed anew under another name.
+/// Name of the Service that sidecars call. It does not depend on the Helm release, because Pods outlive a reinstall under another release name.
 const SERVICE: &str = "ursa-zone-cp";
 /// Timeout of the check at startup whether [`SERVICE`] exists.
 const ASKED: Duration = Duration::from_secs(5);
@@ -113,7 +115,7 @@ impl Cluster {
         Scaler(self.client.clone())
     }
 
-    /// The routes for sidecars, beside those for all proxies.
+    /// Builds the routes that only sidecars in Pods use.
     pub fn router(&self, host: &Host) -> axum::Router {
         identity::router(&self.client, &self.config.namespace, host.plane.store.subscribe())
     }

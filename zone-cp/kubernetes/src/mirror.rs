@@ -37,14 +37,14 @@ use super::{
     watch::{Update, Watch},
 };
 
-/// ConfigMap with the revision of the global up to which the cluster has everything.
+/// Name of the ConfigMap that records the last global revision that is completely in the cluster.
 const STATE: &str = "ursa-zone-state";
 const GLOBAL: &str = "global";
 /// Maximum number of concurrent writes.
 const PARALLEL: usize = 16;
 /// Maximum number of queued watch events.
 const WAITING: usize = 1024;
-/// Largest changeset, as for derived resources.
+/// Maximum size of a changeset in bytes.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 /// How long a start waits for the API server if the store has something to serve.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -177,7 +177,7 @@ struct Mirror {
     plane: Plane,
     events: Recorder,
     sides: Sides,
-    /// The revision of the global that is in the ConfigMap.
+    /// The global revision that the ConfigMap records.
     noted: Option<GlobalRevision>,
     /// Until when this Pod may write ([`super::active`]).
     until: Option<watch::Receiver<Deadline>>,

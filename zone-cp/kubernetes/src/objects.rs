@@ -52,7 +52,7 @@ pub(super) struct Address {
 pub(super) struct ClusterResource {
     pub(super) put: Put,
     pub(super) address: Address,
-    /// `resourceVersion`. Numbers that grow with each change, by the contract of Kubernetes 1.35 and the practice of all before
+    /// The object's `resourceVersion`. It grows with each change: Kubernetes 1.35 promises that, and earlier versions behave the same
     /// (<https://kubernetes.io/docs/reference/using-api/api-concepts/#resource-versions>).
     pub(super) version: u64,
 }
@@ -63,14 +63,14 @@ struct Stored {
     name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     mesh: String,
-    /// Labels whose values Kubernetes does not take.
+    /// Labels whose values Kubernetes would reject.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     labels: Labels,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     owner: Option<ResourceKey>,
 }
 
-/// The kinds that a zone stores: all but the tokens of machines, which are valid for an hour, and the global's rollouts.
+/// Returns the kinds that a zone stores in the cluster. Machines' tokens, which last an hour, and the global's rollouts are left out.
 pub(super) fn kinds() -> impl Iterator<Item = Kind> {
     kind::ALL
         .iter()
@@ -123,7 +123,7 @@ pub(super) fn is_made(labels: &Labels) -> bool {
     labels.get(labels::MANAGED_BY).is_some_and(|by| by == OF_CLUSTER)
 }
 
-/// Where the object of a resource is.
+/// Returns the namespace and name of a resource's object.
 pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
     let (kind, name) = (resource.kind(), resource.name());
     let written_in = resource.label(labels::K8S_NAMESPACE).filter(|_| {
@@ -156,7 +156,7 @@ pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
     }
 }
 
-/// The object of a resource that this control plane stores.
+/// Builds the object for a resource that this control plane stores.
 pub(super) fn object(resource: &Resource, place: &Installation) -> DynamicObject {
     let (kind, at) = (resource.kind(), address(resource, place));
     let (plain, other): (Labels, Labels) = resource.labels.clone().into_iter().partition(|(_, value)| is_label_value(value));
@@ -324,7 +324,7 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
                 given.insert(labels::POLICY_ROLE.into(), role.map_err(|why| wrong("spec", why))?.into());
             }
             let all = computed(Site::Zone(&place.zone), kind, key.mesh(), &name, given, None);
-            // No owner: it may be there before its mesh, and the store refuses what has an owner that is missing.
+            // Set no owner: the object may exist before its mesh, and the store rejects a resource whose owner is missing.
             let is_users = namespace.is_some() && !is_made(&all);
             (all, written.spec, None, is_users)
         }

@@ -116,6 +116,8 @@ fn read(given: Value) -> Result<Value, String> {
     }
 }
 
+/// Applies the patches to a container.
+///
 /// # Errors
 /// A patch does not fit the container.
 pub(super) fn apply(container: &mut Value, patches: &[(String, JsonPatch)]) -> Result<(), String> {

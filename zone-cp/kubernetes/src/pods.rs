@@ -34,10 +34,10 @@ use super::{
 /// Ports of the sidecar, to which the Pod's connections are redirected.
 const INBOUND: u16 = 15006;
 const OUTBOUND: u16 = 15001;
-/// Label of the Service in front of the zone's ingresses, with [`INGRESS`] for a value.
+/// Label of the Service in front of the zone's ingresses. Its value is [`INGRESS`].
 const ZONE_PROXY: &str = "k8s.kuma.io/zone-proxy-type";
 const INGRESS: &str = "ingress";
-/// Annotation of that Service: `host:port` at which other zones reach it, if not that of its load balancer.
+/// Annotation of the ingresses' Service: the `host:port` that other zones call. The default is its load balancer's address.
 const ADDRESS: &str = "ursa.io/advertised-address";
 /// Topology labels that are copied from a node to the Dataplanes of its Pods, for `affinityTags`. They equal Kuma's `nodeLabelsToCopy`.
 const WHERE: [&str; 3] = [
@@ -274,7 +274,7 @@ impl Cluster {
         }))
     }
 
-    /// Where other zones reach this one, while an ingress is ready.
+    /// Builds the resource that tells other zones the address of this zone's ingresses, while one of them is ready.
     fn zone_address(&self, service: &Service, place: &Installation) -> Option<Put> {
         let (namespace, name) = (service.namespace()?, service.name_any());
         let mut pods = of_namespace(&self.pods, &namespace).filter(|pod| selects(service, pod));
@@ -315,14 +315,14 @@ fn is_there(pod: &Pod) -> bool {
     is_injected && !has_ended && status.is_some_and(|s| s.pod_ip.as_deref().is_some_and(|ip| !ip.is_empty()))
 }
 
-/// Kubernetes would send it calls, and it is not about to end. The condition covers the containers, the sidecar among them, the Pod's readiness gates, and
-/// whether its node still answers. Source: kubelet, `GeneratePodReadyCondition` in `pkg/kubelet/status/generate.go`.
+/// Whether the Pod is ready and not terminating. The condition `Ready` covers all containers including the sidecar, the readiness gates, and whether
+/// the node responds. Source: kubelet, `GeneratePodReadyCondition` in `pkg/kubelet/status/generate.go`.
 fn is_ready(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     pod.metadata.deletion_timestamp.is_none() && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Starts to keep the mesh as Pods and Services are.
+/// Starts the task that keeps Dataplanes and MeshServices in step with Pods and Services.
 pub(super) fn start(client: &Client, place: Installation, addresses: &[String], host: &Host) {
     let (to, heard) = mpsc::channel(1024);
     let pods = Watch::<Pod> {
@@ -344,7 +344,7 @@ pub(super) fn start(client: &Client, place: Installation, addresses: &[String], 
         api: Api::all(client.clone()),
         labels: None,
         name: None,
-        // The role of an older chart does not let this program read them.
+        // The role of an older chart does not let this program read nodes.
         may_be_missing: true,
     };
     let (also, of_nodes) = (to.clone(), to.clone());

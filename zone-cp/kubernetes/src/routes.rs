@@ -4,6 +4,7 @@
 //! Sources: <https://gateway-api.sigs.k8s.io/mesh/>, <https://gateway-api.sigs.k8s.io/reference/spec/>; Kuma,
 //! `pkg/plugins/runtime/k8s/controllers/gatewayapi`.
 
+mod filters;
 mod grants;
 mod matches;
 pub(super) mod rules;
@@ -16,7 +17,6 @@ mod together;
 use std::collections::BTreeMap;
 
 use kube::{ResourceExt, api::DynamicObject};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_model::labels::OF_CLUSTER;
 use ursa_model::{
@@ -27,20 +27,22 @@ use ursa_model::{
 };
 use ursa_state::{Expect, Put};
 
-use self::rules::{GRPC_ROUTE, ParentKind, Reader, Rules, UNSUPPORTED, items};
+use self::rules::{GRPC_ROUTE, ParentKind, Reader, Rules, UNSUPPORTED};
 pub(super) use self::{
-    grants::Referrer,
-    services::{Named, Services},
+    grants::{Grants, Referrer},
+    services::Services,
     status::{Parent, Why},
     together::settle,
 };
-use super::objects::Installation;
+use super::{
+    gateway_api::{self, GATEWAY_API, Reference, route::RouteParents},
+    objects::Installation,
+};
 
 /// Kuma's label on resources that are generated from a route. Its value is the route's namespace and name.
 pub(super) const OWNER: &str = "gateways.kuma.io/gateway.networking.k8s.io-owner";
 /// Controller name in the status of a mesh route. It is Kuma's, so that a migrated cluster has only one entry.
 const CONTROLLER: &str = "gateways.kuma.io/controller";
-pub(super) const GATEWAY_API: &str = "gateway.networking.k8s.io";
 pub(super) const KUMA: &str = "kuma.io";
 /// Longest value of a label.
 const MAX_LABEL: usize = 63;
@@ -56,15 +58,15 @@ pub(super) struct TranslatedRoute {
     parents: Vec<Parent>,
 }
 
-/// Translates a route of this `kind`, HTTPRoute or GRPCRoute. `grants` are the ReferenceGrants of the cluster.
+/// Translates a route of this `kind`, HTTPRoute or GRPCRoute.
 pub(super) fn of_route(
     kind: &'static str,
     route: &DynamicObject,
     services: &Services<'_>,
-    grants: &[&DynamicObject],
+    grants: &Grants,
     place: &Installation,
 ) -> TranslatedRoute {
-    let (namespace, spec) = (route.namespace().unwrap_or_default(), &route.data["spec"]);
+    let namespace = route.namespace().unwrap_or_default();
     let reader = Reader {
         route: Referrer {
             kind,
@@ -75,17 +77,22 @@ pub(super) fn of_route(
     };
     let mut rules = None;
     let mut found: BTreeMap<String, (ResourceKey, Value)> = BTreeMap::new();
-    let mut parents = Vec::new();
-    for reference in items(&spec["parentRefs"]) {
-        let Ok(named) = Named::deserialize(reference) else { continue };
+    let RouteParents { parent_refs } = gateway_api::spec(route);
+    let mut parents = Parent::unreadable(&parent_refs);
+    for reference in &parent_refs.0 {
+        let Ok(named) = &reference.read else { continue };
         // Linkerd's examples write the group `core`. Other parents are for gateways.
         if !["", "core", GATEWAY_API].iter().any(|group| named.is(group, "Service")) && !named.is(KUMA, "MeshService") {
             continue;
         }
-        let rules = rules.get_or_insert_with(|| Rules::read(kind, spec, ParentKind::Service, |backend| reader.backend(backend)));
+        let rules = rules.get_or_insert_with(|| {
+            Rules::read(kind, &gateway_api::spec(route), ParentKind::Service, |backend| {
+                reader.backend(backend)
+            })
+        });
         parents.push(Parent {
-            reference: reference.clone(),
-            accepted: attach(route, kind, &named, services, &rules.rules, &mut found).and_then(|()| rules.accepted()),
+            reference: reference.written.clone(),
+            accepted: attach(route, kind, named, services, &rules.rules, &mut found).and_then(|()| rules.accepted()),
             resolved: rules.resolved.clone(),
             partially_invalid: rules.partially_invalid(),
         });
@@ -103,7 +110,7 @@ pub(super) fn of_route(
 fn attach(
     route: &DynamicObject,
     kind: &str,
-    named: &Named,
+    named: &Reference,
     services: &Services<'_>,
     rules: &[Value],
     found: &mut BTreeMap<String, (ResourceKey, Value)>,
@@ -127,7 +134,7 @@ fn attach(
     };
     let of_section = |section: String| {
         let mut rules = rules.to_vec();
-        // Other ports count as HTTP only while some rule has a backend.
+        // A port that is not declared as HTTP speaks it only while some rule has a backend.
         if service.takes_http(&section) {
             rules.push(together::unmatched());
         }
@@ -135,7 +142,7 @@ fn attach(
         json!({"targetRef": to, "rules": rules})
     };
     let to: Vec<Value> = sections.into_iter().map(of_section).collect();
-    // No part but the first has dots.
+    // The name is unique, because only its first part can contain dots.
     let name = format!("{}.{own}.{}.{namespace}", route.name_any(), named.name);
     let name = match kind {
         // An HTTPRoute may have the same name.
@@ -180,7 +187,7 @@ pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: 
     }
 }
 
-/// An object's namespace and name as the value of a label.
+/// Returns an object's namespace and name as a label value.
 pub(super) fn owner(namespace: &str, name: &str) -> String {
     let full = format!("{namespace}.{name}");
     if full.len() <= MAX_LABEL {

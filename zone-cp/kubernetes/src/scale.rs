@@ -12,7 +12,7 @@ use serde_json::json;
 use ursa_runtime::{error::Chain, lease::within};
 
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Each conflict means that somebody else has changed the Deployment meanwhile.
+/// Maximum number of attempts. One fails if somebody else changes the Deployment meanwhile.
 const TRIES: usize = 5;
 
 /// A client for the replicas of Deployments.

@@ -18,16 +18,16 @@ use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
 use ursa_state::{Change, Op, View, events::Recorder};
 
 use super::{
+    gateway_api::GATEWAY_API,
     generated,
     objects::Installation,
     routes::{
-        self, OWNER, Services, TranslatedRoute,
+        self, Grants, OWNER, Services, TranslatedRoute,
         rules::{GRPC_ROUTE, HTTP_ROUTE},
     },
     watch::{Update, Watch},
 };
 
-const GROUP: &str = "gateway.networking.k8s.io";
 /// The object changed in the meantime. The next pass handles it.
 const CONFLICT: u16 = 409;
 const GONE: u16 = 404;
@@ -41,7 +41,7 @@ enum Heard {
 }
 
 fn resource(version: &str, kind: &str, plural: &str) -> ApiResource {
-    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GROUP, version, kind), plural)
+    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GATEWAY_API, version, kind), plural)
 }
 
 /// The routes and ReferenceGrants of the cluster.
@@ -80,7 +80,7 @@ impl Gateway {
 
     /// Returns the ops that make the mesh match the routes, and the translation of each route.
     fn wanted(&self, view: &View, place: &Installation) -> (Vec<Op>, Vec<(&DynamicObject, TranslatedRoute)>) {
-        let grants: Vec<&DynamicObject> = self.grants.iter().flat_map(BTreeMap::values).collect();
+        let grants: Grants = self.grants.iter().flat_map(BTreeMap::values).collect();
         // Most clusters have no routes, and services change often.
         let mut services = None;
         let mut made = Vec::new();
@@ -208,7 +208,7 @@ impl Keeper {
     }
 }
 
-/// Writes these fields of an object's status. `false`: try again.
+/// Writes these fields of an object's status. Returns `false` if the caller must retry.
 pub(super) async fn write_status(client: &Client, resource: &ApiResource, object: &DynamicObject, status: Value) -> bool {
     let api: Api<DynamicObject> = match object.namespace() {
         Some(namespace) => Api::namespaced_with(client.clone(), &namespace, resource),

@@ -25,7 +25,7 @@ use super::{
 const PROTOCOL: &str = ".service.kuma.io/protocol";
 /// A Service with this annotation stays out of the mesh.
 const IGNORE: &str = "kuma.io/ignore";
-/// Labels of a MeshService: its Service, whether that is headless, and the Pod of a headless one. Names of the mesh are made of them.
+/// Labels of a MeshService that name its Service, whether that is headless, and the Pod of a headless one. The mesh's host names are built from them.
 const NAME: &str = "k8s.kuma.io/service-name";
 const HEADLESS: &str = "k8s.kuma.io/is-headless-service";
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
@@ -71,7 +71,7 @@ pub(super) fn protocol(service: &Service, port: &ServicePort) -> &'static str {
     said.or_else(|| known(annotated()?)).unwrap_or("tcp")
 }
 
-/// The ports that the containers of a Pod declare for TCP, those of native sidecars last: as Kubernetes looks for the port that a Service names
+/// Returns the TCP ports that a Pod's containers declare, with those of native sidecars last. Kubernetes searches a named port in this order
 /// (`FindPort`, `k8s.io/endpointslice`).
 fn declared(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
     let spec = pod.spec.iter();
@@ -84,7 +84,7 @@ fn declared(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
     ports.filter(|port| is_tcp(port.protocol.as_deref()))
 }
 
-/// The container's port that a Service's port means, with its name.
+/// Resolves a Service's `targetPort` to the number and name of a container port.
 pub(super) fn target(pod: &Pod, port: &ServicePort) -> Option<(i32, String)> {
     let mut declared = declared(pod);
     match port.target_port.as_ref() {
@@ -151,7 +151,7 @@ fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) 
     let mut offered: Vec<Value> = Vec::new();
     let known = |offered: &[Value], number: i32| offered.iter().any(|port| port["port"] == number);
     let all: Vec<&ServicePort> = ports(service).collect();
-    // A Pod need not have all of them.
+    // A Pod may lack some of the Service's ports.
     let there = || all.iter().filter_map(|port| Some((*port, target(pod, port)?.0)));
     for (port, target) in there() {
         if !known(&offered, port.port) {

@@ -45,7 +45,7 @@ pub(super) struct Write {
     pub(super) key: ResourceKey,
     /// The object that the cluster has now.
     pub(super) held: Option<ObjectState>,
-    /// `None`: delete it.
+    /// The resource to write, or `None` to delete the object.
     pub(super) resource: Option<Arc<Resource>>,
 }
 
@@ -58,7 +58,7 @@ pub(super) enum Written {
     Changed(Option<Box<ClusterResource>>),
     /// The API server rejects this object: it is too large, or a quota is used up.
     Refused(String),
-    /// Try again. With the answer of the API server, if there was one.
+    /// The write failed and is retried. Holds the API server's answer, if there was one.
     Failed(Option<String>),
 }
 
@@ -133,7 +133,7 @@ impl Sides {
         let is_there = |key: &ResourceKey| self.held.contains_key(key) || unusable.contains(key);
         let gone = view.iter().filter(|r| !is_globals(r) && !is_there(&r.key));
         ops.extend(gone.map(|r| Op::delete(r.key.clone())));
-        // A mesh before what is in it, and an owner before what it owns.
+        // Create a mesh before its resources, and an owner before what it owns.
         ops.sort_by(|a, b| a.key().cmp(b.key()));
         ops
     }
@@ -253,7 +253,7 @@ impl Sides {
         self.retried.extend(self.refused.keys().cloned());
     }
 
-    /// The next write, oldest change first, in the order in which the store has them.
+    /// Returns the next write, oldest change first.
     pub(super) fn next_write(&mut self, view: &View) -> Option<Write> {
         let behind = self.by_revision.iter().map(|(_, key)| key);
         let key = behind.chain(&self.retried).find(|key| !self.writing.contains_key(key))?.clone();
@@ -326,7 +326,7 @@ impl Sides {
         &self.refused
     }
 
-    /// Whether the cluster has everything of the global. A Pod that starts with an empty store must be sent the rest.
+    /// Whether the cluster has all resources from the global control plane. If not, a Pod that starts with an empty store needs them sent again.
     pub(super) fn has_globals(&self, view: &View) -> bool {
         let is_own = |key: &ResourceKey| view.get(key).is_some_and(|r| !is_globals(r));
         self.through() == view.revision() && self.refused.keys().all(is_own)

@@ -32,7 +32,7 @@ use ursa_runtime::{
 };
 use ursa_state::events::{Reason, Recorder, Report, Subject};
 
-use super::{MANAGER, admission, routes::rules::items, watch::Watch};
+use super::{MANAGER, admission, watch::Watch};
 use crate::Config;
 
 /// Interval of the check that needs no watch. Older charts do not allow one, and an open watch does not notice a lost permission.
@@ -78,6 +78,11 @@ enum Outcome {
     Failed(String),
     /// The API server did not answer, or this Pod's Lease has expired.
     Unknown,
+}
+
+/// Returns the items of a list; none if the value is no list.
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Whether every wanted webhook exists, has rules, and calls this control plane.

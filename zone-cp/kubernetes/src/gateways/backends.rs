@@ -15,9 +15,12 @@ use super::{
     inventory::{Inventory, Type},
     translate::Context,
 };
-use crate::routes::{Named, Referrer, Why, rules::Reader};
+use crate::{
+    gateway_api::Reference,
+    routes::{Referrer, Why, rules::Reader},
+};
 
-/// Label of an EndpointSlice.
+/// The label that names the Service of an EndpointSlice.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 const MULTI_ZONE: &str = "MeshMultiZoneService";
 
@@ -92,8 +95,8 @@ pub(super) struct Backends<'a> {
 }
 
 impl Backends<'_> {
-    /// A reference as a backend of a MeshHTTPRoute or MeshTCPRoute.
-    pub(super) fn find(&mut self, named: &Named) -> Result<Value, Why> {
+    /// Resolves a reference into a backend of a MeshHTTPRoute or MeshTCPRoute.
+    pub(super) fn find(&mut self, named: &Reference) -> Result<Value, Why> {
         if named.is(crate::routes::KUMA, MULTI_ZONE) {
             return self.multi_zone(named);
         }
@@ -111,7 +114,7 @@ impl Backends<'_> {
     }
 
     /// Resolves a MeshMultiZoneService. It needs no ReferenceGrant: it belongs to the whole mesh, and every sidecar can call it.
-    fn multi_zone(&self, named: &Named) -> Result<Value, Why> {
+    fn multi_zone(&self, named: &Reference) -> Result<Value, Why> {
         let mut all = self.context.view.list_in(ursa_model::Kind::MeshMultiZoneService, self.mesh);
         let service = all.find(|service| service.display_name() == named.name);
         let ports = service.and_then(|service| service.spec["ports"].as_array());
@@ -123,7 +126,7 @@ impl Backends<'_> {
         Ok(json!({"kind": MULTI_ZONE, "labels": {ursa_model::labels::DISPLAY_NAME: named.name}, "port": port}))
     }
 
-    fn directly(&mut self, namespace: &str, named: &Named) -> Result<Value, &'static str> {
+    fn directly(&mut self, namespace: &str, named: &Reference) -> Result<Value, &'static str> {
         let service = self
             .context
             .inventory
@@ -137,7 +140,7 @@ impl Backends<'_> {
         let listed = self.context.slices.endpoints(service, port);
         let has_selector = spec["selector"].as_object().is_some_and(|selector| !selector.is_empty());
         let endpoints = match spec["clusterIP"].as_str().unwrap_or_default() {
-            // It could lead into any namespace, or to the proxy itself (CVE-2021-25740).
+            // An ExternalName could lead into any namespace, or to the proxy itself (CVE-2021-25740).
             "" => return Err("is of type ExternalName, which is not supported"),
             "None" => listed,
             _ if !has_selector && listed.iter().any(|endpoint| !endpoint.dataplane.is_empty()) => listed,

@@ -17,7 +17,7 @@ use ursa_runtime::tasks::OnExit;
 
 use super::{ALL_NAMESPACES, OWNER};
 use crate::{
-    routes::GATEWAY_API,
+    gateway_api::GATEWAY_API,
     watch::{Update, Watch},
 };
 
@@ -161,7 +161,7 @@ impl Inventory {
         self.of(kind).flat_map(BTreeMap::values)
     }
 
-    /// `namespace` is empty for a kind that has none.
+    /// Returns one object. `namespace` is empty for a cluster-scoped kind.
     pub(super) fn get(&self, kind: Type, namespace: &str, name: &str) -> Option<&DynamicObject> {
         let key = (namespace.to_owned(), name.to_owned());
         self.of(kind).find_map(|objects| objects.get(&key))
@@ -187,7 +187,7 @@ fn kept(kind: Type, mut object: DynamicObject) -> Option<DynamicObject> {
             Ok(read) => json!(Secret::of((read.chain_pem + &read.key_pem).as_bytes())),
             Err(why) => json!({"problem": why}),
         };
-        // `kubectl apply` keeps a copy of the key there.
+        // `kubectl apply` keeps a copy of the private key in an annotation.
         object.metadata.annotations = None;
     }
     Some(object)

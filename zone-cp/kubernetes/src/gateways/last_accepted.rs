@@ -4,14 +4,22 @@
 //! ConfigMap in the namespace of the installation: it survives a restart, and the Gateway's owner cannot edit it.
 
 use kube::api::DynamicObject;
-use serde_json::{Value, json};
-use ursa_model::{Kind, Resource, ResourceKey, hash::hashed};
+use serde_json::json;
+use ursa_model::{
+    Kind, Resource, ResourceKey,
+    hash::hashed,
+    kind::mesh_gateway::{Listener, MeshGateway},
+};
 use ursa_state::{Put, View};
 
 use super::OWNER;
 use crate::{
+    gateway_api::{
+        self, List,
+        gateway::{GatewaySpec, ListenerSpec},
+    },
     objects::Installation,
-    routes::{put, rules::items},
+    routes::put,
 };
 
 fn key(owner: &str) -> Option<ResourceKey> {
@@ -19,32 +27,32 @@ fn key(owner: &str) -> Option<ResourceKey> {
 }
 
 /// Builds the Config that holds the `spec.listeners` of a Gateway. `owner` is the value of [`OWNER`].
-pub(super) fn record(owner: &str, listeners: &Value, place: &Installation) -> Option<Put> {
-    Some(put(key(owner)?, json!({"config": listeners.to_string()}), &[(OWNER, owner)], place))
+pub(super) fn record(owner: &str, listeners: &List<ListenerSpec>, place: &Installation) -> Option<Put> {
+    Some(put(
+        key(owner)?,
+        json!({"config": listeners.written().to_string()}),
+        &[(OWNER, owner)],
+        place,
+    ))
 }
 
 /// Returns the `spec.listeners` with which a Gateway was last accepted. `stored` is its MeshGateway.
 ///
 /// Earlier versions wrote no record. Without one, this returns the present listeners that the MeshGateway already serves.
-pub(super) fn listeners(gateway: &DynamicObject, stored: &Resource, view: &View) -> Value {
+pub(super) fn listeners(gateway: &DynamicObject, stored: &Resource, view: &View) -> List<ListenerSpec> {
     let recorded = || {
         let record = view.get(&key(stored.label(OWNER)?)?)?;
-        serde_json::from_str::<Value>(record.spec.to_value()["config"].as_str()?).ok()
+        serde_json::from_str(record.spec.to_value()["config"].as_str()?).ok()
     };
     recorded().unwrap_or_else(|| {
-        let spec = stored.spec.to_value();
-        let is_served = |listener: &&Value| {
-            let is_same = |served: &Value| {
-                ["name", "port", "protocol", "hostname"]
-                    .iter()
-                    .all(|field| served[*field] == listener[*field])
-            };
-            items(&spec["listeners"]).iter().any(is_same)
+        let served = stored.spec::<MeshGateway>().map(|spec| spec.listeners).unwrap_or_default();
+        let is_same = |spec: &ListenerSpec, served: &Listener| {
+            (&spec.name, spec.port, &spec.hostname) == (&served.name, served.port, &served.hostname)
+                && json!(served.protocol) == spec.protocol
         };
-        items(&gateway.data["spec"]["listeners"])
-            .iter()
-            .filter(is_served)
-            .cloned()
-            .collect()
+        let is_served = |spec: &ListenerSpec| served.iter().any(|served| is_same(spec, served));
+        let GatewaySpec { mut listeners, .. } = gateway_api::spec(gateway);
+        listeners.0.retain(|listener| listener.read.as_ref().is_ok_and(is_served));
+        listeners
     })
 }

@@ -1,15 +1,11 @@
 //! The listeners of a Gateway: which can be used, with which certificates, and which routes they take.
 //! Source: Gateway API, `Listener` and `ListenerConditionType` in `apis/v1/gateway_types.go`.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::{
     ResourceExt,
     api::DynamicObject,
     core::{Selector, SelectorExt},
 };
-use serde::Deserialize;
 use serde_json::Value;
 use ursa_model::{
     Kind,
@@ -25,45 +21,16 @@ use super::{
     translate::Context,
 };
 use crate::{
+    gateway_api::{
+        GATEWAY_API, List, Reference,
+        gateway::{ListenerSpec, Namespaces},
+    },
     inject::READINESS,
-    routes::{GATEWAY_API, Named, Referrer, Why, rules::items},
+    routes::{Referrer, Why},
 };
 
 /// Key in `tls.options`. The value `true` enables HTTP/3.
 const HTTP3: &str = "ursa.io/http3";
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Spec {
-    name: String,
-    hostname: Option<String>,
-    port: u32,
-    protocol: String,
-    tls: TlsSpec,
-    allowed_routes: AllowedRoutes,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct TlsSpec {
-    mode: String,
-    certificate_refs: Vec<Named>,
-    options: BTreeMap<String, String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct AllowedRoutes {
-    namespaces: Namespaces,
-    kinds: Vec<Named>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Namespaces {
-    from: String,
-    selector: Option<LabelSelector>,
-}
 
 pub(super) struct Listener {
     /// The listener in the form of the MeshGateway.
@@ -82,8 +49,8 @@ pub(super) struct Listener {
 }
 
 /// Reads `specs`, the present or the last accepted listeners of a Gateway.
-pub(super) fn of(gateway: &DynamicObject, specs: &Value, context: &Context<'_>) -> Vec<Listener> {
-    let specs = items(specs).iter().filter_map(|spec| Spec::deserialize(spec).ok());
+pub(super) fn of(gateway: &DynamicObject, specs: &List<ListenerSpec>, context: &Context<'_>) -> Vec<Listener> {
+    let specs = specs.readable().cloned();
     let mut all: Vec<Listener> = specs.map(|spec| Listener::new(spec, gateway, context)).collect();
     let usable = all.iter().filter(|listener| listener.accepted.is_ok());
     let usable: Vec<mesh_gateway::Listener> = usable.map(|listener| listener.model.clone()).collect();
@@ -107,7 +74,7 @@ pub(super) fn of(gateway: &DynamicObject, specs: &Value, context: &Context<'_>) 
 }
 
 impl Listener {
-    fn new(spec: Spec, gateway: &DynamicObject, context: &Context<'_>) -> Self {
+    fn new(spec: ListenerSpec, gateway: &DynamicObject, context: &Context<'_>) -> Self {
         let (protocol, possible): (_, &[Type]) = match spec.protocol.as_str() {
             "HTTP" => (Some(Protocol::Http), &[Type::HttpRoute, Type::GrpcRoute]),
             "HTTPS" => (Some(Protocol::Https), &[Type::HttpRoute, Type::GrpcRoute]),
@@ -115,7 +82,7 @@ impl Listener {
             _ => (None, &[]),
         };
         let wanted = &spec.allowed_routes.kinds;
-        let means = |named: &Named, kind: &Type| {
+        let means = |named: &Reference, kind: &Type| {
             named.group.as_deref().unwrap_or(GATEWAY_API) == GATEWAY_API && named.kind.as_deref() == Some(kind.kind())
         };
         let kinds = possible
@@ -154,7 +121,7 @@ impl Listener {
         listener
     }
 
-    fn terminate_tls(&mut self, references: &[Named], gateway: &DynamicObject, context: &Context<'_>) {
+    fn terminate_tls(&mut self, references: &[Reference], gateway: &DynamicObject, context: &Context<'_>) {
         let mut problem = references
             .is_empty()
             .then(|| Why("InvalidCertificateRef", "tls.certificateRefs must name a Secret".into()));
@@ -204,8 +171,8 @@ impl Listener {
     }
 }
 
-/// Name and spec of the mesh's Secret that is a copy of this one, for this Gateway.
-fn certificate(named: &Named, gateway: &DynamicObject, context: &Context<'_>) -> Result<(String, Value), Why> {
+/// Resolves a certificate reference. Returns the name and spec of the Secret's copy in the mesh, which belongs to this Gateway.
+fn certificate(named: &Reference, gateway: &DynamicObject, context: &Context<'_>) -> Result<(String, Value), Why> {
     let invalid = |why: String| Why("InvalidCertificateRef", why);
     let (own, name) = (gateway.namespace().unwrap_or_default(), &named.name);
     let referrer = Referrer {
@@ -220,7 +187,7 @@ fn certificate(named: &Named, gateway: &DynamicObject, context: &Context<'_>) ->
     let place = format!("/{own}/{}/{namespace}/{name}", gateway.name_any());
     let copy = hashed("", "gateway-certificate", &[&place]);
     let Some(secret) = context.inventory.get(Type::Secret, namespace, name) else {
-        // The chart no longer names the Gateway's namespace. The Gateway is frozen, and its own Secrets are unreadable but not withdrawn.
+        // The chart no longer lists the Gateway's namespace, so its Secrets cannot be read. Nobody deleted them, so their copies stay.
         if namespace == own
             && !context.zone.runs_gateways_in(namespace)
             && let Some(stored) = context.view.list(Kind::Secret).find(|stored| stored.name() == copy)

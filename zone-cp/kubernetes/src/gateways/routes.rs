@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kube::{ResourceExt, api::DynamicObject};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_model::{Kind, ResourceKey, Violations, hash::hashed, hostname, kind::mesh_gateway::ROUTE_ORDER};
 
@@ -14,12 +13,18 @@ use super::{
     inventory::Type,
     translate::{Context, Gateway},
 };
-use crate::routes::{
-    GATEWAY_API, Named, Parent, Referrer, Why, put,
-    rules::{ParentKind, Rules, UNSUPPORTED, items},
+use crate::{
+    gateway_api::{
+        self, GATEWAY_API, Reference,
+        route::{RouteParents, RouteSpec},
+    },
+    routes::{
+        Parent, Referrer, Why, put,
+        rules::{ParentKind, Rules, UNSUPPORTED},
+    },
 };
 
-/// Most characters of a namespace in [`ROUTE_ORDER`], which is a label.
+/// Maximum length of the namespace in the label [`ROUTE_ORDER`].
 const ORDER_NAMESPACE: usize = 50;
 
 pub(super) struct Route<'a> {
@@ -29,31 +34,44 @@ pub(super) struct Route<'a> {
     pub(super) parents: Vec<Parent>,
 }
 
-/// Adds a route to the Gateways that take it. They are sorted by namespace and name.
+/// Adds a route to the Gateways that accept it. `gateways` must be sorted by namespace and name.
 pub(super) fn attach<'a>(kind: Type, object: &'a DynamicObject, gateways: &mut [Gateway<'_>], context: &Context<'_>) -> Route<'a> {
-    let spec = &object.data["spec"];
+    let RouteParents { parent_refs } = gateway_api::spec(object);
     let namespace = object.namespace().unwrap_or_default();
-    // By Gateway: the references to it. A route may name several of its listeners.
-    let mut wanted: BTreeMap<usize, Vec<(Value, Named)>> = BTreeMap::new();
-    for reference in items(&spec["parentRefs"]) {
-        let Ok(named) = Named::deserialize(reference) else { continue };
+    // The route's references to each Gateway. A route may name several listeners of one.
+    let mut wanted: BTreeMap<usize, Vec<(Value, Reference)>> = BTreeMap::new();
+    for reference in &parent_refs.0 {
+        let Ok(named) = &reference.read else { continue };
         let is_gateway =
             named.group.as_deref().unwrap_or(GATEWAY_API) == GATEWAY_API && named.kind.as_deref().unwrap_or("Gateway") == "Gateway";
         let name = (named.namespace.as_deref().unwrap_or(&namespace), named.name.as_str());
         if let (true, Ok(at)) = (is_gateway, gateways.binary_search_by(|gateway| gateway.name().cmp(&name))) {
-            wanted.entry(at).or_default().push((reference.clone(), named));
+            wanted.entry(at).or_default().push((reference.written.clone(), named.clone()));
         }
     }
+    // The mesh's controller reports these for the other kinds of route.
+    let mut parents = if kind == Type::TlsRoute {
+        Parent::unreadable(&parent_refs)
+    } else {
+        Vec::new()
+    };
+    if wanted.is_empty() {
+        return Route { kind, object, parents };
+    }
+    let spec: RouteSpec = gateway_api::spec(object);
     let draft = Draft {
         kind,
         object,
         namespace: &namespace,
-        hostnames: items(&spec["hostnames"])
+        spec: &spec,
+        // An empty name is invalid and covers all hosts.
+        hostnames: spec
+            .hostnames
+            .0
             .iter()
-            .map(|host| host.as_str().unwrap_or_default())
+            .map(|host| host.read.as_deref().unwrap_or_default())
             .collect(),
     };
-    let mut parents = Vec::new();
     for (at, references) in wanted {
         if let Some(gateway) = gateways.get_mut(at) {
             parents.extend(draft.attach(gateway, references, context));
@@ -67,11 +85,12 @@ struct Draft<'a> {
     kind: Type,
     object: &'a DynamicObject,
     namespace: &'a str,
+    spec: &'a RouteSpec,
     hostnames: Vec<&'a str>,
 }
 
 impl Draft<'_> {
-    fn attach(&self, gateway: &mut Gateway<'_>, references: Vec<(Value, Named)>, context: &Context<'_>) -> Vec<Parent> {
+    fn attach(&self, gateway: &mut Gateway<'_>, references: Vec<(Value, Reference)>, context: &Context<'_>) -> Vec<Parent> {
         let found: Vec<_> = references
             .iter()
             .map(|(_, named)| self.listeners(gateway, named, context))
@@ -88,9 +107,9 @@ impl Draft<'_> {
             mesh: &mesh,
             direct: BTreeMap::new(),
         };
-        let spec = &self.object.data["spec"];
-        let mut rules = Rules::read(self.kind.kind(), spec, ParentKind::Gateway, |named| backends.find(named));
-        if let Some(problem) = self.hostnames.iter().find_map(|host| hostname_problem(host)) {
+        let mut rules = Rules::read(self.kind.kind(), self.spec, ParentKind::Gateway, |named| backends.find(named));
+        let unreadable = self.spec.hostnames.unreadable("spec.hostnames").next().map(|(_, why)| why);
+        if let Some(problem) = unreadable.or_else(|| self.hostnames.iter().find_map(|host| hostname_problem(host))) {
             rules.fail_all(problem);
         }
         let made = self.policy(gateway, &sections, &rules.rules);
@@ -106,7 +125,7 @@ impl Draft<'_> {
                 .filter(|listener| accepted.is_ok() && sections.contains(&listener.model.name));
             listeners.for_each(|listener| listener.attached_routes += 1);
         }
-        let parent = |((reference, _), found): ((Value, Named), &Result<Vec<String>, Why>)| Parent {
+        let parent = |((reference, _), found): ((Value, Reference), &Result<Vec<String>, Why>)| Parent {
             reference,
             accepted: found.as_ref().and(accepted.as_ref()).cloned().map_err(Clone::clone),
             resolved: rules.resolved.clone(),
@@ -115,8 +134,8 @@ impl Draft<'_> {
         references.into_iter().zip(&found).map(parent).collect()
     }
 
-    /// Names of the listeners that a reference means and that take this route.
-    fn listeners(&self, gateway: &Gateway<'_>, named: &Named, context: &Context<'_>) -> Result<Vec<String>, Why> {
+    /// Returns the names of the listeners that a parent reference selects and that accept this route.
+    fn listeners(&self, gateway: &Gateway<'_>, named: &Reference, context: &Context<'_>) -> Result<Vec<String>, Why> {
         let (own, name) = gateway.name();
         let mut left: Vec<_> = gateway.listeners.iter().collect();
         left.retain(|l| {
@@ -168,7 +187,7 @@ impl Draft<'_> {
             }
             json!({"targetRef": target, "hostnames": hostnames, "rules": rules})
         };
-        // Without a listener it is still checked, for its status.
+        // A route without a listener is validated too, for its status.
         let to: Vec<Value> = match sections.is_empty() || sections.len() == gateway.listeners.len() {
             true => vec![item(None)],
             false => sections.iter().map(|section| item(Some(section))).collect(),
@@ -182,7 +201,7 @@ impl Draft<'_> {
         Ok((key.map_err(|why| unusable(why.to_string()))?, spec.spec))
     }
 
-    /// The older route comes first, and then the one whose namespace is first in the alphabet. The name decides after that.
+    /// Returns the route's sort key: older routes come first, then namespaces in alphabetical order. The route's name breaks ties.
     fn order(&self) -> String {
         let created = self
             .object

@@ -11,9 +11,13 @@ use super::{
     inventory::{Inventory, Type},
     translate::Zone,
 };
-use crate::{inject::MESH, routes::Why};
+use crate::{
+    gateway_api::gateway::{GatewayOptions, GatewaySpec, Infrastructure},
+    inject::MESH,
+    routes::Why,
+};
 
-/// `ProxyProtocol`, `XForwardedFor`, or `XForwardedFor:N` for N trusted proxies.
+/// Annotation that says where the client's address comes from: `ProxyProtocol`, `XForwardedFor`, or `XForwardedFor:N` for N trusted proxies.
 const CLIENT_ADDRESS: &str = "ursa.io/client-address";
 const SERVICE_TYPE: &str = "ursa.io/service-type";
 const SERVICE_TYPES: [&str; 3] = ["LoadBalancer", "NodePort", "ClusterIP"];
@@ -22,6 +26,7 @@ pub(super) struct Settings {
     pub(super) mesh: String,
     pub(super) client_address: Option<ClientAddress>,
     pub(super) service_type: &'static str,
+    pub(super) infrastructure: Infrastructure,
 }
 
 fn invalid<T>(why: String) -> Result<T, Why> {
@@ -29,20 +34,24 @@ fn invalid<T>(why: String) -> Result<T, Why> {
 }
 
 impl Settings {
-    /// Returns the settings that a stored MeshGateway was made with. It does not hold the type of the Service, which a frozen Gateway never writes.
+    /// Returns the settings that a stored MeshGateway was made with. The settings of the workload are defaults, because the workload of a
+    /// Gateway that is not accepted is never written.
     pub(super) fn last_accepted(stored: &Resource) -> Self {
         Self {
             mesh: stored.key.mesh().to_owned(),
             client_address: stored.spec::<MeshGateway>().ok().and_then(|spec| spec.client_address),
             service_type: SERVICE_TYPES[0],
+            infrastructure: Infrastructure::default(),
         }
     }
 
+    /// Reads the present settings of a Gateway.
+    ///
     /// # Errors
     /// Why the Gateway is not accepted.
-    pub(super) fn of(gateway: &DynamicObject, inventory: &Inventory, view: &View, zone: &Zone) -> Result<Self, Why> {
+    pub(super) fn of(gateway: &DynamicObject, spec: &GatewaySpec, inventory: &Inventory, view: &View, zone: &Zone) -> Result<Self, Why> {
         let namespace = gateway.namespace().unwrap_or_default();
-        // Every Pod there gets a token that makes it an egress.
+        // Every Pod in the control plane's namespace gets a token that lets it act as an egress.
         if namespace == zone.place.namespace {
             return invalid(format!(
                 "namespace {namespace} is the control plane's: make the Gateway in another one"
@@ -51,7 +60,15 @@ impl Settings {
         if !zone.runs_gateways_in(&namespace) {
             return invalid(format!("add namespace {namespace} to gateway.namespaces of the zone's chart"));
         }
-        unsupported(gateway)?;
+        if let Some((_, why)) = spec.listeners.unreadable("spec.listeners").next() {
+            return invalid(why);
+        }
+        let options = spec
+            .options
+            .read
+            .as_ref()
+            .or_else(|why| invalid(format!("spec cannot be read: {why}")))?;
+        unsupported(options)?;
         let of_namespace = inventory.get(Type::Namespace, "", &namespace);
         let mesh = [Some(gateway), of_namespace]
             .into_iter()
@@ -73,29 +90,24 @@ impl Settings {
             mesh: mesh.to_owned(),
             client_address: annotation(CLIENT_ADDRESS).map(client_address).transpose()?,
             service_type,
+            infrastructure: options.infrastructure.clone(),
         })
     }
 }
 
 /// Refuses fields that would have no effect.
-fn unsupported(gateway: &DynamicObject) -> Result<(), Why> {
-    let spec = &gateway.data["spec"];
-    let has_address = spec["addresses"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|address| address.get("value").is_some());
-    if has_address {
+fn unsupported(options: &GatewayOptions) -> Result<(), Why> {
+    if options.addresses.iter().any(|address| address.value.is_some()) {
         let why = "spec.addresses is not supported: ask your load balancer for the address, by spec.infrastructure.annotations";
         return Err(Why("UnsupportedAddress", why.into()));
     }
-    if !spec["infrastructure"]["parametersRef"].is_null() {
+    if options.infrastructure.parameters_ref.is_some() {
         return Err(Why(
             "InvalidParameters",
             "spec.infrastructure.parametersRef is not supported: leave it out".into(),
         ));
     }
-    if spec["tls"].as_object().is_some_and(|tls| !tls.is_empty()) {
+    if !options.tls.is_empty() {
         return invalid("spec.tls is not supported: this gateway neither requests client certificates nor presents one".into());
     }
     Ok(())

@@ -9,17 +9,20 @@ use super::{
     CONTROLLER,
     inventory::{Inventory, Type},
     listeners::Listener,
-    translate::{Gateway, Translated},
+    translate::{Gateway, Translated, is_our_class},
 };
-use crate::routes::{
-    GATEWAY_API, Why,
-    status::{self, Conditions},
+use crate::{
+    gateway_api::{self, GATEWAY_API, gateway::ClassSpec},
+    routes::{
+        Why,
+        status::{self, Conditions},
+    },
 };
 
-/// Most addresses in a Gateway's status, by its schema.
+/// Maximum number of addresses that the schema allows in a Gateway's status.
 const MAX_ADDRESSES: usize = 16;
 
-/// Sorted, as the schema asks. The conformance suite reads this list, and runs the tests of these features (`deploy/test-bed/gateway-api`).
+/// The supported features, sorted as the schema requires. The conformance suite runs the tests of these features (`deploy/test-bed/gateway-api`).
 const FEATURES: [&str; 35] = [
     "GRPCRoute",
     "GRPCRouteNamedRouteRule",
@@ -60,9 +63,7 @@ const FEATURES: [&str; 35] = [
 
 /// The objects whose status must be written, each with the fields of that status.
 pub(super) fn changed<'a>(translated: &Translated<'a>, inventory: &'a Inventory, now: &str) -> Vec<(Type, &'a DynamicObject, Value)> {
-    let classes = inventory
-        .all(Type::Class)
-        .filter(|class| class.data["spec"]["controllerName"] == CONTROLLER);
+    let classes = inventory.all(Type::Class).filter(|class| is_our_class(class));
     let classes = classes.map(|class| (Type::Class, class, of_class(class, now)));
     let gateways = translated
         .gateways
@@ -88,13 +89,13 @@ fn conditions<'a>(object: &'a DynamicObject, now: &'a str) -> Conditions<'a> {
 }
 
 fn of_class(class: &DynamicObject, now: &str) -> Value {
-    let note = if class.data["spec"]["parametersRef"].is_null() {
+    let note = if gateway_api::spec::<ClassSpec>(class).parameters_ref.is_none() {
         ""
     } else {
         "parametersRef has no effect"
     };
     let mut status = json!({"conditions": [conditions(class, now).of("Accepted", Ok(note))]});
-    // Earlier definitions of the kind drop the field, so it is written only together with a changed condition.
+    // Older CRDs drop `supportedFeatures`. It is therefore written only with a changed condition, or it would be written forever.
     let known = &class.data["status"];
     if known["conditions"] != status["conditions"] || !known["supportedFeatures"].is_null() {
         status["supportedFeatures"] = FEATURES.iter().map(|name| json!({"name": name})).collect();
@@ -123,14 +124,14 @@ fn of_gateway(gateway: &Gateway<'_>, inventory: &Inventory, now: &str) -> Value 
         false => Ok(""),
     });
     json!({
-        // Null takes the field away.
+        // In a merge patch, null deletes the field.
         "addresses": (!addresses.is_empty()).then_some(addresses),
         "conditions": [accepted, conditions.of("Programmed", programmed.as_ref().copied())],
         "listeners": gateway.listeners.iter().map(|listener| of_listener(gateway.object, listener, &running, now)).collect::<Vec<_>>(),
     })
 }
 
-/// `Ok`: a proxy of the Gateway is ready.
+/// Returns `Ok` if a proxy of the Gateway is ready, or else the reason.
 fn running(gateway: &Gateway<'_>, inventory: &Inventory) -> Result<(), Why> {
     if gateway.settings.is_err() {
         return Err(Why(

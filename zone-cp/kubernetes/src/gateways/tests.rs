@@ -181,7 +181,18 @@ fn what_cannot_be_done_is_refused_with_the_way_out() {
     let mut with_client_certificates = json!({"spec": {"gatewayClassName": "ursa", "listeners": http()}});
     let plain = with_client_certificates.clone();
     with_client_certificates["spec"]["tls"] = json!({"frontend": {}});
+    let with = |field: &str, value: Value| {
+        let mut gateway = plain.clone();
+        gateway["spec"][field] = value;
+        gateway
+    };
     for (namespace, gateway, says) in [
+        (
+            "shop",
+            &with("listeners", json!([{"port": "80"}])),
+            "spec.listeners[0] cannot be read: port",
+        ),
+        ("shop", &with("addresses", json!("10.0.0.1")), "spec cannot be read: addresses"),
         ("bank", &plain, "add namespace bank to gateway.namespaces"),
         ("ursa-system", &plain, "make the Gateway in another one"),
         ("shop", &with_client_certificates, "spec.tls is not supported"),

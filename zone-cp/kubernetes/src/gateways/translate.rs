@@ -18,10 +18,14 @@ use super::{
     workload,
 };
 use crate::{
+    gateway_api::{
+        self, List,
+        gateway::{ClassSpec, GatewaySpec, ListenerSpec},
+    },
     generated::{self, is_ours},
     inject::Sidecar,
     objects::Installation,
-    routes::{Services, Why, owner, put},
+    routes::{Grants, Services, Why, owner, put},
 };
 
 /// Maximum number of backends in a MeshGateway. Routes answer 500 for further ones, and the proxy's events name them.
@@ -51,7 +55,7 @@ pub(super) struct Context<'a> {
     pub(super) zone: &'a Zone,
     pub(super) services: Services<'a>,
     pub(super) slices: Slices<'a>,
-    pub(super) grants: Vec<&'a DynamicObject>,
+    pub(super) grants: Grants,
 }
 
 /// A Gateway of this controller.
@@ -59,12 +63,12 @@ pub(super) struct Gateway<'a> {
     pub(super) object: &'a DynamicObject,
     /// The value of [`OWNER`].
     pub(super) owner: String,
-    /// `Err`: it is not accepted.
+    /// The Gateway's settings, or why it is not accepted.
     pub(super) settings: Result<Settings, Why>,
     /// The mesh in which the backends of its routes must be.
     pub(super) mesh: String,
     /// The part of the spec that `listeners` were read from.
-    listener_specs: Value,
+    listener_specs: List<ListenerSpec>,
     pub(super) listeners: Vec<Listener>,
     pub(super) routes: Vec<Put>,
     pub(super) backends: BTreeMap<String, GatewayBackend>,
@@ -100,12 +104,11 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
     let served = |object: &DynamicObject| served.get(owner_of(object).as_str()).copied();
     let (mut gateways, mut abandoned, mut unaccepted) = (Vec::new(), Vec::new(), Vec::new());
     for object in inventory.all(Type::Gateway) {
-        let class = object.data["spec"]["gatewayClassName"].as_str().unwrap_or_default();
-        match inventory.get(Type::Class, "", class) {
-            Some(class) if class.data["spec"]["controllerName"] == CONTROLLER => {
-                let settings = Settings::of(object, inventory, view, zone);
-                let listeners = object.data["spec"]["listeners"].clone();
-                gateways.push(Gateway::new(object, settings, listeners, served(object), &context));
+        let spec: GatewaySpec = gateway_api::spec(object);
+        match inventory.get(Type::Class, "", &spec.gateway_class_name) {
+            Some(class) if is_our_class(class) => {
+                let settings = Settings::of(object, &spec, inventory, view, zone);
+                gateways.push(Gateway::new(object, settings, spec.listeners, served(object), &context));
             }
             Some(_) => abandoned.extend(
                 [Type::Deployment, Type::Service]
@@ -128,7 +131,7 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
             Err(_) => unaccepted.push(gateway.object),
         }
     }
-    // Each of these is translated once more, from its last accepted settings and the present routes, grants and Secrets.
+    // Translate each unaccepted Gateway again, from its last accepted settings and the present routes, grants and Secrets.
     let mut frozen = Vec::new();
     for object in unaccepted {
         if let Some(stored) = served(object) {
@@ -159,6 +162,11 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
     }
 }
 
+/// Whether a GatewayClass names this controller.
+pub(super) fn is_our_class(class: &DynamicObject) -> bool {
+    gateway_api::spec::<ClassSpec>(class).controller_name == CONTROLLER
+}
+
 /// Sorts the Gateways, and attaches all routes of the cluster to them.
 fn attach_routes<'a>(gateways: &mut [Gateway<'_>], inventory: &'a Inventory, context: &Context<'_>) -> Vec<Route<'a>> {
     gateways.sort_by(|a, b| a.name().cmp(&b.name()));
@@ -179,11 +187,11 @@ fn made_of<'a>(gateway: &DynamicObject, inventory: &'a Inventory, kind: Type) ->
 }
 
 impl<'a> Gateway<'a> {
-    /// `stored` is its MeshGateway, if it was accepted before.
+    /// Reads a Gateway's listeners. `stored` is its MeshGateway, if it was accepted before.
     fn new(
         object: &'a DynamicObject,
         settings: Result<Settings, Why>,
-        listener_specs: Value,
+        listener_specs: List<ListenerSpec>,
         stored: Option<&Arc<Resource>>,
         context: &Context<'_>,
     ) -> Self {
@@ -202,7 +210,7 @@ impl<'a> Gateway<'a> {
         }
     }
 
-    /// Its namespace and name.
+    /// Returns the Gateway's namespace and name.
     pub(super) fn name(&self) -> (&'a str, &'a str) {
         let metadata = &self.object.metadata;
         (
@@ -231,7 +239,7 @@ impl<'a> Gateway<'a> {
         let spec = json!({
             "targetRef": self.proxies(),
             "clientAddress": settings.client_address.unwrap_or_default(),
-            // For `kubectl port-forward`, too.
+            // `kubectl port-forward` connects to the Pod's loopback address.
             "allAddresses": true,
             "listeners": usable().map(|listener| &listener.model).collect::<Vec<_>>(),
             "backends": self.backends.values().take(MAX_BACKENDS).collect::<Vec<_>>(),

@@ -2,16 +2,16 @@
 //! it. The Deployment says nothing of replicas: `kubectl scale` and autoscalers decide.
 //! Source: Gateway API, GEP-1762, "In Cluster Gateway Deployments".
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kube::ResourceExt;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use ursa_model::hash::hashed;
 
 use super::{OWNER, inventory::Type, settings::Settings, translate::Gateway};
 use crate::{
+    gateway_api::GATEWAY_API,
     inject::{self, Sidecar},
-    routes::GATEWAY_API,
 };
 
 const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
@@ -32,24 +32,24 @@ pub(super) fn name(gateway: &str) -> String {
     hashed(gateway, &format!("ursa-{short}"), &[])
 }
 
-fn merged<const N: usize>(given: &Value, own: [(&str, &str); N]) -> Map<String, Value> {
-    let mut all = given.as_object().cloned().unwrap_or_default();
+fn merged<const N: usize>(given: &BTreeMap<String, String>, own: [(&str, &str); N]) -> BTreeMap<String, String> {
+    let mut all = given.clone();
     all.extend(own.map(|(key, value)| (key.to_owned(), value.into())));
     all
 }
 
 pub(super) fn objects(gateway: &Gateway<'_>, settings: &Settings, sidecar: &Sidecar) -> Vec<(Type, Value)> {
     let (namespace, own_name) = gateway.name();
-    let (name, infrastructure) = (name(own_name), &gateway.object.data["spec"]["infrastructure"]);
+    let (name, infrastructure) = (name(own_name), &settings.infrastructure);
     let label = if own_name.len() <= MAX_NAME { own_name } else { &name };
-    let labels = merged(&infrastructure["labels"], [(OWNER, &gateway.owner), (GATEWAY_NAME, label)]);
+    let labels = merged(&infrastructure.labels, [(OWNER, &gateway.owner), (GATEWAY_NAME, label)]);
     let owner = json!({"apiVersion": format!("{GATEWAY_API}/v1"), "kind": "Gateway", "name": own_name, "uid": gateway.object.uid(), "controller": true});
     let metadata = json!({
-        "name": name, "namespace": namespace, "labels": labels, "annotations": merged(&infrastructure["annotations"], []), "ownerReferences": [owner],
+        "name": name, "namespace": namespace, "labels": labels, "annotations": merged(&infrastructure.annotations, []), "ownerReferences": [owner],
     });
     let of_pod = json!({
-        "labels": merged(&labels.into(), [(inject::MESH, &settings.mesh), (inject::INJECTION, "disabled")]),
-        "annotations": merged(&infrastructure["annotations"], [(inject::INJECTED, "true"), (inject::GATEWAY, "enabled"), (inject::PROXY_ALONE, "true")]),
+        "labels": merged(&labels, [(inject::MESH, &settings.mesh), (inject::INJECTION, "disabled")]),
+        "annotations": merged(&infrastructure.annotations, [(inject::INJECTED, "true"), (inject::GATEWAY, "enabled"), (inject::PROXY_ALONE, "true")]),
     });
     let selector = json!({OWNER: gateway.owner});
     let deployment = json!({

@@ -1,17 +1,33 @@
 //! Whether an object may refer to one in another namespace. Source: <https://gateway-api.sigs.k8s.io/api-types/referencegrant/>.
 
-use kube::{ResourceExt, api::DynamicObject};
-use serde_json::Value;
+use std::collections::BTreeMap;
 
-use super::{GATEWAY_API, Named, Why};
+use kube::{ResourceExt, api::DynamicObject};
+
+use super::Why;
+use crate::gateway_api::{GATEWAY_API, GrantSpec, Part, Reference};
+
+/// The ReferenceGrants of the cluster by namespace, each with its name.
+#[derive(Default)]
+pub(crate) struct Grants(BTreeMap<String, Vec<(String, Part<GrantSpec>)>>);
+
+impl<'a> FromIterator<&'a DynamicObject> for Grants {
+    fn from_iter<I: IntoIterator<Item = &'a DynamicObject>>(objects: I) -> Self {
+        let mut all = Self::default();
+        for grant in objects {
+            let of_namespace = all.0.entry(grant.namespace().unwrap_or_default()).or_default();
+            of_namespace.push((grant.name_any(), grant.data["spec"].clone().into()));
+        }
+        all
+    }
+}
 
 /// An object of the Gateway API that refers to others.
 #[derive(Clone, Copy)]
 pub(crate) struct Referrer<'a> {
     pub(crate) kind: &'a str,
     pub(crate) namespace: &'a str,
-    /// The ReferenceGrants of the cluster.
-    pub(crate) grants: &'a [&'a DynamicObject],
+    pub(crate) grants: &'a Grants,
 }
 
 impl<'a> Referrer<'a> {
@@ -19,28 +35,27 @@ impl<'a> Referrer<'a> {
     ///
     /// # Errors
     /// No grant allows the reference.
-    pub(crate) fn may_refer(&self, named: &'a Named, usual_kind: &str) -> Result<&'a str, Why> {
+    pub(crate) fn may_refer(&self, named: &'a Reference, usual_kind: &str) -> Result<&'a str, Why> {
         let (namespace, kind) = (
             named.namespace.as_deref().unwrap_or(self.namespace),
             named.kind.as_deref().unwrap_or(usual_kind),
         );
-        let is = |value: &Value, field: &str, wanted: &str| value[field].as_str().unwrap_or_default() == wanted;
-        let any = |list: &Value, fits: &dyn Fn(&Value) -> bool| list.as_array().is_some_and(|list| list.iter().any(fits));
-        let from = |from: &Value| is(from, "group", GATEWAY_API) && is(from, "kind", self.kind) && is(from, "namespace", self.namespace);
-        let to = |to: &Value| {
-            is(to, "group", named.group.as_deref().unwrap_or_default())
-                && is(to, "kind", kind)
-                && (is(to, "name", "") || is(to, "name", &named.name))
-        };
-        let there = self.grants.iter().filter(|grant| grant.namespace().as_deref() == Some(namespace));
-        let mut specs = there.map(|grant| &grant.data["spec"]);
-        if namespace == self.namespace || specs.any(|grant| any(&grant["from"], &from) && any(&grant["to"], &to)) {
+        let group = named.group.as_deref().unwrap_or_default();
+        let from = |from: &Reference| from.is(GATEWAY_API, self.kind) && from.namespace.as_deref() == Some(self.namespace);
+        let to = |to: &Reference| to.is(group, kind) && (to.name.is_empty() || to.name == named.name);
+        let there = || self.grants.0.get(namespace).into_iter().flatten();
+        let mut specs = there().filter_map(|(_, spec)| spec.read.as_ref().ok());
+        if namespace == self.namespace || specs.any(|grant| grant.from.iter().any(from) && grant.to.iter().any(to)) {
             return Ok(namespace);
         }
         let (own_kind, own, name) = (self.kind, self.namespace, &named.name);
-        Err(Why(
-            "RefNotPermitted",
-            format!("no ReferenceGrant in namespace {namespace} lets {own_kind}s of namespace {own} refer to {kind} {namespace}/{name}"),
-        ))
+        let refusal =
+            format!("no ReferenceGrant in namespace {namespace} lets {own_kind}s of namespace {own} refer to {kind} {namespace}/{name}");
+        // A ReferenceGrant has no status of its own.
+        let unreadable = there().find_map(|(grant, spec)| {
+            let why = spec.read.as_ref().err()?;
+            Some(format!("; ReferenceGrant {grant} cannot be read: {why}"))
+        });
+        Err(Why("RefNotPermitted", refusal + &unreadable.unwrap_or_default()))
     }
 }

@@ -4,67 +4,91 @@
 use serde_json::{Value, json};
 use ursa_model::Kind;
 
-use super::rules::{items, lower_name, parts};
+use crate::gateway_api::{
+    List,
+    route::{GrpcMethod, Match, Method, PathMatch, ValueMatch},
+};
 
 /// Maximum length of a regular expression in a MeshHTTPRoute.
 const MAX_REGEX: usize = 1024;
 /// Maximum length of the literal start that a replacement keeps of a path.
 const MAX_LITERAL: usize = 256;
+/// The type of a condition that cannot be read. No MeshHTTPRoute accepts it, so [`widen`] replaces the condition.
+const UNREADABLE: &str = "Unreadable";
 
-/// Translates the matches of a rule. A rule without matches takes every request.
-pub(super) fn of_rule(rule: &Value, is_grpc: bool) -> Vec<Value> {
-    let all: Vec<Value> = items(&rule["matches"]).iter().map(|given| translate(given, is_grpc)).collect();
-    if all.is_empty() { vec![translate(&json!({}), false)] } else { all }
+/// Translates the matches of a rule. An empty list, or a match that cannot be read, matches every request.
+pub(super) fn translate_all(given: &List<Match>, is_grpc: bool) -> Vec<Value> {
+    let every = Match::default();
+    let all = given.0.iter().map(|one| translate(one.read.as_ref().unwrap_or(&every), is_grpc));
+    if given.0.is_empty() {
+        vec![translate(&every, is_grpc)]
+    } else {
+        all.collect()
+    }
 }
 
-fn translate(given: &Value, is_grpc: bool) -> Value {
-    let mut out = if given.is_object() { given.clone() } else { json!({}) };
-    if is_grpc && let Some(method) = out.as_object_mut().and_then(|fields| fields.remove("method")) {
-        out["path"] = grpc_path(&method);
+/// Returns the first part of a rule's matches that cannot be read, as a message.
+pub(super) fn unreadable(given: &List<Match>) -> Option<String> {
+    let within = |one: &Match| {
+        let unknown = one.unknown.keys().map(|field| format!("{field} is not supported"));
+        let path = one.path.read.as_ref().err().map(|why| format!("path cannot be read: {why}"));
+        let lists = one.headers.unreadable("headers").chain(one.query_params.unreadable("queryParams"));
+        unknown.chain(path).chain(lists.map(|(_, why)| why)).next()
+    };
+    given.0.iter().enumerate().find_map(|(index, one)| match &one.read {
+        Ok(one) => Some(format!("matches[{index}].{}", within(one)?)),
+        Err(why) => Some(format!("matches[{index}] cannot be read: {why}")),
+    })
+}
+
+/// Translates a match. A condition that cannot be read keeps its name or path, which [`widen`] needs.
+fn translate(given: &Match, is_grpc: bool) -> Value {
+    let unreadable_path = |_| json!({"type": UNREADABLE, "value": given.path.written["value"]});
+    let mut out = json!({"path": given.path.read.as_ref().map_or_else(unreadable_path, path)});
+    match &given.method {
+        Some(Method::Grpc(method)) if is_grpc => out["path"] = path(&grpc_path(method)),
+        Some(method) => out["method"] = json!(method),
+        None => {}
     }
-    if out["path"].is_null() {
-        out["path"] = json!({});
+    if !given.headers.0.is_empty() {
+        out["headers"] = conditions(&given.headers, str::to_ascii_lowercase);
     }
-    let path = &mut out["path"];
-    set_default(path, "type", "PathPrefix");
-    set_default(path, "value", "/");
-    // `/abc/` stands for the same as `/abc`.
-    if path["type"] == "PathPrefix"
-        && let Some(short) = path["value"]
-            .as_str()
-            .and_then(|value| value.strip_suffix('/'))
-            .filter(|value| !value.is_empty())
-    {
-        path["value"] = short.to_owned().into();
-    }
-    for header in parts(&mut out, "headers") {
-        set_default(header, "type", "Exact");
-        lower_name(header);
-    }
-    for parameter in parts(&mut out, "queryParams") {
-        set_default(parameter, "type", "Exact");
+    if !given.query_params.0.is_empty() {
+        out["queryParams"] = conditions(&given.query_params, str::to_owned);
     }
     out
 }
 
-/// Fills in a default of the Gateway API's schema.
-fn set_default(value: &mut Value, field: &str, default: &str) {
-    if value.is_object() && value[field].is_null() {
-        value[field] = default.into();
-    }
+fn path(given: &PathMatch) -> Value {
+    // The prefix `/abc/` stands for the same as `/abc`.
+    let short = given
+        .value
+        .strip_suffix('/')
+        .filter(|short| given.kind == "PathPrefix" && !short.is_empty());
+    json!({"type": given.kind, "value": short.unwrap_or(&given.value)})
+}
+
+/// Translates conditions on headers or query parameters. `spell` returns a name as a MeshHTTPRoute writes it.
+fn conditions(given: &List<ValueMatch>, spell: fn(&str) -> String) -> Value {
+    let all = given.0.iter().map(|one| match &one.read {
+        Ok(one) => json!({"type": one.kind.as_deref().unwrap_or("Exact"), "name": spell(&one.name), "value": one.value}),
+        Err(_) => json!({"type": UNREADABLE, "name": one.written["name"].as_str().map(spell)}),
+    });
+    all.collect()
 }
 
 /// Turns the method match of a GRPCRoute into a path match. The path of a call is `/service/method`.
-fn grpc_path(method: &Value) -> Value {
-    let part = |field: &str| method[field].as_str().filter(|part| !part.is_empty());
+fn grpc_path(given: &GrpcMethod) -> PathMatch {
+    let [service, method] = [&given.service, &given.method].map(|part| part.as_deref().filter(|part| !part.is_empty()));
+    let is_exact = given.kind.as_deref() != Some("RegularExpression");
     let group = |part: Option<&str>| format!("(?:{})", part.unwrap_or("[^/]+"));
-    let (kind, value) = match (part("service"), part("method")) {
-        (Some(service), Some(name)) if method["type"] != "RegularExpression" => ("Exact", format!("/{service}/{name}")),
-        (Some(service), None) if method["type"] != "RegularExpression" => ("PathPrefix", format!("/{service}")),
+    let (kind, value) = match (service, method) {
+        (Some(service), Some(name)) if is_exact => ("Exact", format!("/{service}/{name}")),
+        (Some(service), None) if is_exact => ("PathPrefix", format!("/{service}")),
         // The exact name of a method has only letters, digits and `_`.
         (service, name) => ("RegularExpression", format!("/{}/{}", group(service), group(name))),
     };
-    json!({"type": kind, "value": value})
+    PathMatch { kind: kind.into(), value }
 }
 
 fn is_valid(matching: &Value) -> bool {
@@ -85,7 +109,7 @@ pub(super) fn widen(matching: &Value) -> Vec<Value> {
     }
     for list in ["headers", "queryParams"] {
         let mut kept: Vec<Value> = Vec::new();
-        for given in items(&matching[list]) {
+        for given in matching[list].as_array().into_iter().flatten() {
             let present = match list {
                 "headers" => json!({"name": given["name"], "type": "Present"}),
                 _ => json!({"name": given["name"], "type": "RegularExpression", "value": ".*"}),
@@ -189,7 +213,7 @@ mod tests {
             json!({"headers": [7, {"name": "a b", "value": "c"}], "queryParams": "a"}),
             json!({"queryParams": [{"name": "a", "value": "1"}, {"name": "a", "value": "2"}]}),
         ] {
-            let wide = widen(&translate(&given, false));
+            let wide = widen(&translate_all(&json!([given]).into(), false)[0]);
             assert!(!wide.is_empty() && wide.iter().all(is_valid), "{given}: {wide:?}");
         }
     }

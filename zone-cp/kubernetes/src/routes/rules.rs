@@ -2,13 +2,13 @@
 //! Invariant: an invalid rule keeps its matches and answers 500. If it were left out, another rule would serve its requests without its filters.
 //! Source: Gateway API, `HTTPRouteFilter.type` in `apis/v1/httproute_types.go`, and `RouteConditionPartiallyInvalid` in `shared_types.go`.
 
-use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_model::{Kind, duration::GoDuration, kind::mesh_http_route::UNRESOLVED, labels};
 
-use super::{
-    KUMA, Referrer, Why, matches,
-    services::{Named, Services},
+use super::{KUMA, Referrer, Why, filters, matches, services::Services};
+use crate::gateway_api::{
+    Reference,
+    route::{Actions, BackendRef, RouteSpec, Rule, Timeouts},
 };
 
 pub(crate) const HTTP_ROUTE: &str = "HTTPRoute";
@@ -39,34 +39,32 @@ pub(crate) struct Rules {
     is_tls: bool,
 }
 
-/// The lists of a rule that say what happens to a request.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Actions {
-    filters: Vec<Value>,
-    backend_refs: Vec<Value>,
-}
-
 impl Rules {
     /// Translates the rules in the `spec` of a route of this `kind`.
     ///
     /// `backend` resolves a reference. A reference that does not resolve stays in its rule, and its share of the requests fails.
-    pub(crate) fn read(kind: &str, spec: &Value, parent: ParentKind, mut backend: impl FnMut(&Named) -> Result<Value, Why>) -> Self {
-        let given = items(&spec["rules"]);
+    pub(crate) fn read(
+        kind: &str,
+        spec: &RouteSpec,
+        parent: ParentKind,
+        mut backend: impl FnMut(&Reference) -> Result<Value, Why>,
+    ) -> Self {
         let mut all = Self {
             rules: Vec::new(),
             resolved: Ok(()),
             problems: Vec::new(),
-            notes: without_effect(given, parent),
+            notes: without_effect(spec, parent),
             is_tls: kind == TLS_ROUTE,
         };
-        for (index, given) in given.iter().enumerate() {
+        let every_request = Rule::default();
+        for (index, given) in spec.rules.0.iter().enumerate() {
             let mut rule = json!({});
             if !all.is_tls {
-                rule["matches"] = matches::of_rule(given, kind == GRPC_ROUTE).into();
+                rule["matches"] = matches::translate_all(&given.read.as_ref().unwrap_or(&every_request).matches, kind == GRPC_ROUTE).into();
             }
-            let checked = all.actions(given, parent, &mut backend).and_then(|actions| {
-                rule["default"] = actions;
+            let checked = given.read.as_ref().map_err(Clone::clone).and_then(|given| {
+                rule["default"] = all.actions(given.actions.read.as_ref()?, parent, &mut backend)?;
+                matches::unreadable(&given.matches).map_or(Ok(()), Err)?;
                 all.validate(&rule, parent)
             });
             if let Err(problem) = checked {
@@ -115,34 +113,33 @@ impl Rules {
     /// Translates the filters, backends and timeout of a rule into its `default`.
     fn actions(
         &mut self,
-        given: &Value,
+        actions: &Actions,
         parent: ParentKind,
-        backend: &mut impl FnMut(&Named) -> Result<Value, Why>,
+        backend: &mut impl FnMut(&Reference) -> Result<Value, Why>,
     ) -> Result<Value, String> {
-        let actions = Actions::deserialize(given).map_err(|error| error.to_string())?;
-        if !given["matches"].is_null() && !given["matches"].as_array().is_some_and(|all| all.iter().all(Value::is_object)) {
-            return Err("matches must be a list of objects".into());
-        }
-        let mut missing = actions.filters.iter().find_map(unknown_extension);
-        let mut refer = |reference: &Value| {
-            let named = Named::deserialize(reference).unwrap_or_default();
-            backend(&named).unwrap_or_else(|why| {
+        let mut missing = actions.filters.iter().find_map(filters::unknown_extension);
+        let mut refer = |named: &Reference| {
+            backend(named).unwrap_or_else(|why| {
                 let to = nowhere(why.0, &named.name);
                 missing.get_or_insert(why);
                 to
             })
         };
-        let filters: Result<Vec<Value>, String> = actions.filters.iter().map(|filter| filter_of(filter, &mut refer)).collect();
-        let weighted = |reference: &Value| {
-            let mut to = refer(reference);
-            to["weight"] = reference.get("weight").cloned().unwrap_or_else(|| json!(1));
+        let filters: Result<Vec<Value>, String> = actions
+            .filters
+            .iter()
+            .map(|filter| filters::translate(filter, &mut refer))
+            .collect();
+        let weighted = |given: &BackendRef| {
+            let mut to = refer(&given.target);
+            to["weight"] = given.weight.unwrap_or(1).into();
             to
         };
         let backends: Vec<Value> = actions.backend_refs.iter().map(weighted).collect();
         if let Some(why) = missing.filter(|_| self.resolved.is_ok()) {
             self.resolved = Err(why);
         }
-        if actions.backend_refs.iter().any(|to| !items(&to["filters"]).is_empty()) {
+        if actions.backend_refs.iter().any(|to| !to.filters.is_empty()) {
             return Err("filters of a backendRef are not supported: put them into the rule".into());
         }
         let mut conf = json!({});
@@ -151,7 +148,12 @@ impl Rules {
                 conf[field] = list.into();
             }
         }
-        if let Some(timeout) = request_timeout(&given["timeouts"]).filter(|_| parent == ParentKind::Gateway) {
+        if let Some(timeout) = actions
+            .timeouts
+            .as_ref()
+            .and_then(request_timeout)
+            .filter(|_| parent == ParentKind::Gateway)
+        {
             conf["requestTimeout"] = json!(timeout);
         }
         Ok(conf)
@@ -173,23 +175,15 @@ impl Rules {
 
 /// Makes a translated rule valid, and lets all of its requests fail.
 fn fail(rule: &mut Value) {
-    if let Some(all) = rule.get_mut("matches") {
-        *all = items(all).iter().flat_map(matches::widen).collect();
+    if let Some(Value::Array(all)) = rule.get_mut("matches") {
+        *all = all.iter().flat_map(matches::widen).collect();
     }
     rule["default"] = json!({"backendRefs": [nowhere(UNSUPPORTED, "500")]});
 }
 
-/// Ursa has no custom filters, so no `ExtensionRef` resolves.
-fn unknown_extension(filter: &Value) -> Option<Why> {
-    let kind = filter["extensionRef"]["kind"].as_str()?;
-    Some(Why("InvalidKind", format!("filters of kind {kind} are not supported")))
-}
-
-/// Without retries of the route's own, the time for the backend is the time for the request. Zero means no limit.
-fn request_timeout(timeouts: &Value) -> Option<GoDuration> {
-    let given = ["request", "backendRequest"]
-        .into_iter()
-        .filter_map(|field| GoDuration::deserialize(timeouts.get(field)?).ok());
+/// Returns the shorter of a rule's two timeouts. The route has no retries, so both limit the same time. Zero means no limit.
+fn request_timeout(timeouts: &Timeouts) -> Option<GoDuration> {
+    let given = timeouts.request.into_iter().chain(timeouts.backend_request);
     given.min_by_key(|timeout| (timeout.0.is_zero(), timeout.0))
 }
 
@@ -200,8 +194,8 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// A Service or MeshService as a backend of a MeshHTTPRoute.
-    pub(crate) fn backend(&self, named: &Named) -> Result<Value, Why> {
+    /// Resolves a Service or MeshService into a backend of a MeshHTTPRoute.
+    pub(crate) fn backend(&self, named: &Reference) -> Result<Value, Why> {
         let namespace = named.namespace.as_deref().unwrap_or(self.route.namespace);
         let called = format!("{} {namespace}/{}", named.kind.as_deref().unwrap_or("Service"), named.name);
         let is_known = named.group.as_deref().unwrap_or_default().is_empty() && named.is_service() || named.is(KUMA, "MeshService");
@@ -228,88 +222,26 @@ pub(crate) fn nowhere(reason: &str, name: &str) -> Value {
     json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: name, UNRESOLVED: reason}})
 }
 
-/// Names of headers are lower case in a MeshHTTPRoute.
-pub(super) fn lower_name(value: &mut Value) {
-    if let Some(name) = value["name"].as_str().map(str::to_ascii_lowercase) {
-        value["name"] = name.into();
-    }
-}
-
-pub(super) fn parts<'a>(value: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
-    value.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten()
-}
-
-/// Returns the items of a list; none if the value is no list.
-pub(crate) fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Translates a filter. The Gateway API and the MeshHTTPRoute have nearly the same fields.
-fn filter_of(given: &Value, refer: &mut impl FnMut(&Value) -> Value) -> Result<Value, String> {
-    let kind = given["type"].as_str().unwrap_or_default();
-    let field = match kind {
-        "RequestHeaderModifier" => "requestHeaderModifier",
-        "ResponseHeaderModifier" => "responseHeaderModifier",
-        "RequestRedirect" => "requestRedirect",
-        "URLRewrite" => "urlRewrite",
-        "RequestMirror" => "requestMirror",
-        "CORS" => "cors",
-        other => return Err(format!("a filter of type {other} is not supported")),
-    };
-    let mut of_kind = given[field].clone();
-    match kind {
-        "RequestRedirect" => {
-            // Without a port it is the scheme's, and not that of the request.
-            let port = match of_kind["scheme"].as_str() {
-                Some("http") => Some(80),
-                Some("https") => Some(443),
-                _ => None,
-            };
-            if let Some(port) = port.filter(|_| of_kind["port"].is_null()) {
-                of_kind["port"] = port.into();
-            }
-        }
-        "RequestMirror" => {
-            let mut mirror = json!({"backendRef": refer(&of_kind["backendRef"])});
-            let fraction = &of_kind["fraction"];
-            let share = match (of_kind["percent"].as_u64(), fraction["numerator"].as_f64()) {
-                (Some(percent), _) => Some(json!(percent)),
-                (None, Some(part)) => Some(json!(
-                    (part * 100.0 / fraction["denominator"].as_f64().unwrap_or(100.0)).to_string()
-                )),
-                _ => None,
-            };
-            if let Some(share) = share {
-                mirror["percentage"] = share;
-            }
-            of_kind = mirror;
-        }
-        _ => {
-            for list in ["set", "add"] {
-                parts(&mut of_kind, list).for_each(lower_name);
-            }
-            for name in parts(&mut of_kind, "remove") {
-                if let Some(lower) = name.as_str().map(str::to_ascii_lowercase) {
-                    *name = lower.into();
-                }
-            }
-        }
-    }
-    Ok(json!({"type": kind, field: of_kind}))
-}
-
 /// Names the fields of the rules that a MeshHTTPRoute cannot express.
-fn without_effect(rules: &[Value], parent: ParentKind) -> String {
+fn without_effect(spec: &RouteSpec, parent: ParentKind) -> String {
+    let any = |has: fn(&Actions) -> bool| spec.rules.readable().any(|rule| rule.actions.read.as_ref().is_ok_and(has));
     let fields = [
-        ("timeouts", "a MeshTimeout"),
-        ("retry", "a MeshRetry"),
-        ("sessionPersistence", "a MeshLoadBalancingStrategy"),
+        (
+            parent == ParentKind::Service && any(|rule| rule.timeouts.is_some()),
+            "timeouts",
+            "a MeshTimeout",
+        ),
+        (any(|rule| rule.retry.is_some()), "retry", "a MeshRetry"),
+        (
+            any(|rule| rule.session_persistence.is_some()),
+            "sessionPersistence",
+            "a MeshLoadBalancingStrategy",
+        ),
     ];
     let texts: Vec<String> = fields
         .into_iter()
-        .filter(|(field, _)| *field != "timeouts" || parent == ParentKind::Service)
-        .filter(|(field, _)| rules.iter().any(|rule| !rule[*field].is_null()))
-        .map(|(field, instead)| format!("{field} has no effect here, write {instead}"))
+        .filter(|(is_set, ..)| *is_set)
+        .map(|(_, field, instead)| format!("{field} has no effect here, write {instead}"))
         .collect();
     texts.join("; ")
 }

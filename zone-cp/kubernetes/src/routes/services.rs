@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use ursa_model::{Kind, Labels, Resource, kind::mesh_service::MeshService, labels};
 use ursa_state::View;
 
 use crate::{
+    gateway_api::Reference,
     generated::is_ours,
     objects::{Installation, address},
 };
@@ -36,11 +36,11 @@ impl<'a> Services<'a> {
     }
 
     /// The mesh of a service.
-    pub(crate) fn mesh_of(&self, namespace: &str, named: &Named) -> Option<&str> {
+    pub(crate) fn mesh_of(&self, namespace: &str, named: &Reference) -> Option<&str> {
         self.find(namespace, named).map(|service| service.resource.key.mesh())
     }
 
-    pub(super) fn find(&self, namespace: &str, named: &Named) -> Option<&Service<'a>> {
+    pub(super) fn find(&self, namespace: &str, named: &Reference) -> Option<&Service<'a>> {
         let found = self.0.get(&(namespace.to_owned(), named.name.clone()));
         found.filter(|service| service.is_of_cluster || !named.is_service())
     }
@@ -59,7 +59,7 @@ impl Service<'_> {
         self.spec.ports.iter().any(|port| port.section() == section && port.is_http_like())
     }
 
-    /// Names of its ports: all, or the one that is asked for.
+    /// Returns the names of the service's ports, filtered by number and name if those are given.
     pub(crate) fn sections(&self, port: Option<u32>, section: Option<&str>) -> Vec<String> {
         let ports = self.spec.ports.iter().filter(|known| port.is_none_or(|port| known.port == port));
         let names = ports.map(|port| {
@@ -70,27 +70,5 @@ impl Service<'_> {
             }
         });
         names.filter(|name| section.is_none_or(|section| name == section)).collect()
-    }
-}
-
-/// A Service or a MeshService, as routes name them.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct Named {
-    pub(crate) group: Option<String>,
-    pub(crate) kind: Option<String>,
-    pub(crate) namespace: Option<String>,
-    pub(crate) name: String,
-    pub(crate) port: Option<u32>,
-    pub(crate) section_name: Option<String>,
-}
-
-impl Named {
-    pub(crate) fn is(&self, group: &str, kind: &str) -> bool {
-        self.group.as_deref().unwrap_or_default() == group && self.kind.as_deref() == Some(kind)
-    }
-
-    pub(crate) fn is_service(&self) -> bool {
-        self.kind.as_deref().unwrap_or("Service") == "Service"
     }
 }

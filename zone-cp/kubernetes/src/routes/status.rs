@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use super::rules::UNSUPPORTED;
+use crate::gateway_api::{List, Reference};
 
 /// Why a condition is false: a reason of the Gateway API, and a sentence.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,6 +22,24 @@ pub(crate) struct Parent {
     pub(crate) resolved: Result<(), Why>,
     /// The message about invalid rules. It appears in the status only if the route is accepted.
     pub(crate) partially_invalid: Option<String>,
+}
+
+impl Parent {
+    /// Returns a refusal for each of a route's `parentRefs` that cannot be read.
+    pub(crate) fn unreadable(references: &List<Reference>) -> Vec<Self> {
+        let refused = |(written, why): (&Value, String)| Self {
+            // The schema of the status requires a reference with a name.
+            reference: if written["name"].is_string() {
+                written.clone()
+            } else {
+                json!({"name": "unknown"})
+            },
+            accepted: Err(Why(UNSUPPORTED, why.clone())),
+            resolved: Err(Why(UNSUPPORTED, why)),
+            partially_invalid: None,
+        };
+        references.unreadable("spec.parentRefs").map(refused).collect()
+    }
 }
 
 /// Returns the current time in the format of conditions.

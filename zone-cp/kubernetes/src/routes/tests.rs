@@ -56,7 +56,13 @@ fn route(namespace: &str, parent: Value, rule: Value) -> DynamicObject {
 
 fn read(route: &DynamicObject, grants: &[&DynamicObject]) -> TranslatedRoute {
     let state = state();
-    of_route("HTTPRoute", route, &Services::of(state.view(), &place()), grants, &place())
+    of_route(
+        "HTTPRoute",
+        route,
+        &Services::of(state.view(), &place()),
+        &grants.iter().copied().collect(),
+        &place(),
+    )
 }
 
 /// Reasons of both conditions.
@@ -194,7 +200,7 @@ fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() 
         let services = Services::of(state.view(), &place());
         let mut made: Vec<_> = routes
             .iter()
-            .map(|route| (route, of_route("HTTPRoute", route, &services, &[], &place())))
+            .map(|route| (route, of_route("HTTPRoute", route, &services, &Grants::default(), &place())))
             .collect();
         settle(&mut made);
         made.iter().map(|(_, made)| paths(made)).collect()
@@ -217,7 +223,7 @@ fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() 
     // One that has nothing left says so.
     let same = made_at("c", "2026-01-03T00:00:00Z", &["/v1"], "next");
     let services = Services::of(state.view(), &place());
-    let mut made = [&same, &old].map(|route| (route, of_route("HTTPRoute", route, &services, &[], &place())));
+    let mut made = [&same, &old].map(|route| (route, of_route("HTTPRoute", route, &services, &Grants::default(), &place())));
     settle(&mut made);
     let (route, made) = &made[1];
     assert!(made.policies.is_empty(), "{made:?}");

@@ -21,13 +21,13 @@ fn is_unmatched(rule: &Value) -> bool {
     labels.is_some_and(|labels| labels[UNRESOLVED] == NO_MATCHING_RULE)
 }
 
-/// Leaves each match to the oldest route that has it. Among routes of one age the name decides.
+/// Gives each match to the oldest route that has it. Routes of equal age are ordered by name.
 pub(crate) fn settle(made: &mut [(&DynamicObject, TranslatedRoute)]) {
     made.sort_by_key(|(route, _)| {
         let age = route.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (age, route.namespace(), route.name_any())
     });
-    // By callers and service.
+    // The route that owns each match, by callers and service.
     let mut taken: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
     // The rule for unmatched requests comes after all other rules.
     for is_last in [false, true] {

@@ -1,7 +1,7 @@
 //! Invalid routes at a Gateway, and access that is withdrawn while a Gateway is not accepted.
 
 use super::*;
-use crate::{objects, routes::GATEWAY_API};
+use crate::{gateway_api::GATEWAY_API, objects};
 
 impl Cluster {
     fn delete(&mut self, kind: Type, name: &str) {
@@ -90,6 +90,12 @@ fn other_kinds_of_routes_and_invalid_host_names_fail_closed() {
     let two_rules = json!([{"backendRefs": backends}, {"backendRefs": backends}]);
     for (kind, listeners, spec, served) in [
         (Type::GrpcRoute, http(), json!({"rules": [grpc]}), "/shop.Pay UnsupportedValue"),
+        (
+            Type::GrpcRoute,
+            http(),
+            json!({"hostnames": "a.test", "rules": [{"backendRefs": backends}]}),
+            "/ UnsupportedValue",
+        ),
         (Type::HttpRoute, http(), by_address, "/a UnsupportedValue"),
         (Type::TlsRoute, passthrough.clone(), tls(json!([{}])), "tls UnsupportedValue"),
         (Type::TlsRoute, passthrough, tls(two_rules), "tls UnsupportedValue"),
@@ -139,7 +145,8 @@ fn with_grants() -> Cluster {
 
 #[test]
 fn grants_and_routes_apply_while_a_gateway_is_not_accepted() {
-    let mistakes: [fn(&mut Cluster); 6] = [
+    let mistakes: [fn(&mut Cluster); 7] = [
+        |cluster| cluster.put_gateway(json!({}), json!([http()[0], {"name": "web", "port": "80", "protocol": "HTTP"}])),
         |cluster| cluster.put_gateway(json!({"ursa.io/service-type": "typo"}), http()),
         |cluster| cluster.put_gateway(json!({}), json!([{"name": "udp", "port": 53, "protocol": "UDP"}])),
         |cluster| {

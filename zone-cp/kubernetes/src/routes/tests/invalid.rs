@@ -33,6 +33,10 @@ fn an_invalid_rule_answers_500_and_the_others_work() {
         json!({"filters": [{"type": "CORS", "cors": {"allowOrigins": ["*"]}}]}),
         json!({"filters": [set_host]}),
         json!({"filters": "auth"}),
+        json!({"timeouts": {"request": "soon"}}),
+        json!({"matches": [{"path": {"value": "/b"}, "cookies": [{"name": "role", "value": "admin"}]}]}),
+        json!({"matches": [{"path": {"value": "/b"}, "headers": [{"name": "X-Role", "value": "guest", "invert": true}]}]}),
+        json!({"backendRefs": [{"name": "next", "port": "http"}]}),
         json!({"backendRefs": [{"name": "next", "port": 80, "filters": [{"type": "RequestHeaderModifier"}]}]}),
         json!({"backendRefs": [{"name": "next", "port": 80, "weight": -1}]}),
     ] {
@@ -105,7 +109,13 @@ fn a_grpc_route_for_a_service_is_followed_and_fails_closed() {
     ]));
     route.data["spec"]["parentRefs"][0]["group"] = "core".into();
     let state = state();
-    let made = of_route(GRPC_ROUTE, &route, &Services::of(state.view(), &place()), &[], &place());
+    let made = of_route(
+        GRPC_ROUTE,
+        &route,
+        &Services::of(state.view(), &place()),
+        &Grants::default(),
+        &place(),
+    );
     assert!(
         paths(&made).starts_with(&[leads("/shop.Pay/Charge", "next"), leads("/shop.Pay/Refund", FAILS)]),
         "{made:?}"
@@ -116,4 +126,80 @@ fn a_grpc_route_for_a_service_is_followed_and_fails_closed() {
         read(&route, &[]).policies[0].key,
         "an HTTPRoute may have its name"
     );
+}
+
+#[test]
+fn a_part_of_a_route_that_cannot_be_read_is_named_in_its_status() {
+    let mut by_port_name = web();
+    by_port_name["port"] = "http".into();
+    for (field, value, message, served) in [
+        (
+            "parentRefs",
+            json!([by_port_name]),
+            "spec.parentRefs[0] cannot be read: port: invalid type",
+            None,
+        ),
+        (
+            "parentRefs",
+            json!("web"),
+            "spec.parentRefs[0] cannot be read: expected a list",
+            None,
+        ),
+        (
+            "rules",
+            json!({"matches": []}),
+            "spec.rules[0]: expected a list",
+            Some(leads("/", FAILS)),
+        ),
+        (
+            "rules",
+            json!([{"matches": [7]}]),
+            "spec.rules[0]: matches[0] cannot be read",
+            Some(leads("/", FAILS)),
+        ),
+    ] {
+        let mut route = with_rules(json!([rule("/a", json!({}))]));
+        route.data["spec"][field] = value;
+        let made = read(&route, &[]);
+        assert_eq!(paths(&made).first(), served.as_ref(), "{message}");
+        let accepted = &conditions(&route, &made)[0];
+        assert_eq!([&accepted["status"], &accepted["reason"]], ["False", "UnsupportedValue"]);
+        assert!(accepted["message"].as_str().unwrap().starts_with(message), "{accepted}");
+    }
+}
+
+#[test]
+fn a_grant_that_cannot_be_read_allows_nothing() {
+    let route = route(
+        "shop",
+        web(),
+        json!({"backendRefs": [{"name": "vault", "namespace": "bank", "port": 443}]}),
+    );
+    let from = json!([{"group": GATEWAY_API, "kind": "HTTPRoute", "namespace": "shop"}]);
+    let to = json!([{"group": "", "kind": "Service", "name": ["teller"]}]);
+    let grant = object(json!({"metadata": {"name": "g", "namespace": "bank"}, "spec": {"from": from, "to": to}}));
+    let resolved = &conditions(&route, &read(&route, &[&grant]))[1];
+    assert_eq!(resolved["reason"], "RefNotPermitted");
+    let message = resolved["message"].as_str().unwrap();
+    assert!(message.contains("ReferenceGrant g cannot be read: to[0].name"), "{message}");
+}
+
+#[test]
+fn filters_become_those_of_a_mesh_route() {
+    let filters = |given: Value| {
+        let made = read(&route("shop", web(), json!({"filters": [given]})), &[]);
+        made.policies[0].spec["to"][0]["rules"][0]["default"]["filters"][0].clone()
+    };
+    let changes = json!({"add": [{"name": "X-A", "value": "B"}], "remove": ["X-C"]});
+    assert_eq!(
+        filters(json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": changes}))["responseHeaderModifier"],
+        json!({"add": [{"name": "x-a", "value": "B"}], "remove": ["x-c"]})
+    );
+    assert_eq!(
+        filters(json!({"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 301}}))["requestRedirect"],
+        json!({"scheme": "https", "port": 443, "statusCode": 301})
+    );
+    let mirror = json!({"backendRef": {"name": "next", "port": 80}, "fraction": {"numerator": 1, "denominator": 8}});
+    let mirror = &filters(json!({"type": "RequestMirror", "requestMirror": mirror}))["requestMirror"];
+    assert_eq!([&mirror["percentage"], &mirror["backendRef"]["sectionName"]], ["12.5", "http"]);
 }

@@ -1,0 +1,184 @@
+//! The spec of HTTPRoute, GRPCRoute and TLSRoute, which share their structure. Source: Gateway API, `apis/v1/{httproute,grpcroute,tlsroute}_types.go`.
+//!
+//! A field of type `Value` has the same schema in a MeshHTTPRoute. It is passed on, and the MeshHTTPRoute's validation checks it.
+
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::{Map, Value};
+use ursa_model::duration::GoDuration;
+
+use super::{List, Part, Reference};
+
+/// The parents in a route's spec. They are read first, because a route may be for another controller.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct RouteParents {
+    pub(crate) parent_refs: List<Reference>,
+}
+
+/// The spec of a route, without its parents.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RouteSpec {
+    pub(crate) hostnames: List<String>,
+    pub(crate) rules: List<Rule>,
+}
+
+/// One of a route's `spec.rules`. Its matches are read apart from its actions, because the requests of an invalid rule must fail.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Rule {
+    pub(crate) matches: List<Match>,
+    #[serde(flatten)]
+    pub(crate) actions: Part<Actions>,
+}
+
+/// Conditions that a request must all meet.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Match {
+    pub(crate) path: Part<PathMatch>,
+    pub(crate) method: Option<Method>,
+    pub(crate) headers: List<ValueMatch>,
+    pub(crate) query_params: List<ValueMatch>,
+    /// Conditions of a newer Gateway API. To ignore them would let more requests through.
+    #[serde(flatten)]
+    pub(crate) unknown: Map<String, Value>,
+}
+
+/// A condition on the path.
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct PathMatch {
+    #[serde(rename = "type")]
+    pub(crate) kind: String,
+    pub(crate) value: String,
+}
+
+impl Default for PathMatch {
+    fn default() -> Self {
+        Self {
+            kind: "PathPrefix".into(),
+            value: "/".into(),
+        }
+    }
+}
+
+/// A condition on the method: a word in an HTTPRoute, an object in a GRPCRoute.
+#[derive(Deserialize, Serialize)]
+#[serde(untagged)]
+pub(crate) enum Method {
+    Grpc(GrpcMethod),
+    Http(Value),
+}
+
+/// A condition on the service and method of a gRPC call. A missing part matches all.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GrpcMethod {
+    #[serde(rename = "type")]
+    pub(crate) kind: Option<String>,
+    pub(crate) service: Option<String>,
+    pub(crate) method: Option<String>,
+}
+
+/// A condition on a header or a query parameter.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ValueMatch {
+    #[serde(rename = "type")]
+    pub(crate) kind: Option<String>,
+    pub(crate) name: String,
+    pub(crate) value: String,
+}
+
+/// The fields of a rule that say what happens to a request.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Actions {
+    pub(crate) filters: Vec<Filter>,
+    pub(crate) backend_refs: Vec<BackendRef>,
+    pub(crate) timeouts: Option<Timeouts>,
+    pub(crate) retry: Option<IgnoredAny>,
+    pub(crate) session_persistence: Option<IgnoredAny>,
+}
+
+/// A backend of a rule, with its share of the requests.
+#[derive(Deserialize)]
+pub(crate) struct BackendRef {
+    #[serde(flatten)]
+    pub(crate) target: Reference,
+    pub(crate) weight: Option<u32>,
+    #[serde(default)]
+    pub(crate) filters: Vec<IgnoredAny>,
+}
+
+/// The timeouts of a rule. Zero means no limit.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Timeouts {
+    pub(crate) request: Option<GoDuration>,
+    pub(crate) backend_request: Option<GoDuration>,
+}
+
+/// A filter of a rule. `kind` says which of the other fields is set.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Filter {
+    #[serde(rename = "type")]
+    pub(crate) kind: String,
+    pub(crate) request_header_modifier: Option<HeaderModifier>,
+    pub(crate) response_header_modifier: Option<HeaderModifier>,
+    pub(crate) request_redirect: Option<Redirect>,
+    pub(crate) request_mirror: Option<Mirror>,
+    pub(crate) url_rewrite: Value,
+    pub(crate) cors: Value,
+    pub(crate) extension_ref: Option<Reference>,
+}
+
+/// Changes to the headers of a request or response.
+#[derive(Clone, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct HeaderModifier {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) set: Vec<Header>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) add: Vec<Header>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) remove: Vec<String>,
+}
+
+/// A header that a filter sets or adds.
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Header {
+    pub(crate) name: String,
+    pub(crate) value: String,
+}
+
+/// A filter that answers with a redirect.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Redirect {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) scheme: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) port: Option<u32>,
+    /// Host name, path and status code.
+    #[serde(flatten)]
+    pub(crate) rest: Map<String, Value>,
+}
+
+/// A filter that copies requests to another backend: all of them, a percentage, or a fraction.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Mirror {
+    pub(crate) backend_ref: Reference,
+    pub(crate) percent: Option<u32>,
+    pub(crate) fraction: Option<Fraction>,
+}
+
+/// A share of the requests. The default denominator is 100.
+#[derive(Deserialize)]
+pub(crate) struct Fraction {
+    pub(crate) numerator: u32,
+    pub(crate) denominator: Option<u32>,
+}

@@ -1,0 +1,60 @@
+//! Translates the filters of an HTTPRoute or GRPCRoute into those of a MeshHTTPRoute. Both have nearly the same fields.
+
+use serde_json::{Value, json};
+
+use super::Why;
+use crate::gateway_api::{
+    Reference,
+    route::{Filter, HeaderModifier, Mirror, Redirect},
+};
+
+/// Translates a filter. `refer` resolves the backend of a mirror.
+///
+/// # Errors
+/// Ursa has no filter of this type.
+pub(super) fn translate(given: &Filter, refer: &mut impl FnMut(&Reference) -> Value) -> Result<Value, String> {
+    let (field, settings) = match given.kind.as_str() {
+        "RequestHeaderModifier" => ("requestHeaderModifier", given.request_header_modifier.clone().map(headers)),
+        "ResponseHeaderModifier" => ("responseHeaderModifier", given.response_header_modifier.clone().map(headers)),
+        "RequestRedirect" => ("requestRedirect", given.request_redirect.clone().map(redirect)),
+        "RequestMirror" => ("requestMirror", given.request_mirror.as_ref().map(|given| mirror(given, refer))),
+        "URLRewrite" => ("urlRewrite", Some(given.url_rewrite.clone())),
+        "CORS" => ("cors", Some(given.cors.clone())),
+        other => return Err(format!("a filter of type {other} is not supported")),
+    };
+    Ok(json!({"type": given.kind, field: settings}))
+}
+
+/// Ursa has no custom filters, so no `ExtensionRef` resolves.
+pub(super) fn unknown_extension(filter: &Filter) -> Option<Why> {
+    let kind = filter.extension_ref.as_ref()?.kind.as_ref()?;
+    Some(Why("InvalidKind", format!("filters of kind {kind} are not supported")))
+}
+
+/// Names of headers are lower case in a MeshHTTPRoute.
+fn headers(mut given: HeaderModifier) -> Value {
+    let written = given.set.iter_mut().chain(&mut given.add).map(|header| &mut header.name);
+    written.chain(&mut given.remove).for_each(|name| name.make_ascii_lowercase());
+    json!(given)
+}
+
+/// A redirect without a port goes to the scheme's port, not to the request's.
+fn redirect(mut given: Redirect) -> Value {
+    given.port = given.port.or(match given.scheme.as_deref() {
+        Some("http") => Some(80),
+        Some("https") => Some(443),
+        _ => None,
+    });
+    json!(given)
+}
+
+fn mirror(given: &Mirror, refer: &mut impl FnMut(&Reference) -> Value) -> Value {
+    let mut mirror = json!({"backendRef": refer(&given.backend_ref)});
+    if let Some(percent) = given.percent {
+        mirror["percentage"] = percent.into();
+    } else if let Some(fraction) = &given.fraction {
+        let share = f64::from(fraction.numerator) * 100.0 / f64::from(fraction.denominator.unwrap_or(100));
+        mirror["percentage"] = share.to_string().into();
+    }
+    mirror
+}
