@@ -50,7 +50,7 @@ pub(crate) struct Files {
 const FIRST: [&str; 4] = ["Mesh", "Zone", "GlobalSecret", "Secret"];
 
 impl Files {
-    /// The resources of all files, in the order in which they can be made.
+    /// Reads the resources of all files, sorted so that each comes after those it depends on.
     pub(crate) fn in_order(&self, kinds: &Kinds, mesh: &str) -> Result<Vec<Document>> {
         let mut documents = self.read(kinds, mesh)?;
         let place = |document: &Document| FIRST.iter().position(|kind| *kind == document.kind.name).unwrap_or(FIRST.len());
@@ -159,7 +159,7 @@ fn walk(folder: &Path, recursive: bool, depth: usize, files: &mut Vec<PathBuf>) 
     Ok(())
 }
 
-/// Values by name. As in kumactl, one flag may have several, with commas between them.
+/// Parses the variables. As in kumactl, one flag may set several, separated by commas.
 fn variables(flags: &[String]) -> Result<BTreeMap<String, String>> {
     let mut all = BTreeMap::new();
     for flag in flags {
@@ -219,7 +219,7 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
             line
         };
         if is_mark(line) {
-            // What stands behind the mark belongs to the next document.
+            // Text after the `---` belongs to the next document.
             parts.push((number, format!("{}\n", line.get(3..).unwrap_or_default())));
         } else if let Some((_, part)) = parts.last_mut() {
             part.push_str(line);

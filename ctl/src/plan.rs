@@ -4,7 +4,7 @@ use serde_json::Value;
 use crate::resource::{items, text};
 use crate::terminal::{Colour, Paint, safe};
 
-/// `plan`: that field of the answer to `POST /changesets?plan=true`.
+/// Formats the field `plan` of the answer to `POST /changesets?plan=true`.
 pub(crate) fn lines(plan: &Value, paint: Paint) -> String {
     let mut out = String::new();
     for zone in items(plan, "/zones") {

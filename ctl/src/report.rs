@@ -41,7 +41,7 @@ impl Finding {
         Self::new(Verdict::Ok, message, "")
     }
 
-    /// `width`: columns of the terminal, if the text has to fit.
+    /// Formats the finding. `width` is the terminal's width, if the text must fit.
     pub(crate) fn render(&self, width: Option<usize>, paint: Paint) -> String {
         let (word, colour) = match self.verdict {
             Verdict::Ok => ("ok", Colour::Green),

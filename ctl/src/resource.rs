@@ -3,14 +3,14 @@ use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, Result};
 
-/// What a control plane adds to a resource. It can be sent back, and has no effect then.
+/// Fields that a control plane adds to a resource. It ignores them in a write.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
-/// Labels that a control plane works out by itself.
+/// Prefix of the labels that a control plane computes.
 const OWN_LABELS: &str = "kuma.io/";
-/// Keys that stand first, and those that stand last.
+/// Keys that are printed first, and keys that are printed last.
 const FIRST: [&str; 4] = ["type", "mesh", "name", "labels"];
 const LAST: [&str; 2] = ["spec", "status"];
-/// Longer texts on one line would be folded, which nobody wants to edit.
+/// A line width that prevents YAML's line folding, because folded text is hard to edit.
 const NEVER_FOLDED: usize = 1_000_000;
 
 /// The text at a path such as `/labels/team`; empty if there is none.

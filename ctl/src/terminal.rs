@@ -18,7 +18,7 @@ pub(crate) enum Colour {
     Yellow = 33,
 }
 
-/// Paints texts, or leaves them as they are.
+/// Adds colours to text, if they are enabled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Paint(pub bool);
 
@@ -79,7 +79,7 @@ fn escaped(text: &str, stays: impl Fn(char) -> bool) -> String {
     shown
 }
 
-/// Writes a result. The caller has made texts of users safe.
+/// Prints a result. The caller must have escaped user-provided text.
 pub(crate) fn print(text: &str) -> Result<()> {
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
@@ -111,7 +111,7 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{}", safe(text));
 }
 
-/// As [`note`], for a text that was made safe and painted already.
+/// Like [`note`], for text that is already escaped and coloured.
 pub(crate) fn raw_note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }

@@ -12,7 +12,7 @@ use crate::terminal::Colour;
 const ZONE: &str = "kuma.io/zone";
 const WORKLOAD: &str = "kuma.io/workload";
 
-/// The table of some resources of one type. `meshes`: they are of several ones.
+/// Builds the table for resources of one type. `meshes` adds a column for the mesh.
 pub(crate) fn table(kind: &Kind, resources: &[Value], meshes: bool, wide: bool) -> Table {
     let head = head(kind, meshes, wide);
     let mut table = Table::new(head.iter().copied());
@@ -116,7 +116,7 @@ fn ports(places: &[Value]) -> Cell {
     shown.join(",").into()
 }
 
-/// How many of a service's proxies are connected and well.
+/// Formats how many of a service's proxies are connected and healthy.
 fn proxies(counts: &Value) -> String {
     let number = |field: &str| counts.get(field).and_then(Value::as_u64);
     match (number("healthy"), number("total")) {

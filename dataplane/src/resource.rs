@@ -93,7 +93,7 @@ fn render(template: &str, variables: &BTreeMap<String, String>) -> Result<String
     })
 }
 
-/// `a.b=1` becomes `{a: {b: 1}}`.
+/// Nests the variables by the dots in their names: `a.b=1` becomes `{a: {b: 1}}`.
 fn tree(variables: &BTreeMap<String, String>) -> Variable {
     let mut leaves = Vec::new();
     let mut branches: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();

@@ -86,7 +86,7 @@ impl Given {
     }
 }
 
-/// Is the value the configuration itself, and not the name of a file?
+/// Whether the value is inline configuration, and not a file name.
 fn is_inline(value: &str) -> bool {
     value.trim_start().starts_with('{') || value.contains('\n') || document::looks_like_yaml(value)
 }

@@ -56,6 +56,8 @@ pub struct Admin {
 }
 
 impl Access {
+    /// Creates the client from the flags and the configuration file.
+    ///
     /// # Errors
     /// A file cannot be read, or the configuration is wrong.
     pub fn open(&self) -> Result<Admin> {

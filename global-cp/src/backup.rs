@@ -117,7 +117,7 @@ impl Keys {
     }
 }
 
-/// The identities of a file.
+/// Reads the age identities in a file.
 pub(crate) fn identities(path: &Path) -> Result<Vec<Identity>> {
     let text = text::read(path, MAX_KEYS).with_context(|| format!("cannot read {}", path.display()))?;
     Identity::read_all(&text).with_context(|| format!("{}", path.display()))
@@ -221,7 +221,7 @@ impl Take {
         admin.download("/cluster/backup", &body, begun, take).await?;
         file.finish()?;
         eprintln!("{} bytes are in {}.", told.bytes, out.display());
-        // As `sha256sum -c` reads it.
+        // Print the checksum in the format of `sha256sum -c`.
         let sum: String = sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
         println!("{sum}  {}", out.display());
         if let (Some(dir), Some(keep)) = (&self.out_dir, self.keep) {

@@ -131,6 +131,8 @@ fn unreadable(dir: &Path) -> String {
     )
 }
 
+/// Checks that this user owns the folder.
+///
 /// # Errors
 /// The folder belongs to another user.
 pub fn own(dir: &Path) -> Result<()> {

@@ -49,7 +49,7 @@ pub struct Contexts {
 }
 
 impl Contexts {
-    /// Reads the file that is named, or the usual one; neither has to exist.
+    /// Reads the given file, or the default one. A missing file counts as empty.
     pub fn read(named: Option<&Path>) -> Result<Self> {
         let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
         let path = match (named, std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from)) {

@@ -73,7 +73,7 @@ impl std::error::Error for Error {}
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
         match exit {
-            // As with kubectl and diff.
+            // Exit with 1, as kubectl and diff do.
             Exit::Differs | Exit::No => Self::from(Exit::Failed as u8),
             _ => Self::from(exit as u8),
         }

@@ -22,7 +22,7 @@ pub(crate) fn ca_file() -> String {
     format!("{CREDENTIALS}/zone-ca.crt")
 }
 
-/// A credential of the zone control plane at the global one.
+/// Path of a credential with which the zone connects to the global control plane.
 pub(crate) fn global_file(name: &str) -> String {
     format!("{CREDENTIALS}/{name}")
 }
@@ -183,7 +183,7 @@ pub(crate) fn dataplane_name(workload: &str, hostname: &str, address: IpAddr) ->
     };
     let address = match address {
         IpAddr::V4(address) => address.to_string(),
-        // The second half tells machines of one network apart.
+        // The second half of an IPv6 address distinguishes the machines of one network.
         IpAddr::V6(address) => address.segments()[4..]
             .iter()
             .map(|part| format!("{part:x}"))

@@ -38,7 +38,7 @@ pub(crate) fn learn(record: &mut Record, ca: &str) {
     add(&mut record.entrance, &hosts);
     match record.plane() {
         Some(Plane::Zone) => add(&mut record.global, &hosts),
-        // A zone's own proxies ask at localhost.
+        // The proxies on a zone's own machine use localhost, so only a service host needs these addresses.
         _ => add(&mut record.control_planes, &hosts),
     }
 }

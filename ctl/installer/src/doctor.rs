@@ -51,7 +51,7 @@ enum State {
 struct Finding {
     state: State,
     what: String,
-    /// A command, or what else helps.
+    /// A command or advice that fixes the problem.
     #[serde(skip_serializing_if = "String::is_empty")]
     remedy: String,
 }
@@ -190,7 +190,7 @@ fn global(findings: &mut Findings, record: &Record) {
     );
 }
 
-/// The nodes of a global control plane.
+/// Checks the nodes of a global control plane.
 fn nodes(findings: &mut Findings, record: &Record, standing: Option<&node::Standing>) {
     match standing.and_then(|standing| standing.active) {
         Some(_) if record.node == 0 => findings.warning(
@@ -228,7 +228,7 @@ fn token(findings: &mut Findings, path: &str, reader: Reader) {
         Some((left, _)) if left <= 0 => {
             findings.failure(format!("the token {path} has expired"), "enrol the machine again with a new token")
         }
-        // It is renewed when a third is left.
+        // Renewal is due when a third of the lifetime is left, so it has failed.
         Some((left, life)) if left < life / 4 => {
             findings.warning(
                 format!("the token {path} expires in {} days, and was not renewed", left / 86_400),
@@ -268,7 +268,7 @@ fn redirection(findings: &mut Findings, shown: Option<&Value>) {
     }
 }
 
-/// Whether others reach the ports of this machine's control plane and ingress.
+/// Checks that the firewall lets others reach this machine's control plane and ingress.
 fn firewall(findings: &mut Findings, ports: &[u16], record: &Record) {
     let nodes = Some(node::PORT).filter(|_| record.node > 0);
     let ports: Vec<u16> = ports.iter().copied().chain(nodes).collect();

@@ -11,16 +11,16 @@ use ursa_ctl_client::error::{Error, Exit};
 use crate::stop::{Result, Stop};
 use crate::token::Token;
 
-/// What the control plane answers.
+/// The control plane's answer to an enrolment: this machine's credentials and the addresses to use.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Admission {
     /// PEM of the CA of the control plane's certificates.
     pub ca: String,
-    /// Where zones connect at a global control plane, or proxies at a zone's.
+    /// The addresses to connect to: a global control plane's for a zone, or a zone's for a proxy.
     pub addresses: Vec<String>,
     pub token: String,
-    /// RFC 3339.
+    /// When the new token expires, in RFC 3339.
     #[serde(default)]
     pub valid_until: String,
 }

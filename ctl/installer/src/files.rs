@@ -76,13 +76,13 @@ impl File {
     }
 }
 
-/// A file as it was.
+/// The state of a file before a change, for the rollback.
 struct Before {
     path: PathBuf,
     content: Option<(Vec<u8>, u32, u32, u32)>,
 }
 
-/// A service as it was.
+/// The state of a service before a change, for the rollback.
 struct Unit {
     name: String,
     ran: bool,
@@ -96,7 +96,7 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Writes a file, and its folder if it is missing. One that is already so is not touched.
+    /// Writes a file, and creates its folder if needed. A file that is already correct is not touched.
     pub(crate) fn write(&mut self, file: &File) -> Result<()> {
         let failed = |error: std::io::Error| Stop::because(format_args!("cannot write {}", file.path.display()), &error);
         let (group, mode) = (file.reader.id()?, file.reader.mode());
@@ -168,7 +168,7 @@ impl Journal {
                 Some((content, mode, owner, group)) => replace(&before.path, content, *mode, *owner, *group),
                 None => fs::remove_file(&before.path),
             };
-            // The folder of a workload goes with its last file.
+            // Remove a workload's folder together with its last file.
             if let Some(folder) = before.path.parent().filter(|folder| folder.starts_with(WORKLOADS)) {
                 let _ = fs::remove_dir(folder);
             }

@@ -249,7 +249,7 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
     ready(INGRESS_UNIT, INGRESS_READINESS)
 }
 
-/// A service of this machine joins the mesh of a zone that is on other machines.
+/// Adds a service on this machine to the mesh of a remote zone.
 fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()> {
     let mesh = token.mesh.as_deref().unwrap_or(MESH);
     let read = |path: String| std::fs::read_to_string(path).ok();

@@ -40,7 +40,7 @@ pub(crate) fn login(record: &Record) -> Result<()> {
         addresses: match plane {
             // A standby node forwards requests to the active one.
             Plane::Zone => vec!["localhost:5682".to_owned()],
-            // They are also what the tokens of `zone enroll` name, so that zones find every node.
+            // `zone enroll` puts these addresses into its tokens, so that zones find every node.
             Plane::Global => record.hosts().iter().map(|host| format!("{host}:5682")).collect(),
         },
         ca: std::fs::read_to_string(plane.ca()).map_err(|error| Stop::because(format_args!("cannot read {}", plane.ca()), &error))?,
@@ -87,7 +87,7 @@ pub(crate) fn logout(record: &Record) -> Result<()> {
     }
     if contexts.all().next().is_none() {
         let _ = std::fs::remove_file(&file);
-        // The folders go if they are empty.
+        // Remove the folders if they are empty.
         let _ = file.ancestors().skip(1).take(2).try_for_each(std::fs::remove_dir);
     }
     Ok(())

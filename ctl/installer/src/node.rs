@@ -254,7 +254,7 @@ pub(crate) fn take(record: &mut Record, token: Token, share: Share, plane: Plane
 
 /// This node's role, and which node is active.
 pub(crate) struct Standing {
-    /// `leader` is the active one, `follower` stands by, and `learner` copies the data.
+    /// The Raft role: a `leader` is active, a `follower` stands by, and a `learner` is still copying the data.
     pub role: String,
     pub active: Option<u64>,
 }

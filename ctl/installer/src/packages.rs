@@ -38,7 +38,7 @@ pub(crate) struct Lock {
     _file: Option<fs::File>,
 }
 
-/// The lock of a file; `None` while another program has it.
+/// Locks a file. Returns `None` while another program holds the lock.
 fn take(path: &str) -> Result<Option<fs::File>> {
     let locked = || -> io::Result<Option<fs::File>> {
         // Minimal images may lack the folder, because apt recreates it.
@@ -46,7 +46,7 @@ fn take(path: &str) -> Result<Option<fs::File>> {
         let file = fs::File::options().create(true).truncate(false).write(true).open(path)?;
         match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Some(file)),
-            // Which of the two it is depends on the system: fcntl(2).
+            // The error code for a held lock depends on the system: fcntl(2).
             Err(Errno::AGAIN | Errno::ACCESS) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -69,7 +69,7 @@ fn await_lock(path: &str) -> Result<fs::File> {
 }
 
 impl Packages {
-    /// Waits until nobody else installs packages, and keeps them from it.
+    /// Waits until no other program installs packages, and then locks them out.
     pub(crate) fn lock(self) -> Result<Lock> {
         match self {
             Self::Deb => await_lock(FRONTEND).map(|file| Lock { _file: Some(file) }),
@@ -86,7 +86,7 @@ impl Packages {
         has("dnf").then_some(Self::Rpm)
     }
 
-    /// The kind by which `ursa` was installed, if only in part; `None` if it was not. (On Debian rpm is not asked: it would make a database.)
+    /// Returns the format in which `ursa` is installed, even if only partly. On Debian it does not ask rpm, which would create a database.
     pub(crate) fn of_machine() -> Option<Self> {
         Self::usual().filter(|kind| match kind {
             Self::Deb => {
@@ -121,7 +121,7 @@ impl Packages {
         Ok(version.trim().to_owned())
     }
 
-    /// Puts another version in the place of the present one, also an older one.
+    /// Replaces the installed version by a newer or an older one.
     pub(crate) fn replace(self, package: &Path, _: &Lock) -> Result<()> {
         let path = package.to_string_lossy();
         match self {
@@ -165,7 +165,7 @@ impl Packages {
     }
 }
 
-/// Refuses a package for another processor, which its name tells. `machine` is as `uname -m` prints it.
+/// Refuses a package whose name shows that it is for another processor. `machine` is the output of `uname -m`.
 pub(crate) fn check_architecture(package: &Path, machine: &str) -> Result<()> {
     let name = package.file_stem().unwrap_or_default().to_string_lossy();
     let known = [("amd64", "x86_64"), ("arm64", "aarch64")];

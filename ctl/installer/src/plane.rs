@@ -21,7 +21,7 @@ const MAX_BYTES: u64 = 1024 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plane {
     Zone,
-    /// Zones connect to it.
+    /// The global control plane, to which zones connect.
     Global,
 }
 
@@ -64,7 +64,7 @@ impl Plane {
         }
     }
 
-    /// The CA of its servers.
+    /// Path of the CA that signed the control plane's server certificates.
     pub(crate) fn ca(self) -> String {
         self.either(self.given("ca.crt"), "tls/ca.crt")
     }
@@ -74,7 +74,7 @@ impl Plane {
         self.either(self.given("ca.key"), "tls/ca.key")
     }
 
-    /// The token of its first administrator.
+    /// Reads the token of the control plane's first administrator.
     pub(crate) fn administrator(self) -> Result<String> {
         let path = self.either(format!("{CREDENTIALS}/admin.token"), "admin-user-token");
         ursa_runtime::text::jwt(&read(&path)?).map_err(|why| Stop::failed(format!("{path}: {why}")))
@@ -88,7 +88,7 @@ impl Local {
     /// Creates the client. The control plane must have started once, because that creates its CA and administrator's token.
     pub(crate) fn of(plane: Plane) -> Result<Self> {
         let context = Context {
-            // A node of a zone that stands by passes this on to the active one.
+            // A standby node of a zone forwards the connection to the active one.
             addresses: vec!["localhost:5682".to_owned()],
             ca: read(&plane.ca())?,
             token: plane.administrator()?,
@@ -104,12 +104,12 @@ impl Local {
         Ok((answer["id"].as_u64().unwrap_or_default(), text("token"), text("validUntil")))
     }
 
-    /// Gives a node its vote, once it has all data. May be asked again.
+    /// Makes a node a voter, once it has all data. Safe to repeat.
     pub(crate) fn promote_node(&mut self, id: u64) -> Result<()> {
         self.change(&Change::PromoteNode(id, None)).map(drop)
     }
 
-    /// Takes a node out of the group, for good.
+    /// Removes a node from the group permanently.
     pub(crate) fn remove_node(&mut self, id: u64) -> Result<()> {
         self.change(&Change::RemoveNode(id)).map(drop)
     }
@@ -118,17 +118,17 @@ impl Local {
         self.0.change(change).map_err(|why| asked(&why))
     }
 
-    /// Where the nodes reach each other.
+    /// Returns the address at which the other nodes reach each node, by node id.
     pub(crate) fn nodes(&mut self) -> Result<BTreeMap<u64, String>> {
         self.0.get("/cluster").map(|cluster| nodes(&cluster)).map_err(|why| asked(&why))
     }
 
-    /// Is the mesh there? A zone gets it from its global control plane.
+    /// Whether the mesh exists here. A zone gets it from its global control plane.
     pub(crate) fn has_mesh(&mut self, mesh: &str) -> bool {
         matches!(self.0.find(&format!("/meshes/{mesh}")), Ok(Some(_)))
     }
 
-    /// The token of an ingress and egress of the zone.
+    /// Issues the token for the zone's ingress, which is also its egress.
     pub(crate) fn ingress_token(&mut self, mesh: &str, name: &str) -> Result<String> {
         let tags = json!({"kuma.io/listener-zoneingress": ["enabled"], "kuma.io/listener-zoneegress": ["enabled"]});
         self.token(&json!({"mesh": mesh, "name": name, "workload": INGRESS, "tags": tags, "validFor": TOKEN_LIFE}))
@@ -146,7 +146,7 @@ impl Local {
         Ok(answer.text.trim().to_owned())
     }
 
-    /// A token for a machine on which a workload runs: `addresses` are where it reaches the zone.
+    /// Issues an enrolment token for a workload's machine. `addresses` are the URLs at which it reaches the zone.
     pub(crate) fn invite(&mut self, mesh: &str, workload: &str, addresses: &[String], valid_for: &str) -> Result<Value> {
         let invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for});
         let answer = self
@@ -178,12 +178,12 @@ fn asked(why: &Error) -> Stop {
     Stop::failed(format!("the control plane on this machine: {why}"))
 }
 
-/// Is the zone connected to its global control plane?
+/// Whether the zone is connected to its global control plane.
 pub(crate) fn is_online() -> bool {
     system::ask(DIAGNOSTICS, "/metrics").is_some_and(|(_, metrics)| has_connection(&metrics))
 }
 
-/// Before the first connection there is no such metric.
+/// Whether the metrics show a connection to the global control plane. Before the first one, the metric is missing.
 fn has_connection(metrics: &str) -> bool {
     let samples = metrics.lines().filter(|line| line.starts_with("kds_zone_active_connections"));
     samples

@@ -34,7 +34,7 @@ impl Workload {
         format!("{CREDENTIALS}/workload-{}.token", self.name)
     }
 
-    /// Where its sidecar says whether it is ready. The ingress has 9902.
+    /// The readiness port of the workload's sidecar. The ingress uses 9902.
     pub(crate) fn readiness_port(&self) -> u16 {
         9910 + self.slot
     }
@@ -45,7 +45,7 @@ impl Workload {
         (15006 + step, 15001 + step)
     }
 
-    /// Where its sidecar resolves names of the mesh.
+    /// The port of the sidecar's DNS resolver.
     pub(crate) fn resolver_port(&self) -> u16 {
         15053 + 1000 * self.slot
     }
@@ -79,7 +79,7 @@ pub(crate) struct Record {
     pub control_planes: Vec<String>,
     /// This machine's number among the nodes of the zone; 0 while it is the only one.
     pub node: u64,
-    /// Where the nodes reach each other, as far as this machine was told.
+    /// The known addresses of the nodes, by node id.
     pub members: BTreeMap<u64, String>,
     pub workloads: Vec<Workload>,
 }
@@ -111,7 +111,7 @@ impl Record {
         !self.zone.is_empty()
     }
 
-    /// The control plane on this machine. One with nothing but sidecars has none.
+    /// The control plane on this machine, or `None` if it runs only sidecars.
     pub(crate) fn plane(&self) -> Option<Plane> {
         match (self.is_global, self.is_zone()) {
             (true, _) => Some(Plane::Global),
@@ -120,7 +120,7 @@ impl Record {
         }
     }
 
-    /// Where others reach the nodes of its control plane, this one first; with brackets around an address of IPv6.
+    /// The hosts of the control plane's nodes, this machine first. IPv6 addresses have brackets.
     pub(crate) fn hosts(&self) -> Vec<String> {
         let bracketed = |host: &str| match host.contains(':') {
             true => format!("[{host}]"),

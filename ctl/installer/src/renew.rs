@@ -20,7 +20,7 @@ use crate::token::claims;
 use crate::units::INGRESS;
 use crate::{discovery, system};
 
-/// The control plane of a zone, on a machine that is one.
+/// URL of the zone control plane on this machine.
 const LOCAL: &str = "https://localhost:5682";
 
 #[derive(Args, Clone, Debug)]
@@ -35,7 +35,7 @@ struct Credential {
     path: String,
     reader: Reader,
     control_planes: Vec<String>,
-    /// File with the CA of their certificates.
+    /// Path of the CA that signed the control planes' certificates.
     ca: String,
 }
 

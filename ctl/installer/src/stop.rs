@@ -8,13 +8,13 @@ use ursa_runtime::error::Chain;
 /// The state in which the machine was left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Left {
-    /// It failed, and what was there before is in place.
+    /// The command failed, and its changes were rolled back.
     AsBefore = 1,
     /// The command line is wrong; nothing was done.
     WrongUse = 2,
     /// A check refused; nothing was changed.
     Refused = 3,
-    /// All is installed and runs, and was not ready in time.
+    /// Everything is installed and running, but did not become ready in time.
     NotReady = 4,
 }
 

@@ -99,18 +99,18 @@ pub(crate) fn is_ready(port: u16) -> bool {
     ask(port, "/ready").is_some_and(|(status, _)| status == 200)
 }
 
-/// Does anybody accept connections at this port of this machine?
+/// Whether a program accepts connections at this address and port.
 pub(crate) fn answers(address: IpAddr, port: u16) -> bool {
     TcpStream::connect_timeout(&SocketAddr::from((address, port)), LOCAL).is_ok()
 }
 
-/// Who has the port, if it is taken: the program's name, or "another program".
+/// Returns the name of the program that uses a port, or "another program" if the name is unknown. `None`: the port is free.
 pub(crate) fn taken_by(port: u16) -> Option<String> {
     if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok() {
         return None;
     }
     let sockets = run("ss", &["-Hltnp", "sport", "=", &format!(":{port}")]).unwrap_or_default();
-    // users:(("nginx",pid=7,fd=6))
+    // `ss` prints the program like this: users:(("nginx",pid=7,fd=6))
     let name = sockets.split('"').nth(1).map(str::to_owned);
     Some(name.unwrap_or_else(|| "another program".to_owned()))
 }
@@ -137,7 +137,7 @@ pub(crate) fn hostname() -> String {
 /// The addresses of this machine that others may use, and its full name, if it has one.
 pub(crate) fn names() -> Vec<String> {
     let shown = run("ip", &["-o", "address", "show", "scope", "global"]).unwrap_or_default();
-    // 2: eth0    inet 10.0.0.5/24 brd ...
+    // `ip` prints lines like this: 2: eth0 inet 10.0.0.5/24 brd ...
     let addresses = shown.lines().filter_map(|line| line.split_whitespace().nth(3)?.split('/').next());
     let mut names: Vec<String> = addresses.map(str::to_owned).collect();
     let name = run("hostname", &["--fqdn"]).unwrap_or_default().trim().to_ascii_lowercase();

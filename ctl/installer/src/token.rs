@@ -15,9 +15,9 @@ use time::format_description::well_known::Rfc3339;
 use crate::stop::{Result, Stop};
 
 const PREFIX: &str = "ursa1.";
-/// The CA is most of it, which is some KiB.
+/// Maximum size of a token. A usual one has a few KiB, mostly for the CA.
 const MAX_BYTES: u64 = 256 * 1024;
-/// For machines that are set up without anybody at the keyboard, such as by cloud-init.
+/// The environment variable that can hold the token, for unattended setups such as cloud-init.
 pub(crate) const VARIABLE: &str = "URSA_ENROLMENT_TOKEN";
 
 /// What the machine becomes.
@@ -48,7 +48,7 @@ pub(crate) struct Token {
     pub addresses: Vec<String>,
     /// PEM of the CA of its certificate.
     pub ca: String,
-    /// RFC 3339.
+    /// When the token expires, in RFC 3339.
     pub expires: String,
     /// The credentials for joining a control plane. Only node tokens have them.
     #[serde(default)]
@@ -56,7 +56,7 @@ pub(crate) struct Token {
 }
 
 impl Token {
-    /// Reads the token where the user has put it; `None` if it is nowhere and nobody can be asked.
+    /// Reads the token from the file, the environment or a prompt. Returns `None` if none is given and there is no terminal.
     pub(crate) fn given(file: Option<&Path>) -> Result<Option<Self>> {
         let text = match (file, std::env::var_os(VARIABLE).filter(|text| !text.is_empty())) {
             (Some(file), _) if file == Path::new("-") => from_input()?,
@@ -77,7 +77,7 @@ impl Token {
             .map_err(|why| Stop::usage(format!("this is not a valid enrolment token: {why}")))
     }
 
-    /// Lines that begin with `#` are comments.
+    /// Parses a token. Lines that begin with `#` are comments.
     fn parse(text: &str) -> std::result::Result<Self, String> {
         let lines = text
             .lines()
@@ -107,7 +107,7 @@ fn from_input() -> Result<String> {
     Ok(text)
 }
 
-/// A token with this content.
+/// Encodes content as a token.
 pub(crate) fn encode(content: &Value) -> String {
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(content.to_string()))
 }
@@ -118,7 +118,7 @@ pub(crate) fn claims(jwt: &str) -> Value {
     payload.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
 }
 
-/// base64url, with or without padding.
+/// Decodes base64url, with or without padding.
 fn decode(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }

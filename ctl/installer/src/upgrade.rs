@@ -66,7 +66,7 @@ fn upgrade_to(bundle: &Path) -> Result<()> {
         ))
     })?;
 
-    // Before anything is stopped.
+    // Take the package lock before anything is stopped.
     let lock = kind.lock()?;
     let was_connected = is_connected(&record);
     eprintln!("Replacing {from} with {to}. Traffic continues meanwhile");
@@ -155,7 +155,7 @@ fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
 fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool, lock: &Lock) -> Result<()> {
     kind.replace(package, lock)?;
     start_all(record)?;
-    // The active machine of a zone stands by afterwards, since another one has taken over.
+    // A zone's active machine is on standby after its upgrade, because another one has taken over.
     if was_connected && wait_for(ONLINE, || is_connected(record).then_some(())).is_none() {
         return Err(Stop::failed("the control plane does not connect to the others any more"));
     }

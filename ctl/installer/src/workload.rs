@@ -102,7 +102,7 @@ pub(crate) fn add(arguments: &Add) -> Result<()> {
     }
     let ca = Plane::Zone.ca();
     let ca = std::fs::read_to_string(&ca).map_err(|error| Stop::because(format_args!("cannot read {ca}"), &error))?;
-    // A token that is there is kept, so that the same command again changes nothing.
+    // Keep an existing token, so that repeating the command changes nothing.
     let token = match std::fs::read_to_string(workload.token_file()) {
         Ok(token) => token,
         Err(_) => zone.workload_token(&arguments.mesh, &arguments.name)?,
@@ -141,7 +141,7 @@ fn choose(record: &Record, name: &str, mesh: &str, service: &Service, force: boo
         && name.starts_with(|c: char| c.is_ascii_lowercase())
         && !name.ends_with('-')
         && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
-    // The ingress has that name in the mesh, and on this machine.
+    // The ingress' name is reserved, both in the mesh and on this machine.
     if !is_label || name == INGRESS {
         return Err(Stop::usage(format!(
             "{name:?} cannot be the name of a workload: take a to z, 0 to 9 and -, such as web-1"
@@ -275,7 +275,7 @@ fn listens(address: IpAddr, port: u16) -> bool {
     answers(address, port) || answers([127, 0, 0, 1].into(), port)
 }
 
-/// Redirects the machine's traffic to these sidecars, also after a reboot. The unit of the first one looks after DNS.
+/// Redirects the machine's traffic to these sidecars, also after a reboot. The first sidecar's unit handles DNS.
 pub(crate) fn redirect_to(workloads: &[Workload]) -> Result<()> {
     redirect(workloads, &["--persist"])?;
     let resolver = first(workloads).map(|first| first.slot);
@@ -303,7 +303,7 @@ fn redirect(workloads: &[Workload], flags: &[&str]) -> Result<()> {
     }
 }
 
-/// A port that a firewall of this machine closes, as `dataplane transparent-proxy closed` says it.
+/// A port that this machine's firewall blocks, as `dataplane transparent-proxy closed` reports it.
 #[derive(serde::Deserialize)]
 pub(crate) struct Closed {
     pub port: u16,
@@ -324,7 +324,7 @@ pub(crate) fn closed_ports(direct: &[u16], redirected: &[u16]) -> Vec<Closed> {
         .unwrap_or_default()
 }
 
-/// What `dataplane transparent-proxy show` says; `None` if it says nothing.
+/// Returns the output of `dataplane transparent-proxy show`, or `None` if there is none.
 pub(crate) fn redirection_state() -> Option<Value> {
     let shown = system::run(&format!("{PROGRAMS}/dataplane"), &["transparent-proxy", "show", "-o", "json"]).ok()?;
     serde_json::from_str(&shown).ok()

@@ -175,7 +175,7 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
         match target.kind.name.as_str() {
             _ if !is_table || revision.is_some() => {}
             "MeshService" => judge_services(client, mesh, &mut found)?,
-            // The labels of a lost proxy are not known any more.
+            // A lost proxy's labels are no longer known, so it cannot match a selector.
             "Dataplane" if target.name.is_none() && query.is_empty() => found.extend(lost_proxies(client, &target.kind.list(mesh))),
             _ => {}
         }
@@ -256,7 +256,7 @@ fn tables(groups: &[(Target, Vec<Value>)], shown: &ListOptions) -> Result<()> {
     print(&texts.join("\n"))
 }
 
-/// The names as other commands of this program take them.
+/// Formats the resources' names as the other commands accept them.
 fn names(groups: &[(Target, Vec<Value>)], meshes: bool) -> String {
     let mut out = String::new();
     for (target, resources) in groups {

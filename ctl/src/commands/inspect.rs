@@ -229,7 +229,7 @@ fn callers(rules: &Value) -> Table {
     table
 }
 
-/// `verdicts`: whether calls arrive, one for each outbound.
+/// Formats a proxy's destinations. `verdicts` says for each outbound whether its calls arrive.
 fn destinations(outbounds: &[Value], verdicts: Option<&[String]>) -> Table {
     let mut table = Table::new(["SERVICE", "ZONE", "PORT", "PROTOCOL", "WORKS"]).with_text();
     for (number, outbound) in outbounds.iter().enumerate() {

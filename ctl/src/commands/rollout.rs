@@ -49,7 +49,7 @@ pub(crate) struct InWaves {
 }
 
 impl InWaves {
-    /// The query of a write without waves.
+    /// Returns the query string for a write without a rollout.
     pub(crate) fn query(&self) -> &'static str {
         if self.force { "?force=true" } else { "" }
     }

@@ -46,13 +46,13 @@ impl Suggest {
             _ => error,
         })?;
         let doubts = doubts(&answer, window, text(&index, "/zone"));
-        // The output usually goes into a file.
+        // Warn on standard error too, because the output usually goes into a file.
         doubts.iter().for_each(|doubt| warn(doubt));
         print_data(&document(&answer, &doubts)?)
     }
 }
 
-/// Why calls may be missing. `zone`: that of the control plane, empty at a global one.
+/// Returns the reasons why calls may be missing. `zone` is the control plane's zone, or empty at a global one.
 fn doubts(answer: &Value, window: u64, zone: &str) -> Vec<String> {
     let missing = items(answer, "/missing").iter();
     let missing = missing.map(|zone| format!("the calls from zone {} are missing: {}", text(zone, "/zone"), text(zone, "/reason")));

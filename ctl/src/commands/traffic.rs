@@ -313,7 +313,7 @@ fn table(edges: &[Value]) -> Table {
     table.without_empty()
 }
 
-/// One end of an edge, as in `payments.shop:http in west`. `field` has its name.
+/// Formats a caller or destination, as in `payments.shop:http in west`. `field` is the key of its name.
 fn name(end: &Value, field: &str) -> String {
     let [name, namespace, port, zone] = [field, "/namespace", "/port", "/zone"].map(|field| text(end, field));
     let with = |before: &str, text: &str| {

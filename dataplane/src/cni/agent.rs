@@ -102,7 +102,7 @@ impl AgentArgs {
             warnings: Throttle::default(),
         });
         if let (Some(bin_dir), Some(net_dir)) = (&self.bin_dir, &self.net_dir) {
-            // In this order: the configuration may name the plugin only when it works.
+            // Listen and install first: the configuration may name the plugin only when it works.
             let listener = listen(&self.socket).map_err(|source| Error::Listen {
                 path: self.socket.clone(),
                 source,
@@ -139,7 +139,7 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
     if let Some(folder) = socket.parent() {
         ursa_runtime::fs::create_dir(folder, 0o700)?;
     }
-    // An earlier agent has left it. If it cannot be removed, `bind` reports that.
+    // Remove the socket of an earlier agent. If that fails, `bind` reports it.
     let _ = std::fs::remove_file(socket);
     let listener = UnixListener::bind(socket)?;
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;

@@ -77,7 +77,7 @@ impl Inside {
         }
         // The runtime may bring loopback up only after the plugins have run.
         Call::new("ip", &["link", "set", "lo", "up"]).run().map_err(text)?;
-        // A process of its own, because /proc/net shows the namespace of a process, not that of a thread.
+        // Use a separate process, because /proc/net shows the namespace of a process, not that of a thread.
         let mut install = Call::new("/proc/self/exe", &["transparent-proxy", "install"]);
         install.arguments.extend(flags);
         install.run().map(|_| true).map_err(text)

@@ -92,7 +92,7 @@ async fn is_redirected() -> bool {
     }
     match within(PROBE_EVERY, TcpStream::connect(PROBE)).await {
         Ok(Ok(_)) => true,
-        // The rules have sent it to the resolver's port, and the resolver is switched off.
+        // The rules redirected the probe to the resolver's port, and the resolver is switched off.
         Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
         Err(_) => false,
     }

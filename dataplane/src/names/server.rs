@@ -36,7 +36,7 @@ const MAX_MESSAGE: usize = 65_535;
 /// Minimum and maximum backoff after receive or accept fails, for lack of memory or file descriptors.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
-/// Label of the queries: who answered them.
+/// The metric label that says who answered a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct Answered {
     by: &'static str,
@@ -78,7 +78,7 @@ pub(crate) struct Resolver {
     pub table: watch::Receiver<Option<Arc<Table>>>,
     /// Forwards queries for names that are not in the table.
     pub forward: Forward,
-    /// Counters.
+    /// The resolver's metrics.
     pub metrics: Metrics,
     /// Rate limit for log messages that a client can trigger.
     pub log_limit: Throttle,
@@ -99,7 +99,7 @@ impl Resolver {
         table::failure(query)
     }
 
-    /// Does this query come from ourselves?
+    /// Whether this resolver sent the query itself.
     fn is_own(&self, transport: Transport, client: SocketAddr) -> bool {
         let is_own = self.forward.is_own(transport, client);
         if is_own && self.log_limit.pass("own").is_some() {

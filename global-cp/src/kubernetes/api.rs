@@ -1,5 +1,4 @@
-//! What this program reads and writes in Kubernetes: Secrets, the size of the StatefulSet, the address of a load balancer. The chart's Role allows
-//! just that.
+//! This program's access to Kubernetes: Secrets, the size of the StatefulSet, and the address of a load balancer. The chart's Role allows only that.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -37,7 +36,7 @@ impl Kubernetes {
     pub(super) fn connect(place: &PodIdentity) -> Result<Self> {
         let mut config = Config::incluster().context("this command runs in a Pod that has a token of a ServiceAccount")?;
         config.read_timeout = Some(PATIENCE);
-        // The time counts from the request, not from when the connection was used last.
+        // Measure the timeout from the request, not from the connection's last use.
         config.reset_reader_on_write = true;
         let client = Client::try_from(config).context("the client of the Kubernetes API")?;
         Ok(Self {

@@ -24,7 +24,7 @@ const MADE_FOR: &str = "certificate.json";
 struct MadeFor {
     id: u64,
     names: Vec<String>,
-    /// PEM.
+    /// The CA's certificate, as PEM.
     ca: String,
 }
 

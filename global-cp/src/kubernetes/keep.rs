@@ -132,7 +132,7 @@ impl Keeper {
         Ok(done)
     }
 
-    /// A client of any node that is ready, by the settings of this one.
+    /// Creates a client for any ready node, from this node's settings.
     fn admin(&self) -> Result<admin::Admin> {
         let access = admin::Access {
             config: Some(self.args.place.config()),
@@ -175,7 +175,7 @@ impl Keeper {
         Ok(done)
     }
 
-    /// Writes a Secret unless it has these texts. `false`: try again.
+    /// Writes a Secret unless it already has these values. Returns `false` if the caller must retry.
     async fn keep_secret(&self, name: &str, texts: &[(&str, String)]) -> Result<bool> {
         let before = self.kubernetes.secret(name).await?;
         let has = |(key, wanted): &(&str, String)| before.as_ref().and_then(|secret| text(secret, key)).as_ref() == Some(wanted);
@@ -222,7 +222,7 @@ impl Keeper {
             };
         };
         info!(answer, "the node ends");
-        // The caller waits for the end of the connection, whatever it reads.
+        // The caller waits only for the connection to close, so a failed write does no harm.
         let _ = caller.write_all(answer.as_bytes()).await;
     }
 

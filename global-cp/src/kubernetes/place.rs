@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-/// Where the containers of a Pod leave files for each other, in memory.
+/// The in-memory folder in which the containers of a Pod share files.
 pub(super) const RUN_DIR: &str = "/run/ursa";
 /// Port for the other nodes.
 const PEERS: u16 = 5683;
@@ -64,8 +64,8 @@ impl PodIdentity {
         self.pod.strip_prefix(&self.set())?.strip_prefix('-')?.parse().ok()
     }
 
-    /// `host:port` at which the other nodes reach the one of a Pod. It has no cluster domain, which differs between clusters: the search list of
-    /// every Pod adds it.
+    /// Returns the `host:port` at which the other nodes reach a Pod's node. It omits the cluster domain, which differs between clusters: every Pod's
+    /// DNS search list adds it.
     /// Source: <https://kubernetes.io/docs/concepts/services-networking/dns-pod-service/>
     pub(super) fn node_address(&self, ordinal: u64) -> String {
         format!("{}:{PEERS}", self.node_host(ordinal))

@@ -109,7 +109,7 @@ fn check_volume(volume: &Path) -> Result<()> {
     })
 }
 
-/// Finds out which node this is. `None`: it must join a group that is not there yet.
+/// Finds out which node this Pod runs. Returns `None` if it must join a group that does not answer yet.
 async fn find(
     place: &PodIdentity,
     ordinal: u64,

@@ -57,7 +57,7 @@ impl Status {
         within(PATIENCE, asking).await.context("the node")?
     }
 
-    /// Whether this node is to get a vote.
+    /// Whether this node must be promoted to a voter.
     pub(super) fn needs_vote(&self) -> bool {
         self.role == "learner" && self.recovered
     }

@@ -51,13 +51,13 @@ use crate::{
     traffic::{Exporter, Settings, Traffic},
 };
 
-/// Keepalive of the connection to the global. A stock global answers faster PINGs by closing it.
+/// Keepalive interval of the connection to the global. Kuma's global closes a connection that sends PINGs more often.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 
 /// Default port of the service discovery for Prometheus. Source: Kuma, `pkg/config/mads/config.go`.
 const MONITORING: u16 = 5676;
 
-/// Largest report of health, in bytes: its first message has the node's metadata.
+/// Maximum size of a health report in bytes. The first one contains the Envoy node's metadata.
 const MAX_HDS_MESSAGE: usize = 4 * 1024 * 1024;
 
 /// The parts that `main` supplies, so that a change of them does not compile this crate.
@@ -444,7 +444,7 @@ fn client(host: &Host, zone: &ZoneName, config: &Config) -> Result<KdsClient> {
             addresses: config.global_nodes(),
             ca_pem,
             token: config.global.token_file.clone().map_or(Token::None, Token::File),
-            // A stock global looks for the kind of store here, to know how names look in this zone; kumactl shows it.
+            // Kuma's global reads the store type here to learn the zone's naming scheme, and kumactl shows it.
             display_config: json!({"store": {"type": "raft"}, "environment": "universal", "mode": "zone"}).to_string(),
             keepalive: KEEPALIVE,
             compress: false,

@@ -32,7 +32,7 @@ pub enum Command {
     Crds,
 }
 
-/// Settings that are flags, too.
+/// Settings that can also be given as flags.
 #[derive(clap::Args, Serialize)]
 pub struct Overrides {
     /// Name of the zone.

@@ -67,11 +67,11 @@ struct StreamState {
     stale: Mutex<Stale>,
     /// The revisions that Envoy has not answered yet.
     reached: watch::Sender<Reached>,
-    /// Names that its Envoy has listeners for. `None`: it has not taken any yet.
+    /// The host names that Envoy has listeners for, or `None` before it has accepted any.
     names: watch::Sender<Option<Arc<Records>>>,
     /// The MeshMetric settings for the sidecar process. `None`: Envoy has not accepted a configuration yet.
     metrics: watch::Sender<Option<Arc<Settings>>>,
-    /// Its newest configuration. `None`: the first one is not built yet.
+    /// The proxy's newest configuration, or `None` before the first is built.
     served: Mutex<Option<Arc<ProxySnapshot>>>,
     /// The listener for Envoy's admin interface, once somebody has needed it.
     admin_listener: Mutex<Option<Arc<AdminListener>>>,
@@ -96,12 +96,12 @@ impl StreamState {
 }
 
 impl Connection {
-    /// Whether its Envoy has taken its listeners, so that it can be sent traffic.
+    /// Whether Envoy has accepted its listeners, so that it can receive traffic.
     pub fn is_serving(&self) -> bool {
         self.state.serving.load(Ordering::Acquire)
     }
 
-    /// Its newest configuration, once there is one.
+    /// Returns the proxy's newest configuration, once there is one.
     pub fn served(&self) -> Option<Arc<ProxySnapshot>> {
         self.state.served.lock().clone()
     }
@@ -191,7 +191,7 @@ impl Connections {
         let before = self.0.published.send_replace((revision, world.global)).1;
         let mut told = self.0.told.lock();
         if before != world.global {
-            // Their change arrived shortly before the global revision that it belongs to.
+            // These streams got their change shortly before the global revision that it belongs to.
             for state in mem::take(&mut *told).into_values() {
                 state.news.notify_one();
             }
@@ -283,7 +283,7 @@ impl Connections {
         let connected = self.now();
         let all = async {
             let mut published = self.0.published.subscribe();
-            // The sender lives as long as this.
+            // This cannot fail, because `self` owns the sender.
             let _published = published.wait_for(|(newest, _)| *newest >= revision).await.map(drop);
             for connection in connected.values() {
                 let mut reached = connection.state.reached.subscribe();
@@ -329,7 +329,7 @@ impl Registration {
         }
     }
 
-    /// Notes its newest configuration.
+    /// Records the proxy's newest configuration.
     pub(crate) fn serves(&self, snapshot: Arc<ProxySnapshot>) {
         *self.state.served.lock() = Some(snapshot);
     }

@@ -29,13 +29,13 @@ const LIFE: Duration = Duration::from_secs(3600);
 /// Renewal interval. Calls then work for at least 45 minutes without this control plane or Google.
 const RENEWAL: Duration = Duration::from_secs(15 * 60);
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// Longest reason that is kept of a refusal, in characters.
+/// Maximum length of a refusal's reason, in characters.
 const MAX_REASON: usize = 200;
 
 /// Posts a form to a URL, and returns the response body whatever its status.
 pub type Post = Arc<dyn Fn(String, String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
-/// Over HTTPS, to servers whose certificates this machine trusts.
+/// Returns a [`Post`] that uses HTTPS and the CAs that this machine trusts.
 pub fn by_https() -> Post {
     Arc::new(|address, form| {
         Box::pin(async move {
@@ -86,7 +86,7 @@ impl Renewer {
         self.tokens.clone()
     }
 
-    /// Why tokens are not renewed, in words.
+    /// Returns a message for each token that cannot be renewed.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         self.services
             .iter()

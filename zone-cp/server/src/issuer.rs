@@ -24,7 +24,7 @@ use ursa_zone_world::{
 
 /// Life of a certificate unless the MeshIdentity says otherwise.
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
-/// Shortest life: below that, renewal would never end.
+/// Minimum certificate lifetime. With a shorter one, renewal would run without pause.
 const MIN_EXPIRY: Duration = Duration::from_secs(10);
 /// A renewal that fails is tried again after this.
 const RETRY: time::Duration = time::Duration::seconds(30);
@@ -92,7 +92,7 @@ impl Issuer {
         self.svids.clone()
     }
 
-    /// Issues what is missing, renews what is due and forgets who left, of all proxies.
+    /// Updates all proxies: issues missing certificates, renews due ones, and forgets proxies that left.
     pub fn update<'a>(
         &mut self,
         world: &World,

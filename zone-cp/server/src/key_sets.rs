@@ -65,7 +65,7 @@ pub struct Fetcher {
     running: Option<BoxFuture<'static, Round>>,
 }
 
-/// Over HTTPS, from servers whose certificates this machine trusts.
+/// Returns a [`Fetch`] that uses HTTPS and the CAs that this machine trusts.
 pub fn by_https() -> Fetch {
     let web = tls::public_client_config(None)
         .map(Web::new)
@@ -192,7 +192,7 @@ impl Fetcher {
     }
 }
 
-/// A discovery document with nothing but the endpoints for a log-in.
+/// Reduces a discovery document to the endpoints that a login needs.
 fn endpoints(document: String) -> Result<String, String> {
     let found = LoginEndpoints::discovered(&document).ok_or("the issuer's discovery document has no endpoints that begin with https://")?;
     let read =

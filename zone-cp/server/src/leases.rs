@@ -146,7 +146,7 @@ impl Leases {
         lease.min(away.since.max(self.longest_anew) + LEASE_OF_MANY)
     }
 
-    /// No lease ends before this.
+    /// Returns the earliest time at which a lease can end.
     fn earliest(&self) -> Instant {
         (self.anew + LEASE).min(self.longest_anew + LEASE_OF_MANY)
     }

@@ -1,4 +1,4 @@
-//! Metrics of the xDS server. Names that Kuma's dashboards know where they fit, ours beside them.
+//! Metrics of the xDS server. They have the names that Kuma's dashboards use, where Kuma has an equivalent.
 
 use prometheus_client::{
     encoding::EncodeLabelSet,
@@ -21,7 +21,7 @@ struct CodeLabel {
     code: String,
 }
 
-/// Handles are shared by clones.
+/// The metrics of the xDS server. Clones share the values.
 #[derive(Clone, Debug, Default)]
 pub struct XdsMetrics {
     responses: Family<TypeLabel, Counter>,

@@ -41,7 +41,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(300);
 /// Minimum interval between full scans of the proxies.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The route.
+/// Builds the router of the discovery service.
 pub fn router(worlds: watch::Receiver<Arc<World>>) -> Router {
     Router::new()
         .route(PATH, post(handle))

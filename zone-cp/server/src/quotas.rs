@@ -125,7 +125,7 @@ impl RateLimiter {
         );
     }
 
-    /// Takes from the global what proxies are about to need, until cancelled.
+    /// Requests from the global the quota that proxies will soon need, until cancelled.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Some(global) = self.inner.global.clone() else {

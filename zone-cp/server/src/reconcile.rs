@@ -44,7 +44,7 @@ pub struct Reconciler {
     pub reachability: Reachability,
     pub store: Arc<dyn Propose>,
     pub worlds: watch::Sender<Arc<World>>,
-    /// Shows Workloads.
+    /// The observed state, in which Workloads are published.
     pub observed: Observed,
     pub events: Recorder,
     /// File that keeps the keys of issuers over a restart.
@@ -87,7 +87,7 @@ impl Reconciler {
             let mut signing = Signing::new(self.sign.clone());
             let mut all_due = Deadline::after(GRACE_CHECK);
             loop {
-                // In this order: a proxy stores its Dataplane before it shows as connected, so the view holds it.
+                // Read the connections before the view: a proxy stores its Dataplane before it counts as connected, so the view then has it.
                 let (now_connected, seen, mut touched) = self.connections.look(&mut connected);
                 let view = self.views.borrow_and_update().clone();
                 let found = given.of(&view).await;
@@ -184,7 +184,7 @@ impl Reconciler {
         *known = problems;
     }
 
-    /// Stores derived resources, in as many changesets as their size asks for. Returns whether all of them are stored.
+    /// Stores derived resources, in several changesets if they are large. Returns whether all of them are stored.
     async fn store_derived(&self, ops: Vec<Op>) -> bool {
         for part in pieces(ops, MAX_ENTRY) {
             let count = part.len();

@@ -27,9 +27,9 @@ use ursa_zone_world::{
 const REFRESH: Duration = Duration::from_secs(10);
 /// Timeout of one lookup.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Lookups under way at once: each occupies a thread.
+/// Maximum number of concurrent lookups. Each occupies a thread.
 const AT_ONCE: usize = 16;
-/// Most names looked up; others stay unresolved, which the proxies concerned report.
+/// Maximum number of names to look up. Further ones stay unresolved, and the affected proxies report that.
 const MAX_NAMES: usize = 10_000;
 
 /// Asks for the addresses of a name.

@@ -51,7 +51,7 @@ impl HoldService for Holds {
     }
 }
 
-/// Clones share their starts.
+/// Starts services that have no Pod. Clones share the starts in progress.
 #[derive(Clone)]
 pub struct Starter {
     pub worlds: watch::Receiver<Arc<World>>,
@@ -59,7 +59,7 @@ pub struct Starter {
     pub events: Recorder,
     pub tasks: Tasks,
     pub scale: Scale,
-    /// For each service that starts, or has just failed to: cancelled when its requests may go on.
+    /// A token for each service that is starting or has just failed to. It is cancelled when the held requests may continue.
     pub starts: Arc<Mutex<HashMap<ResourceKey, CancellationToken>>>,
 }
 
@@ -87,7 +87,7 @@ impl Starter {
         join_all(starts).await;
     }
 
-    /// The start that is under way, or a new one. It goes on if all callers give up.
+    /// Joins the service's start in progress, or begins one. The start continues even if all callers give up.
     fn join(&self, service: Scaled) -> CancellationToken {
         let mut starts = self.starts.lock();
         if let Some(known) = starts.get(&service.key) {

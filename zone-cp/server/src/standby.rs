@@ -155,7 +155,7 @@ pub fn stands_by(status: &ExitStatus) -> bool {
     matches!(&status.reason, StopReason::Ended { task } if task == ACTIVE) && status.still_running.is_empty() && !status.forced
 }
 
-/// The hosts of all nodes that share the store, as they reach each other. Empty for a node of its own.
+/// Returns the hosts of all nodes that share the store, as they reach each other. It is empty for a single node.
 pub fn hosts(store: &Store) -> Vec<String> {
     if store.peers().is_none() {
         return Vec::new();
@@ -167,7 +167,7 @@ fn host_of(store: &Store, node: u64) -> Option<String> {
     host(store.status().members.get(&node)?)
 }
 
-/// `host:port` without port and brackets.
+/// Returns the host of `host:port`, without brackets.
 fn host(address: &str) -> Option<String> {
     let address = host_port(address)?;
     let (host, _) = address.rsplit_once(':')?;

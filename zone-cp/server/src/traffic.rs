@@ -124,7 +124,7 @@ fn services_of(world: &World, mesh: &str, workload: &str) -> Vec<Callee> {
 }
 
 impl Traffic {
-    /// `local`: where the history is kept; without it, there is the last hour.
+    /// Creates the collector. `local` stores the history; without it, only the last hour is kept.
     pub fn new(zone: ZoneName, settings: &Settings, local: Option<Local>) -> Self {
         let ledger: Arc<Mutex<Ledger>> = Arc::default();
         Self {
@@ -137,7 +137,7 @@ impl Traffic {
         }
     }
 
-    /// Whether proxies shall report their calls.
+    /// Whether proxies must report their calls.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
@@ -187,7 +187,7 @@ impl Traffic {
             ..Touch::default()
         };
         for (number, name) in sent.enumerate() {
-            // A second listener of the same destination says where it listens.
+            // The name of a destination's second listener ends in `@` and its address.
             let destination = name.split_once('@').map_or(name, |(destination, _)| destination);
             touch.inbound |= name.starts_with(names::INBOUND);
             touch.services.extend(service(destination, &proxy.mesh));
@@ -335,7 +335,7 @@ impl Traffic {
     }
 }
 
-/// The resource of the called service. That of another zone has a name of its own here.
+/// Returns the resource of the called service. A service of another zone is stored here under a different name.
 fn subject(world: &World, alarm: &Alarm) -> Subject {
     let service = &alarm.service;
     let is_it = |kri: Kri| kri.name == service.name && kri.zone == service.zone && kri.namespace == service.namespace;

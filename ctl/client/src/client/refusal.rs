@@ -11,7 +11,7 @@ pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, t
     let mut message = match (title, detail) {
         ("", "") => format!("{address} answers {status}"),
         ("Failed to retrieve Mesh", _) => "there is no such mesh".to_owned(),
-        // These details say nothing that the fields below or the title do not.
+        // These details add nothing to the title and the fields below.
         (title, "" | "Resource is not valid" | "Not found") => title.to_owned(),
         (_, detail) => detail.to_owned(),
     };

@@ -48,6 +48,8 @@ pub struct Authority {
 }
 
 impl Authority {
+    /// Generates the CA and this process' certificate.
+    ///
     /// # Errors
     /// The crypto library fails.
     pub fn new(now: OffsetDateTime) -> Result<Self, String> {
@@ -87,7 +89,7 @@ pub struct AdminListener {
 
 impl fmt::Debug for AdminListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Never the listener, which holds a private key.
+        // Do not print the listener, which holds a private key.
         write!(f, "AdminListener({})", self.at)
     }
 }

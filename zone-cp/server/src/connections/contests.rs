@@ -9,11 +9,11 @@ use std::{
 use tokio::time::Instant;
 use ursa_zone_world::proxy::{ProxyId, ProxyProcess};
 
-/// So many times within [`SWAP_WINDOW`] may one proxy take the name of another that is connected; then the incumbent stays.
+/// Maximum number of times within [`SWAP_WINDOW`] that a proxy may take the name of a connected one. After that, the connected one stays.
 pub const MAX_SWAPS: usize = 3;
-/// See [`MAX_SWAPS`]. As for zones that fight over a name.
+/// The period in which [`MAX_SWAPS`] counts. Zones that claim the same name have the same limit.
 pub const SWAP_WINDOW: Duration = Duration::from_secs(60);
-/// Names whose swaps are remembered; more are forgotten, the ones without recent swaps first.
+/// Maximum number of names whose swaps are remembered. Names without recent swaps are forgotten first.
 const MAX_CONTESTED: usize = 4_096;
 
 /// Two proxies claim to be one.
@@ -35,7 +35,7 @@ pub(super) struct Contests(BTreeMap<ProxyId, Swaps>);
 #[derive(Debug, Default)]
 struct Swaps {
     times: VecDeque<Instant>,
-    /// The fight was logged.
+    /// Whether the conflict was logged.
     told: bool,
 }
 
@@ -62,7 +62,7 @@ impl Contests {
         Ok(())
     }
 
-    /// The swaps of a name that may change hands; `None` if both are the same process.
+    /// Returns the swaps of a name that may change hands, or `None` if both proxies are the same process.
     fn contest(
         &mut self,
         proxy: &ProxyId,

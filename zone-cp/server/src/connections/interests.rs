@@ -1,5 +1,5 @@
 //! Indexes streams by the topics that their configurations depend on, so that a change wakes only the affected ones.
-//! Invariant: a stream is woken by every change of a topic that it read, also by one that came while it read.
+//! Invariant: every change of a topic that a stream has read wakes the stream, even a change that came during the read.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -32,7 +32,7 @@ struct OfMesh {
     read: HashMap<u64, (Arc<StreamState>, BTreeSet<Topic>)>,
     /// The newest changes, each with the number of its world.
     recent: VecDeque<(u64, Arc<BTreeSet<Topic>>)>,
-    /// Changes after this world are all remembered.
+    /// `recent` has all changes after the world with this number.
     complete_since: u64,
 }
 

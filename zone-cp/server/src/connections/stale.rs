@@ -1,4 +1,4 @@
-//! How much of a proxy's configuration must be made again.
+//! How much of a proxy's configuration must be rebuilt.
 
 use ursa_zone_world::changes::Topic;
 

@@ -21,7 +21,7 @@ use ursa_zone_world::{
 /// Value of the label `kuma.io/managed-by` on a derived MeshZoneAddress.
 pub const MANAGED_BY: &str = "zone-ingress";
 
-/// Ops that publish what connected ingresses advertise. Empty when they already agree.
+/// Returns the ops that publish the addresses of connected ingresses; none if they are published already.
 pub fn wanted(
     world: &World,
     mesh: &MeshWorld,

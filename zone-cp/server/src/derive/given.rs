@@ -21,7 +21,7 @@ const REFRESH: Duration = Duration::from_secs(10);
 const SETTLE: Duration = Duration::from_secs(1);
 /// Read timeout. A slower file is on an unreachable file system.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Largest file: as large as a Secret may be.
+/// Maximum file size, which is also the limit of a Secret.
 const MAX_BYTES: u64 = 1024 * 1024;
 
 /// Reads and polls the files and environment variables that MeshIdentities name.

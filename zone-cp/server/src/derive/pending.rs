@@ -31,9 +31,9 @@ pub(crate) struct Pending {
     services: BTreeSet<Service>,
     /// Workloads that may have changed since the last pass. They have the names of their services.
     workloads: BTreeSet<Service>,
-    /// Meshes of which all services are noted already, until the end of [`Pending::note`].
+    /// Meshes whose services are all pending already. It is cleared at the end of [`Pending::note`].
     whole: BTreeSet<Arc<str>>,
-    /// Workloads of which a proxy has connected since the start. The others are not shown.
+    /// Workloads that have had a connected proxy since the start. Other workloads are not shown.
     met: BTreeSet<Service>,
     problems: BTreeMap<Service, Vec<String>>,
     /// Proxies whose Dataplane is not in the phase Serving.

@@ -28,7 +28,7 @@ use ursa_zone_world::{
 
 use super::trust;
 
-/// SHA-256 of the CA's own certificate, by which a MeshTrust has it. [`CertificateAuthority::fingerprint`] covers its whole chain.
+/// Returns the SHA-256 of the CA's own certificate, which identifies it in a MeshTrust. [`CertificateAuthority::fingerprint`] covers its whole chain.
 pub(crate) fn fingerprint(ca: &CertificateAuthority) -> String {
     let own = Bundle::parse(ca.cert_pem())
         .ok()
@@ -95,7 +95,7 @@ impl Secrets {
         }
     }
 
-    /// The rotation that has made the CA that issues.
+    /// Returns the rotation that created the issuing CA.
     pub(crate) fn made_by(&self) -> Option<&str> {
         self.cert.made_by().filter(|_| self.cert.made_by() == self.key.made_by())
     }

@@ -33,18 +33,18 @@ pub const MANAGED_BY: &str = "meshservice-generator";
 /// forget it.
 const GRACE_MS: u64 = 3_600_000;
 
-/// Ops that bring the derived MeshServices of a mesh to what its Dataplanes say. Empty when they already agree.
+/// Returns the ops that make a mesh's derived MeshServices match its Dataplanes; none if they already do.
 pub fn wanted(world: &World, mesh: &MeshWorld, now: Timestamp, problems: &mut Vec<String>) -> Vec<Op> {
     let ops = names(mesh).into_iter().map(|name| wanted_of(world, mesh, &name, now, problems));
     ops.flatten().collect()
 }
 
-/// Names of all services that are derived in a mesh, or were.
+/// Returns the names of a mesh's workloads and of its stored derived services.
 pub fn names(mesh: &MeshWorld) -> BTreeSet<Arc<str>> {
     mesh.by_workload.keys().chain(mesh.services.keys()).cloned().collect()
 }
 
-/// The op that brings one service to what the Dataplanes of its workload say; `None` when they agree.
+/// Returns the op that makes one service match the Dataplanes of its workload, or `None` if it already does.
 pub fn wanted_of(world: &World, mesh: &MeshWorld, name: &str, now: Timestamp, problems: &mut Vec<String>) -> Option<Op> {
     let stored = mesh.services.get(name).filter(|service| is_local(&service.resource));
     if let Some(stored) = stored.filter(|service| service.resource.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER)) {
@@ -212,7 +212,7 @@ fn service(
     }))
 }
 
-/// The SPIFFE ids of proxies, and whether all of them have a certificate that others trust.
+/// Returns the SPIFFE IDs of proxies, and whether all of them have a certificate that others trust.
 fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Dataplane>>]) -> (Vec<Identity>, bool) {
     let mut ids = BTreeSet::new();
     let mut all_have_identity = true;
@@ -302,7 +302,7 @@ fn port(inbound: &Inbound) -> Port {
     }
 }
 
-/// A service that lost its last proxy: Unavailable first, removed after the grace.
+/// Handles a service that lost its last proxy: it becomes Unavailable, and is removed after the grace period.
 fn without_proxies(stored: &Parsed<MeshService>, now: Timestamp) -> Option<Op> {
     let r = &stored.resource;
     match r.label(labels::DELETION_GRACE).and_then(|s| s.parse::<u64>().ok()) {

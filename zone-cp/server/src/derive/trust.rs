@@ -70,7 +70,7 @@ pub fn wanted(
             identity.resource.key
         ));
     }
-    // The stored status is what keeps an identity dormant over a restart.
+    // The stored status keeps an identity dormant across a restart.
     if !mesh.authority(identity).is_dormant() {
         ops.extend(status(identity, &outcome, unsigned));
     }
@@ -115,7 +115,7 @@ fn store(world: &World, identity: &Parsed<MeshIdentity>, ca: &CaMaterial) -> Vec
         .collect()
 }
 
-/// The put of a Secret that this zone makes.
+/// Builds the write of a Secret that this zone generates.
 pub(crate) fn secret(world: &World, key: ResourceKey, pem: &[u8], expect: Expect) -> Option<Put> {
     Some(Put {
         labels: computed(
@@ -183,7 +183,7 @@ fn put_trust(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, s
     }))
 }
 
-/// The op that writes an identity's status, unless it says so already.
+/// Returns the op that writes an identity's status, unless the status is current.
 fn status(identity: &Parsed<MeshIdentity>, outcome: &Outcome, unsigned: Option<&String>) -> Option<Op> {
     let wanted = MeshIdentityStatus {
         conditions: conditions(outcome, &identity.spec, unsigned),

@@ -41,7 +41,7 @@ mod stream;
 
 use stream::StreamTask;
 
-/// Responses under way to one client: one per type, plus what one step adds.
+/// Maximum number of queued responses to one client: one per type, plus what one step adds.
 const OUTBOUND: usize = 16;
 
 /// Maximum length of a node ID in a log line, in characters.
@@ -144,7 +144,7 @@ impl AdsServer {
             Err(status) => status.message(),
         };
         let ended = report(&proxy, Reason::ProxyDisconnected, format!("its configuration stream ended: {why}"));
-        // Only our own sidecar says that it will stop.
+        // Only Ursa's sidecar announces that it will stop.
         let is_lost = matches!(result, Ok(Left::Lost)) && is_ours;
         self.events.record(if is_lost { ended.warning() } else { ended });
         result.map(|_| ())

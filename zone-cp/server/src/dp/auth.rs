@@ -43,7 +43,7 @@ pub enum Denied {
     NoWorkload { identity: String },
 }
 
-/// Checks the tokens of proxies with the keys that are in the store at that moment. Clones share what was read and checked.
+/// Checks proxies' tokens against the signing keys that are currently stored. Clones share their caches.
 #[derive(Clone, Debug)]
 pub struct Tokens {
     views: watch::Receiver<View>,
@@ -74,7 +74,7 @@ impl Tokens {
         Ok(claims)
     }
 
-    /// Checks that a token is of the proxy's mesh, for a proxy whose Dataplane is not stored yet.
+    /// Checks that a token belongs to the proxy's mesh. It is for a proxy whose Dataplane is not stored yet.
     pub fn is_of_mesh(&self, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
         self.claims(proxy, token, now).map(drop)
     }
@@ -157,8 +157,8 @@ pub fn may_advertise(claims: &DataplaneClaims) -> bool {
     has_tag(claims, labels::LISTENER_ZONE_INGRESS)
 }
 
-/// Whether a token lets its proxy be an egress by a Dataplane that it brings itself: it must carry the tag `kuma.io/listener-zoneegress: enabled`.
-/// Otherwise any sidecar could read what all others send to servers outside.
+/// Whether a token lets its proxy register itself as an egress: it must carry the tag `kuma.io/listener-zoneegress: enabled`. Otherwise any sidecar
+/// could read what all others send to external servers.
 pub fn may_be_egress(claims: &DataplaneClaims) -> bool {
     has_tag(claims, labels::LISTENER_ZONE_EGRESS)
 }

@@ -39,7 +39,7 @@ pub struct Bootstrap {
     pub registrar: Registrar,
     pub worlds: watch::Receiver<Arc<World>>,
     pub generator: Arc<dyn Generator>,
-    /// Proxies shall report their calls.
+    /// Whether proxies must report their calls.
     pub counts_calls: bool,
     /// Refusals are logged once a minute each.
     pub refusals: Throttle,
@@ -86,7 +86,7 @@ struct Request {
     spire_resources: SpireResources,
     #[serde(rename = "ipv6Enabled")]
     ipv6_enabled: bool,
-    /// What of the machine's traffic is redirected to the proxy.
+    /// Which of the machine's traffic is redirected to the proxy.
     dataplane_config: Option<Redirection>,
 }
 
@@ -96,7 +96,7 @@ struct SpireResources {
     socket_path: String,
 }
 
-/// Source: Kuma, `pkg/transparentproxy/config/dataplane/config_dataplane.go`.
+/// The transparent proxy settings that a sidecar sends. Source: Kuma, `pkg/transparentproxy/config/dataplane/config_dataplane.go`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Redirection {
@@ -145,7 +145,7 @@ struct MetricsResources {
 /// A sidecar with this feature shows a refusal to its operator. Any other gets a bootstrap, as from Kuma, and its Envoy is refused when it connects.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
 
-/// The route, to be served beside ADS.
+/// Builds the router for `POST /bootstrap`.
 pub fn router(bootstrap: Bootstrap) -> Router {
     Router::new()
         .route("/bootstrap", post(handle))
@@ -175,7 +175,7 @@ impl Refused {
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, body)
     }
 
-    /// Not known yet: the empty body makes the client try again.
+    /// Refuses a proxy whose Dataplane is not known yet. The empty body makes the client retry.
     fn unknown(reason: String) -> Self {
         Self {
             reason: Some(reason),

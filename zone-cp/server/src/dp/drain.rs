@@ -55,7 +55,7 @@ const MAX_BODY: usize = 64 * 1024;
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// How long the last proxy of a workload waits for another that is about to serve. An Envoy takes its listeners in tens of milliseconds.
 const MAX_SUCCESSION: Duration = Duration::from_secs(2);
-/// The query of a proxy that knows what `last` means. Older ones send none.
+/// The query string of a proxy that understands `last` in the answer. Older proxies send none.
 const KEEP_LAST: &str = "keep_last=true";
 /// Maximum number of proxies named in an answer.
 const MAX_NAMED: usize = 10;
@@ -84,7 +84,7 @@ struct Request {
 /// The response to a drain request.
 #[derive(Debug, Default, Serialize)]
 struct Answer {
-    /// Revision of the zone's store from which on nothing new is sent there.
+    /// The revision of the zone's store from which the proxy gets no new traffic.
     revision: u64,
     /// Every proxy of the zone runs that revision.
     applied: bool,
@@ -98,7 +98,7 @@ struct Answer {
     /// For an ingress: whether the other zones have the change.
     #[serde(rename = "elsewhere", skip_serializing_if = "Option::is_none")]
     zone_acks: Option<Others>,
-    /// Nobody else can take its calls, so it is not withdrawn.
+    /// No other proxy can take its calls, so it is not withdrawn.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     last: bool,
 }
@@ -111,7 +111,7 @@ impl IntoResponse for Refused {
     }
 }
 
-/// The route, to be served beside ADS.
+/// Builds the router for `POST /drain`.
 pub fn router(drain: Drain) -> Router {
     Router::new()
         .route("/drain", post(handle))

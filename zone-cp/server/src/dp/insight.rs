@@ -24,8 +24,8 @@ use ursa_zone_xds::snapshot::XdsType;
 
 /// How often changed counters are written. Nothing waits for them.
 const FLUSH: Duration = Duration::from_secs(1);
-/// Most proxies whose counters are written each time, those that waited longest first. Each is also sent to the global. After a policy for all
-/// 10,000 proxies, that must not compete with the policy itself.
+/// Maximum number of proxies whose counters one flush writes, longest waiting first. Each write also goes to the global, and after a policy for
+/// 10,000 proxies these writes must not delay the policy itself.
 const FLUSHED: usize = 500;
 /// Number of insights written under one lock. Streams that update counters wait for that lock.
 const TOGETHER: usize = 25;
@@ -46,7 +46,7 @@ struct Entry {
     insight: DataplaneInsight,
     /// The metadata of the proxy's node as JSON text, which takes a third of the memory.
     metadata: Option<Box<RawValue>>,
-    /// Display name and labels of the Dataplane that the insight is of, as they were last seen.
+    /// The last known display name and labels of the insight's Dataplane.
     named: Option<(String, Labels)>,
     counts: BTreeMap<XdsType, Counts>,
     /// It changed since it was written.
@@ -71,7 +71,7 @@ struct Inner {
     left: HashSet<ProxyId>,
 }
 
-/// Shared recorder.
+/// Records the insights of this zone's proxies. Clones share the state.
 #[derive(Clone)]
 pub struct Insights {
     inner: Arc<Mutex<Inner>>,
@@ -106,7 +106,7 @@ impl Insights {
         &self.instance
     }
 
-    /// A stream opened.
+    /// Records that a proxy opened a stream.
     pub fn connected(&self, proxy: &ProxyId, subscription: &str, version: Option<DpVersion>, metadata: &serde_json::Value) {
         self.write(proxy, |entry, now| {
             for open in entry.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
@@ -127,7 +127,7 @@ impl Insights {
         });
     }
 
-    /// The stream ended.
+    /// Records that a proxy's stream ended.
     pub fn disconnected(&self, proxy: &ProxyId, subscription: &str) {
         self.write(proxy, |entry, now| {
             for s in entry.insight.subscriptions.iter_mut().filter(|s| s.id == subscription) {
@@ -137,7 +137,7 @@ impl Insights {
         self.inner.lock().left.insert(proxy.clone());
     }
 
-    /// The proxy was given this certificate.
+    /// Records the certificate that a proxy got.
     pub fn certificate(&self, proxy: &ProxyId, svid: &IssuedSvid, trusts: Vec<String>) {
         let seconds = |s: i64| Timestamp(u64::try_from(s).unwrap_or(0).saturating_mul(1_000)).rfc3339();
         self.write(proxy, |entry, now| {
@@ -157,7 +157,7 @@ impl Insights {
         });
     }
 
-    /// The CAs that the proxy trusts changed.
+    /// Records the CAs that a proxy trusts.
     pub fn trusts(&self, proxy: &ProxyId, trusts: Vec<String>) {
         self.write(proxy, |entry, _| {
             if let Some(mtls) = &mut entry.insight.mtls {
@@ -229,8 +229,8 @@ impl Insights {
         }
         let key = ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).ok()?;
         let owner = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).ok();
-        // The global makes a resource's name of its display name and namespace (`shared/sync/src/mapping`), and looks for the insight by the name of the
-        // Dataplane. Of a Pod `web-1.shop` the display name is `web-1`.
+        // The global builds a resource's name from its display name and namespace (`shared/sync/src/mapping`), and finds an insight by its
+        // Dataplane's name. So both need the same display name: `web-1` for the Pod `web-1.shop`.
         if let Some(dataplane) = owner.as_ref().and_then(|owner| self.views.borrow().get(owner).cloned()) {
             let labels = [K8S_NAMESPACE, ENV].into_iter();
             let labels = labels.filter_map(|label| Some((label.to_owned(), dataplane.label(label)?.to_owned())));

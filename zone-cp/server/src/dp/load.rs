@@ -19,7 +19,7 @@ use super::{
 
 /// Largest message, in bytes. Each has the node with its metadata, and the names of all clusters.
 const MAX_MESSAGE: usize = 4 * 1024 * 1024;
-/// A message has 60 KB or more, so the pause is this many times that of our own reports.
+/// Factor between Envoy's report interval and that of Ursa's sidecars. Envoy's messages are large: 60 KB or more.
 const SLOWER: u64 = 5;
 /// Shortest and longest pause, in seconds. After 30 s without a report, a proxy's connections no longer count as open.
 const PAUSE: (u64, u64) = (10, 25);
@@ -43,7 +43,7 @@ impl LoadReportingService for LoadServer {
 }
 
 impl LoadServer {
-    /// The service, to be served beside ADS.
+    /// Builds the load reporting service, which shares the port of ADS.
     pub fn service(reports: Reports, tasks: Tasks) -> LoadReportingServiceServer<Self> {
         LoadReportingServiceServer::new(Self { reports, tasks }).max_decoding_message_size(MAX_MESSAGE)
     }

@@ -15,7 +15,7 @@ const MAX_KEPT: usize = 256 * 1024;
 const CUT: &str = "ursa.io/cut";
 /// Key in the dynamic metadata: the ID of one run of Ursa's sidecar or ingress.
 pub(super) const INSTANCE: &str = "ursa.io/instance";
-/// In the dynamic metadata: where other zones reach this ingress.
+/// Key in the dynamic metadata: the address at which other zones reach this ingress.
 pub(super) const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
 /// Feature of a proxy whose Envoy listens at virtual IPs, as nothing redirects connections to it. Source: Kuma, `pkg/core/xds/types/features.go`.
 const BINDS_OUTBOUNDS: &str = "feature-bind-outbounds";
@@ -44,7 +44,7 @@ pub struct NodeMetadata {
     pub binds_outbounds: bool,
     /// The versions of the sidecar and of Envoy.
     pub version: Option<DpVersion>,
-    /// All of it as JSON, for the proxy's insight; at most [`MAX_KEPT`].
+    /// The whole metadata as JSON, for the proxy's insight. It is cut at [`MAX_KEPT`] bytes.
     pub all: serde_json::Value,
 }
 
@@ -132,7 +132,7 @@ fn struct_to_json(fields: &Struct, depth: usize, left: &mut usize) -> serde_json
     serde_json::Value::Object(out)
 }
 
-/// What an entry costs beside its key and text, roughly, in bytes.
+/// Approximate size of an entry without its key and text, in bytes.
 const ENTRY: usize = 16;
 
 fn value_to_json(value: &Value, depth: usize, left: &mut usize) -> serde_json::Value {

@@ -53,7 +53,7 @@ struct Request {
     version: Option<String>,
 }
 
-/// The route, to be served beside ADS.
+/// Builds the router for `POST /names` and `POST /meshmetric`.
 pub fn router(names: Names) -> Router {
     Router::new()
         .route("/names", post(tell_names))

@@ -45,7 +45,7 @@ pub(super) fn in_words(kind: XdsType, names: &[String], message: &str) -> String
 pub(super) struct Progress {
     /// Types with an unanswered response.
     pub(super) unanswered: BTreeSet<XdsType>,
-    /// Types of which it has accepted something, on this stream or before.
+    /// The types of which Envoy has accepted a response, on this stream or an earlier one.
     pub(super) accepted: BTreeSet<XdsType>,
     pub(super) asked_for_secrets: bool,
     /// Newest revision of the zone that this stream was told of, or that changes nothing for it.
@@ -83,7 +83,7 @@ impl Progress {
             && (inbounds.is_empty() || inbounds.iter().any(|name| snapshot.of(XdsType::Listener).contains_key(name)))
     }
 
-    /// Sets the timer while something lacks a socket, each time for longer.
+    /// Sets the retry timer while a listener cannot get its socket. The delay grows each time.
     pub(super) fn plan_retry(&mut self, machine: &Machine) {
         if !machine.wants_retry() {
             self.retry = None;

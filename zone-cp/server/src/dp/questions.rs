@@ -203,7 +203,7 @@ struct Outcome {
     status: u16,
 }
 
-/// The routes, to be served beside ADS.
+/// Builds the router for `POST /questions` and `POST /answers/ID`.
 pub fn router(questions: Questions) -> Router {
     Router::new()
         .route("/questions", post(question))
@@ -237,7 +237,7 @@ async fn question(State(questions): State<Questions>, Extension(Ending(ending)):
     }
 }
 
-/// The id is random and known to nobody but the proxy that was asked, so it needs no token beside it.
+/// Receives a sidecar's answer. It needs no token, because the ID is random and only the asked proxy knows it.
 async fn answer(State(questions): State<Questions>, Path(id): Path<String>, Query(outcome): Query<Outcome>, body: Body) -> StatusCode {
     let Some(asker) = questions.desk.asker(&id) else {
         return StatusCode::NOT_FOUND;
@@ -259,7 +259,7 @@ async fn answer(State(questions): State<Questions>, Path(id): Path<String>, Quer
 }
 
 impl Questions {
-    /// The next question to a proxy, once that is connected.
+    /// Waits until the proxy is connected, and returns the next question for it.
     async fn next(&self, request: &Request) -> Result<Option<Asked>, auth::Denied> {
         let proxy = ProxyId::new(&request.mesh, &request.name);
         let token = request.dataplane_token.as_deref();

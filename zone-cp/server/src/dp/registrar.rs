@@ -32,12 +32,12 @@ use crate::{
 /// Maximum attempts to mark a Dataplane that changes concurrently.
 const MARK_TRIES: usize = 5;
 
-/// A Dataplane that a proxy brought, checked.
+/// A validated Dataplane that a proxy sent.
 #[derive(Clone, Debug)]
 pub struct Registered {
     pub key: ResourceKey,
     pub proxy: ProxyId,
-    /// Computed labels included, without that of the phase.
+    /// The labels, including computed ones but not the phase label.
     pub labels: Labels,
     pub spec: Dataplane,
     /// The spec as its proxy brought it, or as it is stored.
@@ -77,7 +77,7 @@ impl Registered {
         .collect()
     }
 
-    /// The resource as a proxy hands it back in its node's metadata.
+    /// Returns the Dataplane as JSON, in the form that the proxy sends back in its node's metadata.
     pub fn json(&self) -> String {
         let mut out = self.canonical.as_ref().clone();
         if let serde_json::Value::Object(fields) = &mut out {
@@ -172,7 +172,7 @@ impl Registrar {
         Ok((registered, warnings))
     }
 
-    /// A Dataplane as this control plane, or an earlier version of it, gave it to a proxy ([`Registered::json`]).
+    /// Parses a Dataplane that this control plane, or an earlier version, gave to a proxy ([`Registered::json`]).
     pub fn check(&self, text: &str) -> Result<Registered, Unregistered> {
         self.read(text, |value| (Kind::Dataplane.descriptor().canonical)(value.clone()))
     }

@@ -36,7 +36,7 @@ pub(super) fn has_other(view: &View, connected: &Connected, proxy: &ProxyId, sto
     let of_mesh = || view.list_in(Kind::MeshService, mesh);
     let is_ours = |service: &&std::sync::Arc<Resource>| !matches!(service.origin(), Some(Origin::Global));
     let services: Vec<_> = of_mesh().filter(is_ours).filter(|service| selects(service, stored)).collect();
-    // Nobody calls it, as a gateway or a job, so nobody is refused.
+    // A proxy without a service, such as a gateway or a job, has no callers in the mesh.
     if services.is_empty() {
         return true;
     }
@@ -53,7 +53,7 @@ pub(super) fn has_other(view: &View, connected: &Connected, proxy: &ProxyId, sto
     })
 }
 
-/// As [`Dataplane::is_zone_proxy`], without reading all of it: most are not.
+/// Like [`Dataplane::is_zone_proxy`], but quick for the many Dataplanes that are not zone proxies.
 fn is_zone_proxy(dataplane: &Resource) -> bool {
     let listeners = dataplane
         .spec
@@ -62,7 +62,7 @@ fn is_zone_proxy(dataplane: &Resource) -> bool {
     listeners.is_some_and(|listeners| !listeners.is_empty())
 }
 
-/// As [`ursa_zone_world::services::selects`], on what is stored.
+/// Like [`ursa_zone_world::services::selects`], but for stored resources.
 fn selects(service: &Resource, dataplane: &Resource) -> bool {
     let selector = &service.spec["selector"];
     if let Some(name) = selector["dataplaneRef"]["name"].as_str() {

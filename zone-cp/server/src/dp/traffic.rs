@@ -58,7 +58,7 @@ impl Reports {
     }
 }
 
-/// The route, to be served beside ADS.
+/// Builds the router for `POST /traffic`.
 pub fn router(reports: Reports) -> Router {
     Router::new()
         .route("/traffic", post(take))

@@ -24,10 +24,10 @@ pub struct Others {
     pub reason: Option<String>,
 }
 
-/// Asks what other zones have.
+/// Asks the global which changes the other zones have stored.
 pub trait OtherZones: Send + Sync + 'static {
-    /// Waits until every other zone that is connected has stored what this zone changed up to a revision of its own, at most for
-    /// `limit`. What cannot be confirmed comes back earlier, with the reason.
+    /// Waits at most `limit` until every other connected zone has stored this zone's changes up to the revision `own`. If no confirmation is
+    /// possible, it returns earlier, with the reason.
     fn have(&self, own: GlobalRevision, limit: Duration) -> BoxFuture<'_, Others>;
 }
 

@@ -16,7 +16,7 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_secs(1);
 /// Failed probes in a row after which an ingress is unreachable. One failure may be a lost packet, or an ingress that was just replaced.
 const MISSES: u32 = 3;
-/// Probes under way at once.
+/// Maximum number of concurrent probes.
 pub(super) const AT_ONCE: usize = 100;
 
 /// An ingress of another zone.
@@ -43,7 +43,7 @@ pub(super) enum Event {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Each ends with [`Event::Answered`] or [`Event::Missed`].
+    /// Start a probe. It must end with [`Event::Answered`] or [`Event::Missed`].
     Probe(Socket, Ingress),
     FellSilent(Socket, Ingress),
     AnswersAgain(Socket, Ingress),
@@ -71,7 +71,7 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    /// `random`: from 0 to 1.
+    /// Applies an event, and returns what the caller must do. `random` is a number from 0 to 1, for the jitter.
     pub(super) fn handle(&mut self, event: Event, now: Instant, random: f64) -> Vec<Action> {
         match event {
             Event::Wanted(wanted) => {
@@ -84,7 +84,7 @@ impl Probes {
         }
     }
 
-    /// When something is to be probed. `None`: not before another event.
+    /// Returns when the next probe is due, or `None` if none is due before another event.
     pub(super) fn next(&self) -> Option<Instant> {
         let due = || self.known.values().filter_map(|known| known.due).min();
         (self.under_way < AT_ONCE).then(due).flatten()
@@ -95,7 +95,7 @@ impl Probes {
         silent.map(|(socket, _)| socket.clone()).collect()
     }
 
-    /// Every ingress with whether it is silent.
+    /// Returns each ingress, and whether it is unreachable.
     pub(super) fn all(&self) -> impl Iterator<Item = (&Ingress, bool)> {
         self.known.values().map(|known| (&known.ingress, known.is_silent()))
     }

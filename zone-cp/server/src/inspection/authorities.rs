@@ -34,7 +34,7 @@ pub(super) async fn answer(world: &World, view: &View, connections: &Connections
             ..ZoneAuthorities::default()
         };
     };
-    // All facts are of one revision.
+    // Read all facts from the same revision.
     let view = view.at(world.zone_revision).unwrap_or_else(|_| view.clone());
     let applied = connections.applied(world.zone_revision, PATIENCE).await;
     let connected = connections.now();

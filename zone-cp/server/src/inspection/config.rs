@@ -76,7 +76,7 @@ pub fn without_keys(kind: XdsType, resource: &XdsResource) -> Result<Value, Stri
     Ok(json)
 }
 
-/// The routes to a function of AWS hold its key.
+/// Redacts credentials. A route to an AWS function contains its key.
 fn hide_credentials(value: &mut Value) {
     if let Some(credential) = value.get_mut("inlineCredential") {
         *credential = REDACTED.into();

@@ -28,9 +28,9 @@ use ursa_zone_xds::{
 
 /// Time limit of a plan. The global control plane waits 11 s.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Most groups, proxies and resources of a group, and fields of a resource that an answer shows.
+/// Maximum length of each list in an answer: the groups, a group's proxies and resources, and a resource's fields.
 const SHOWN: usize = 20;
-/// Most characters of a value.
+/// Maximum length of a value in an answer, in characters.
 const VALUE: usize = 300;
 
 type Hash = [u8; 32];
@@ -102,7 +102,7 @@ fn hash(value: &impl serde::Serialize) -> Hash {
     Sha256::digest(serde_json::to_vec(value).unwrap_or_default()).into()
 }
 
-/// The Dataplanes of a mesh, grouped so that those of one group differ only in their addresses, and in names that no policy selects by.
+/// Groups the Dataplanes of a mesh. Within a group they differ only in their addresses, and in names that no policy selects.
 fn classes(before: &World, after: &World, mesh: &str) -> Vec<Vec<Arc<Resource>>> {
     let policies = || {
         [before, after]
@@ -137,7 +137,7 @@ fn classes(before: &World, after: &World, mesh: &str) -> Vec<Vec<Arc<Resource>>>
 struct Comparer(HashMap<[Option<Arc<str>>; 2], Compared>);
 
 impl Comparer {
-    /// How two configurations differ, without the proxies. `None`: they do not.
+    /// Returns the differences between two configurations, or `None` if they are equal. The caller adds the proxies.
     fn group(&mut self, mesh: &str, before: Option<&ProxySnapshot>, after: Option<&ProxySnapshot>) -> Option<(ProxyGroup, Hash)> {
         let mut all: Vec<Compared> = Vec::new();
         for kind in [XdsType::Listener, XdsType::Route, XdsType::Cluster] {

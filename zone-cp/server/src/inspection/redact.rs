@@ -57,6 +57,8 @@ struct Header {
     value: String,
 }
 
+/// Replaces the proxy's token in a config dump.
+///
 /// # Errors
 /// The dump may still contain a token.
 pub(super) fn tokens(dump: Bytes) -> Result<Bytes, NoAnswer> {

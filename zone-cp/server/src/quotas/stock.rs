@@ -17,7 +17,7 @@ const AHEAD: u32 = 5;
 const PREPARE_MS: u64 = 500;
 /// Delay before the global is asked again after a failure.
 const RETRY_MS: u64 = 1000;
-/// Most quotas in use at once.
+/// Maximum number of quotas in use.
 const MAX_QUOTAS: usize = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub enum Verdict {
     Wait,
 }
 
-/// More quotas are in use than are counted.
+/// The limit on the number of quotas in use is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("more than {MAX_QUOTAS} rate limits are in use")]
 pub struct Full;
@@ -132,7 +132,7 @@ impl Stock {
         (self.demand.per_second() / AHEAD).min(most)
     }
 
-    /// How many more it needs for this window, and for the next one.
+    /// Returns how many more requests the quota needs from the global for this window, and for the next one.
     fn needs(&self, now: u64) -> (u32, u32) {
         let ahead = self.ahead();
         let is_low = self.waiting > 0 || self.left < ahead.div_ceil(2);
@@ -163,7 +163,7 @@ impl Stock {
 }
 
 impl Stocks {
-    /// `shared`: there is a global to ask.
+    /// Creates the allowances. `shared` says whether the zone has a global control plane.
     pub fn new(shared: bool) -> Self {
         Self {
             all: HashMap::new(),
@@ -255,7 +255,7 @@ impl Stocks {
         (names, asks)
     }
 
-    /// The global's answer to [`Stocks::asks`].
+    /// Applies the global's answer to [`Stocks::asks`].
     pub fn answered(&mut self, now: u64, names: &[String], asks: &[QuotaAsk], grants: &[QuotaGrant]) {
         self.away = None;
         for ((quota, ask), grant) in names.iter().zip(asks).zip(grants) {

@@ -48,7 +48,7 @@ const MAX_SKEW: Duration = Duration::from_secs(60);
 /// Asks a signer for a CA with this lifetime. The answer is PEM: the new certificate, and those above it.
 pub type Sign = Arc<dyn Fn(Signer, SigningRequest, Duration) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
-/// Asks the signers that this zone has.
+/// Returns a [`Sign`] that uses the zone's Vault or cert-manager.
 pub fn signers(vault: Option<vault::Vault>, cert_manager: Option<CertManager>) -> Sign {
     Arc::new(move |signer, request, lifetime| {
         let (vault, cert_manager) = (vault.clone(), cert_manager.clone());
@@ -89,7 +89,7 @@ struct Job {
     failure: Option<String>,
 }
 
-/// The requests of a zone.
+/// The zone's signing requests and their renewal schedule.
 pub struct Signing {
     sign: Sign,
     jobs: BTreeMap<ResourceKey, Job>,
@@ -109,7 +109,7 @@ impl Signing {
         }
     }
 
-    /// By identity, why its last request gave no CA.
+    /// Returns why the last request failed, for each identity with such a failure.
     pub fn failures(&self) -> BTreeMap<ResourceKey, String> {
         let failure = |(key, job): (&ResourceKey, &Job)| Some((key.clone(), job.failure.clone()?));
         self.jobs.iter().filter_map(failure).collect()
@@ -226,7 +226,7 @@ struct Need<'a> {
 }
 
 impl<'a> Need<'a> {
-    /// `None` also for an identity with a mistake: its status says which.
+    /// Returns the CA that an identity needs signed. An invalid identity needs none; its status names the mistake.
     fn of(world: &'a World, mesh: &'a MeshWorld, identity: &'a Parsed<MeshIdentity>) -> Option<Self> {
         let config = identity.spec.signed_ca()?.ok().filter(|_| !mesh.authority(identity).is_dormant())?;
         let domain = identity::trust_domain(identity, world.zone.as_str()).ok()?;
@@ -242,7 +242,7 @@ impl<'a> Need<'a> {
         })
     }
 
-    /// `None`: a new CA is needed now.
+    /// Returns the time until renewal, or `None` if a new CA is needed now.
     fn until_renewal(&self, view: &View, now: OffsetDateTime) -> Option<Duration> {
         let stored = view
             .get(&self.secret)

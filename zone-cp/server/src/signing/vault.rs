@@ -16,7 +16,7 @@ use ursa_runtime::{config::Problems, text, tls, web::Web};
 
 /// Largest file with a token.
 const MAX_TOKEN: u64 = 64 * 1024;
-/// Most characters of Vault's own error in a message.
+/// Maximum length of Vault's own error in a message, in characters.
 const QUOTED: usize = 300;
 
 /// How the zone reaches Vault.
@@ -83,7 +83,7 @@ pub struct Vault {
 }
 
 impl Vault {
-    /// `None` without an address.
+    /// Creates the client, or returns `None` if the settings have no address.
     ///
     /// # Errors
     /// The CA file cannot be used.

@@ -1,5 +1,5 @@
 //! Forwards a standby node's TCP connections to the active node, so that proxies and users may use any node's address. The bytes pass unchanged, so a
-//! client sees the active node's certificate.
+//! client sees the active node's certificate. The installer makes that certificate valid for the addresses of earlier nodes too.
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Result;

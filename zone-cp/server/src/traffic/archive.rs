@@ -53,8 +53,8 @@ impl Rows {
         Some(minute.unwrap_or(oldest))
     }
 
-    /// Forgets the rows that are too old, then the oldest of the larger tier until the rest fits: neither tier pushes the other one out.
-    /// Returns their keys.
+    /// Deletes the rows that are too old. If the rest is still too large, deletes the oldest rows of the larger tier, so that neither tier pushes out
+    /// the other. Returns the keys of the deleted rows.
     fn expire(&mut self, now: u64, max_bytes: u64) -> Vec<Key> {
         let mut gone = Vec::new();
         let mut take = |rows: &mut Self, tier: Tier, begin: u64| -> u64 {
@@ -98,7 +98,7 @@ fn range(tier: Tier, shard: u8, from: u64) -> (Vec<u8>, Vec<u8>) {
     (key(from), key(u64::MAX))
 }
 
-/// Passes the flows of a row on, with the row's begin. A row of a later version is left out.
+/// Calls `see` with each flow of a row and the row's start time. A row that a later version wrote is skipped.
 fn flows_of(key: &[u8], value: &[u8], mut see: impl FnMut(u64, Flow)) {
     if let Some((key, flows)) = Key::parse(key).zip(history::decode(value)) {
         flows.into_iter().for_each(|flow| see(key.begin, flow));

@@ -109,7 +109,7 @@ pub(super) const COUNTERS: [Counter; 3] = [
 
 impl Collector for Calls {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        // A copy: reports must not wait while the text is written.
+        // Copy the totals, so that reports do not wait while the text is written.
         let totals = self.0.lock().totals(seconds());
         let mut times = encoder.encode_descriptor(
             "http_client_request_duration",

@@ -53,7 +53,7 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// `None`: the settings name no collector.
+    /// Creates the exporter, or returns `None` if the settings name no collector.
     ///
     /// # Errors
     /// The settings or the file with the CA cannot be used.
@@ -137,7 +137,7 @@ impl Exporter {
     }
 }
 
-/// Attributes without a value are left out.
+/// Builds OTLP attributes, and omits those without a value.
 fn attributes<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<KeyValue> {
     let attribute = |(key, value): (&str, &str)| KeyValue {
         key: key.to_owned(),

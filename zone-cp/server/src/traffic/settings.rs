@@ -76,7 +76,7 @@ impl Settings {
 }
 
 impl Otlp {
-    /// Where metrics are posted; `None`: nowhere.
+    /// Returns the URL to which metrics are posted, or `None` if the export is off.
     pub(super) fn url(&self) -> Result<Option<Uri>, String> {
         if self.endpoint.is_empty() {
             return Ok(None);

@@ -259,7 +259,7 @@ impl<'a> StreamTask<'a> {
         if !self.progress.unanswered.is_empty() {
             return;
         }
-        // Nothing unanswered is not enough: it may have refused something, or not have asked for all of it yet.
+        // Envoy may have answered everything and still have rejected a part, or not have requested all resources yet.
         if self.machine.runs_all() {
             self.registration.answered(self.progress.revision, None);
         } else if self.machine.refuses() {
@@ -338,7 +338,7 @@ impl<'a> StreamTask<'a> {
                     unchanged,
                 } => {
                     if self.progress.accepted.is_empty() {
-                        // Envoy keeps it as a statistic: which control plane serves it.
+                        // Envoy shows this identifier in its statistics, to tell which control plane serves it.
                         response.head.control_plane = Some(ControlPlane {
                             identifier: insights.instance().to_owned(),
                         });

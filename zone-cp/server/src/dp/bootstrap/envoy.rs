@@ -108,13 +108,13 @@ fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Va
     metadata
 }
 
-/// The cluster of the control plane. `lookup`: the addresses of a name that are asked for. `filters`: for its requests, if there are any.
+/// Builds the Envoy cluster of the control plane. `lookup` is the DNS lookup family, and `filters` apply to its requests.
 fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Value {
     let is_ip = |host: &String| host.parse::<IpAddr>().is_ok();
     let kind = match hosts {
         hosts if hosts.iter().all(is_ip) => "STATIC",
-        // Of a name's addresses Envoy takes the first that answers, whichever family it is of: `localhost` is `::1` and 127.0.0.1, and
-        // the control plane may listen on one of them. It does so on each connection for LOGICAL_DNS alone, which takes a single name.
+        // With LOGICAL_DNS, Envoy tries all addresses of a name on each connection. That matters for `localhost`, which is `::1` and 127.0.0.1, while
+        // the control plane may listen on only one. But LOGICAL_DNS accepts only a single name.
         [_] => "LOGICAL_DNS",
         _ => "STRICT_DNS",
     };
@@ -131,14 +131,14 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     if !filters.is_null() {
         protocol["http_filters"] = filters;
     }
-    // An address is no server name (RFC 6066): servers complain.
+    // An IP address is not allowed as a TLS server name (RFC 6066).
     let server_name = hosts.first().filter(|host| !is_ip(host)).map_or("", String::as_str);
     json!({
         "name": "system_ads",
         "type": kind,
         // Envoy fails on an IPv6 address if the kernel has no IPv6. Other sidecars do not always report whether it has.
         "dns_lookup_family": lookup,
-        // Handshakes of many proxies at once, after a restart, take a control plane seconds. Kuma has 1s.
+        // After a restart, many proxies connect at once, and their handshakes take seconds. Kuma uses 1s.
         "connect_timeout": "10s",
         "upstream_connection_options": {"tcp_keepalive": {"keepalive_probes": 3, "keepalive_time": 10, "keepalive_interval": 10}},
         "typed_extension_protocol_options": {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": protocol},
@@ -149,7 +149,7 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
                 "sni": server_name,
                 "common_tls_context": {
                     "alpn_protocols": ["h2"],
-                    // Envoy's client would stop at TLS 1.2 unless told.
+                    // By default, Envoy's client supports only TLS 1.2.
                     "tls_params": {"tls_minimum_protocol_version": "TLSv1_2", "tls_maximum_protocol_version": "TLSv1_3"},
                     "combined_validation_context": {
                         "default_validation_context": {},
@@ -165,9 +165,9 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
 /// Connection limit of a gateway, from Envoy's own example of an edge proxy.
 const MAX_GATEWAY_CONNECTIONS: u32 = 50_000;
 
-/// Envoy's bootstrap. YAML is asked for; JSON is YAML.
+/// Builds Envoy's bootstrap. Clients expect YAML, and JSON is valid YAML.
 ///
-/// `hosts`: where the control plane is called, the one that was called now first.
+/// `hosts` are the control plane's hosts, beginning with the one that this request called.
 pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Registered, hosts: &[String]) -> Value {
     let ca = if request.ca_cert.is_empty() {
         bootstrap.ca_pem.as_ref()

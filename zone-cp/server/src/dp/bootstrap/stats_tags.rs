@@ -10,8 +10,8 @@
 
 use serde_json::{Value, json};
 
-/// Label and pattern. The first group is cut out of the name, the second one is the label's value. Where several patterns are for one label, a name fits at most
-/// one of them.
+/// Pairs of label and pattern. Envoy removes the first group from the metric's name, and uses the second as the label's value. If a label has several
+/// patterns, a name matches at most one of them.
 const TAGS: [(&str, &str); 7] = [
     ("name", r"^grpc\.((.+)\.)"),
     ("status", r"^grpc\..*streams_closed(_([0-9]+))"),
