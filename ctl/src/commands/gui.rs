@@ -14,9 +14,6 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use clap::Args;
 use hyper::http::{HeaderMap, HeaderValue, StatusCode, header};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{Client, connect::HttpConnector};
-use hyper_util::rt::TokioExecutor;
 use serde_json::json;
 use ursa_ctl_client::client::{runtime, tls_config};
 use ursa_ctl_client::error::{Error, Result};
@@ -28,8 +25,6 @@ use crate::access::Access;
 use crate::resource::text;
 use crate::terminal::{note, print};
 
-/// Longest time to connect to one node.
-const CONNECT: Duration = Duration::from_secs(5);
 /// If a node does not respond within this time, the next node is tried in parallel.
 const SILENCE: Duration = Duration::from_secs(2);
 /// A control plane answers within a minute.
@@ -51,7 +46,7 @@ pub struct Gui {
 }
 
 struct Forwarder {
-    client: Client<HttpsConnector<HttpConnector>, Body>,
+    client: ursa_runtime::outbound::Client<Body>,
     /// The `host:port` of each node.
     nodes: Vec<String>,
     /// Index of the node that responded last. It is tried first.
@@ -71,13 +66,7 @@ impl Gui {
         if text(&index, "/gui").is_empty() {
             return Err(Error::failed("this control plane has no GUI: it is of an earlier version"));
         }
-        let mut tls = Arc::unwrap_or_clone(tls_config(&context)?);
-        // The connector chooses the protocol.
-        tls.alpn_protocols.clear();
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_connect_timeout(Some(CONNECT));
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1();
+        let tls = Arc::unwrap_or_clone(tls_config(&context)?);
         let token = Some(format!("Bearer {}", context.token)).filter(|_| !context.token.is_empty());
         let token = token.map(HeaderValue::try_from).transpose();
         let key = format!("{:032x}", rand::random::<u128>());
@@ -86,7 +75,7 @@ impl Gui {
             let listener = listener.map_err(|error| Error::failed(format!("port {}: {error}", self.port)))?;
             let host = listener.local_addr().map_err(|error| Error::failed(error.to_string()))?.to_string();
             let forwarder = Forwarder {
-                client: Client::builder(TokioExecutor::new()).build(connector.wrap_connector(tcp)),
+                client: ursa_runtime::outbound::client(tls),
                 nodes: context.addresses,
                 best: AtomicUsize::new(0),
                 token: token.map_err(|_| Error::usage("the token contains invalid characters"))?,

@@ -26,7 +26,7 @@ use super::{
     certificate,
     group::Group,
     leave,
-    place::{ZONE_SYNC, socket},
+    place::socket,
     plan,
     status::Status,
 };
@@ -148,9 +148,10 @@ impl Keeper {
         let token = std::fs::read_to_string(self.config.data_dir.join("admin-user-token")).context("the administrator's token")?;
         let texts = [(TOKEN, token.trim().to_owned()), (CA, ca.clone())];
         let mut done = self.keep_secret(&place.admin_secret(), &texts).await?;
+        let port = self.args.zone_sync_port;
         let given = outside.first().map(|host| match host.contains(':') {
-            true => format!("[{host}]:{ZONE_SYNC}"),
-            false => format!("{host}:{ZONE_SYNC}"),
+            true => format!("[{host}]:{port}"),
+            false => format!("{host}:{port}"),
         });
         let Some(address) = self.args.zone_sync.clone().or(given) else {
             // The zones' Secrets are created once there is an address for zones to reach.

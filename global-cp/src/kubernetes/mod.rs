@@ -62,6 +62,9 @@ pub struct Keep {
     /// Address at which zones reach zone sync [default: the load balancer of its Service]
     #[arg(long, value_name = "HOST:PORT")]
     zone_sync: Option<String>,
+    /// Port of zone sync on the load balancer of its Service
+    #[arg(long, value_name = "PORT", default_value_t = place::ZONE_SYNC)]
+    zone_sync_port: u16,
     /// Another name or address for the certificate. May be given several times.
     #[arg(long = "also-named", value_name = "HOST")]
     also_named: Vec<String>,

@@ -21,6 +21,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use ursa_runtime::address::Server;
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::{Deadline, within};
+use ursa_runtime::outbound::Connector;
 use ursa_runtime::tls::{self, Cause};
 
 /// Timeout for connecting to one node.
@@ -61,11 +62,11 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to `host:port`. `tls` must offer HTTP/1.1.
+    /// Connects to `host:port`, through the proxy in `HTTPS_PROXY` if there is one. `tls` must offer HTTP/1.1.
     pub async fn open(address: &str, tls: Arc<ClientConfig>, limit: Duration) -> Result<Self, Error> {
         let name = server_name(address)?;
         let opening = async {
-            let stream = TcpStream::connect(address).await;
+            let stream = Connector::from_environment().connect_to(address).await;
             let stream = stream.map_err(|error| Error::Away(format!("cannot connect to {address}: {error}")))?;
             let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(|error| {
                 let why = format!("TLS with {address}: {}", tls::reason(&error));

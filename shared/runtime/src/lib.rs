@@ -23,6 +23,7 @@
 
 pub mod address;
 pub mod backoff;
+pub mod clock;
 pub mod config;
 pub mod descriptors;
 pub mod diagnostics;
@@ -35,6 +36,8 @@ pub mod lock;
 #[cfg(test)]
 #[path = "testing/openmetrics.rs"]
 mod openmetrics;
+pub mod outbound;
+pub mod progress;
 pub mod serve;
 pub mod stages;
 pub mod tasks;

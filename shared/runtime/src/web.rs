@@ -7,14 +7,9 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{HeaderMap, Method, Request, StatusCode, Uri, body::Bytes, header};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
 use rustls::ClientConfig;
 
-use crate::{error::Chain, lease::within};
+use crate::{error::Chain, lease::within, outbound};
 
 /// Timeout for the whole request and response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,18 +35,12 @@ pub enum Error {
 
 /// An HTTPS client for small documents. Clones share their connections.
 #[derive(Clone, Debug)]
-pub struct Web(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+pub struct Web(outbound::Client<Full<Bytes>>);
 
 impl Web {
     /// Creates a client. `trust` decides which server certificates it accepts ([`crate::tls::client_config`], [`crate::tls::public_client_config`]).
-    pub fn new(mut trust: ClientConfig) -> Self {
-        trust.alpn_protocols.clear();
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(trust)
-            .https_only()
-            .enable_http1()
-            .build();
-        Self(Client::builder(TokioExecutor::new()).build(connector))
+    pub fn new(trust: ClientConfig) -> Self {
+        Self(outbound::client(trust))
     }
 
     /// Fetches the document at `address`.

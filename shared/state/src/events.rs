@@ -83,6 +83,8 @@ reasons! {
     IngressSilent: Warning,
     /// In a zone: an ingress of another zone responds again.
     IngressAnswers: Normal,
+    /// In a zone: its clock differs from that of the global control plane, or from that of a machine with a proxy.
+    ClockDiffers: Warning,
     /// A client that claims to be a zone was refused.
     ZoneRefused: Warning,
     /// In a zone: the stream from the global control plane is established.

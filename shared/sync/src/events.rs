@@ -11,7 +11,7 @@ use ursa_state::events::{Event, Reason, Report, Subject};
 pub const MAX_REPORTS: usize = 100;
 
 /// The reasons whose warnings zones report. The global detects by itself when a proxy connects or rejects its configuration.
-pub const REPORTED_REASONS: [Reason; 14] = [
+pub const REPORTED_REASONS: [Reason; 15] = [
     Reason::CaAging,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
@@ -20,6 +20,7 @@ pub const REPORTED_REASONS: [Reason; 14] = [
     Reason::CertificateNotIssued,
     Reason::CertificateExpired,
     Reason::IngressSilent,
+    Reason::ClockDiffers,
     Reason::ResourceNotStored,
     Reason::CallsFail,
     Reason::CallsRefused,

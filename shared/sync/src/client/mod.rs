@@ -26,6 +26,8 @@ use ursa_runtime::{
     Secret, Stages,
     address::Server,
     lease::{Deadline, within},
+    outbound::Connector,
+    progress::Progress,
     text,
     tls::{self, Cause},
 };
@@ -134,6 +136,8 @@ pub struct ClientStatus {
     pub global: Option<GlobalRevision>,
     /// The global supports Ursa's extensions.
     pub progress: bool,
+    /// How this zone's clock differed from the global's at the last health check, if that matters.
+    pub clock: Option<ursa_runtime::clock::ClockError>,
 }
 
 /// A zone's KDS client. [`Self::run`] keeps it connected to the global and syncs in both directions.
@@ -261,19 +265,20 @@ impl KdsClient {
 
     /// Runs one connection until any of its streams ends. Returns the reason.
     async fn session(&self, address: &str, endpoint: &Endpoint, cancel: &CancellationToken) -> String {
+        let progress = Progress::default();
         let connected = tokio::select! {
             biased;
             () = cancel.cancelled() => return String::new(),
-            connected = within(CONNECT, self.connect(address, endpoint)) => connected,
+            connected = within(CONNECT, self.connect(address, endpoint, progress.clone())) => connected,
         };
         match connected {
-            Ok(Ok((channel, token))) => session::run(self, address, channel, token, cancel).await,
+            Ok(Ok((channel, token))) => session::run(self, address, channel, progress, token, cancel).await,
             Ok(Err(why)) => why,
             Err(late) => format!("connecting: {late}"),
         }
     }
 
-    async fn connect(&self, address: &str, endpoint: &Endpoint) -> Result<(Channel, Option<String>), String> {
+    async fn connect(&self, address: &str, endpoint: &Endpoint, progress: Progress) -> Result<(Channel, Option<String>), String> {
         let token = match &self.config.token {
             Token::None => None,
             Token::Text(text) => Some(text.expose().trim().to_owned()),
@@ -284,7 +289,8 @@ impl KdsClient {
                 Some(token.map_err(|why| format!("zone token {} (`global.token_file`): {why}", path.display()))?)
             }
         };
-        let channel = endpoint.connect().await.map_err(|err| match tls::cause(&err) {
+        let connecting = endpoint.connect_with_connector(Connector::from_environment().metered(progress));
+        let channel = connecting.await.map_err(|err| match tls::cause(&err) {
             Cause::Protocol => Server::ZoneSync.is_not_at(address),
             Cause::Certificate => format!(
                 "{}; `global.ca_file` names the CA, and `global.addresses` the name or address",
@@ -337,7 +343,6 @@ fn endpoint(config: &ClientConfig, address: &str) -> Result<Endpoint, ConfigErro
     }
     let mut endpoint = Endpoint::from(uri)
         .connect_timeout(CONNECT)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(config.keepalive.max(MIN_KEEPALIVE))
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true)

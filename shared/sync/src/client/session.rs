@@ -22,7 +22,9 @@ use ursa_proto::kds::{
 use ursa_runtime::{
     Stages,
     address::Server,
-    lease::{Deadline, within},
+    clock::{self, ClockError},
+    lease::Deadline,
+    progress::Progress,
     stages::STORED,
 };
 use ursa_state::Catalog;
@@ -63,6 +65,8 @@ pub(super) struct Session<'a> {
     pub(super) client: &'a KdsClient,
     pub(super) address: &'a str,
     channel: Channel,
+    /// When the connection last moved a part of a large message.
+    progress: Progress,
     token: Option<String>,
     number: u64,
     /// Set once the global has shown that it is an Ursa global.
@@ -106,11 +110,19 @@ impl Session<'_> {
 }
 
 /// Runs until some part ends. Returns the reason.
-pub(super) async fn run(client: &KdsClient, address: &str, channel: Channel, token: Option<String>, cancel: &CancellationToken) -> String {
+pub(super) async fn run(
+    client: &KdsClient,
+    address: &str,
+    channel: Channel,
+    progress: Progress,
+    token: Option<String>,
+    cancel: &CancellationToken,
+) -> String {
     let session = Session {
         client,
         address,
         channel,
+        progress,
         token,
         number: client.sessions.fetch_add(1, Ordering::Relaxed) + 1,
         ours: watch::Sender::new(false),
@@ -423,6 +435,16 @@ impl Drop for Active<'_> {
     }
 }
 
+/// Publishes how this zone's clock differs from the one in the answer to a health check. A Kuma global sends none.
+fn compare_clocks(client: &KdsClient, answer: &tonic::metadata::MetadataMap, sent: u64) {
+    let theirs = answer.get(clock::HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let error = theirs.and_then(|theirs| ClockError::of_peer(theirs, sent, clock::now_ms()));
+    let error = error.map(ClockError::reversed);
+    client
+        .status
+        .send_if_modified(|status| std::mem::replace(&mut status.clock, error) != error);
+}
+
 /// Calls HealthCheck at once and then at the global's interval. An Ursa global is called often enough to notice within seconds that it is dead or
 /// unreachable.
 async fn health(session: &Session<'_>) -> String {
@@ -431,9 +453,15 @@ async fn health(session: &Session<'_>) -> String {
         let is_ours = *ours.borrow_and_update();
         let heard = session.heard.load(Ordering::Relaxed);
         let patience = if is_ours { HEARTBEAT_TIMEOUT } else { HEALTH_CHECK_TIMEOUT };
-        let answered = within(patience, session.global().health_check(session.request(ZoneHealthCheckRequest {}))).await;
+        let sent = clock::now_ms();
+        let mut global = session.global();
+        let call = global.health_check(session.request(ZoneHealthCheckRequest {}));
+        let answered = session.progress.unless_stalled(patience, call).await;
         let (heartbeat, interval) = match answered {
-            Ok(Ok(response)) => (heartbeat(response.metadata()), response.into_inner().interval),
+            Ok(Ok(response)) => {
+                compare_clocks(session.client, response.metadata(), sent);
+                (heartbeat(response.metadata()), response.into_inner().interval)
+            }
             Ok(Err(status)) if status.code() == Code::Unimplemented => return std::future::pending().await,
             Ok(Err(status)) => return failure(session.address, &status),
             // The answer is queued behind the content that the global is sending.

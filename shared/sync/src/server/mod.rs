@@ -451,6 +451,9 @@ impl GlobalKdsService for KdsServer {
         let mut response = Response::new(ZoneHealthCheckResponse { interval: Some(interval) });
         let heartbeat = HEARTBEAT.saturating_mul(self.inner.slowdown());
         response.metadata_mut().insert(HEARTBEAT_HEADER, heartbeat.as_secs().into());
+        response
+            .metadata_mut()
+            .insert(ursa_runtime::clock::HEADER, ursa_runtime::clock::now_ms().into());
         if let Some(limit) = zone_acks::asked(request.metadata()) {
             zone_acks::answer(&self.inner, &caller, limit).await?.write(response.metadata_mut());
         }

@@ -8,11 +8,6 @@ use anyhow::Context as _;
 use axum::http::{HeaderMap, HeaderValue, Request, Uri, header};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
 use opentelemetry_proto::tonic::{
     collector::metrics::v1::{ExportMetricsServiceRequest, ExportMetricsServiceResponse},
     common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value},
@@ -46,7 +41,7 @@ const NANOS: u64 = 1_000_000_000;
 /// The connection to one collector.
 pub struct Exporter {
     ledger: Arc<Mutex<Ledger>>,
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: ursa_runtime::outbound::Client<Full<Bytes>>,
     url: Uri,
     headers: HeaderMap,
     interval: Duration,
@@ -68,16 +63,11 @@ impl Exporter {
             .transpose()
             .context("traffic.otlp.ca_file")?;
         let trust = tls::public_client_config(ca.as_ref().map(AsRef::as_ref)).context("traffic.otlp.ca_file")?;
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(trust)
-            .https_or_http()
-            .enable_http1()
-            .build();
         let mut headers = settings.header_map().map_err(anyhow::Error::msg)?;
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
         Ok(Some(Self {
             ledger: traffic.ledger.clone(),
-            client: Client::builder(TokioExecutor::new()).build(connector),
+            client: ursa_runtime::outbound::client(trust),
             url,
             headers,
             interval: settings.interval,

@@ -1,0 +1,62 @@
+//! Compares the clocks of two machines. Certificates and tokens are rejected when clocks are far apart.
+use std::fmt;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// HTTP header or gRPC metadata with the sender's clock, in milliseconds since 1970.
+pub const HEADER: &str = "ursa-clock";
+/// The largest difference that is not reported, in milliseconds. Kuma's certificates allow no more.
+const TOLERANCE: u64 = 10_000;
+
+/// This machine's clock, in milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// How far one clock is ahead of another, in milliseconds. It is negative if the clock is behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockError(i64);
+
+impl ClockError {
+    /// Returns `None` if the difference is harmless.
+    pub fn new(ahead_ms: i64) -> Option<Self> {
+        (ahead_ms.unsigned_abs() > TOLERANCE).then_some(Self(ahead_ms))
+    }
+
+    /// Compares a peer's clock, which it read after `sent` and before `received` by this machine's. The delay is never taken for an error.
+    pub fn of_peer(theirs: u64, sent: u64, received: u64) -> Option<Self> {
+        let nearest = theirs.max(sent).min(received);
+        Self::new(theirs.checked_signed_diff(nearest)?)
+    }
+
+    /// The error of the other clock of the pair.
+    pub fn reversed(self) -> Self {
+        Self(self.0.saturating_neg())
+    }
+}
+
+/// Writes, for example, `40 s behind` or `3 min ahead of`.
+impl fmt::Display for ClockError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let direction = if self.0 < 0 { "behind" } else { "ahead of" };
+        // Rounded, so that repeated events have the same text.
+        match self.0.unsigned_abs().saturating_add(2_500) / 5_000 * 5 {
+            seconds @ ..120 => write!(f, "{seconds} s {direction}"),
+            seconds => write!(f, "{} min {direction}", (seconds + 30) / 60),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_answer_is_no_wrong_clock() {
+        let error = |theirs: u64| ClockError::of_peer(theirs * 1000, 1_000_000, 1_060_000);
+        for (theirs, text) in [(990, ""), (1030, ""), (1070, ""), (959, "40 s behind"), (1240, "3 min ahead of")] {
+            assert_eq!(error(theirs).map(|error| error.to_string()).unwrap_or_default(), text);
+        }
+        assert_eq!(error(959).unwrap().reversed().to_string(), "40 s ahead of");
+    }
+}

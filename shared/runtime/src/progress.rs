@@ -1,0 +1,129 @@
+//! Timeouts that wait as long as a connection moves bytes. On a slow link, a large message takes longer than any fixed limit, and delays small ones.
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+
+use crate::lease::{self, Expired};
+
+/// Bytes that may wait in the kernel before they are sent (`TCP_NOTSENT_LOWAT`). With so few, a write succeeds only when the link has moved bytes.
+const UNSENT: u32 = 64 << 10;
+/// Smallest read or write that counts as progress. Pings and requests without data are smaller.
+const BULK_BYTES: usize = 1024;
+
+/// The last time at which a connection sent or received a part of a large message. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Progress(Arc<Mutex<Instant>>);
+
+impl Default for Progress {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(Instant::now())))
+    }
+}
+
+impl Progress {
+    /// Runs `call` until no bytes have moved for `limit`.
+    ///
+    /// # Errors
+    /// The call has not ended by then.
+    pub async fn unless_stalled<F: Future>(&self, limit: Duration, call: F) -> Result<F::Output, Expired> {
+        let (mut call, mut wait) = (pin!(call), limit);
+        loop {
+            if let Ok(answer) = lease::within(wait, call.as_mut()).await {
+                return Ok(answer);
+            }
+            wait = limit.saturating_sub(self.age());
+            if wait.is_zero() {
+                return Err(Expired(limit));
+            }
+        }
+    }
+
+    /// The time since bytes last moved.
+    pub fn age(&self) -> Duration {
+        self.0.lock().elapsed()
+    }
+
+    fn note(&self, bytes: usize) {
+        if bytes >= BULK_BYTES {
+            *self.0.lock() = Instant::now();
+        }
+    }
+}
+
+/// A TCP connection that records its [`Progress`].
+#[derive(Debug)]
+pub struct MeteredStream {
+    stream: TcpStream,
+    progress: Progress,
+}
+
+impl MeteredStream {
+    /// Wraps a connection, and shortens its queue in the kernel.
+    pub fn new(stream: TcpStream, progress: Progress) -> Self {
+        // Some sandboxes lack the option. A large message then seems to stop early, when the kernel has taken it.
+        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT) {
+            tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
+        }
+        Self { stream, progress }
+    }
+}
+
+impl AsyncRead for MeteredStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        read.map_ok(|()| self.progress.note(buf.filled().len() - before))
+    }
+}
+
+impl AsyncWrite for MeteredStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+        written.map(|written| written.inspect(|bytes| self.progress.note(*bytes)))
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        written.map(|written| written.inspect(|bytes| self.progress.note(*bytes)))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_lasts_while_large_writes_succeed_but_pings_do_not_count() {
+        for (written, is_answered) in [(BULK_BYTES, true), (39, false)] {
+            let progress = Progress::default();
+            let call = async {
+                for _ in 0..100 {
+                    tokio::time::sleep(SECOND).await;
+                    progress.note(written);
+                }
+            };
+            assert_eq!(progress.unless_stalled(2 * SECOND, call).await.is_ok(), is_answered);
+        }
+    }
+}
