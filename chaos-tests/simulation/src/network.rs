@@ -32,7 +32,7 @@ use crate::process_pause::ProcessPause;
 use crate::trace::Trace;
 
 /// A connection without any sign of the other side is closed after this time, as by the store's HTTP/2 keep-alive. Calls on it fail.
-const KEEPALIVE: Duration = Duration::from_millis(1500);
+const KEEPALIVE: Duration = Duration::from_millis(2500);
 
 /// One process of a node, from its start to its end.
 #[derive(Clone, Debug)]

@@ -188,19 +188,31 @@ fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (Settings, Link, 
     (settings, link, behaviour, rng.random_range(2..7))
 }
 
+/// The round trip between the nodes that distance causes. In seeds that end in 7, they are in different regions.
+fn round_trip(seed: u64) -> Duration {
+    match seed % 30 {
+        7 => ms(300),
+        17 => ms(150),
+        27 => ms(70),
+        _ => Duration::ZERO,
+    }
+}
+
 async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> Report {
     let trace = Trace::new(options.keep);
     let judge = Judge::new(trace.clone());
     let votes = Votes::new(judge.clone());
     let mut rng = StdRng::seed_from_u64(seed);
-    let (mut settings, link, mut behaviour, clients) = draw(&mut rng, tls);
+    let (mut settings, mut link, mut behaviour, clients) = draw(&mut rng, tls);
+    let distance = round_trip(seed) / 2;
+    link.delay = link.delay.start + distance..link.delay.end + distance;
     if options.quiet {
         behaviour.think = LEISURE;
     }
     settings.encrypted = !seed.is_multiple_of(4);
     note!(
         trace,
-        "seed {seed}: {} nodes, a snapshot every {}, {:?}, {behaviour:?}, {clients} clients",
+        "seed {seed}: {} nodes {distance:?} apart, a snapshot every {}, {:?}, {behaviour:?}, {clients} clients",
         settings.nodes,
         settings.timings.snapshot_every,
         settings.log

@@ -310,6 +310,7 @@ impl Zone {
             observed: memory.observed.clone(),
             events: Default::default(),
             issuer_keys: None,
+            other_zones: None,
             sign: ursa_zone_cp::signing::signers(None, None),
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));

@@ -9,6 +9,7 @@ use time::OffsetDateTime;
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_runtime::clock::{ClockError, now_ms};
 
 use super::why::Form;
 use crate::access::Access;
@@ -16,6 +17,7 @@ use crate::report::{Finding, Verdict};
 use crate::resource::json as as_json;
 use crate::terminal::{Colour, Paint, print, print_data, width};
 
+mod clocks;
 mod credentials;
 mod mesh;
 mod planes;
@@ -37,10 +39,12 @@ pub struct Check {
 /// One check: its name and its function. The function returns no findings if the check does not apply.
 type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
 
-const CHECKS: [Row; 16] = [
+const CHECKS: [Row; 18] = [
     ("nodes", planes::nodes),
     ("leader", planes::leader),
     ("members", planes::members),
+    ("round-trips", planes::round_trips),
+    ("clocks", clocks::differences),
     ("disk", planes::disk),
     ("token", credentials::token),
     ("certificate", credentials::of_node),
@@ -57,7 +61,7 @@ const CHECKS: [Row; 16] = [
 ];
 
 /// The API paths to fetch, once each. Lists are read completely.
-const PATHS: [&str; 13] = [
+const PATHS: [&str; 14] = [
     "/",
     "/cluster",
     "/zones/_overview",
@@ -71,6 +75,7 @@ const PATHS: [&str; 13] = [
     "/events?type=Warning&reason=CertificateNotIssued&since=1h",
     webhooks::MISSING,
     webhooks::RESTORED,
+    clocks::EVENTS,
 ];
 
 /// The input of all checks: API responses and the user's context.
@@ -84,6 +89,8 @@ struct Facts {
     /// The flags that chose the control plane. A printed command repeats them.
     access: Access,
     now: Option<OffsetDateTime>,
+    /// How this machine's clock differs from the control plane's, if that matters.
+    own_clock: Option<ClockError>,
 }
 
 impl Facts {
@@ -94,7 +101,7 @@ impl Facts {
             .iter()
             .map(|address| (address.clone(), client.probe(address).map(|error| error.to_string())))
             .collect();
-        let mut answers = BTreeMap::new();
+        let (mut answers, began) = (BTreeMap::new(), now_ms());
         for path in PATHS {
             let is_list = path != "/" && !matches!(path, "/cluster" | "/zones/_applied" | "/held-removals");
             let answer = match is_list {
@@ -107,7 +114,10 @@ impl Facts {
                 Err(error) => return Err(error),
             }
         }
+        let theirs = answers.get("/cluster").and_then(|cluster| cluster["clockMs"].as_u64());
+        let their_clock = theirs.and_then(|theirs| ClockError::of_peer(theirs, began, now_ms()));
         Ok(Self {
+            own_clock: their_clock.map(ClockError::reversed),
             answers,
             nodes,
             context,

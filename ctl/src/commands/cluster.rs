@@ -124,9 +124,15 @@ impl Cluster {
     }
 }
 
+/// Describes a leader that has committed none of its entries for five seconds, if there is one.
+pub(super) fn stalled_leader(cluster: &Value) -> Option<String> {
+    let seconds = cluster["commitWaitMs"].as_u64()? / 1000;
+    (seconds >= 5).then(|| format!("node {} leads, but has committed nothing for {seconds} s", cluster["leader"]))
+}
+
 fn status(cluster: &Value) -> String {
     let paint = Paint::stdout();
-    let mut table = Table::new(["NODE", "STATUS", "ROLE", "ADDRESS", "REVISION", "WHY"]).with_text();
+    let mut table = Table::new(["NODE", "STATUS", "ROLE", "ADDRESS", "REVISION", "ROUND TRIP", "WHY"]).with_text();
     for member in items(cluster, "/members") {
         let why = match [text(member, "/problem"), text(member, "/unreachable")]
             .into_iter()
@@ -152,6 +158,10 @@ fn status(cluster: &Value) -> String {
             role(cluster, member).into(),
             text(member, "/address").into(),
             revision.into(),
+            member["roundTripMs"]
+                .as_u64()
+                .map_or_else(String::new, |millis| format!("{millis} ms"))
+                .into(),
             why.into(),
         ]);
     }
@@ -159,6 +169,12 @@ fn status(cluster: &Value) -> String {
     let mut field = |name: &str, value: &str| out += &format!("{:<13} {}\n", format!("{name}:"), line(value));
     let has_quorum = cluster["quorum"] == true;
     field("Majority", if has_quorum { "yes" } else { "no: nothing can be changed" });
+    if let Some(problem) = stalled_leader(cluster) {
+        field("Stalled", &problem);
+    }
+    if !text(cluster, "/timingsProblem").is_empty() {
+        field("Timings", text(cluster, "/timingsProblem"));
+    }
     for reason in items(cluster, "/notReady") {
         field("Not ready", reason.as_str().unwrap_or_default());
     }

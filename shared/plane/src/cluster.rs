@@ -20,7 +20,7 @@ use ursa_runtime::{
 use ursa_store::{ClusterConfig, NodeTls, PeerNode, QuorumContact, Role, Store};
 use ursa_sync::Quorum;
 
-use crate::config::{Cluster, FirstStart, Timing};
+use crate::config::{Cluster, FirstStart};
 
 /// Maximum size of the join token file. A token has a few hundred bytes.
 const MAX_TOKEN: u64 = 64 * 1024;
@@ -38,8 +38,8 @@ const BEHIND: &str = "behind";
 const NO_VOTE: &str = "vote";
 
 /// How long a contact with a majority, or with a node, counts as recent.
-pub(crate) fn contact(timing: Timing) -> Duration {
-    CONTACT.max(timing.election_max * 2)
+pub(crate) fn contact(store: &Store) -> Duration {
+    CONTACT.max(store.timings().election_max * 2)
 }
 
 /// Reads the node's certificate from its files.
@@ -125,24 +125,12 @@ impl Quorum for StoreQuorum {
 
 /// Keeps the process unready while it cannot answer linearizable reads, and while it has no vote if it `needs_vote`, until cancelled.
 /// The process is unready from this call on, not only from the first poll: the caller's own guards may be gone by then.
-pub(crate) fn watch_readiness(
-    store: Store,
-    patience: Duration,
-    needs_vote: bool,
-    readiness: Readiness,
-    cancel: CancellationToken,
-) -> impl Future<Output = ()> {
+pub(crate) fn watch_readiness(store: Store, needs_vote: bool, readiness: Readiness, cancel: CancellationToken) -> impl Future<Output = ()> {
     let guard = readiness.guard(NO_QUORUM);
-    follow_readiness(store, patience, needs_vote, (readiness, guard), cancel)
+    follow_readiness(store, needs_vote, (readiness, guard), cancel)
 }
 
-async fn follow_readiness(
-    store: Store,
-    patience: Duration,
-    needs_vote: bool,
-    (readiness, guard): (Readiness, ReadinessGuard),
-    cancel: CancellationToken,
-) {
+async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (Readiness, ReadinessGuard), cancel: CancellationToken) {
     let (mut leader, contact) = (store.leader(), store.quorum_contact());
     let mut ticker = heartbeat::every(READINESS, &cancel);
     let mut unready = Some((NO_QUORUM, guard));
@@ -153,6 +141,7 @@ async fn follow_readiness(
         // A change of leader alone does not make the node unready: requests wait for the next leader. Otherwise all nodes would be unready
         // at the same time, for an event that takes less than a second.
         leader.mark_unchanged();
+        let patience = self::contact(&store);
         let in_contact = recovered && contact.borrow().age() < patience;
         let why = match (in_contact, &unready) {
             (false, _) => Some(NO_QUORUM),
@@ -225,7 +214,7 @@ mod tests {
             .unwrap();
         let readiness = Readiness::new();
         assert!(readiness.is_ready());
-        let _not_polled = watch_readiness(store, CONTACT, false, readiness.clone(), CancellationToken::new());
+        let _not_polled = watch_readiness(store, false, readiness.clone(), CancellationToken::new());
         assert!(!readiness.is_ready());
     }
 

@@ -96,8 +96,8 @@ pub struct Cluster {
     /// Addresses at which only this node reaches some members, for example through a forwarder. Default empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dial: Vec<Member>,
-    /// Interval of the leader's heartbeats. It must be the same on all nodes, like the two timeouts below, and more than twice the longest
-    /// round trip between two nodes; the default suits round trips of up to about 40 ms. Default 80ms.
+    /// Interval of the leader's heartbeats. It must be the same on all nodes, like the two timeouts below. While all three have their
+    /// defaults, they grow with the round trips between the nodes. Default 80ms.
     #[serde(with = "humantime_serde")]
     pub heartbeat: Duration,
     /// Shortest time without a heartbeat before a node stands for election: at least three heartbeats. Default 240ms.

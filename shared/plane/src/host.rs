@@ -247,14 +247,13 @@ impl Host {
                 nodes::follow(&phases.back, &store, group.as_ref());
                 let (watched, ready, needs_vote) = (store.clone(), readiness.clone(), cluster.ready_with_vote_only);
                 tasks.spawn("readiness", OnExit::Shutdown, move |cancel| {
-                    cluster::watch_readiness(watched, cluster::contact(timing), needs_vote, ready, cancel)
+                    cluster::watch_readiness(watched, needs_vote, ready, cancel)
                 });
             }
             shown.set(status::Parts {
                 store: store.clone(),
                 group: group.clone(),
                 readiness: readiness.clone(),
-                timing,
             });
             registry.lock().register_collector(Box::new(ClusterMetrics(shown.clone())));
             failing.0 = None;

@@ -104,6 +104,9 @@ impl Collector for ClusterMetrics {
         let help = "Time since a majority was in contact";
         let age = encoder.encode_descriptor("raft_quorum_age", help, Some(&Unit::Seconds), MetricType::Gauge)?;
         ConstGauge::new(seconds(view.quorum_age_ms)).encode(age)?;
+        let help = "How long the leader has had entries without committing one";
+        let wait = encoder.encode_descriptor("raft_commit_wait", help, Some(&Unit::Seconds), MetricType::Gauge)?;
+        ConstGauge::new(seconds(view.commit_wait_ms)).encode(wait)?;
         let help = "Syncs of the log since the start";
         let syncs = encoder.encode_descriptor("store_log_syncs", help, None, MetricType::Counter)?;
         ConstCounter::new(view.log_syncs).encode(syncs)?;
@@ -146,6 +149,13 @@ impl Collector for ClusterMetrics {
         let mut healthy = encoder.encode_descriptor("raft_member_healthy", "Whether a member was heard lately", None, MetricType::Gauge)?;
         for member in &view.members {
             gauge(flag(member.healthy), healthy.encode_family(&[("member", member.id.to_string())])?)?;
+        }
+        let help = "Round trip between this node and a member";
+        let mut trips = encoder.encode_descriptor("raft_member_round_trip", help, Some(&Unit::Seconds), MetricType::Gauge)?;
+        for member in &view.members {
+            if let Some(millis) = member.round_trip_ms {
+                ConstGauge::new(seconds(millis)).encode(trips.encode_family(&[("member", member.id.to_string())])?)?;
+            }
         }
         let help = "Newest feature level that a member knows, as it reports";
         let mut levels = encoder.encode_descriptor("store_member_feature_level_max", help, None, MetricType::Gauge)?;

@@ -18,11 +18,10 @@ use axum::{
 use serde::Serialize;
 use ursa_model::Kind;
 use ursa_runtime::Readiness;
-use ursa_store::{Levels, Peers, Role, Store};
+use ursa_store::{Levels, Peers, Role, Store, StoreStatus};
 
 use crate::{
     cluster,
-    config::Timing,
     encryption::EncryptionView,
     group::{Group, NodeStatus},
 };
@@ -33,7 +32,6 @@ pub(crate) struct Parts {
     /// `None` in a zone.
     pub(crate) group: Option<Group>,
     pub(crate) readiness: Readiness,
-    pub(crate) timing: Timing,
 }
 
 /// The source of `GET /cluster` and its metrics. It is empty until the store is open.
@@ -116,6 +114,16 @@ pub(crate) struct ClusterView {
     /// When the certificate of this node expires, in seconds since 1970. Only for a node of a cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) certificate_ends: Option<i64>,
+    /// How long the leader has had entries without committing one, as it reports.
+    pub(crate) commit_wait_ms: u64,
+    /// This node's clock, in milliseconds since 1970.
+    clock_ms: u64,
+    /// The longest round trip between any two members.
+    longest_round_trip_ms: u64,
+    /// What is wrong, if the timings are too short for that round trip.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timings_problem: Option<String>,
+    /// The timings that apply now.
     heartbeat_ms: u64,
     election_timeout_min_ms: u64,
     election_timeout_max_ms: u64,
@@ -153,6 +161,12 @@ pub(crate) struct MemberView {
     pub(crate) feature_levels: Option<Levels>,
     #[serde(skip_serializing_if = "Option::is_none")]
     answered_ago_ms: Option<u64>,
+    /// The round trip between this node and the member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) round_trip_ms: Option<u64>,
+    /// How far its clock is ahead of this node's; negative if it is behind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clock_ahead_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     unreachable: Option<String>,
     /// The error of the connection to it, or how its configuration differs.
@@ -188,13 +202,22 @@ fn logs(status: &NodeStatus) -> Logs {
     }
 }
 
+/// Explains timings that a user has set too short for the distance between the nodes.
+fn timings_problem(status: &StoreStatus) -> Option<String> {
+    let (round_trip, lease) = (status.longest_round_trip, status.timings.election_max);
+    // The leader's last acknowledged heartbeat is up to two round trips old. One more leaves no room for a late packet.
+    (!status.timings.adaptive && round_trip * 3 > lease).then(|| {
+        format!(
+            "the longest round trip between two nodes is {} ms, too long for cluster.election_timeout_max ({lease:?}): set it to {}ms, \
+             or remove it with cluster.election_timeout_min and cluster.heartbeat, so that they follow the round trips",
+            millis(round_trip),
+            millis(ursa_store::lease_for(round_trip))
+        )
+    })
+}
+
 fn view(parts: &Parts) -> ClusterView {
-    let Parts {
-        store,
-        group,
-        readiness,
-        timing,
-    } = parts;
+    let Parts { store, group, readiness } = parts;
     let status = store.status();
     let not_ready = readiness.unready();
     let mine = NodeStatus::of(&status, not_ready.is_empty());
@@ -210,7 +233,7 @@ fn view(parts: &Parts) -> ClusterView {
         let peer = status.peers.get(id);
         let hears = observed.get(id);
         let answered = peer.and_then(|p| p.answered_ago);
-        let heard = hears.is_some_and(|p| p.connected) || answered.is_some_and(|ago| ago < cluster::contact(*timing));
+        let heard = hears.is_some_and(|p| p.connected) || answered.is_some_and(|ago| ago < cluster::contact(store));
         let refused = peer.and_then(|p| p.problem.as_ref());
         let full = match this_node {
             true => status.disk_refuses.clone(),
@@ -234,6 +257,8 @@ fn view(parts: &Parts) -> ClusterView {
                 false => peer.and_then(|p| p.levels),
             },
             answered_ago_ms: answered.map(millis),
+            round_trip_ms: peer.and_then(|p| p.round_trip).map(millis),
+            clock_ahead_ms: word.as_ref().and_then(|w| w.clock_ahead_ms),
             unreachable: peer.and_then(|p| p.unreachable.clone()),
             problem: refused
                 .map(ToString::to_string)
@@ -267,9 +292,13 @@ fn view(parts: &Parts) -> ClusterView {
         admitted: status.admitted,
         not_ready,
         certificate_ends: store.peers().map(Peers::certificate_ends),
-        heartbeat_ms: millis(timing.heartbeat),
-        election_timeout_min_ms: millis(timing.election_min),
-        election_timeout_max_ms: millis(timing.election_max),
+        commit_wait_ms: millis(status.leader.and_then(told).map_or(Duration::ZERO, |leader| leader.commit_wait)),
+        clock_ms: ursa_runtime::clock::now_ms(),
+        longest_round_trip_ms: millis(status.longest_round_trip),
+        timings_problem: timings_problem(&status),
+        heartbeat_ms: millis(status.timings.heartbeat),
+        election_timeout_min_ms: millis(status.timings.election_min),
+        election_timeout_max_ms: millis(status.timings.election_max),
         encryption: store.encryption().into(),
         members: members.collect(),
     }

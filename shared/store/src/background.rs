@@ -78,8 +78,7 @@ pub(crate) fn spawn(store: &Store, tasks: &Tasks) {
             space::hand_over(weak(), peers.clone(), refused(), inner.closing.clone()),
         );
         run.spawn("store-greetings", hellos(peers.clone(), inner.closing.clone()));
-        let timings = inner.config.timings;
-        run.spawn("store-quorum", quorum::run(weak(), peers.clone(), timings, inner.closing.clone()));
+        run.spawn("store-quorum", quorum::run(weak(), peers.clone(), inner.closing.clone()));
     }
 }
 

@@ -57,7 +57,7 @@ mod tests;
 pub use error::{Error, OpenError};
 pub use folder::{holds_node, node_in};
 pub use level::Levels;
-pub use net::{ClusterConfig, NodeTls, PeerNode, PeerStatus, Peers, QuorumContact, Refusal};
+pub use net::{ClusterConfig, NodeTls, PeerNode, PeerStatus, Peers, QuorumContact, Refusal, lease_for};
 pub use raft::Timings;
 pub use seal::{Encryption, Kek, KeyId};
 pub use store::early::NotEarly;

@@ -6,6 +6,7 @@ mod close;
 mod cluster;
 pub mod early;
 pub(crate) mod encryption;
+mod forward;
 pub mod members;
 pub(crate) mod room;
 mod share;
@@ -78,7 +79,8 @@ pub struct StoreConfig {
     /// Limit for the size of all resources in bytes, without their history. Writes that would exceed it are refused, and those that make
     /// the store smaller are not. Default 2 GiB. The data is kept in memory, where it takes several times as much.
     pub max_bytes: u64,
-    /// Time without an answer after which the outcome of a proposal counts as unknown. Default 10 s.
+    /// Time without an answer after which the outcome of a proposal counts as unknown. Default 10 s. A large proposal, and a group whose
+    /// members are far apart, get more.
     pub propose_timeout: Duration,
     /// Longest wait for a read barrier. Default 5 s.
     pub read_timeout: Duration,
@@ -169,6 +171,12 @@ pub struct StoreStatus {
     pub quorum: bool,
     /// Time since the last contact with a majority.
     pub quorum_age: Duration,
+    /// How long this leader has had entries without committing one. Zero on other nodes.
+    pub commit_wait: Duration,
+    /// The timings that apply now, see [`Store::timings`].
+    pub timings: Timings,
+    /// The longest round trip between any two members.
+    pub longest_round_trip: Duration,
     /// Why the disk of this node refuses writes, if it does.
     pub disk_refuses: Option<String>,
     /// Number of syncs of the log since the start, and their total duration.
@@ -472,8 +480,15 @@ impl Store {
             levels: self.inner.config.levels(),
             recovered: *self.inner.recovered.borrow(),
             admitted: peers.is_none_or(|peers| peers.shared.admitted.load(Ordering::Acquire)),
-            quorum: contact.age() <= raft::lease(&self.inner.config.timings),
+            quorum: contact.age() <= self.timings().election_max,
             quorum_age: contact.age(),
+            commit_wait: peers
+                .and_then(|peers| *peers.shared.uncommitted_since.lock())
+                .map_or(Duration::ZERO, |since| since.elapsed()),
+            timings: self.timings(),
+            longest_round_trip: peers.map_or(Duration::ZERO, |peers| {
+                peers.shared.round_trips.lock().longest(tokio::time::Instant::now())
+            }),
             disk_refuses: self.refusing(),
             syncs: self.inner.log.syncs(),
             bytes: self.inner.size.bytes(),

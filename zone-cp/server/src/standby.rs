@@ -26,7 +26,7 @@ use self::relay::Relay;
 /// The task that ends when another node is active.
 const ACTIVE: &str = "active";
 /// How long a group may lack a leader before its active node becomes a standby. It is much longer than an election, and shorter than a proxy's
-/// timeout.
+/// timeout. Nodes that are far apart wait three election timeouts.
 const LEADERLESS: Duration = Duration::from_secs(5);
 /// Timeout of one attempt to become a voter. The node copies all data first.
 const VOTE: Duration = Duration::from_secs(30);
@@ -132,7 +132,7 @@ pub fn keep(host: &Host) {
                 let next = match known {
                     Some(active) if active != node => return info!(active, "another node is active"),
                     Some(_) => leader.changed().await,
-                    None => match within(LEADERLESS, leader.changed()).await {
+                    None => match within(LEADERLESS.max(store.timings().election_max * 3), leader.changed()).await {
                         Ok(next) => next,
                         Err(_) => return warn!("no node leads the others: this one stands by"),
                     },

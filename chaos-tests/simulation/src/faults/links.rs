@@ -111,14 +111,32 @@ pub async fn bad(world: World, mut rng: StdRng) {
     });
     let ways: Vec<(u64, u64)> = all_ways(&world).into_iter().filter(|_| rng.random_range(0..3_u8) > 0).collect();
     let fault = LinkFault {
-        cut: false,
         delay: most,
         loss,
         twice,
+        ..LinkFault::default()
     };
     let bad = world.network.disturb(&ways, fault);
     pause(how_long(&mut rng)).await;
     drop(bad);
     // Delayed messages may still be on their way.
     pause(most * 2).await;
+}
+
+/// The round trip jumps by up to 300 ms, to one node or between all, and later falls back.
+pub async fn far(world: World, mut rng: StdRng) {
+    let ways = match rng.random() {
+        true => all_ways(&world),
+        false => around(&world, one(&world, &mut rng)),
+    };
+    let distance = ms(rng.random_range(20..=150));
+    let fault = LinkFault {
+        distance,
+        ..LinkFault::default()
+    };
+    let far = world.network.disturb(&ways, fault);
+    pause(ms(rng.random_range(1000..10_000))).await;
+    drop(far);
+    // Delayed messages may still be on their way.
+    pause(distance * 2).await;
 }

@@ -23,7 +23,7 @@ use crate::{ms, note, pause};
 type Fault = fn(World, StdRng) -> BoxFuture<'static, ()>;
 
 /// All faults with their weights.
-const FAULTS: [(&str, u32, Fault); 28] = [
+const FAULTS: [(&str, u32, Fault); 29] = [
     ("kill", 6, |world, rng| Box::pin(crash::kill(world, rng))),
     ("power-loss", 6, |world, rng| Box::pin(crash::power_loss(world, rng))),
     ("power-loss-at-a-write", 8, |world, rng| {
@@ -47,6 +47,7 @@ const FAULTS: [(&str, u32, Fault); 28] = [
     ("some-directions", 6, |world, rng| Box::pin(links::some_directions(world, rng))),
     ("flapping", 3, |world, rng| Box::pin(links::flapping(world, rng))),
     ("bad-links", 6, |world, rng| Box::pin(links::bad(world, rng))),
+    ("round-trip-jumps", 4, |world, rng| Box::pin(links::far(world, rng))),
     ("node-joins", 3, |world, rng| Box::pin(members::joins(world, rng))),
     ("node-leaves", 3, |world, rng| Box::pin(members::leaves(world, rng))),
     ("node-moves", 1, |world, rng| Box::pin(members::moves(world, rng))),

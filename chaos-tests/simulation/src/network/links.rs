@@ -22,6 +22,8 @@ pub struct LinkFault {
     pub cut: bool,
     /// Longest delay. A value below the normal delay has no effect.
     pub delay: Duration,
+    /// Time that every message takes on top of its delay.
+    pub distance: Duration,
     pub loss: f64,
     pub twice: f64,
 }
@@ -72,15 +74,15 @@ impl Links {
 
     /// The current behaviour of one direction.
     pub(super) fn now(&self, from: u64, to: u64) -> Link {
-        let mut link = self.usual.clone();
+        let (mut link, mut distance) = (self.usual.clone(), Duration::ZERO);
         for fault in self.put.get(&(from, to)).into_iter().flat_map(BTreeMap::values) {
             link.cut |= fault.cut;
             link.loss = link.loss.max(fault.loss);
             link.twice = link.twice.max(fault.twice);
-            if fault.delay > link.delay.end {
-                link.delay = Duration::ZERO..fault.delay;
-            }
+            distance = distance.max(fault.distance);
+            link.delay.end = link.delay.end.max(fault.delay);
         }
+        link.delay = link.delay.start + distance..link.delay.end + distance;
         link
     }
 
@@ -131,6 +133,7 @@ mod tests {
         let bad = |delay, loss, twice| LinkFault {
             cut: false,
             delay: ms(delay),
+            distance: Duration::ZERO,
             loss,
             twice,
         };
@@ -138,11 +141,11 @@ mod tests {
         let lossy = links.put(&[(1, 2)], bad(20, 0.3, 0.2));
         let cut = links.put(&[(1, 2)], LinkFault::cut());
         let now = links.now(1, 2);
-        assert_eq!((now.cut, now.delay, now.loss, now.twice), (true, ms(0)..ms(90), 0.3, 0.2));
+        assert_eq!((now.cut, now.delay, now.loss, now.twice), (true, ms(1)..ms(90), 0.3, 0.2));
         links.take_away(cut);
         links.take_away(slow);
         let now = links.now(1, 2);
-        assert_eq!((now.cut, now.delay, now.loss, now.twice), (false, ms(0)..ms(20), 0.3, 0.2));
+        assert_eq!((now.cut, now.delay, now.loss, now.twice), (false, ms(1)..ms(20), 0.3, 0.2));
         // A fault counts even where it changes nothing.
         links.take_away(lossy);
         links.put(&[(1, 2)], LinkFault::default());

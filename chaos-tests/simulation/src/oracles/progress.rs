@@ -1,5 +1,5 @@
 //! Oracle: a majority that can work has a leader, and keeps it. Two things are reported:
-//! - There is no leader for two seconds although a majority is connected in both directions and its disks work.
+//! - There is no leader for two seconds although a majority is connected in both directions and its disks work. The limit grows with the nodes' timings.
 //! - There is an election although neither the leader nor its majority had a fault.
 //!
 //! A leader counts only while a majority answers it. While the voters change, a majority must be one in both the old and the new set. One
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use ursa_store::Role;
+use ursa_store::{Role, Timings};
 
 use crate::note;
 use crate::world::{Running, World};
@@ -16,7 +16,7 @@ use crate::{ms, pause};
 
 /// Interval between samples.
 const PERIOD: Duration = Duration::from_millis(25);
-/// Longest allowed time without a leader.
+/// Longest allowed time without a leader, with the default timings.
 pub const LEADERLESS: Duration = Duration::from_secs(2);
 /// How long a group must have been connected before an election in it counts as an error. By then all members have heard the leader.
 const SETTLED: Duration = Duration::from_secs(1);
@@ -44,6 +44,8 @@ pub struct Observation {
     pub links: Vec<(u64, u64)>,
     /// Somebody asked for a change of leader.
     pub handing_over: bool,
+    /// The largest factor by which a node has lengthened its timings.
+    pub scale: u32,
 }
 
 /// The rules, applied to a sequence of observations. No I/O, no clock.
@@ -60,6 +62,8 @@ pub struct Rules {
     ill: BTreeMap<(u64, u32), Instant>,
     /// The last observed leader, its term, and since when a majority has answered it.
     leading: Option<(u64, u64, Instant)>,
+    /// The largest scale since there was a leader.
+    scale: u32,
     reported: bool,
 }
 
@@ -72,6 +76,7 @@ impl Rules {
             terms: BTreeMap::new(),
             ill: BTreeMap::new(),
             leading: None,
+            scale: 1,
             reported: false,
         }
     }
@@ -126,8 +131,9 @@ impl Rules {
             .map(|(id, sample)| (*id, sample.term));
         if leader.is_some() {
             self.led = now;
-            self.reported = false;
+            (self.reported, self.scale) = (false, 1);
         }
+        self.scale = self.scale.max(observation.scale);
         let known = self.newest_term();
         let rose = self.rose(observation).filter(|rose| Some(rose.1) > known);
         let leader_group = self.leader_group.take().filter(|_| !observation.handing_over);
@@ -141,7 +147,7 @@ impl Rules {
             });
         if let Some((id, term)) = leader {
             let settled = self.groups.iter().filter(|(group, since)| {
-                group.iter().any(|(member, _)| *member == id) && now.saturating_duration_since(**since) >= SETTLED
+                group.iter().any(|(member, _)| *member == id) && now.saturating_duration_since(**since) >= SETTLED * self.scale
             });
             // A leader that is about to be replaced in a newer term does not count.
             let group = settled.min_by_key(|(_, since)| **since);
@@ -157,7 +163,7 @@ impl Rules {
         }
         let since = self.groups.values().map(|since| *since.max(&self.led)).min()?;
         let waited = now.saturating_duration_since(since);
-        (waited > LEADERLESS && !std::mem::replace(&mut self.reported, true))
+        (waited > LEADERLESS * self.scale && !std::mem::replace(&mut self.reported, true))
             .then(|| format!("no leader for {waited:?} although a majority was connected all the time"))
     }
 }
@@ -197,6 +203,11 @@ fn sample(world: &World, running: &Running) -> Sample {
     }
 }
 
+fn scale(running: &Running) -> u32 {
+    let factor = running.store.timings().heartbeat.as_millis() / Timings::default().heartbeat.as_millis();
+    u32::try_from(factor).unwrap_or(u32::MAX)
+}
+
 fn observation(world: &World) -> Observation {
     let up = world.all_running();
     let nodes: BTreeMap<u64, Sample> = up.iter().map(|running| (running.process.node, sample(world, running))).collect();
@@ -209,6 +220,7 @@ fn observation(world: &World) -> Observation {
         nodes,
         links,
         handing_over: world.is_handing_over(),
+        scale: up.iter().map(scale).max().unwrap_or(1),
     }
 }
 
@@ -285,6 +297,7 @@ mod tests {
             nodes: nodes.collect(),
             links: links.to_vec(),
             handing_over: false,
+            scale: 1,
         }
     }
 

@@ -123,13 +123,15 @@ fn the_same_seed_gives_the_same_trace() {
     assert_eq!(hashes.len(), alone.len(), "other seeds give other traces");
 }
 
-/// `make simulate-quiet` runs this for an hour.
+/// `make simulate-quiet` runs this for an hour. In seed 7, the round trip between the nodes is 300 ms.
 #[test]
 fn nobody_is_elected_while_nothing_is_disturbed() {
-    let run = std::process::Command::new(env!("CARGO_BIN_EXE_simulate"))
-        .args(["quiet", "--seed", "3", "--minutes", "3"])
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&run.stdout);
-    assert!(run.status.success() && text.contains("every oracle is content"), "{text}");
+    for seed in ["3", "7"] {
+        let run = std::process::Command::new(env!("CARGO_BIN_EXE_simulate"))
+            .args(["quiet", "--seed", seed, "--minutes", "3"])
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&run.stdout);
+        assert!(run.status.success() && text.contains("every oracle is content"), "{text}");
+    }
 }

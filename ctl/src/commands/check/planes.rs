@@ -24,6 +24,10 @@ pub(super) fn nodes(facts: &Facts) -> Vec<Finding> {
 pub(super) fn leader(facts: &Facts) -> Vec<Finding> {
     let Some(cluster) = facts.get("/cluster") else { return Vec::new() };
     let size = items(cluster, "/members").len();
+    if let Some(problem) = crate::commands::cluster::stalled_leader(cluster) {
+        let advice = "Check the links between the nodes, and their disks. `ursactl cluster transfer` chooses another leader";
+        return vec![Finding::new(Verdict::Failed, format!("Nothing can be changed: {problem}"), advice)];
+    }
     vec![match (cluster["quorum"] == true, cluster["leader"].as_u64()) {
         (true, Some(leader)) if size > 1 => Finding::ok(format!("Node {leader} leads the {size} nodes of the control plane")),
         (true, Some(_)) => Finding::ok("The control plane accepts writes; it has one node"),
@@ -33,6 +37,21 @@ pub(super) fn leader(facts: &Facts) -> Vec<Finding> {
             "Start the other nodes: more than half of them have to run. `ursactl cluster status` shows which are unreachable",
         ),
     }]
+}
+
+pub(super) fn round_trips(facts: &Facts) -> Vec<Finding> {
+    let Some(cluster) = facts.get("/cluster") else { return Vec::new() };
+    let problem = text(cluster, "/timingsProblem");
+    if !problem.is_empty() {
+        return vec![Finding::new(
+            Verdict::Warning,
+            format!("The leader may change often: {problem}"),
+            "",
+        )];
+    }
+    let is_measured = items(cluster, "/members").iter().any(|member| member["roundTripMs"].is_u64());
+    let longest = cluster["longestRoundTripMs"].as_u64().filter(|_| is_measured);
+    Vec::from_iter(longest.map(|longest| Finding::ok(format!("The longest round trip between two nodes is {longest} ms"))))
 }
 
 pub(super) fn members(facts: &Facts) -> Vec<Finding> {

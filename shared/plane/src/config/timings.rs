@@ -61,7 +61,7 @@ pub(super) fn check(cluster: &Cluster, problems: &mut Problems) {
     } = cluster;
     problems.check((HEARTBEAT.0..=HEARTBEAT.1).contains(heartbeat), || {
         format!(
-            "cluster.heartbeat {heartbeat:?} is not between {:?} and {:?}: take a little more than twice the longest round trip between two nodes",
+            "cluster.heartbeat {heartbeat:?} is not between {:?} and {:?}: leave it out, and it follows the round trips between the nodes",
             HEARTBEAT.0, HEARTBEAT.1
         )
     });
@@ -85,11 +85,18 @@ pub(super) fn check(cluster: &Cluster, problems: &mut Problems) {
     });
 }
 
+/// Whether the user has left all three periods at their defaults. Only then do they follow the round trips.
+fn has_default_timings(cluster: &Cluster) -> bool {
+    let periods = |cluster: &Cluster| (cluster.heartbeat, cluster.election_timeout_min, cluster.election_timeout_max);
+    periods(cluster) == periods(&Cluster::default())
+}
+
 /// Puts the periods, and the timeouts that must not be shorter than a fail-over, into the store's configuration.
 pub(crate) fn apply(cluster: &Cluster, store: &mut StoreConfig) {
     store.timings.heartbeat = cluster.heartbeat;
     store.timings.election_min = cluster.election_timeout_min;
     store.timings.election_max = cluster.election_timeout_max;
+    store.timings.adaptive = has_default_timings(cluster);
     let held = cluster.election_timeout_max * HELD;
     store.read_timeout = store.read_timeout.max(held);
     store.propose_timeout = store.propose_timeout.max(held);
@@ -158,6 +165,10 @@ mod tests {
         assert_eq!(
             (timings.heartbeat, timings.election_min, timings.election_max),
             (MS(700), MS(2100), MS(4000))
+        );
+        assert!(
+            same.timings.adaptive && !timings.adaptive,
+            "periods that a user has set do not change"
         );
         assert_eq!(timings.snapshot_every, defaults.timings.snapshot_every);
         assert_eq!((slow.read_timeout, slow.propose_timeout), (MS(16_000), MS(16_000)));

@@ -176,8 +176,16 @@ pub(crate) fn watch_global(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (mut connected, mut told) = (None, String::new());
+        // A wrong clock is reported every minute, so that `ursactl check` can tell whether it is still wrong.
+        let mut next_clock_report = ursa_runtime::lease::Deadline::after(std::time::Duration::ZERO);
         loop {
             let now = status.borrow_and_update().clone();
+            let clock = now.clock.filter(|_| now.connected.is_some());
+            if let Some(error) = clock.filter(|_| next_clock_report.has_passed()) {
+                let message = format!("the clock of its control plane is {error} that of the global control plane");
+                recorder.record(Report::new(Reason::ClockDiffers, Subject::zone(&zone), message));
+                next_clock_report.renew(std::time::Duration::from_secs(60));
+            }
             match (&now.connected, now.last_error) {
                 (Some(address), _) if connected.as_ref() != Some(address) => {
                     told.clear();
@@ -196,6 +204,7 @@ pub(crate) fn watch_global(
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,
+                () = next_clock_report.passed(), if clock.is_some() => {}
                 changed = status.changed() => if changed.is_err() { return },
             }
         }

@@ -19,6 +19,10 @@ pub struct NodeStatus {
     /// It answers linearizable reads.
     pub ready: bool,
     pub revision: u64,
+    /// How long it has led with entries and without committing one.
+    pub commit_wait: Duration,
+    /// Milliseconds by which its clock is ahead of this node's, less the time that the report took.
+    pub clock_ahead_ms: Option<i64>,
 }
 
 impl NodeStatus {
@@ -31,6 +35,8 @@ impl NodeStatus {
             snapshot: store.snapshot,
             ready,
             revision: store.revision,
+            commit_wait: store.commit_wait,
+            clock_ahead_ms: None,
         }
     }
 }
@@ -51,6 +57,10 @@ impl fmt::Debug for About {
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn clock_ms() -> i64 {
+    i64::try_from(ursa_runtime::clock::now_ms()).unwrap_or(i64::MAX)
 }
 
 pub(super) fn timing_to(timing: Timing) -> peer::Timing {
@@ -85,6 +95,8 @@ pub(super) fn status_to(status: &NodeStatus) -> peer::NodeStatus {
         snapshot: status.snapshot,
         ready: status.ready,
         revision: status.revision,
+        commit_wait_ms: millis(status.commit_wait),
+        clock_ms: Some(clock_ms()),
     }
 }
 
@@ -104,6 +116,8 @@ pub(super) fn status_of(status: peer::NodeStatus) -> NodeStatus {
         snapshot: status.snapshot,
         ready: status.ready,
         revision: status.revision,
+        commit_wait: Duration::from_millis(status.commit_wait_ms),
+        clock_ahead_ms: status.clock_ms.map(|theirs| theirs.saturating_sub(clock_ms())),
     }
 }
 
@@ -122,8 +136,14 @@ mod tests {
                 snapshot: Some(0),
                 ready: true,
                 revision: 7,
+                commit_wait: Duration::from_secs(2),
+                clock_ahead_ms: None,
             };
-            assert_eq!(status_of(status_to(&status)), status);
+            let mut sent = status_to(&status);
+            sent.clock_ms = sent.clock_ms.map(|now| now + 3_600_000);
+            let mut received = status_of(sent);
+            let minutes = received.clock_ahead_ms.take().map(|ahead| (ahead + 30_000) / 60_000);
+            assert_eq!((received, minutes), (status, Some(60)));
         }
         assert_eq!(status_of(peer::NodeStatus::default()), NodeStatus::default());
         let timing = Timing {

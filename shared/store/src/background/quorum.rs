@@ -1,12 +1,12 @@
 //! Tracks the leader's contact with a majority. When it is lost, the leader is muted, so that the others can elect another one
-//! ([`super::check_quorum`] decides when). Also starts and stops openraft's clock ([`super::clock`]). The loop never waits for the calls that it makes.
+//! ([`super::check_quorum`] decides when). Also starts and stops openraft's clock ([`super::clock`]), and fits its speed to the
+//! round trips. The loop never waits for the calls that it makes.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{FuturesUnordered, StreamExt};
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use ursa_runtime::{CancellationToken, heartbeat};
@@ -29,16 +29,19 @@ struct Found {
     /// The member that should lead next.
     next: Option<u64>,
     role: Role,
+    /// The number of committed entries, if this node leads and has more.
+    committing_after: Option<u64>,
 }
 
 /// Records the last contact with a majority, and mutes a leader that nobody answers.
-pub(super) async fn run(inner: Weak<Inner>, peers: Peers, timings: Timings, closing: CancellationToken) {
-    let limits = Limits::of(&timings);
-    let (period, wait) = (timings.sane().heartbeat, timings.sane().election_min);
-    let mut ticker = heartbeat::every(period, &closing);
+pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationToken) {
     let shared = peers.shared.clone();
+    let base = shared.clock.timings();
+    let mut timings = base;
+    let mut ticker = heartbeat::every(timings.heartbeat, &closing);
+    let mut committing_after = None;
     let mut check_quorum = CheckQuorum::Follower;
-    let mut clock = Clock::new(period);
+    let mut clock = Clock::new(timings.heartbeat);
     let mut led = None;
     // Running calls (hellos and leadership transfers). A result of `true` is an answered hello.
     let mut calls: FuturesUnordered<BoxFuture<'static, bool>> = FuturesUnordered::new();
@@ -53,7 +56,14 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, timings: Timings, clos
             }
         }
         let Some(store) = inner.upgrade().map(Store::from) else { return };
+        if base.adaptive && adapt(&peers, &base) {
+            timings = shared.clock.timings();
+            (ticker, clock) = (heartbeat::every(timings.heartbeat, &closing), Clock::new(timings.heartbeat));
+        }
         let found = look(&store, &peers);
+        if std::mem::replace(&mut committing_after, found.committing_after) != committing_after {
+            *shared.uncommitted_since.lock() = committing_after.map(|_| Instant::now());
+        }
         set_clock(&store, clock.next(found.role));
         drop(store);
         if led != found.leads {
@@ -72,7 +82,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, timings: Timings, clos
             answered: (answered + 1) * 2 > found.voters.len(),
         };
         let others = found.voters.iter().copied().filter(|id| *id != peers.node_id());
-        match check_quorum.tick(&limits, seen) {
+        match check_quorum.tick(&Limits::of(&timings), seen) {
             Action::Nothing => {}
             Action::Mute if defects::on(Defect::DeafLeaderTalks) => {}
             Action::Mute => {
@@ -81,7 +91,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, timings: Timings, clos
                 (calls, answered) = (FuturesUnordered::new(), 0);
                 if let (Some(term), Some(next)) = (found.leads, found.next) {
                     let message = transfer_message(peers.node_id(), term, next);
-                    calls.extend(others.map(|id| tell(peers.clone(), id, message.clone(), wait)));
+                    calls.extend(others.map(|id| tell(peers.clone(), id, message.clone(), timings.election_min)));
                 }
             }
             Action::Probe if calls.is_empty() => {
@@ -98,6 +108,23 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, timings: Timings, clos
     }
 }
 
+/// Fits the speed of the core's clock to the round trips. Returns whether it has changed.
+fn adapt(peers: &Peers, base: &Timings) -> bool {
+    let (clock, now) = (&peers.shared.clock, Instant::now());
+    let mut round_trips = peers.shared.round_trips.lock();
+    let (scale, longest_round_trip) = (round_trips.scale(base.election_max, now), round_trips.longest(now));
+    drop(round_trips);
+    let has_changed = scale != clock.scale();
+    if has_changed {
+        clock.set_scale(scale);
+        let Timings {
+            heartbeat, election_max, ..
+        } = clock.timings();
+        tracing::info!(target: "ursa_store::background", ?longest_round_trip, ?heartbeat, election_timeout_max = ?election_max, "the timings follow the round trips between the nodes");
+    }
+    has_changed
+}
+
 fn look(store: &Store, peers: &Peers) -> Found {
     let metrics = store.inner().raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -107,7 +134,7 @@ fn look(store: &Store, peers: &Peers) -> Found {
     if voters == [peers.node_id()] {
         contact.seen_ago(Duration::ZERO); // the only voter is its own majority
     } else if leads && let Some(at) = &metrics.last_quorum_acked {
-        contact.seen_ago(at.elapsed());
+        contact.seen_ago(at.real_age());
     }
     let role = match leads {
         true => Role::Leader {
@@ -118,6 +145,8 @@ fn look(store: &Store, peers: &Peers) -> Found {
             silence: peers.shared.leader_heard.lock().map(|at| at.elapsed()),
         },
     };
+    let committed = metrics.cluster_committed.as_ref().map(|id| id.index);
+    let committing_after = (leads && committed < metrics.last_log_index).then(|| committed.map_or(0, |index| index + 1));
     let leads = leads.then_some(metrics.current_term);
     drop(metrics);
     Found {
@@ -125,6 +154,7 @@ fn look(store: &Store, peers: &Peers) -> Found {
         voters,
         next: store.furthest(&[]),
         role,
+        committing_after,
     }
 }
 

@@ -34,7 +34,7 @@ use crate::codec::MemberAddress;
 use crate::disk;
 use crate::store::{FirstStart, Inner, Store};
 
-/// Longest wait for the answer to a hello.
+/// Longest wait for the answer to a hello, between near members.
 const HELLO_WAIT: Duration = Duration::from_secs(1);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(300));
 
@@ -60,7 +60,13 @@ pub(crate) async fn say_hello(peers: &Peers, node: u64) -> Result<HelloAnswer, C
 
 async fn send_hello(peers: &Peers, node: u64, words: Bytes) -> Result<HelloAnswer, CallError> {
     let answer = peers
-        .call(node, ConnectionClass::Requests, Method::Hello, words, HELLO_WAIT)
+        .call(
+            node,
+            ConnectionClass::Requests,
+            Method::Hello,
+            words,
+            HELLO_WAIT * peers.shared.clock.scale(),
+        )
         .await?;
     let hello: HelloAnswer = wire::decode(&answer).map_err(CallError::Unheard)?;
     let roster = &peers.shared.roster;

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use ursa_runtime::lease;
+use ursa_runtime::progress::{MeteredStream, Progress};
 use ursa_runtime::throttle::Throttle;
 
 use super::Refusal;
@@ -139,7 +140,7 @@ impl Dialer {
     ///
     /// # Errors
     /// It cannot be reached, or another node answered.
-    pub(super) async fn connect(self: Arc<Self>, node: u64) -> io::Result<TokioIo<TlsStream<TcpStream>>> {
+    pub(super) async fn connect(self: Arc<Self>, node: u64, progress: Progress) -> io::Result<TokioIo<TlsStream<MeteredStream>>> {
         let address = self.addresses.read().get(&node).cloned();
         let Some(address) = address else {
             return Err(io::Error::new(
@@ -147,7 +148,7 @@ impl Dialer {
                 format!("no address of node {node} is known"),
             ));
         };
-        let connected = match lease::within(CONNECT, self.open(node, &address)).await {
+        let connected = match lease::within(CONNECT, self.open(node, &address, progress)).await {
             Ok(connected) => connected,
             Err(expired) => Err(io::Error::new(io::ErrorKind::TimedOut, expired)),
         };
@@ -157,9 +158,10 @@ impl Dialer {
         connected.map(TokioIo::new)
     }
 
-    async fn open(&self, node: u64, address: &str) -> io::Result<TlsStream<TcpStream>> {
+    async fn open(&self, node: u64, address: &str, progress: Progress) -> io::Result<TlsStream<MeteredStream>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        let stream = MeteredStream::new(stream, progress);
         let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
         TlsConnector::from(self.identity.client_config(node)).connect(name, stream).await
     }

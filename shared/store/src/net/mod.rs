@@ -5,19 +5,21 @@
 //! - Every call has a deadline, and nothing here panics.
 //!
 //! Modules:
-//! - Calls: [`tls`] identifies the nodes in the handshake, [`dial`] connects. [`call`] lists the calls, [`peers`] makes them, and
+//! - Calls: [`tls`] identifies the nodes in the handshake, [`dial`] connects, [`connections`] replaces dead connections.
+//!   [`call`] lists the calls, [`peers`] makes them, and
 //!   [`server`] answers them. [`wire`] encodes Raft's messages. [`append_stream`] carries a leader's appends. [`snapshot`] and
 //!   [`receiving`] transfer snapshots.
 //! - Identity: [`roster`] knows who is a member. [`known`] recognises members by their data folders, [`introduction`] makes this node known
 //!   to them. [`admission`] lets a new node take its place.
 //! - State of the members: [`acked`] has what each one acknowledged, [`disks`] whose disk refuses writes, [`apply_lag`] how far this node
-//!   is behind.
+//!   is behind, [`round_trips`] how far away they are.
 //! - [`refusal`]: configuration mistakes, with what to do about them.
 pub(crate) mod acked;
 pub(crate) mod admission;
 pub(crate) mod append_stream;
 pub(crate) mod apply_lag;
 pub(crate) mod call;
+pub(crate) mod connections;
 mod contact;
 mod dial;
 pub(crate) mod disks;
@@ -30,6 +32,7 @@ pub mod peers;
 mod receiving;
 mod refusal;
 pub(crate) mod roster;
+pub(crate) mod round_trips;
 mod serve;
 pub(crate) mod server;
 pub(crate) mod snapshot;
@@ -48,6 +51,7 @@ pub(crate) use contact::Contact;
 pub use contact::QuorumContact;
 pub use peers::{PeerStatus, Peers};
 pub use refusal::Refusal;
+pub use round_trips::lease_for;
 pub use serve::PeerNode;
 pub(crate) use serve::{identified as serve_routes, limits as serve_limits};
 pub use tls::NodeTls;

@@ -12,9 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
-use tonic::transport::{Channel, Endpoint};
+use tokio::time::Instant;
+use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-use tower::service_fn;
 use ursa_proto::peer;
 use ursa_proto::peer::answer::Result as AnswerResult;
 use ursa_proto::peer::raft_client::RaftClient;
@@ -26,21 +26,20 @@ use super::acked::AckedIndexes;
 use super::append_stream::AppendStream;
 use super::apply_lag::ApplyLag;
 use super::call::{CallError, ConnectionClass, Method, call_error};
+use super::connections::{Connections, transfer_time};
 use super::dial::Dialer;
 use super::disks::Disks;
 use super::known::{Instance, Known, PresentedIdentity};
 use super::roster::Roster;
+use super::round_trips::RoundTrips;
 use super::tls::Identity;
 use super::{Contact, Refusal};
 use crate::level::Levels;
 use crate::log::EntryId;
+use crate::raft::{ScaledClock, Timings};
 
-/// Interval of HTTP/2 pings without traffic, and their deadline. A connection over a dead link is closed within 1.5 s. TCP alone would
-/// retry in growing intervals.
-const KEEPALIVE: Duration = Duration::from_millis(500);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bytes in flight per stream and connection. Enough for 80 MB/s at a round trip of 50 ms.
-const WINDOW: u32 = 4 << 20;
+/// Leases without an answer and without progress after which a connection counts as dead.
+const DEAD_AFTER: u32 = 3;
 
 /// One member as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +51,8 @@ pub struct PeerStatus {
     pub unreachable: Option<String>,
     /// Time since the last answer.
     pub answered_ago: Option<Duration>,
+    /// The round trip to the member, if it was measured in the last 10 s.
+    pub round_trip: Option<Duration>,
     /// The feature levels that it has announced.
     pub levels: Option<Levels>,
     /// Why its disk refuses writes, if it does.
@@ -76,7 +77,7 @@ pub(crate) struct Shared {
     pub(crate) admitted: AtomicBool,
     pub(crate) contact: Contact,
     /// When this node last accepted a message of a leader.
-    pub(crate) leader_heard: Mutex<Option<tokio::time::Instant>>,
+    pub(crate) leader_heard: Mutex<Option<Instant>>,
     pub(crate) apply_lag: ApplyLag,
     /// Nothing is sent as a leader, see `background::check_quorum`.
     pub(crate) muted: AtomicBool,
@@ -93,7 +94,12 @@ pub(crate) struct Shared {
     /// Bytes of snapshots that were sent.
     pub(crate) snapshot_bytes: AtomicU64,
     dial: Arc<Dialer>,
-    channels: Mutex<BTreeMap<(u64, ConnectionClass), Channel>>,
+    pub(super) connections: Connections,
+    pub(crate) round_trips: Mutex<RoundTrips>,
+    /// The clock of the Raft core, which knows the timings that apply now.
+    pub(crate) clock: ScaledClock,
+    /// Since when this leader has had entries without committing one.
+    pub(crate) uncommitted_since: Mutex<Option<Instant>>,
     #[cfg(any(test, feature = "testing"))]
     pub(crate) faults: super::faults::Faults,
     /// Replaces the network connections in a simulation.
@@ -128,6 +134,7 @@ pub(crate) struct Parts {
     pub(crate) detours: BTreeMap<u64, String>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) message_limit: usize,
+    pub(crate) timings: Timings,
     pub(crate) disks: Disks,
     #[cfg(any(test, feature = "testing"))]
     pub(crate) transport: Option<Arc<dyn super::transport::Transport>>,
@@ -135,6 +142,7 @@ pub(crate) struct Parts {
 
 impl Peers {
     pub(crate) fn new(node: u64, parts: Parts) -> Self {
+        let dial = Arc::new(Dialer::new(parts.identity, parts.addresses, parts.detours));
         Self {
             shared: Arc::new(Shared {
                 node,
@@ -159,8 +167,11 @@ impl Peers {
                 leader: watch::Sender::new(None),
                 message_limit: parts.message_limit,
                 snapshot_bytes: AtomicU64::new(0),
-                dial: Arc::new(Dialer::new(parts.identity, parts.addresses, parts.detours)),
-                channels: Mutex::default(),
+                connections: Connections::new(dial.clone()),
+                dial,
+                round_trips: Mutex::default(),
+                clock: ScaledClock::new(&parts.timings),
+                uncommitted_since: Mutex::default(),
                 #[cfg(any(test, feature = "testing"))]
                 faults: super::faults::Faults::default(),
                 #[cfg(any(test, feature = "testing"))]
@@ -197,7 +208,7 @@ impl Peers {
     /// A connection to a member for other services on its cluster listener. It is made when first used, and again after it broke. Calls
     /// fail while the member cannot be reached.
     pub fn channel(&self, node: u64) -> Channel {
-        self.class(node, ConnectionClass::OtherServices)
+        self.shared.connections.channel(node, ConnectionClass::OtherServices)
     }
 
     /// Every other member as this node sees it.
@@ -213,6 +224,7 @@ impl Peers {
                     problem: state.problem,
                     unreachable: state.unreachable,
                     answered_ago: state.answered.map(|at| at.elapsed()),
+                    round_trip: self.shared.round_trips.lock().to(id, Instant::now()),
                     levels: announced.get(&id).copied(),
                     disk_refuses: self.shared.disks.of(id),
                 };
@@ -234,7 +246,8 @@ impl Peers {
     pub(crate) fn forget(&self, node: u64) {
         self.shared.dial.forget(node);
         self.shared.disks.note(node, "", false);
-        self.shared.channels.lock().retain(|(id, _), _| *id != node);
+        self.shared.connections.forget(node);
+        self.shared.round_trips.lock().forget(node);
     }
 
     /// Changes the address of a member, unless the configuration overrides it.
@@ -246,29 +259,8 @@ impl Peers {
         &self.shared.dial.identity
     }
 
-    fn class(&self, node: u64, class: ConnectionClass) -> Channel {
-        self.shared
-            .channels
-            .lock()
-            .entry((node, class))
-            .or_insert_with(|| self.open(node))
-            .clone()
-    }
-
-    fn open(&self, node: u64) -> Channel {
-        let dial = self.shared.dial.clone();
-        // The name is not used. The connector chooses the address and does TLS itself.
-        Endpoint::from_static("http://ursa-node")
-            .http2_keep_alive_interval(KEEPALIVE)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(WINDOW)
-            .initial_connection_window_size(WINDOW)
-            .connect_with_connector_lazy(service_fn(move |_| dial.clone().connect(node)))
-    }
-
     pub(crate) fn client(&self, node: u64, class: ConnectionClass) -> RaftClient<Channel> {
-        RaftClient::new(self.class(node, class))
+        RaftClient::new(self.shared.connections.channel(node, class))
             .max_decoding_message_size(self.shared.message_limit)
             .max_encoding_message_size(self.shared.message_limit)
     }
@@ -306,10 +298,10 @@ impl Peers {
             }
         };
         // Boxed, because it is as large as the largest of all calls.
-        self.answered(node, method, Box::pin(ask), limit).await
+        self.answered(node, class, method, Box::pin(ask), limit).await
     }
 
-    /// Sends a leader's append to `node` on its append stream.
+    /// Sends a leader's append to `node` on its append stream. It waits as long as bytes move.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -319,21 +311,23 @@ impl Peers {
         class: ConnectionClass,
         stream: &mut AppendStream,
         payload: Bytes,
-        limit: Duration,
     ) -> Result<Bytes, CallError> {
         self.shared.may_lead()?;
+        // After the last write, the end of the message is still on its way, and a forwarder in between may hold all of it.
+        let limit = self.shared.lease() + transfer_time(payload.len());
         #[cfg(any(test, feature = "testing"))]
         if self.shared.transport.is_some() {
             return self.call(node, class, Method::Append, payload, limit).await;
         }
         let ask = stream.ask(self.client(node, class), self.shared.head(node, payload));
-        self.answered(node, Method::Append, Box::pin(ask), limit).await
+        self.answered(node, class, Method::Append, Box::pin(ask), limit).await
     }
 
-    /// Waits for the answer of `node` until the deadline, and checks it.
+    /// Waits for the answer of `node`, and checks it. For entries, `limit` counts from the last bytes that were sent.
     async fn answered(
         &self,
         node: u64,
+        class: ConnectionClass,
         method: Method,
         ask: impl Future<Output = Result<Response<peer::Answer>, Status>>,
         limit: Duration,
@@ -345,17 +339,33 @@ impl Peers {
             self.shared.faults.answer(node, method, &mut answer).await;
             answer
         };
-        #[cfg(not(any(test, feature = "testing")))]
-        let _ = method;
-        match lease::within(limit, ask).await {
-            Ok(Ok(answer)) => self.shared.hear(node, answer.into_inner()).await,
-            Ok(Err(status)) => Err(call_error(&status)),
-            Err(_) => Err(CallError::Timeout(limit)),
+        let (shared, began) = (&self.shared, Instant::now());
+        let answer = match class {
+            ConnectionClass::Append => shared.connections.progress(node, class).unless_stalled(limit, ask).await,
+            _ => lease::within(limit, ask).await,
+        };
+        let Ok(answer) = answer else {
+            shared.connections.timed_out(node, class, began, shared.lease() * DEAD_AFTER);
+            return Err(CallError::Timeout(limit));
+        };
+        let answer = answer.map_err(|status| call_error(&status))?;
+        shared.connections.answered(node, class);
+        if matches!(
+            (class, method),
+            (ConnectionClass::Control, Method::Append) | (_, Method::PreVote | Method::Hello)
+        ) {
+            shared.round_trips.lock().measured(node, began.elapsed(), Instant::now());
         }
+        shared.hear(node, answer.into_inner()).await
     }
 }
 
 impl Shared {
+    /// The leader's lease at the current distance between the members.
+    pub(crate) fn lease(&self) -> Duration {
+        self.clock.timings().election_max
+    }
+
     /// Notes the committed entry that a follower is about to be told.
     pub(crate) fn tell_committed(&self, committed: Option<EntryId>) {
         let mut told = self.told_committed.lock();
@@ -399,6 +409,7 @@ impl Shared {
 
     fn sender(&self, to: u64) -> peer::Sender {
         let history = *self.history.read();
+        let longest = self.round_trips.lock().own_longest(Instant::now());
         peer::Sender {
             node: self.node,
             history: history.map_or_else(Bytes::new, |history| Bytes::copy_from_slice(&history.0.to_be_bytes())),
@@ -410,6 +421,7 @@ impl Shared {
             levels: Some(self.says_levels()),
             disk_refuses: self.disks.own().unwrap_or_default(),
             disk_closed: self.disks.closed().is_some(),
+            longest_round_trip_ms: u32::try_from(longest.as_millis()).unwrap_or(u32::MAX),
         }
     }
 
@@ -536,6 +548,8 @@ impl Shared {
         }
         self.known.meet(node, found).await?;
         self.disks.note(node, &sender.disk_refuses, sender.disk_closed);
+        let longest = Duration::from_millis(sender.longest_round_trip_ms.into());
+        self.round_trips.lock().reported(node, longest, Instant::now());
         Ok(())
     }
 }

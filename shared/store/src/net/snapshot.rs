@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tonic::Request;
 use ursa_proto::peer::{Call, Chunk};
 use ursa_runtime::heartbeat::Ticker;
-use ursa_runtime::{CancellationToken, heartbeat, lease};
+use ursa_runtime::{CancellationToken, heartbeat};
 
 use super::ConnectionClass;
 use super::call::{CallError, Method, call_error};
@@ -125,7 +125,7 @@ pub(crate) async fn arrived(peers: &Peers, node: u64, id: &str, size: u64) -> Re
     }
 }
 
-/// Sends an open snapshot from `offset` on. `payload` is its head. If the future is dropped, the transfer is cancelled.
+/// Sends an open snapshot from `offset` on. `payload` is its head. It fails when no bytes have moved for `limit`. If the future is dropped, the transfer is cancelled.
 ///
 /// # Errors
 /// See [`CallError`].
@@ -163,7 +163,8 @@ pub(crate) async fn send(
         peers.shared.faults.answer(node, Method::Append, &mut answer).await;
         answer
     };
-    match lease::within(limit, ask).await {
+    let progress = peers.shared.connections.progress(node, ConnectionClass::Snapshots);
+    match progress.unless_stalled(limit, ask).await {
         Ok(Ok(answer)) => peers.shared.hear(node, answer.into_inner()).await,
         Ok(Err(status)) => Err(call_error(&status)),
         Err(_) => Err(CallError::Timeout(limit)),

@@ -16,15 +16,16 @@ const MIN_HEARTBEAT: Duration = Duration::from_millis(10);
 /// machine) has no effect. A slow disk triggers no election, because heartbeats are sent and answered without waiting for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// Heartbeat period of the leader. Default 80 ms. The answer to a heartbeat must come within three quarters of it, so between regions
-    /// it must exceed one and a half round trips. Appends have more time, see `election_min`.
+    /// Heartbeat period of the leader. Default 80 ms. The leader sends the next heartbeat to a member only after its answer.
     pub heartbeat: Duration,
-    /// Shortest time without a leader after which a follower stands for election. Default 240 ms, at least three heartbeats. The leader
-    /// also waits this long for a follower to sync and answer before it sends entries again.
+    /// Shortest time without a leader after which a follower stands for election. Default 240 ms, at least three heartbeats.
     pub election_min: Duration,
     /// Longest such time, and the duration of the leader's lease. Default 450 ms. Two followers rarely stand at the same time, because the
-    /// range of 210 ms has many of openraft's ticks. A tie costs one more timeout.
+    /// range of 210 ms has many of openraft's ticks. A tie costs one more timeout. A node also waits this long for the answer to a
+    /// heartbeat, a vote or a small append.
     pub election_max: Duration,
+    /// Whether the three periods above grow with the round trips between the members (`net::round_trips`). Default true.
+    pub adaptive: bool,
     /// Entries between two snapshots. Default 20,000: with 1 KiB each that is about 20 MiB of log, which are applied in a second at start.
     /// Up to five times as many if the last snapshot was more than half as long as the log after it.
     pub snapshot_every: u64,
@@ -36,6 +37,7 @@ impl Default for Timings {
             heartbeat: Duration::from_millis(80),
             election_min: Duration::from_millis(240),
             election_max: Duration::from_millis(450),
+            adaptive: true,
             snapshot_every: 20_000,
         }
     }
@@ -52,7 +54,18 @@ impl Timings {
             heartbeat,
             election_min,
             election_max,
+            adaptive: self.adaptive,
             snapshot_every: self.snapshot_every.max(1),
+        }
+    }
+
+    /// Returns these timings with all periods multiplied by `scale`.
+    pub(crate) fn times(self, scale: u32) -> Self {
+        Self {
+            heartbeat: self.heartbeat * scale,
+            election_min: self.election_min * scale,
+            election_max: self.election_max * scale,
+            ..self
         }
     }
 }
@@ -76,7 +89,7 @@ pub(crate) fn config(timings: &Timings) -> Config {
         // loss and continued to lead in the same term, it would write another entry at its index. A new term costs one vote. A group of one
         // takes it at once (see `store`).
         enable_leader_restore: Some(false),
-        // For the whole transfer. The default of 200 ms suits only tests.
+        // Counted from the last byte that was sent (`net::snapshot`). The default of 200 ms suits only tests.
         install_snapshot_timeout: 120_000,
         max_payload_entries: 300,
         // Short and constant. A longer backoff costs up to 1.7 s after a network heals.
@@ -106,6 +119,7 @@ mod tests {
                 heartbeat: Duration::from_millis(heartbeat),
                 election_min: Duration::from_millis(min),
                 election_max: Duration::from_millis(max),
+                adaptive: true,
                 snapshot_every: 0,
             };
             let config = config(&timings);

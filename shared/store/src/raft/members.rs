@@ -2,9 +2,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, Instant as _};
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::{self, Deadline};
 
@@ -52,7 +52,7 @@ pub(crate) fn group_state(raft: &Raft, patience: Duration) -> GroupState {
     let heard = metrics.heartbeat.iter().flatten();
     let ever = |id: &u64| heard.clone().any(|(node, at)| node == id && at.is_some());
     let unheard = membership.voter_ids().filter(|id| *id != metrics.id && !ever(id)).collect();
-    let heard = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < patience));
+    let heard = heard.filter(|(_, at)| at.as_ref().is_some_and(|at| at.real_age() < patience));
     let replication = metrics.replication.iter().flatten();
     GroupState {
         nodes: membership.nodes().map(|(id, peer)| (*id, peer.address.clone())).collect(),

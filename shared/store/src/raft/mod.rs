@@ -8,6 +8,7 @@ mod machine;
 pub(crate) mod members;
 mod network;
 mod runtime;
+mod scaled_clock;
 mod snapshot_policy;
 #[cfg(test)]
 mod suite;
@@ -27,6 +28,7 @@ pub(crate) use confirmed::Confirmed;
 pub(crate) use entries::Entries;
 pub(crate) use machine::Machine;
 pub use runtime::Runtime;
+pub(crate) use scaled_clock::ScaledClock;
 pub(crate) use snapshot_policy::SnapshotRequests;
 
 use crate::codec::{MemberAddress, Members, Payload, Proposal, StoredMembers};
@@ -192,10 +194,14 @@ pub(crate) async fn start(
     machine: Machine,
     peers: Option<Peers>,
 ) -> Result<Raft, openraft::errors::Fatal<TypeConfig>> {
+    let clock = peers.as_ref().map(|peers| peers.shared.clock.clone());
     let network = network::Factory {
         peers,
         snapshots: Some(machine.snapshots()),
-        append_wait: timings.sane().election_min,
     };
-    Raft::new(node_id, Arc::new(config(timings)), network, entries, machine).await
+    let start = Box::pin(Raft::new(node_id, Arc::new(config(timings)), network, entries, machine));
+    match clock {
+        Some(clock) => clock.scope(start).await,
+        None => start.await,
+    }
 }

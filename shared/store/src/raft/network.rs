@@ -33,9 +33,6 @@ pub(crate) struct Factory {
     /// `None` in a group of one.
     pub(crate) peers: Option<Peers>,
     pub(crate) snapshots: Option<Arc<Snapshots>>,
-    /// Longest wait for the answer to an append. openraft's own limit is a heartbeat period. The longer one gives a slow sync time to
-    /// finish, instead of sending the entries again.
-    pub(crate) append_wait: Duration,
 }
 
 impl Factory {
@@ -103,15 +100,11 @@ impl Connection {
         }
     }
 
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        class: ConnectionClass,
-        method: Method,
-        action: RPCTypes,
-        payload: Bytes,
-        limit: Duration,
-    ) -> Result<T, RPCError<TypeConfig>> {
-        let answer = self.peers()?.call(self.target, class, method, payload, limit).await;
+    async fn ask<T: DeserializeOwned>(&self, method: Method, action: RPCTypes, payload: Bytes) -> Result<T, RPCError<TypeConfig>> {
+        let peers = self.peers()?;
+        let answer = peers
+            .call(self.target, ConnectionClass::Control, method, payload, peers.shared.lease())
+            .await;
         self.understood(action, answer)
     }
 
@@ -120,21 +113,13 @@ impl Connection {
         answer.map_err(|error| self.failed(action, error))
     }
 
-    async fn ask_vote(
-        &self,
-        method: Method,
-        request: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn ask_vote(&self, method: Method, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let call = VoteCall {
             vote: from_vote(&request.vote),
             last: request.last_log_id.as_ref().map(entry_id),
             transfer: request.leadership_transfer,
         };
-        let limit = option.soft_ttl();
-        let answer: Voted = self
-            .ask(ConnectionClass::Control, method, RPCTypes::Vote, wire::encode(&call), limit)
-            .await?;
+        let answer: Voted = self.ask(method, RPCTypes::Vote, wire::encode(&call)).await?;
         Ok(VoteResponse::new(to_vote(answer.vote), answer.last.map(log_id), answer.granted))
     }
 }
@@ -145,7 +130,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let shared = self.peers()?.shared.clone();
         if let (Some(reason), false) = (shared.disks.closed_of(self.target), request.entries.is_empty()) {
@@ -167,13 +152,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             quorum_age_ms: Some(u64::try_from(contact.age().as_millis()).unwrap_or(u64::MAX)),
         };
         let entries = wire::encode_entries(request.entries.iter().map(|entry| (entry.id(), entry.encode())));
-        let limit = match self.class {
-            ConnectionClass::Control => option.soft_ttl(),
-            _ => option.soft_ttl().max(self.factory.append_wait),
-        };
         let payload = wire::encode_with(&head, &entries);
         let peers = self.peers()?.clone();
-        let answer = peers.append(self.target, self.class, &mut self.stream, payload, limit).await;
+        let answer = peers.append(self.target, self.class, &mut self.stream, payload).await;
         let answer = self.understood(RPCTypes::AppendEntries, answer);
         if defects::on(Defect::StaleAppendAnswer) && matches!(answer, Err(RPCError::Timeout(_) | RPCError::Network(_))) {
             return Ok(AppendEntriesResponse::Success);
@@ -211,21 +192,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         })
     }
 
-    async fn vote(
-        &mut self,
-        request: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(Method::Vote, request, option).await
+    async fn vote(&mut self, request: VoteRequest<TypeConfig>, _: RPCOption) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.ask_vote(Method::Vote, request).await
     }
 
     // The default implementation grants every pre-vote, which would disable pre-votes without notice.
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(Method::PreVote, request, option).await
+    async fn pre_vote(&mut self, request: VoteRequest<TypeConfig>, _: RPCOption) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.ask_vote(Method::PreVote, request).await
     }
 
     async fn full_snapshot(
@@ -279,7 +252,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let call = Transfer {
             from: from_vote(request.from_leader()),
@@ -287,14 +260,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             last: request.last_log_id().map(entry_id),
         };
         let payload = wire::encode(&call);
-        let limit = option.soft_ttl();
-        let answer = self.ask(
-            ConnectionClass::Control,
-            Method::TransferLeader,
-            RPCTypes::TransferLeader,
-            payload,
-            limit,
-        );
+        let answer = self.ask(Method::TransferLeader, RPCTypes::TransferLeader, payload);
         Ok(match answer.await? {
             Transferred::Accepted => Ok(()),
             Transferred::VoteChanged { expected, actual } => Err(TransferLeaderError::VoteChanged {

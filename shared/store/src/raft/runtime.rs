@@ -1,4 +1,4 @@
-//! The async runtime for openraft: tokio, except for very short sleeps.
+//! The async runtime for openraft: tokio on a [`ScaledClock`], except for very short sleeps.
 //!
 //! openraft collects reports of finished I/O for a microsecond. tokio's timers have a resolution of a millisecond, so this would delay each
 //! write by one or two milliseconds, many times its own duration. Here a sleep below that resolution first yields to the other tasks.
@@ -14,6 +14,8 @@ use std::time::Duration;
 use openraft::TokioRuntime;
 use openraft::type_config::AsyncRuntime;
 
+use super::scaled_clock::{ScaledClock, ScaledInstant as Instant, to_real};
+
 /// Resolution of tokio's timers.
 const RESOLUTION: Duration = Duration::from_millis(1);
 /// How long openraft collects reports of I/O (`BATCH_INTERVAL` in its `io_completion_forwarder`).
@@ -28,10 +30,14 @@ pub struct Runtime(TokioRuntime);
 
 #[allow(deprecated, reason = "as above")]
 type Tokio = TokioRuntime;
-type Instant = <Tokio as AsyncRuntime>::Instant;
 
 fn now() -> Instant {
     openraft::Instant::now()
+}
+
+/// Real time until `deadline`.
+fn until(deadline: Instant) -> Duration {
+    to_real(deadline - now())
 }
 
 /// A sleep, or yields until a deadline that is very near.
@@ -47,7 +53,7 @@ impl Future for SleepOrYield {
         match &mut *self {
             Self::Yield { deadline, done: 1.. } if now() >= *deadline => Poll::Ready(()),
             Self::Yield { deadline, done: YIELDS.. } => {
-                *self = Self::Sleep(Box::pin(Tokio::sleep_until(*deadline)));
+                *self = Self::Sleep(Box::pin(Tokio::sleep(until(*deadline))));
                 self.poll(cx)
             }
             Self::Yield { done, .. } => {
@@ -79,14 +85,19 @@ impl AsyncRuntime for Runtime {
         T::Output: openraft::OptionalSend + 'static,
     {
         // Boxed, so that tokio's task code is compiled once per result type.
-        Tokio::spawn(Box::pin(future) as Pin<Box<dyn Future<Output = T::Output> + Send>>)
+        type Task<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+        let task: Task<T::Output> = Box::pin(future);
+        Tokio::spawn(match ScaledClock::current() {
+            Some(clock) => Box::pin(clock.scope(task)) as Task<T::Output>,
+            None => task,
+        })
     }
 
     fn sleep(duration: Duration) -> SleepOrYield {
         if duration < RESOLUTION {
             Self::sleep_until(now() + duration)
         } else {
-            SleepOrYield::Sleep(Box::pin(Tokio::sleep(duration)))
+            SleepOrYield::Sleep(Box::pin(Tokio::sleep(to_real(duration))))
         }
     }
 
@@ -98,16 +109,19 @@ impl AsyncRuntime for Runtime {
         } else if deadline < now + RESOLUTION {
             SleepOrYield::Yield { deadline, done: 0 }
         } else {
-            SleepOrYield::Sleep(Box::pin(Tokio::sleep_until(deadline)))
+            SleepOrYield::Sleep(Box::pin(Tokio::sleep(until(deadline))))
         }
     }
 
     fn timeout<R, F: Future<Output = R> + openraft::OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        Tokio::timeout(duration, future)
+        // The core uses this only for heartbeats, votes and leadership transfers, and gives a heartbeat a single period. `network` waits a lease
+        // for these answers, so that a node can measure a round trip that has just become longer.
+        let least = ScaledClock::current().map_or(Duration::ZERO, |clock| clock.timings().election_max * 3 / 2);
+        Tokio::timeout(to_real(duration).max(least), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + openraft::OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        Tokio::timeout_at(deadline, future)
+        Tokio::timeout(until(deadline), future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

@@ -29,10 +29,12 @@ use crate::net::roster::Roster;
 use crate::net::server::Service;
 use crate::net::tls::Identity;
 use crate::net::{Peers, QuorumContact, admission, serve_limits, serve_routes};
-use crate::raft::{Entry, Machine};
+use crate::raft::{Entry, Machine, Timings};
 
 /// Room for the largest proposal, or for the entries of one request, in a message.
 const MESSAGE_OVERHEAD: usize = 4 << 20;
+/// Leases that outlast a fail-over, which takes a lease, an election timeout, two votes and an entry.
+const FAILOVER_LEASES: u32 = 4;
 
 /// The certificate of this node, if it has other members.
 pub(super) fn identity(config: &StoreConfig) -> Result<Option<Arc<Identity>>, OpenError> {
@@ -86,6 +88,7 @@ pub(super) fn peers(
         addresses: cluster.map(|cluster| cluster.members.clone()).unwrap_or_default(),
         detours: cluster.map(|cluster| cluster.dial.clone()).unwrap_or_default(),
         identity,
+        timings: config.timings,
         message_limit: config.max_changeset_bytes + MESSAGE_OVERHEAD,
         disks: Disks::new(config.data_dir.display().to_string(), refused),
         #[cfg(any(test, feature = "testing"))]
@@ -156,6 +159,18 @@ impl Store {
     /// The other members; `None` in a group of one.
     pub fn peers(&self) -> Option<&Peers> {
         self.inner.peers.as_ref()
+    }
+
+    /// The timings that apply now: the configured ones, or a multiple of them if the members are far apart.
+    pub fn timings(&self) -> Timings {
+        let peers = self.inner.peers.as_ref();
+        peers.map_or_else(|| self.inner.config.timings.sane(), |peers| peers.shared.clock.timings())
+    }
+
+    /// Lengthens a configured timeout if the members are so far apart that a fail-over would outlast it.
+    pub(crate) fn outlasting_a_failover(&self, timeout: Duration) -> Duration {
+        let peers = self.inner.peers.as_ref().filter(|peers| peers.shared.clock.scale() > 1);
+        peers.map_or(timeout, |peers| timeout.max(peers.shared.lease() * FAILOVER_LEASES))
     }
 
     /// The leader, as far as this node knows. A new leader may refuse writes for a few milliseconds. Proposals wait for it.
@@ -243,7 +258,7 @@ impl Store {
         Box::pin(async move {
             let me = self.inner.config.node_id;
             let mut leads = self.leader();
-            let try_for = self.inner.config.timings.sane().election_min;
+            let try_for = self.timings().election_min;
             let mut tried = Vec::new();
             loop {
                 let leader = *leads.borrow_and_update();

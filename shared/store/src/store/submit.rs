@@ -22,30 +22,19 @@ use ursa_runtime::lease::{self, Deadline};
 use ursa_state::{Applied, Changeset, Command, HistoryId, RequestId, Revision, View};
 
 use super::Store;
+use super::forward::{Route, Routes, ask_barrier, pass_on, patience, upload_time};
 use super::room::Room;
 use crate::codec::Proposal;
 use crate::defects::{self, Defect};
 use crate::error::Error;
-use crate::net::call::{CallError, Method};
-use crate::net::wire::{self, Barrier, BarrierCall, ProposeHead, Proposed};
-use crate::net::{ConnectionClass, Peers};
+use crate::net::Peers;
+use crate::net::call::CallError;
+use crate::net::wire::{Barrier, Proposed};
 use crate::raft::TypeConfig;
 
 /// Pause before a request is sent again. A change of leader is usually noticed through a watch. This covers the moments in which a new
 /// leader cannot write yet.
 const RETRY: (Duration, Duration) = (Duration::from_millis(3), Duration::from_millis(50));
-
-/// Longest wait for a leader that may be unreachable, before the request is sent through another member. A working leader answers far
-/// sooner, and a request that arrives twice has its effect once.
-const PATIENCE: Duration = Duration::from_secs(2);
-
-/// How the leader is reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Route {
-    leader: u64,
-    /// The member to call: the leader, or one that forwards the request.
-    via: u64,
-}
 
 /// Why a request must be sent again.
 enum Retry {
@@ -92,10 +81,13 @@ impl Store {
     pub(crate) fn submit<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Applied, Error>> {
         Box::pin(async move {
             let proposal = self.proposal(command)?;
-            let deadline = Deadline::after(self.inner.config.propose_timeout);
+            let timeout = self.outlasting_a_failover(self.inner.config.propose_timeout);
             match self.inner.peers.clone() {
-                None => self.submit_alone(proposal, deadline).await,
-                Some(peers) => self.submit_to_group(&peers, proposal, deadline).await,
+                None => self.submit_alone(proposal, Deadline::after(timeout)).await,
+                Some(peers) => {
+                    let deadline = Deadline::after(timeout + upload_time(&proposal));
+                    self.submit_to_group(&peers, proposal, deadline).await
+                }
             }
         })
     }
@@ -385,7 +377,7 @@ impl Store {
     /// [`Error::NotLeader`], [`Error::Unavailable`] without a quorum, [`Error::Stopped`].
     pub fn read(&self) -> BoxFuture<'_, Result<View, Error>> {
         Box::pin(async move {
-            let deadline = Deadline::after(self.inner.config.read_timeout);
+            let deadline = Deadline::after(self.outlasting_a_failover(self.inner.config.read_timeout));
             let Some(peers) = self.inner.peers.clone() else {
                 let barrier = lease::within(deadline.remaining(), self.barrier()).await;
                 let index = match barrier.map_err(|expired| Error::Unavailable(expired.to_string()))? {
@@ -444,7 +436,7 @@ impl Store {
         let shared = share.join(|| {
             let (inner, peers) = (Arc::downgrade(&self.inner), peers.clone());
             async move {
-                let deadline = Deadline::after(PATIENCE);
+                let deadline = Deadline::after(patience(&peers));
                 if route.via != peers.node_id() {
                     return ask_barrier(&peers, route, deadline).await;
                 }
@@ -465,6 +457,7 @@ impl Store {
             let index = self.inner.applied.borrow().map_or(0, |applied| applied.index);
             return Barrier::At { index };
         }
+        // The core measures this wait on its own clock, which runs slower at a distance.
         let lease = crate::raft::lease(&self.inner.config.timings);
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(lease);
         match self.inner.raft.get_read_linearizer(option).await {
@@ -491,58 +484,6 @@ impl Store {
         self.inner.fatal.notify_one();
         self.why_stopped().unwrap_or_else(|| Chain(fatal).to_string())
     }
-}
-
-/// Chooses the way to the leader: first directly, and after a failure in turn through another member and directly again.
-#[derive(Debug, Default)]
-struct Routes {
-    leader: Option<u64>,
-    tried: usize,
-}
-
-impl Routes {
-    fn route(&mut self, peers: &Peers, leader: u64) -> Route {
-        if self.leader.replace(leader) != Some(leader) {
-            self.tried = 0;
-        }
-        let mut ways = vec![leader];
-        if leader != peers.node_id() {
-            ways.extend(peers.others().into_iter().filter(|id| *id != leader));
-        }
-        let via = ways.get(self.tried % ways.len()).copied().unwrap_or(leader);
-        self.tried += 1;
-        Route { leader, via }
-    }
-}
-
-fn millis(wait: Duration) -> u64 {
-    u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
-}
-
-async fn pass_on(peers: &Peers, route: Route, proposal: &Proposal, deadline: Deadline) -> Result<Proposed, CallError> {
-    let wait = deadline.remaining().min(PATIENCE);
-    let head = ProposeHead {
-        wait_ms: millis(wait),
-        relay: route.via != route.leader,
-    };
-    let payload = wire::encode_with(&head, proposal.encoded());
-    let answer = peers
-        .call(route.via, ConnectionClass::Requests, Method::Propose, payload, wait)
-        .await?;
-    wire::decode(&answer).map_err(CallError::Unheard)
-}
-
-async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline) -> Barrier {
-    let wait = deadline.remaining().min(PATIENCE);
-    let call = BarrierCall {
-        wait_ms: millis(wait),
-        relay: route.via != route.leader,
-    };
-    let answer = peers
-        .call(route.via, ConnectionClass::Requests, Method::Barrier, wire::encode(&call), wait)
-        .await;
-    let answer = answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::Unheard));
-    answer.unwrap_or_else(|error| Barrier::NoQuorum { reason: error.to_string() })
 }
 
 fn expired(reason: impl ToString) -> Barrier {
@@ -592,7 +533,7 @@ mod tests {
             CallError::Unheard(refusal),
             CallError::Unreachable(String::new()),
             CallError::Broken(String::new()),
-            CallError::Timeout(PATIENCE),
+            CallError::Timeout(std::time::Duration::from_secs(2)),
         ];
         assert!(doubtful.into_iter().all(|error| matches!(retry(error), Retry::Doubt(_))));
     }

@@ -167,7 +167,6 @@ async fn a_muted_leader_with_the_longest_log_leads_again() {
     group.wait("the leader is muted", || muted().then_some(())).await;
     let last = |id| group.store(id).status().last_log;
     assert!(last(leader) > last(behind), "it alone holds the newest entry");
-    // Within the deadline of a heartbeat.
     group.cut(leader, behind, Some(Cut::Late(timings().heartbeat * 5 / 8)));
     let begin = Instant::now();
     load.await.unwrap().unwrap();

@@ -56,6 +56,7 @@ async fn nothing_acknowledged_is_lost_over_many_deaths() {
         heartbeat,
         election_min: heartbeat * 3,
         election_max: heartbeat * 11 / 2,
+        adaptive: true,
         snapshot_every: 300,
     };
     let mut group = Group::new(3, timings);

@@ -1,0 +1,112 @@
+//! The connections to the other members, one for each member and purpose, and how a dead one is detected.
+//!
+//! Connections with small messages use HTTP/2 pings. On a slow link, a ping would wait behind a large message. So a connection that carries entries,
+//! proposals or snapshots is replaced when calls time out and no bytes move.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::transport::{Channel, Endpoint};
+use tower::service_fn;
+use ursa_runtime::progress::Progress;
+
+use super::ConnectionClass;
+use super::dial::Dialer;
+
+/// Interval and timeout of pings on connections with small messages. The timeout covers two lost packets at a round trip of 300 ms.
+const PINGS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
+/// Interval and timeout of pings on the other connections. They keep an idle connection open through a NAT.
+const BULK_PINGS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
+/// Bytes in flight per stream and connection. Enough for 80 MB/s at a round trip of 50 ms.
+const WINDOW: u32 = 4 << 20;
+/// The slowest link for which timeouts allow, in bytes per second: 1 Mbit/s.
+const SLOWEST_LINK: u64 = 125_000;
+
+/// The time that `bytes` take on a slow link.
+pub(crate) fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis((bytes as u64).saturating_mul(1000) / SLOWEST_LINK)
+}
+
+#[derive(Debug)]
+struct Connection {
+    /// Created on first use. The simulation never needs one.
+    channel: Option<Channel>,
+    progress: Progress,
+    /// The start of the first call that timed out since the last answer.
+    unanswered_since: Option<Instant>,
+}
+
+/// The connections of one node.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    dial: Arc<Dialer>,
+    open: Mutex<BTreeMap<(u64, ConnectionClass), Connection>>,
+}
+
+fn is_bulk(class: ConnectionClass) -> bool {
+    !matches!(class, ConnectionClass::Control | ConnectionClass::OtherServices)
+}
+
+impl Connections {
+    pub(super) fn new(dial: Arc<Dialer>) -> Self {
+        let open = Mutex::default();
+        Self { dial, open }
+    }
+
+    fn with<T>(&self, node: u64, class: ConnectionClass, work: impl FnOnce(&mut Connection) -> T) -> T {
+        let mut open = self.open.lock();
+        work(open.entry((node, class)).or_insert_with(|| Connection {
+            channel: None,
+            progress: Progress::default(),
+            unanswered_since: None,
+        }))
+    }
+
+    /// The channel to a member. It connects when it is first used, and again after it broke.
+    pub(super) fn channel(&self, node: u64, class: ConnectionClass) -> Channel {
+        self.with(node, class, |connection| {
+            let progress = &connection.progress;
+            let channel = connection.channel.get_or_insert_with(|| self.open(node, class, progress.clone()));
+            channel.clone()
+        })
+    }
+
+    pub(super) fn progress(&self, node: u64, class: ConnectionClass) -> Progress {
+        self.with(node, class, |connection| connection.progress.clone())
+    }
+
+    pub(super) fn answered(&self, node: u64, class: ConnectionClass) {
+        self.with(node, class, |connection| connection.unanswered_since = None);
+    }
+
+    /// Notes that a call which started at `began` has timed out. After `patience` without an answer and without progress, the next call gets a new
+    /// connection. TCP alone would retry in growing intervals.
+    pub(super) fn timed_out(&self, node: u64, class: ConnectionClass, began: Instant, patience: Duration) {
+        self.with(node, class, |connection| {
+            let unanswered = connection.unanswered_since.get_or_insert(began).elapsed();
+            if is_bulk(class) && unanswered.min(connection.progress.age()) >= patience {
+                (connection.channel, connection.unanswered_since) = (None, None);
+            }
+        });
+    }
+
+    /// Drops the connections to a member that has left.
+    pub(super) fn forget(&self, node: u64) {
+        self.open.lock().retain(|(id, _), _| *id != node);
+    }
+
+    fn open(&self, node: u64, class: ConnectionClass, progress: Progress) -> Channel {
+        let dial = self.dial.clone();
+        let (interval, timeout) = if is_bulk(class) { BULK_PINGS } else { PINGS };
+        // The name is not used. The connector chooses the address and does TLS itself.
+        Endpoint::from_static("http://ursa-node")
+            .http2_keep_alive_interval(interval)
+            .keep_alive_timeout(timeout)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(WINDOW)
+            .initial_connection_window_size(WINDOW)
+            .connect_with_connector_lazy(service_fn(move |_| dial.clone().connect(node, progress.clone())))
+    }
+}

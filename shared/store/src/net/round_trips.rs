@@ -1,0 +1,141 @@
+//! Measures the round trips between the members, and decides by how much the Raft timings must grow for them. Pure: the caller gives the time.
+//!
+//! Each node reports its longest round trip in every message. So all nodes choose the same scale without a leader, and without an entry in the log.
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A round trip is the shortest of this many consecutive calls. A lost packet, a new connection or a paused process delays fewer.
+const SAMPLES: usize = 3;
+/// How long a measurement counts, and how long the scale stays after it was last needed. Members exchange hellos every 2 s.
+const MEMORY: Duration = Duration::from_secs(10);
+/// Round trips in a lease. The last acknowledged heartbeat is up to two old, a lost packet adds one, and a follower learns of it two later.
+const ROUND_TRIPS_PER_LEASE: u32 = 5;
+/// The part of a lease that does not depend on distance: Linux waits at least 200 ms before it sends a lost packet again (`TCP_RTO_MIN`).
+const RETRANSMISSION: Duration = Duration::from_millis(250);
+/// Largest scale. With the default timings it suits a round trip of 850 ms.
+const MAX_SCALE: u32 = 10;
+
+#[derive(Debug, Default)]
+struct Member {
+    /// Durations of the latest calls to the member.
+    samples: VecDeque<Duration>,
+    sampled: Option<Instant>,
+    /// The longest round trip that the member itself has measured, and when it said so.
+    reported: Option<(Duration, Instant)>,
+}
+
+/// The round trips of a group, as one node knows them.
+#[derive(Debug, Default)]
+pub(crate) struct RoundTrips {
+    members: BTreeMap<u64, Member>,
+    /// The current scale, and when it was last needed.
+    scale: Option<(u32, Instant)>,
+}
+
+fn is_recent(at: Instant, now: Instant) -> bool {
+    now.saturating_duration_since(at) < MEMORY
+}
+
+impl RoundTrips {
+    /// Records the duration of a call that `node` answers without waiting for its disk.
+    pub(crate) fn measured(&mut self, node: u64, took: Duration, now: Instant) {
+        let member = self.members.entry(node).or_default();
+        member.samples.push_front(took);
+        member.samples.truncate(SAMPLES);
+        member.sampled = Some(now);
+    }
+
+    /// Records the longest round trip that `node` has measured.
+    pub(crate) fn reported(&mut self, node: u64, longest: Duration, now: Instant) {
+        self.members.entry(node).or_default().reported = Some((longest, now));
+    }
+
+    pub(crate) fn forget(&mut self, node: u64) {
+        self.members.remove(&node);
+    }
+
+    /// The round trip between this node and `node`, if it was measured recently.
+    pub(crate) fn to(&self, node: u64, now: Instant) -> Option<Duration> {
+        let member = self.members.get(&node)?;
+        let is_known = member.samples.len() == SAMPLES && is_recent(member.sampled?, now);
+        member.samples.iter().min().copied().filter(|_| is_known)
+    }
+
+    /// The longest round trip that this node has measured.
+    pub(crate) fn own_longest(&self, now: Instant) -> Duration {
+        let all = self.members.keys().filter_map(|node| self.to(*node, now));
+        all.max().unwrap_or_default()
+    }
+
+    /// The longest round trip between any two members.
+    pub(crate) fn longest(&self, now: Instant) -> Duration {
+        let reports = self.members.values().filter_map(|member| member.reported);
+        let recent = reports.filter(|(_, at)| is_recent(*at, now));
+        recent.map(|(longest, _)| longest).fold(self.own_longest(now), Duration::max)
+    }
+
+    /// Returns the factor for timings whose lease is `lease`. It rises at once, and falls after [`MEMORY`].
+    pub(crate) fn scale(&mut self, lease: Duration, now: Instant) -> u32 {
+        let needed = lease_for(self.longest(now));
+        let needed = (1..MAX_SCALE).find(|scale| lease * *scale >= needed).unwrap_or(MAX_SCALE);
+        let kept = self.scale.filter(|(scale, at)| *scale > needed && is_recent(*at, now));
+        self.scale.insert(kept.unwrap_or((needed, now))).0
+    }
+}
+
+/// The shortest lease, which is `election_max`, that survives a lost packet at this round trip.
+pub fn lease_for(round_trip: Duration) -> Duration {
+    RETRANSMISSION + round_trip.saturating_mul(ROUND_TRIPS_PER_LEASE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const LEASE: Duration = Duration::from_millis(450);
+
+    fn after(samples: &[u32], now: Instant) -> RoundTrips {
+        let mut trips = RoundTrips::default();
+        samples.iter().for_each(|took| trips.measured(2, *took * MS, now));
+        trips
+    }
+
+    #[test]
+    fn the_scale_follows_the_distance_and_not_single_slow_calls() {
+        let now = Instant::now();
+        for (samples, scale) in [
+            (&[][..], 1),
+            (&[900, 900], 1),
+            (&[2, 2, 2, 900, 900], 1),
+            (&[40, 40, 40], 1),
+            (&[80, 80, 80], 2),
+            (&[2, 2, 2, 300, 800, 300], 4),
+            (&[5000, 5000, 5000], MAX_SCALE),
+        ] {
+            assert_eq!(after(samples, now).scale(LEASE, now), scale, "{samples:?}");
+        }
+    }
+
+    #[test]
+    fn the_scale_falls_late_and_a_report_is_not_passed_on() {
+        let now = Instant::now();
+        let mut trips = after(&[2, 2, 2], now);
+        trips.reported(2, 300 * MS, now);
+        assert_eq!((trips.scale(LEASE, now), trips.own_longest(now)), (4, 2 * MS));
+        trips.reported(2, 2 * MS, now);
+        assert_eq!(trips.scale(LEASE, now + MEMORY - MS), 4);
+        assert_eq!(trips.scale(LEASE, now + MEMORY), 1);
+    }
+
+    #[test]
+    fn a_far_member_that_is_gone_stops_counting() {
+        let now = Instant::now();
+        let mut trips = after(&[300, 300, 300], now);
+        trips.reported(2, 300 * MS, now);
+        assert_eq!((trips.to(2, now), trips.to(2, now + MEMORY)), (Some(300 * MS), None));
+        assert_eq!(trips.scale(LEASE, now + MEMORY), 1);
+    }
+}

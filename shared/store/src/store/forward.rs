@@ -1,0 +1,87 @@
+//! Forwards proposals and read barriers to the leader, directly or through another member.
+use std::time::Duration;
+
+use ursa_runtime::lease::Deadline;
+
+use crate::codec::Proposal;
+use crate::net::call::{CallError, Method};
+use crate::net::connections::transfer_time;
+use crate::net::wire::{self, Barrier, BarrierCall, ProposeHead, Proposed};
+use crate::net::{ConnectionClass, Peers};
+
+/// Longest wait for a leader that may be unreachable, before the request is sent through another member. A working leader answers far
+/// sooner, and a request that arrives twice has its effect once.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// How the leader is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Route {
+    pub(super) leader: u64,
+    /// The member to call: the leader, or one that forwards the request.
+    pub(super) via: u64,
+}
+
+/// Chooses the way to the leader: first directly, and after a failure in turn through another member and directly again.
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    leader: Option<u64>,
+    tried: usize,
+}
+
+impl Routes {
+    pub(super) fn route(&mut self, peers: &Peers, leader: u64) -> Route {
+        if self.leader.replace(leader) != Some(leader) {
+            self.tried = 0;
+        }
+        let mut ways = vec![leader];
+        if leader != peers.node_id() {
+            ways.extend(peers.others().into_iter().filter(|id| *id != leader));
+        }
+        let via = ways.get(self.tried % ways.len()).copied().unwrap_or(leader);
+        self.tried += 1;
+        Route { leader, via }
+    }
+}
+
+fn millis(wait: Duration) -> u64 {
+    u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(super) async fn pass_on(peers: &Peers, route: Route, proposal: &Proposal, deadline: Deadline) -> Result<Proposed, CallError> {
+    let wait = deadline.remaining().min(patience(peers) + upload_time(proposal));
+    let head = ProposeHead {
+        wait_ms: millis(wait),
+        relay: route.via != route.leader,
+    };
+    let payload = wire::encode_with(&head, proposal.encoded());
+    let answer = peers
+        .call(route.via, ConnectionClass::Requests, Method::Propose, payload, wait)
+        .await?;
+    wire::decode(&answer).map_err(CallError::Unheard)
+}
+
+pub(super) async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline) -> Barrier {
+    let wait = deadline.remaining().min(patience(peers));
+    let call = BarrierCall {
+        wait_ms: millis(wait),
+        relay: route.via != route.leader,
+    };
+    let answer = peers
+        .call(route.via, ConnectionClass::Requests, Method::Barrier, wire::encode(&call), wait)
+        .await;
+    let answer = answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::Unheard));
+    answer.unwrap_or_else(|error| Barrier::NoQuorum { reason: error.to_string() })
+}
+
+/// Returns [`PATIENCE`], or more if the members are far apart: a read barrier takes up to four round trips, and a lease is five.
+pub(super) fn patience(peers: &Peers) -> Duration {
+    match peers.shared.clock.scale() {
+        1 => PATIENCE,
+        _ => PATIENCE.max(peers.shared.lease() * 2),
+    }
+}
+
+/// The time that a proposal takes to the leader and from there to the followers, on slow links.
+pub(super) fn upload_time(proposal: &Proposal) -> Duration {
+    transfer_time(proposal.size()) * 2
+}
