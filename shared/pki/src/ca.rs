@@ -30,8 +30,8 @@ pub use request::SigningRequest;
 
 /// Lifetime of a generated CA, as in Kuma.
 pub const CA_LIFE: Duration = Duration::days(3650);
-/// Certificates are backdated by this much, to allow for clock skew. Kuma uses the same value.
-pub const BACKDATE: Duration = Duration::seconds(10);
+/// Certificates are backdated by this much, so that a machine whose clock is behind accepts new ones. Kuma allows 10 s.
+pub const BACKDATE: Duration = Duration::minutes(5);
 /// Maximum jitter of [`renew_at`], as a fraction of the lifetime.
 pub const MAX_RENEW_JITTER: f64 = 0.1;
 

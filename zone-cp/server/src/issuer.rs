@@ -261,7 +261,7 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Desired
 fn issue(basis: &Basis, ca: &CertificateAuthority, now: OffsetDateTime) -> Result<Entry, ursa_pki::ca::Error> {
     let svid = ca.issue(&basis.spiffe_id, basis.expiry, now)?;
     let jitter: f64 = rand::rng().random_range(-0.1..0.1);
-    let renew_at = ursa_pki::ca::renew_at(svid.not_before, svid.not_after, jitter).max(now.saturating_add(MIN_RENEWAL));
+    let renew_at = ursa_pki::ca::renew_at(now, svid.not_after, jitter).max(now.saturating_add(MIN_RENEWAL));
     Ok(Entry {
         basis: basis.clone(),
         svid: Arc::new(IssuedSvid {

@@ -128,10 +128,10 @@ fn an_svid_is_valid_in_its_time_and_for_its_ca_only() {
     let svid = ca.issue(&frontend(), DAY, now()).unwrap();
     assert!(verify(&svid, other.cert_pem(), now()).is_err());
     let around = |seconds| now() + Duration::seconds(seconds);
-    for (at, accepted) in [(-11, false), (-10, true), (0, true), (86_400, true), (86_401, false)] {
+    for (at, accepted) in [(-301, false), (-300, true), (0, true), (86_400, true), (86_401, false)] {
         assert_eq!(verify(&svid, ca.cert_pem(), around(at)).is_ok(), accepted, "{at}");
     }
-    assert_eq!((svid.not_before, svid.not_after), (around(-10), around(86_400)));
+    assert_eq!((svid.not_before, svid.not_after), (around(-300), around(86_400)));
 }
 
 #[test]

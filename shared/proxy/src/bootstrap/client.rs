@@ -420,6 +420,7 @@ impl Session {
     pub(super) async fn post(&mut self, path: &str, body: Bytes, limit: usize) -> Result<(StatusCode, Bytes), Failure> {
         let request = Request::post(path)
             .header(header::HOST, self.control_plane.authority())
+            .header(ursa_runtime::clock::HEADER, ursa_runtime::clock::now_ms())
             .header(header::ACCEPT, "application/json")
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::new(body))

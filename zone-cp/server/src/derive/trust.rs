@@ -136,7 +136,7 @@ pub(crate) fn secret(world: &World, key: ResourceKey, pem: &[u8], expect: Expect
 
 /// The op that brings the roots of a CA into this zone's MeshTrust for the identity. Other roots stay: their
 /// certificates may still be in use.
-pub(super) fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, ca: &CertificateAuthority) -> Option<Op> {
+pub(crate) fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, ca: &CertificateAuthority) -> Option<Op> {
     if !identity.spec.creates_trust() || name_taken(&mesh.trusts, identity).is_some() {
         return None;
     }

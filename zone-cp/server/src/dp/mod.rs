@@ -5,6 +5,7 @@ mod admission;
 pub mod ads;
 pub mod auth;
 pub mod bootstrap;
+pub(crate) mod clocks;
 pub mod drain;
 pub mod hds;
 pub mod insight;

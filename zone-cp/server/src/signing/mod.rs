@@ -2,7 +2,7 @@
 //!
 //! In: the identities of a world. Out: puts of Secrets, and why a signature is missing. The zone issues the certificates of proxies itself, so
 //! proxies can join and control planes can restart while the signer is unreachable. Invariant: a stored CA is replaced only by one that proxies will
-//! trust.
+//! trust. Under a new root, the old CA stays in use until the other zones have that root, or until it is about to expire.
 
 use std::{collections::BTreeMap, sync::Arc, task::Poll, time::Duration};
 
@@ -24,14 +24,18 @@ use ursa_runtime::{
     backoff::Backoff,
     lease::{self, Deadline},
 };
-use ursa_state::{Expect, Op, View};
+use ursa_state::{Expect, GlobalRevision, Op, View};
 use ursa_zone_kubernetes::CertManager;
 use ursa_zone_world::{
+    authority::Authority,
     identity,
     world::{MeshWorld, World},
 };
 
-use crate::derive::trust;
+use crate::{
+    derive::trust,
+    dp::zone_acks::{OtherZones, Others},
+};
 
 pub mod vault;
 
@@ -44,6 +48,11 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 const PAUSE: Duration = Duration::from_secs(10);
 /// The zone waits this long for a CA to become valid. cert-manager begins a CA's life at the time of its own clock.
 const MAX_SKEW: Duration = Duration::from_secs(60);
+
+/// Longest wait for one answer about the other zones.
+const ASK_ZONES: Duration = Duration::from_secs(10);
+/// The zone replaces the old CA when one eighth of its lifetime is left, even if other zones lack the new root.
+const LAST_PART: i32 = 8;
 
 /// Asks a signer for a CA with this lifetime. The answer is PEM: the new certificate, and those above it.
 pub type Sign = Arc<dyn Fn(Signer, SigningRequest, Duration) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
@@ -81,17 +90,28 @@ enum State {
     Signed(Box<Signed>),
 }
 
+/// How far a new root has spread to the other zones.
+enum RootSpread {
+    Unknown,
+    /// The question to the global control plane. It takes [`ASK_ZONES`], unless the answer is yes.
+    Asking(BoxFuture<'static, Others>),
+    Everywhere,
+}
+
 /// The work for one identity that needs a new CA.
 struct Job {
     signed_for: String,
     state: State,
     backoff: Backoff,
     failure: Option<String>,
+    /// Whether the other zones have the root of the signed CA.
+    root: RootSpread,
 }
 
 /// The zone's signing requests and their renewal schedule.
 pub struct Signing {
     sign: Sign,
+    other_zones: Option<Arc<dyn OtherZones>>,
     jobs: BTreeMap<ResourceKey, Job>,
     /// When the next request or renewal is due.
     wake: Option<Deadline>,
@@ -103,10 +123,16 @@ impl Signing {
     pub fn new(sign: Sign) -> Self {
         Self {
             sign,
+            other_zones: None,
             jobs: BTreeMap::new(),
             wake: None,
             has_news: false,
         }
+    }
+
+    /// Makes a CA under a new root wait until these zones have that root.
+    pub fn waiting_for(self, other_zones: Option<Arc<dyn OtherZones>>) -> Self {
+        Self { other_zones, ..self }
     }
 
     /// Returns why the last request failed, for each identity with such a failure.
@@ -127,7 +153,10 @@ impl Signing {
                 let key = &need.identity.resource.key;
                 let job = before.remove(key).filter(|job| job.signed_for == need.signed_for);
                 let mut job = job.unwrap_or_else(|| Job::new(&need));
-                ops.extend(job.advance(&need, &self.sign, now));
+                match self.other_zones.as_ref().filter(|_| job.waits_for_zones(&need, now)) {
+                    Some(zones) => ops.extend(job.spread_root(&need, zones, view)),
+                    None => ops.extend(job.advance(&need, &self.sign, now)),
+                }
                 if let State::Waiting(due) = &job.state {
                     waits.push(due.remaining());
                 }
@@ -163,7 +192,42 @@ impl Job {
             state: State::Waiting(Deadline::after(Duration::ZERO)),
             backoff: Backoff::new(RETRY.0, RETRY.1),
             failure: None,
+            root: RootSpread::Unknown,
         }
+    }
+
+    /// Whether the signed CA has a new root that other zones may lack, while the old CA is still usable.
+    fn waits_for_zones(&self, need: &Need<'_>, now: OffsetDateTime) -> bool {
+        let (State::Signed(new), Authority::Ready(old)) = (&self.state, need.mesh.authority(need.identity)) else {
+            return false;
+        };
+        let roots = |ca: &CertificateAuthority| ca.roots().iter().map(|root| root.to_pem()).collect::<Vec<_>>();
+        let (begin, end) = old.validity();
+        let is_new = roots(&new.ca).iter().any(|root| !roots(old).contains(root));
+        let has_time = now < end - (end - begin) / LAST_PART && now < new.ca.not_after();
+        need.config.creates_trust && is_new && has_time && !matches!(self.root, RootSpread::Everywhere)
+    }
+
+    /// Returns the op that publishes the new root. Once that is stored, asks whether the other zones have it.
+    fn spread_root(&mut self, need: &Need<'_>, zones: &Arc<dyn OtherZones>, view: &View) -> Option<Op> {
+        let State::Signed(signed) = &self.state else { return None };
+        let publish = trust::publish(need.world, need.mesh, need.identity, &signed.ca);
+        if let (None, RootSpread::Unknown) = (&publish, &self.root) {
+            let zones = zones.clone();
+            let own = GlobalRevision {
+                history: view.history_id(),
+                revision: view.revision(),
+            };
+            self.root = RootSpread::Asking(Box::pin(async move {
+                let next = Deadline::after(ASK_ZONES);
+                let answer = zones.have(own, ASK_ZONES).await;
+                if !answer.confirmed {
+                    next.passed().await;
+                }
+                answer
+            }));
+        }
+        publish
     }
 
     fn advance(&mut self, need: &Need<'_>, sign: &Sign, now: OffsetDateTime) -> Option<Op> {
@@ -178,7 +242,7 @@ impl Job {
                 if self.failure.is_none() {
                     info!(identity = %need.identity.resource.key, until = signed.ca.end(), "certificate authority signed");
                     let put = need.put(signed);
-                    self.state = State::Waiting(Deadline::after(PAUSE));
+                    (self.state, self.root) = (State::Waiting(Deadline::after(PAUSE)), RootSpread::Unknown);
                     return put;
                 }
             }
@@ -186,12 +250,28 @@ impl Job {
         None
     }
 
-    /// Whether its request has just ended.
+    /// Whether its request, or its question about the other zones, has just ended.
     fn poll(&mut self, context: &mut std::task::Context<'_>) -> bool {
+        if let RootSpread::Asking(asking) = &mut self.root
+            && let Poll::Ready(others) = asking.as_mut().poll(context)
+        {
+            let why = others
+                .reason
+                .unwrap_or_else(|| format!("it has not reached {}", others.behind.join(", ")));
+            (self.root, self.failure) = match others.confirmed {
+                true => (RootSpread::Everywhere, None),
+                false => (
+                    RootSpread::Unknown,
+                    Some(format!("the signer has a new root, which other zones must get first: {why}")),
+                ),
+            };
+            return true;
+        }
         let State::Running(running) = &mut self.state else { return false };
         let Poll::Ready(answer) = running.as_mut().poll(context) else {
             return false;
         };
+        self.root = RootSpread::Unknown;
         (self.state, self.failure) = match answer {
             Ok(signed) => (State::Signed(signed), None),
             Err(why) => (State::Waiting(Deadline::after(self.backoff.next_delay().max(RETRY.0))), Some(why)),

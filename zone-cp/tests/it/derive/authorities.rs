@@ -110,7 +110,7 @@ fn what_is_wrong_with_an_operator_s_ca_is_in_the_status() {
         (
             files(&past),
             allowed.clone(),
-            "valid from 1969-12-31 23:59 UTC to 1979-12-30 00:00 UTC only",
+            "valid from 1969-12-31 23:55 UTC to 1979-12-30 00:00 UTC only",
         ),
         (company, json!({"meshTrustCreation": "Disabled"}), "no MeshTrust of trust domain"),
         (files(&own), allowed, ""),

@@ -6,8 +6,14 @@ use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
 };
 
+use futures::future::BoxFuture;
+use ursa_state::GlobalRevision;
 use ursa_test_kit::patience;
-use ursa_zone_cp::{aging::Aging, signing::Signing};
+use ursa_zone_cp::{
+    aging::Aging,
+    dp::zone_acks::{OtherZones, Others},
+    signing::Signing,
+};
 use ursa_zone_world::authority::Authority;
 
 use super::*;
@@ -16,6 +22,8 @@ use super::*;
 struct Signer {
     is_sealed: AtomicBool,
     hides_root: AtomicBool,
+    /// The next signature is under a new root.
+    changes_root: AtomicBool,
     requests: AtomicUsize,
 }
 
@@ -29,26 +37,52 @@ fn openssl(dir: &Path, arguments: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Replaces the signer's root, and returns its certificate.
+fn new_root(dir: &Path, name: &str) -> String {
+    let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout root.key";
+    let root = openssl(dir, &format!("req -x509 {key} -days 99 -subj /CN={name}"));
+    std::fs::write(dir.join("root.crt"), &root).unwrap();
+    root
+}
+
+/// A global control plane that says whether the zone east has this zone's changes.
+#[derive(Default)]
+struct Global {
+    east_has_them: AtomicBool,
+}
+
+impl OtherZones for Global {
+    fn have(&self, _: GlobalRevision, _: std::time::Duration) -> BoxFuture<'_, Others> {
+        let confirmed = self.east_has_them.load(SeqCst);
+        Box::pin(std::future::ready(Others {
+            confirmed,
+            behind: Vec::from_iter((!confirmed).then(|| "east".to_owned())),
+            reason: None,
+        }))
+    }
+}
+
 struct Bed {
     zone: Zone,
     signing: Signing,
     signer: Arc<Signer>,
+    global: Arc<Global>,
     root: String,
 }
 
 impl Bed {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let root = openssl(
-            dir.path(),
-            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 99 -subj /CN=root -keyout root.key",
-        );
-        std::fs::write(dir.path().join("root.crt"), &root).unwrap();
+        let root = new_root(dir.path(), "root");
         std::fs::write(dir.path().join("ca.ext"), "basicConstraints=critical,CA:TRUE\n").unwrap();
         let signer = Arc::new(Signer::default());
-        let (state, above) = (signer.clone(), root.clone());
+        let (state, global) = (signer.clone(), Arc::new(Global::default()));
         let signing = Signing::new(Arc::new(move |_, request, lifetime| {
             state.requests.fetch_add(1, SeqCst);
+            if state.changes_root.swap(false, SeqCst) {
+                new_root(dir.path(), "next");
+            }
+            let above = std::fs::read_to_string(dir.path().join("root.crt")).unwrap();
             std::fs::write(dir.path().join("ca.csr"), request.csr_pem).unwrap();
             let days = lifetime.as_secs() / 86_400;
             let own = openssl(
@@ -65,8 +99,9 @@ impl Bed {
         }));
         let mut bed = Self {
             zone: Zone::new(),
-            signing,
+            signing: signing.waiting_for(Some(global.clone())),
             signer,
+            global,
             root,
         };
         bed.configure(json!({}));
@@ -99,6 +134,23 @@ impl Bed {
             changed.await.expect("the signer is asked");
         }
         self.look(days);
+    }
+
+    /// Runs the reconciler until the global control plane has answered once.
+    async fn ask_global(&mut self, days: i64) {
+        self.look(days);
+        let changed = tokio::time::timeout(patience::deadline(), self.signing.changed());
+        changed.await.expect("the global control plane is asked");
+        self.look(days);
+    }
+
+    /// The number of roots in the zone's MeshTrust.
+    fn roots(&self) -> usize {
+        let mesh = self.zone.world.mesh("default").unwrap();
+        mesh.trusts
+            .iter()
+            .map(|trust| json!(trust.spec).to_string().matches("BEGIN CERTIFICATE").count())
+            .sum()
     }
 
     /// The fingerprint of the CA that issues.
@@ -175,4 +227,38 @@ async fn a_ca_without_its_root_waits_for_the_operators_mesh_trust() {
     bed.zone.apply(vec![put(Kind::MeshTrust, "company", trust, &[])]);
     bed.look(0);
     assert!(bed.ca().is_some() && bed.signer.requests.load(SeqCst) == 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ca_under_a_new_root_waits_until_other_zones_have_that_root() {
+    for is_confirmed in [true, false] {
+        let mut bed = Bed::new();
+        bed.ask(0).await;
+        let first = bed.ca();
+        bed.signer.changes_root.store(true, SeqCst);
+        bed.ask(16).await;
+        bed.ask_global(16).await;
+        assert_eq!((bed.ca(), bed.roots()), (first.clone(), 2));
+        assert!(bed.status().contains("it has not reached east"), "{}", bed.status());
+
+        if is_confirmed {
+            bed.global.east_has_them.store(true, SeqCst);
+            bed.ask_global(16).await;
+        } else {
+            // The old CA expires in three days.
+            bed.look(27);
+        }
+        assert!(bed.ca().is_some() && bed.ca() != first, "confirmed: {is_confirmed}");
+        assert!(!bed.status().contains("has not reached"), "{}", bed.status());
+    }
+}
+
+#[tokio::test]
+async fn an_identity_whose_ca_was_never_signed_closes_no_proxy() {
+    let mut bed = Bed::new();
+    bed.configure(json!({"meshTrustCreation": "Disabled"}));
+    bed.signer.is_sealed.store(true, SeqCst);
+    bed.ask(0).await;
+    let mesh = bed.zone.world.mesh("default").unwrap();
+    assert!(mesh.why_not_in_force(&mesh.identities[0]).is_some(), "{}", bed.status());
 }

@@ -30,8 +30,10 @@ impl MeshWorld {
         let Authority::Failed(failure) = self.authority(identity) else {
             return None;
         };
-        // The zone creates an identity's MeshTrust before the first certificate, and keeps it. If the operator creates it, there is no such evidence.
-        let may_have_issued = local_trust(&self.trusts, identity).is_some() || identity.spec.needs_given_trust();
+        // The zone creates an identity's MeshTrust before the first certificate, and keeps it. If the operator creates it, the only evidence
+        // is the stored Secret of a signed CA.
+        let was_never_signed = failure.reason == Failure::NOT_SIGNED;
+        let may_have_issued = local_trust(&self.trusts, identity).is_some() || (identity.spec.needs_given_trust() && !was_never_signed);
         (!may_have_issued).then_some(failure)
     }
 }

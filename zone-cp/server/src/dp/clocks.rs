@@ -1,0 +1,52 @@
+//! Reports machines whose clock is wrong. Their proxies reject new certificates, or accept expired ones. A sidecar sends its clock with each request.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{Request, State},
+    middleware::Next,
+    response::Response,
+};
+use ursa_runtime::{
+    clock::{self, ClockError},
+    serve::ConnectionInfo,
+    throttle::Throttle,
+};
+use ursa_state::events::{Reason, Recorder, Report, Subject};
+
+/// The state of [`compare`]. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Clocks {
+    zone: Arc<str>,
+    events: Recorder,
+    /// Allows one event a minute for each machine.
+    reported: Arc<Throttle>,
+}
+
+impl Clocks {
+    pub(crate) fn new(zone: &str, events: Recorder) -> Self {
+        let (zone, reported) = (zone.into(), Arc::default());
+        Self { zone, events, reported }
+    }
+}
+
+/// A middleware that records an event if the sender's clock is wrong. Only requests that succeed count, so a stranger causes none.
+pub(crate) async fn compare(State(clocks): State<Clocks>, request: Request, next: Next) -> Response {
+    let theirs = request
+        .headers()
+        .get(clock::HEADER)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
+    let now = clock::now_ms();
+    let error = theirs.and_then(|theirs| ClockError::of_peer(theirs, now, now));
+    let machine = request.extensions().get::<ConnectionInfo>().map(|peer| peer.addr.ip());
+    let response = next.run(request).await;
+    if let (Some(error), Some(machine), true) = (error, machine, response.status().is_success())
+        && clocks.reported.pass(&machine.to_string()).is_some()
+    {
+        let message = format!("the clock of the machine {machine} is {error} that of its control plane");
+        clocks
+            .events
+            .record(Report::new(Reason::ClockDiffers, Subject::zone(&clocks.zone), message));
+    }
+    response
+}
