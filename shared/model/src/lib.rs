@@ -11,6 +11,7 @@ pub mod envoy;
 pub mod hash;
 pub mod header_format;
 pub mod hostname;
+pub mod instances;
 pub mod json;
 pub mod json_patches;
 pub mod kind;

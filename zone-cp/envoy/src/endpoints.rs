@@ -10,7 +10,7 @@ use ursa_model::{
     Kri, Resource,
     kind::{
         dataplane::{Dataplane, Inbound, ListenerState, ListenerType},
-        mesh::{OFFLINE_ZONES, OfflineZones},
+        mesh::OfflineZones,
         mesh_service::{MeshService, Port, TargetPort},
         mesh_zone_address::MeshZoneAddress,
     },
@@ -19,11 +19,14 @@ use ursa_model::{
 use ursa_policy::{Backend, Parsed};
 use ursa_zone_world::{
     addresses::{Names, Silent},
+    instances,
     phase::{self, Phase},
     services::{is_local, takes_tls},
     world::{Egresses, List, MeshWorld, egress_zone},
 };
 
+pub(super) use self::remote::lane_suffix;
+use self::remote::{HASH_KEY, RemoteEndpoints};
 use super::{
     Reads,
     plan::{
@@ -32,13 +35,15 @@ use super::{
     },
 };
 
+mod remote;
+
 /// Tag with the protocol of an inbound.
 const PROTOCOL: &str = "kuma.io/protocol";
 /// Own zone first.
 pub(super) const LOCAL_PRIORITY: u32 = 0;
 /// Priority of all other zones.
 const REMOTE_PRIORITY: u32 = 1;
-/// Ingresses of other zones that do not answer, as long as others do.
+/// Ingresses of other zones that do not answer or have no ready instance, as long as there are others.
 pub(super) const SILENT_PRIORITY: u32 = 2;
 /// Endpoints of deleted destinations are pruned only when the cache has more than twice this many entries.
 const LEFT_OVER: usize = 64;
@@ -50,6 +55,8 @@ pub(super) enum Reach {
     Nobody,
     /// The services of this zone.
     Zone,
+    /// The services of this zone, with each instance at the position of its lane on a hash ring.
+    Lanes,
     /// All services that accept TLS.
     Tls,
 }
@@ -90,7 +97,7 @@ impl Basis {
         Self {
             destination: to.destination.resource().clone(),
             port: to.port.clone(),
-            members: members.to_vec(),
+            members: members.iter().map(|service| newest(mesh, service).clone()).collect(),
             proxies: members.iter().map(proxies).collect(),
             addresses: mesh.addresses.clone(),
             silent: (to.destination.outside().is_some() || members.iter().any(|service| !is_local(&service.resource)))
@@ -115,6 +122,12 @@ impl Basis {
     }
 }
 
+/// Returns the newest version of another zone's service. The index of destinations keeps an older one if only the instances have changed.
+fn newest<'a>(mesh: &'a MeshWorld, service: &'a Arc<Parsed<MeshService>>) -> &'a Arc<Parsed<MeshService>> {
+    let stored = mesh.services.get(service.resource.name());
+    stored.filter(|_| !is_local(&service.resource)).unwrap_or(service)
+}
+
 fn same<T: ?Sized>(a: &Option<Arc<T>>, b: &Option<Arc<T>>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => Arc::ptr_eq(a, b),
@@ -131,6 +144,7 @@ pub(super) fn note_reads(to: &Backend<'_>, reach: Reach, reads: &mut Reads) {
         if is_local(&service.resource) {
             reads.behind(&service.resource);
         } else if let (Reach::Tls, Some(zone)) = (reach, service.resource.zone()) {
+            reads.behind(&service.resource);
             reads.ingresses(zone);
         }
     }
@@ -172,15 +186,17 @@ impl SharedEndpoints {
     }
 }
 
-/// Hosts by priority and zone, and there by address, so that each appears once and the order is stable.
-type Groups = BTreeMap<(u32, String), BTreeMap<Socket, Endpoint>>;
+/// Hosts by priority and zone, and there by address and lane, so that each appears once and the order is stable.
+type Groups = BTreeMap<(u32, String), BTreeMap<(Socket, Option<String>), Endpoint>>;
 
 impl CachedEndpoints {
     fn of(mesh: &MeshWorld, to: &Backend<'_>, reach: Reach, basis: Basis) -> Self {
         let (mut groups, mut warnings) = (Groups::new(), Vec::new());
+        let mut remote = RemoteEndpoints::default();
+        let suffix = (reach == Reach::Lanes).then(|| lane_suffix(to)).flatten();
         if let Some(service) = to.destination.outside() {
             match egress_zone(mesh, service) {
-                Some(zone) => ingresses(mesh, zone, &service.resource, &mut groups, &mut warnings),
+                Some(zone) => remote.add_zone(mesh, zone, &service.resource, &mut warnings),
                 None => egresses(mesh, &mut groups, &mut warnings),
             }
         }
@@ -192,11 +208,14 @@ impl CachedEndpoints {
                 .find(|p| *p == to.port)
                 .or_else(|| ports.iter().find(|p| p.port == to.port.port));
             match (own, is_local(&service.resource)) {
-                (Some(port), true) if reach == Reach::Zone || takes_tls(service) => local(mesh, service, port, &mut groups, &mut warnings),
-                (Some(_), false) if reach == Reach::Tls => remote(mesh, service, &mut groups, &mut warnings),
+                (Some(port), true) if reach != Reach::Tls || takes_tls(service) => {
+                    local(mesh, service, port, suffix.as_deref(), &mut groups, &mut warnings)
+                }
+                (Some(_), false) if reach == Reach::Tls => remote.add_service(mesh, to, newest(mesh, service), &mut warnings),
                 _ => {}
             }
         }
+        remote.merge_into(&mut groups);
         call_silent_ones_too(&mut groups);
         let groups = groups.into_iter().filter(|(_, hosts)| !hosts.is_empty());
         let endpoints = Endpoints {
@@ -219,10 +238,22 @@ impl CachedEndpoints {
     }
 }
 
-/// Ready inbounds of this zone's proxies that stand for the port.
-fn local(mesh: &MeshWorld, service: &Parsed<MeshService>, port: &Port, groups: &mut Groups, warnings: &mut Vec<String>) {
+/// Ready inbounds of this zone's proxies that stand for the port. With `lane_suffix`, each has the SNI of its lane as its hash key.
+fn local(
+    mesh: &MeshWorld,
+    service: &Parsed<MeshService>,
+    port: &Port,
+    lane_suffix: Option<&str>,
+    groups: &mut Groups,
+    warnings: &mut Vec<String>,
+) {
     let target = port.target();
     let behind = mesh.selection.behind(service.resource.name());
+    let lanes = lane_suffix.into_iter().flat_map(|suffix| {
+        let all = instances::by_id(mesh, service.resource.name()).into_iter();
+        all.map(move |(id, proxy)| (proxy.resource.name(), format!("{id}.{suffix}")))
+    });
+    let lanes: BTreeMap<&str, String> = lanes.collect();
     for dataplane in behind.into_iter().flat_map(|list| list.iter()) {
         let inbounds = dataplane.spec.networking.inbound.iter();
         for inbound in inbounds.filter(|i| i.is_ready() && stands_for(i, &target)) {
@@ -232,14 +263,16 @@ fn local(mesh: &MeshWorld, service: &Parsed<MeshService>, port: &Port, groups: &
             };
             let mut tags = phase::shown(&dataplane.resource);
             tags.insert(PROTOCOL.into(), inbound.protocol().into());
+            tags.extend(lanes.get(dataplane.resource.name()).map(|lane| (HASH_KEY.to_owned(), lane.clone())));
             let zone = dataplane.resource.zone().unwrap_or_default().to_owned();
             groups
                 .entry((LOCAL_PRIORITY, zone))
                 .or_default()
-                .entry(socket.clone())
+                .entry((socket.clone(), None))
                 .or_insert(Endpoint {
                     socket,
                     other: None, // a proxy listens at one address
+                    lane: None,
                     weight: 1,
                     tags,
                 });
@@ -255,49 +288,6 @@ fn call_silent_ones_too(groups: &mut Groups) {
     {
         let silent = groups.split_off(&(SILENT_PRIORITY, String::new()));
         groups.extend(silent.into_iter().map(|((_, zone), hosts)| ((REMOTE_PRIORITY, zone), hosts)));
-    }
-}
-
-/// The ingresses of the service's zone.
-fn remote(mesh: &MeshWorld, service: &Parsed<MeshService>, groups: &mut Groups, warnings: &mut Vec<String>) {
-    match service.resource.zone() {
-        Some(zone) => ingresses(mesh, zone, &service.resource, groups, warnings),
-        None => warnings.push(format!("{} belongs to another zone, but has no zone label", service.resource.key)),
-    }
-}
-
-/// The ingresses of another zone, through which a service is called.
-fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, groups: &mut Groups, warnings: &mut Vec<String>) {
-    let (mut answering, mut silent) = (BTreeMap::new(), BTreeMap::new());
-    for (address, port) in mesh.zone_addresses(zone) {
-        let Some(socket) = mesh.socket(address, port) else {
-            warnings.push(format!(
-                "ingress {address}:{port} of zone {zone} is left out: it needs a port, and an IP address or a name that resolves"
-            ));
-            continue;
-        };
-        let tags = BTreeMap::from([(labels::ZONE.to_owned(), zone.to_owned())]);
-        let endpoint = Endpoint {
-            socket: socket.clone(),
-            other: mesh.names.other(address),
-            weight: 1,
-            tags,
-        };
-        let is_silent = mesh.offline != OfflineZones::Keep && mesh.silent.contains(&socket);
-        if is_silent { &mut silent } else { &mut answering }.insert(socket, endpoint);
-    }
-    if answering.is_empty() && silent.is_empty() {
-        warnings.push(format!("zone {zone} has no ingress address, so {} has no endpoints", service.key));
-    }
-    if answering.is_empty() && !silent.is_empty() && mesh.offline == OfflineZones::Withdraw {
-        warnings.push(format!(
-            "{} is withdrawn: no ingress of zone {zone} answers, and the Mesh's label {OFFLINE_ZONES} asks for this",
-            service.key
-        ));
-        silent.clear();
-    }
-    for (priority, hosts) in [(REMOTE_PRIORITY, answering), (SILENT_PRIORITY, silent)] {
-        groups.entry((priority, zone.to_owned())).or_default().extend(hosts);
     }
 }
 
@@ -324,10 +314,11 @@ fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
             groups
                 .entry((LOCAL_PRIORITY, zone))
                 .or_default()
-                .entry(socket.clone())
+                .entry((socket.clone(), None))
                 .or_insert(Endpoint {
                     socket,
                     other: None,
+                    lane: None,
                     weight: 1,
                     tags,
                 });

@@ -123,6 +123,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
         source: Source::OwnSocket,
         direction: Direction::Inbound,
         tls_inspector: !is_plain,
+        crosses_zones: false,
         first_bytes: None,
         public: Some(if has_header { Transport::ProxyProtocol } else { Transport::Tcp }),
         chains,

@@ -157,6 +157,7 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
         endpoint_source: None,
         ports: None,
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
+        has_socket_options: stream.is_some_and(|stream| stream.has_socket_options),
         redirected,
         tracer,
         token_workload: stream.and_then(|stream| stream.workload.as_deref()),
@@ -206,6 +207,8 @@ struct Builder<'a> {
     redirected: Redirected,
     /// How calls to virtual IPs reach Envoy. `None`: the proxy has no such outbounds.
     outbounds: Option<Source>,
+    /// Whether the proxy's listeners may get socket options.
+    has_socket_options: bool,
     /// Tracing settings, if the proxy's requests are traced.
     tracer: Option<Tracer>,
     /// The workload that the proxy's token is bound to.
@@ -231,7 +234,8 @@ impl Builder<'_> {
     }
 
     /// Adds a listener. `false` when another has its name or socket.
-    fn listen(&mut self, name: &str, listener: Listener) -> bool {
+    fn listen(&mut self, name: &str, mut listener: Listener) -> bool {
+        listener.crosses_zones &= self.has_socket_options;
         if self.plan.listeners.contains_key(name) {
             self.plan.warn(format!("{name} is left out: another listener has this name"));
             return false;

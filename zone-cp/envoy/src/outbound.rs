@@ -23,13 +23,14 @@ use super::{
         cluster::{HttpVersion, Members, UpstreamHttp},
         listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
     },
-    policy::{self, failover, holds, load_balancing::locality::Order, tcp_route::Split},
+    policy::{self, holds, load_balancing::locality::Order, tcp_route::Split},
     routes,
     tls::{self, Upstream},
 };
 
 mod all;
 mod eds;
+mod far;
 mod ports;
 mod shared;
 mod virtual_ips;
@@ -110,6 +111,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         source,
         direction: Direction::Outbound,
         tls_inspector: false,
+        crosses_zones: false,
         first_bytes: None,
         public: None,
         chains: vec![FilterChain::new(port.handler.clone())],
@@ -229,14 +231,13 @@ pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
     };
     let mut cluster = Cluster {
         // HTTP/2 between proxies whatever the application speaks; a TCP proxy takes no notice of it.
-        http: Some(UpstreamHttp {
-            pings: backend.destination.spans_zones().then_some(failover::PINGS),
-            ..UpstreamHttp::plain(HttpVersion::Http2)
-        }),
+        http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
         tls,
         ..Cluster::new(Members::Eds, CONNECT_TIMEOUT)
     };
+    far::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
+    far::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
     builder.plan.clusters.insert(name.clone(), cluster);
     builder.eds_clusters.push(Arc::new(EdsCluster::new(name, backend, reach, order)));

@@ -159,6 +159,7 @@ fn redirected(
             chains.iter_mut().for_each(|chain| policy::passthrough(builder.matched, chain));
         }
         let listener = Listener {
+            crosses_zones: direction == Direction::Inbound,
             socket: Socket { ip, port },
             source: Source::Redirected,
             direction,

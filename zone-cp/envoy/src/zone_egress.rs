@@ -101,6 +101,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         source: Source::OwnSocket,
         direction: Direction::Unspecified,
         tls_inspector: true,
+        crosses_zones: false,
         first_bytes: None,
         public: None,
         chains: chains.into_values().collect(),

@@ -3,6 +3,8 @@
 //!
 //! A port is known by the SNI with its name, and also by the one with its number: a Kuma 2.14 proxy with an explicit outbound writes
 //! the section as the outbound does, and an outbound can only say a number (docs/guides/migrate-from-kuma.md).
+//!
+//! An HTTP port has a second chain and cluster, for SNIs that name an instance (`endpoints/remote.rs`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,16 +22,25 @@ use ursa_policy::{Backend, Destination, Parsed};
 use ursa_zone_world::{phase, services::is_local};
 
 use super::{
-    Builder, CONNECT_TIMEOUT,
-    endpoints::Reach,
+    Builder, CONNECT_TIMEOUT, encode,
+    endpoints::{Reach, lane_suffix},
     names,
     plan::{
         Cluster, Listener, Socket,
-        cluster::Members,
+        balancer::Balancer,
+        cluster::{Leg, Members},
+        extension::Extension,
         listener::{Direction, FilterChain, Handler, Source, TcpProxy},
     },
     policy,
 };
+
+/// The filter state with the position of a connection's SNI on the hash ring of the instances.
+const LANE: &str = "ursa.lane";
+/// Least number of entries on that ring. Each instance needs one, and Envoy rounds, so this suits 250 instances.
+const RING_SIZE: u32 = 512;
+/// Default limit of connections to the lanes of a port. Each worker of each caller has one to every instance, so Envoy's 1,024 are too few.
+const LANE_CONNECTIONS: u32 = 100_000;
 
 pub(super) fn build(builder: &mut Builder<'_>) {
     let listeners = builder
@@ -106,8 +117,14 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
                 ..FilterChain::new(Handler::Tcp(TcpProxy::to(&cluster_name)))
             };
             let mut cluster = Cluster::new(Members::Eds, CONNECT_TIMEOUT);
+            cluster.leg = Some(Leg::FromIngress);
             policy::ingress(builder.matched, &section, &sni, &mut chain, &mut cluster);
             by_number.extend(sni_of(resource, &port.port.to_string()).map(|number| (number, sni.clone())));
+            if lane_suffix(&to).is_some() {
+                let wildcard = format!("*.{sni}");
+                let lanes = build_lanes(builder, &to, &wildcard, chain.clone(), cluster.clone());
+                chains.insert(wildcard, lanes);
+            }
             chains.insert(sni, chain);
             let endpoints = builder
                 .for_all
@@ -135,10 +152,38 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
         source: Source::OwnSocket,
         direction: Direction::Unspecified,
         tls_inspector: true,
+        crosses_zones: true,
         first_bytes: None,
         public: None,
         chains: chains.into_values().collect(),
         tags: phase::shown(&builder.dataplane.resource),
     };
     builder.listen(&name, listener);
+}
+
+/// Turns copies of a port's chain and cluster into those for its lanes. They keep the port's policies, and count in its statistics.
+fn build_lanes(builder: &mut Builder<'_>, to: &Backend<'_>, wildcard: &str, mut chain: FilterChain, mut cluster: Cluster) -> FilterChain {
+    let port = to.kri().to_string();
+    let name = format!("{port}_lanes");
+    chain.name = Some(name.clone());
+    chain.server_names = vec![wildcard.to_owned()];
+    let position = Extension::new("envoy.filters.network.set_filter_state", LANE, encode::crossing::ring_position);
+    chain.filters.push(position);
+    if let Handler::Tcp(tcp) = &mut chain.handler {
+        tcp.targets = TcpProxy::to(&name).targets;
+        tcp.hashed_state = Some(LANE);
+    }
+    cluster.stat_name = Some(port);
+    cluster.balancer = Some(Balancer::RingHash {
+        is_murmur: false,
+        smallest: Some(RING_SIZE),
+        largest: None,
+    });
+    cluster.breaker.limits.max_connections.get_or_insert(LANE_CONNECTIONS);
+    cluster.breaker.limits.max_pending_requests.get_or_insert(LANE_CONNECTIONS);
+    let shared = &builder.for_all.endpoints;
+    let endpoints = shared.of_port(builder.mesh, to, Reach::Lanes, &mut builder.plan, &mut builder.reads);
+    builder.plan.endpoints.insert(name.clone(), endpoints);
+    builder.plan.clusters.insert(name, cluster);
+    chain
 }

@@ -191,6 +191,7 @@ impl Cluster {
             let ingresses = of_namespace(&self.services, namespace).filter(|service| is_ingress(service));
             wanted.extend(ingresses.filter_map(|service| self.zone_address(service, place)));
         }
+        wanted.iter_mut().for_each(|put| keep_derived_labels(put, view));
         let is_wanted: BTreeSet<&ResourceKey> = wanted.iter().map(|put| &put.key).collect();
         let stored = [Kind::Dataplane, Kind::MeshService, Kind::MeshZoneAddress]
             .into_iter()
@@ -299,6 +300,18 @@ impl Cluster {
             expect: Expect::Any,
         })
     }
+}
+
+/// Gives a generated resource the labels that the zone derives from its Dataplanes, as they are stored. A Service cannot set them.
+fn keep_derived_labels(put: &mut Put, view: &View) {
+    let is_derived = |key: &str| ursa_model::instances::is_label(key) || ursa_model::kind::mesh_zone_address::DERIVED_LABELS.contains(&key);
+    put.labels.retain(|key, _| !is_derived(key));
+    let stored = view.get(&put.key).into_iter().flat_map(|stored| &stored.labels);
+    put.labels.extend(
+        stored
+            .filter(|(key, _)| is_derived(key))
+            .map(|(key, value)| (key.clone(), value.clone())),
+    );
 }
 
 fn is_ingress(service: &Service) -> bool {

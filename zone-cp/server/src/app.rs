@@ -29,6 +29,7 @@ use crate::{
     dp::{
         ads::{AdsServer, Registrar},
         bootstrap::{self, Bootstrap},
+        clocks::{self, Clocks},
         drain::{self, Drain},
         hds::HdsServer,
         insight::Insights,
@@ -157,6 +158,12 @@ async fn serve(
         metrics: IngressMetrics::default(),
     };
     prober.metrics.register(&mut host.registry.lock());
+    let global = if config.is_federated() {
+        Some(client(host, &zone, config)?)
+    } else {
+        None
+    };
+    let zone_acks = global.as_ref().map(|client| Arc::new(client.zone_acks()) as Arc<dyn OtherZones>);
     let reconciler = Reconciler {
         zone: zone.clone(),
         views: host.plane.store.subscribe(),
@@ -168,6 +175,7 @@ async fn serve(
         events: host.events.clone(),
         issuer_keys: Some(config.data_dir.join("issuer-keys.json")),
         sign: signers(Vault::new(&config.vault)?, cluster.map(Cluster::cert_manager)),
+        other_zones: zone_acks.clone(),
     };
     host.tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
     host.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));
@@ -196,16 +204,10 @@ async fn serve(
         Some(status)
     });
 
-    let global = if config.is_federated() {
-        Some(client(host, &zone, config)?)
-    } else {
-        None
-    };
     if let Some(client) = &global {
         client.answer_questions(inspection);
         host.tell_global(&zone, client.events());
     }
-    let zone_acks = global.as_ref().map(|client| Arc::new(client.zone_acks()) as Arc<dyn OtherZones>);
     let quotas = global.as_ref().map(|client| Arc::new(client.quotas()) as Arc<dyn Quotas>);
     let proxies = Proxies {
         store,
@@ -375,6 +377,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
     if let Some(holds) = holds {
         services = services.add_service(HoldServer::new(holds));
     }
+    let clocks = Clocks::new(&worlds.borrow().zone.to_string(), host.events.clone());
     let router = services
         .into_axum_router()
         .merge(more)
@@ -393,7 +396,8 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
             sans: sans.into(),
             port: address.port(),
             nodes: Arc::new(move || standby::hosts(&nodes)),
-        }));
+        }))
+        .layer(axum::middleware::from_fn_with_state(clocks, clocks::compare));
     // Envoys started from a stock bootstrap offer TLS 1.2.
     host.serve_https("dp-server", address, router, &["h2", "http/1.1"], Versions::Tls12AndTls13)
         .await

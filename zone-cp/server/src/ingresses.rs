@@ -1,9 +1,9 @@
 //! Probes the ingresses of other zones, so that a failed zone does not break calls from this one. The global cannot know this, because a zone works
 //! without it.
-//! In: the worlds, and which zones' endpoints the connected proxies have. Out: [`Silent`] for the next world, an event and a metric.
-//! A probe opens a TCP connection to the address that proxies use, and sends nothing. `zone-cp/envoy/src/endpoints.rs` uses the result.
+//! In: the worlds, and which zones' endpoints the connected proxies have. Out: [`Silent`] and [`Distances`] for the next world, an event and a metric.
+//! A probe opens a TCP connection to the address that proxies use, and sends nothing. `zone-cp/envoy/src/endpoints/remote.rs` uses the result.
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, net::IpAddr, sync::Arc, time::Duration};
 
 use futures::{
     StreamExt,
@@ -25,27 +25,49 @@ use ursa_runtime::{
 };
 use ursa_state::events::{Reason, Recorder, Report, Subject};
 use ursa_zone_world::{
-    addresses::{Silent, Socket},
+    addresses::{Distance, Distances, Silent, Socket},
     changes::Topic,
-    world::World,
+    world::{MeshWorld, World},
 };
 
 use crate::connections::Connections;
 
+mod distances;
 mod probes;
 
-use probes::{Action, Event, INTERVAL, Ingress, Ingresses, Probes};
+use distances::ZoneDistances;
+use probes::{AT_ONCE, Action, Event, INTERVAL, Ingress, Ingresses, Probes};
 
 /// Connect timeout of a probe.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The current set of unreachable ingresses ([`Silent`]). Clones share it.
+/// What the probes have found out about other zones.
 #[derive(Clone, Debug, Default)]
-pub struct Reachability(watch::Sender<Arc<Silent>>);
+pub struct ProbeResults {
+    pub silent: Arc<Silent>,
+    pub distances: Arc<Distances>,
+}
+
+/// Publishes the [`ProbeResults`]. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Reachability(watch::Sender<ProbeResults>);
 
 impl Reachability {
-    pub fn subscribe(&self) -> watch::Receiver<Arc<Silent>> {
+    pub fn subscribe(&self) -> watch::Receiver<ProbeResults> {
         self.0.subscribe()
+    }
+
+    /// Returns whether anything has changed. A part that is the same keeps its pointer.
+    fn publish(&self, silent: Silent, distances: Distances) -> bool {
+        fn update<T: PartialEq>(known: &mut Arc<T>, now: T) -> bool {
+            let differs = **known != now;
+            if differs {
+                *known = Arc::new(now);
+            }
+            differs
+        }
+        self.0
+            .send_if_modified(|known| update(&mut known.silent, silent) | update(&mut known.distances, distances))
     }
 }
 
@@ -91,9 +113,12 @@ impl Prober {
     /// Runs until cancelled.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut probes = Probes::default();
-            let mut under_way = FuturesUnordered::new();
+            let (mut probes, mut distances) = (Probes::default(), ZoneDistances::default());
+            let (mut under_way, mut first_probes) = (FuturesUnordered::<Probe>::new(), FuturesUnordered::<Probe>::new());
             let mut look = heartbeat::every_spread(INTERVAL, &cancel);
+            let mut worlds = self.worlds.clone();
+            worlds.mark_changed();
+            let mut known_meshes = Vec::new();
             loop {
                 let next = probes.next();
                 let event = tokio::select! {
@@ -102,10 +127,30 @@ impl Prober {
                         if !goes_on {
                             return;
                         }
+                        first_probes.extend(self.measure_new_zones(&mut distances, first_probes.len()));
                         self.look()
                     }
-                    Some(ended) = under_way.next() => ended,
+                    Some((socket, zone, round_trip)) = under_way.next() => match round_trip {
+                        Some(round_trip) => {
+                            distances.measured(&zone, round_trip, Instant::now());
+                            Event::Answered(socket)
+                        }
+                        None => Event::Missed(socket),
+                    },
+                    Some((_, zone, round_trip)) = first_probes.next() => {
+                        distances.measured(&zone, round_trip.unwrap_or_default(), Instant::now());
+                        Event::Due
+                    }
                     () = due(next) => Event::Due,
+                    Ok(()) = worlds.changed() => {
+                        let meshes: Vec<_> = spanning(&worlds.borrow()).map(|mesh| (mesh.addresses.clone(), mesh.names.clone())).collect();
+                        let is_same = |(a, b): (&(Arc<_>, Arc<_>), &(Arc<_>, Arc<_>))| Arc::ptr_eq(&a.0, &b.0) && Arc::ptr_eq(&a.1, &b.1);
+                        if meshes.len() != known_meshes.len() || !meshes.iter().zip(&known_meshes).all(is_same) {
+                            first_probes.extend(self.measure_new_zones(&mut distances, first_probes.len()));
+                        }
+                        known_meshes = meshes;
+                        continue;
+                    }
                 };
                 let is_look = matches!(event, Event::Wanted(_));
                 // An ingress that stopped in an orderly way has withdrawn its address. It is gone, not unreachable.
@@ -119,19 +164,24 @@ impl Prober {
                         Action::AnswersAgain(socket, ingress) => self.tell(Reason::IngressAnswers, &socket, &ingress),
                     }
                 }
-                let silent = probes.silent();
-                let changed = self.reachability.0.send_if_modified(|before| {
-                    let differs = **before != silent;
-                    if differs {
-                        *before = Arc::new(silent);
-                    }
-                    differs
-                });
+                let changed = self.reachability.publish(probes.silent(), distances.far_zones());
                 if changed || is_look {
                     self.metrics.show(&probes);
                 }
             }
         })
+    }
+
+    /// Returns one probe for each zone whose distance is not known, so that the first call to it has the right timeouts. `running` probes of this kind
+    /// are under way.
+    fn measure_new_zones(&self, distances: &mut ZoneDistances, running: usize) -> Vec<Probe> {
+        let world = self.worlds.borrow().clone();
+        let all: Vec<_> = spanning(&world).flat_map(ingresses_of).collect();
+        let zones: BTreeSet<_> = all.iter().map(|(_, ingress)| ingress.zone.clone()).collect();
+        distances.retain(|zone| zones.contains(zone));
+        let new = all.into_iter().filter(|(_, ingress)| distances.add(&ingress.zone, Instant::now()));
+        let new = new.take(AT_ONCE.saturating_sub(running));
+        new.map(|(socket, ingress)| probe(socket, ingress)).collect()
     }
 
     /// Returns the event with the ingresses to probe now.
@@ -169,23 +219,33 @@ async fn due(at: Option<Instant>) {
 fn wanted(world: &World, connections: &Connections) -> Ingresses {
     let mut wanted = Ingresses::new();
     for (name, mesh) in &world.meshes {
-        for address in mesh.addresses.iter() {
-            let Some(zone) = address.resource.zone().filter(|zone| *zone != world.zone.as_str()) else {
-                continue;
-            };
-            let Some(socket) = mesh
-                .socket(&address.spec.address, address.spec.port)
-                .filter(|s| can_be_probed(s.ip))
-            else {
-                continue;
-            };
-            if connections.is_read(name, &Topic::Ingresses(zone.into())) {
-                let other = mesh.names.other(&address.spec.address);
-                wanted.entry(socket).or_insert_with(|| Ingress { zone: zone.into(), other });
+        for (socket, ingress) in ingresses_of(mesh) {
+            if connections.is_read(name, &Topic::Ingresses(ingress.zone.clone())) {
+                wanted.entry(socket).or_insert(ingress);
             }
         }
     }
     wanted
+}
+
+/// The meshes with a MeshMultiZoneService. Only its timeouts depend on the distance.
+fn spanning(world: &World) -> impl Iterator<Item = &MeshWorld> {
+    let meshes = world.meshes.values().map(|mesh| -> &MeshWorld { mesh });
+    meshes.filter(|mesh| !mesh.multi_zone_services.is_empty())
+}
+
+/// The ingresses of the other zones of a mesh that may be probed.
+fn ingresses_of(mesh: &MeshWorld) -> Vec<(Socket, Ingress)> {
+    let mut all = Vec::new();
+    for address in mesh.addresses.iter() {
+        let Some(zone) = address.resource.zone().filter(|zone| *zone != &*mesh.zone) else {
+            continue;
+        };
+        let sockets = mesh.ingress_sockets(&address.spec.address, address.spec.port).into_iter();
+        let allowed = sockets.filter(|(socket, _)| can_be_probed(socket.ip));
+        all.extend(allowed.map(|(socket, other)| (socket, Ingress { zone: zone.into(), other })));
+    }
+    all
 }
 
 /// Whether an address may be probed. Link-local addresses are excluded: clouds serve instance metadata there, and another zone must not make this
@@ -197,15 +257,27 @@ fn can_be_probed(ip: IpAddr) -> bool {
     }
 }
 
-/// Whether one of an ingress' addresses accepts a connection.
-async fn probe(socket: Socket, ingress: Ingress) -> Event {
+/// A running probe. It yields the ingress, its zone, and the round trip if the ingress answers.
+type Probe = BoxFuture<'static, (Socket, Arc<str>, Option<Duration>)>;
+
+fn probe(socket: Socket, ingress: Ingress) -> Probe {
+    Box::pin(async move {
+        let mut took = connect_time(&socket, &ingress).await;
+        // A lost packet or a busy machine may have caused the delay.
+        if let Some(first) = took.filter(|first| Distance::of(*first) > Distance::Region) {
+            took = Some(first.min(connect_time(&socket, &ingress).await.unwrap_or(first)));
+        }
+        (socket, ingress.zone, took)
+    })
+}
+
+/// The time after which one of an ingress' addresses accepts a connection, if one does.
+async fn connect_time(socket: &Socket, ingress: &Ingress) -> Option<Duration> {
     let addresses = [Some(socket.ip), ingress.other.filter(|ip| can_be_probed(*ip))];
     let connect = |ip: IpAddr| -> BoxFuture<'static, io::Result<TcpStream>> { Box::pin(TcpStream::connect((ip, socket.port))) };
+    let began = Instant::now();
     let any = future::select_ok(addresses.into_iter().flatten().map(connect));
-    match within(PATIENCE, any).await {
-        Ok(Ok(_)) => Event::Answered(socket),
-        Ok(Err(_)) | Err(_) => Event::Missed(socket),
-    }
+    matches!(within(PATIENCE, any).await, Ok(Ok(_))).then(|| began.elapsed())
 }
 
 #[cfg(test)]

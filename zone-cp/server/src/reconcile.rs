@@ -21,8 +21,9 @@ use crate::{
     aging::Aging,
     connections::{Connected, Connections},
     derive::{given, pending::Pending},
+    dp::zone_acks::OtherZones,
     id_tokens::{self, Renewer},
-    ingresses::Reachability,
+    ingresses::{ProbeResults, Reachability},
     issuer::Issuer,
     key_sets::{Fetcher, by_https},
     leases::Leases,
@@ -51,6 +52,8 @@ pub struct Reconciler {
     pub issuer_keys: Option<PathBuf>,
     /// Asks Vault or cert-manager for a CA.
     pub sign: Sign,
+    /// Tells whether the other zones have a new root. `None` without a global control plane.
+    pub other_zones: Option<Arc<dyn OtherZones>>,
 }
 
 /// Returns the proxies that a world's changes affect: those whose Dataplane changed, and all connected ones of a mesh whose identities changed.
@@ -77,14 +80,14 @@ impl Reconciler {
             let mut aging = Aging::default();
             let mut pending = Pending::default();
             let mut connected = self.connections.subscribe();
-            let mut silent = self.reachability.subscribe();
+            let mut probed = self.reachability.subscribe();
             let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
             let mut known_problems: Vec<String> = Vec::new();
             let mut resolver = Resolver::default();
             let mut given = given::Reader::default();
             let mut key_sets = Fetcher::new(by_https(), self.issuer_keys.clone());
             let mut id_tokens = Renewer::new(id_tokens::by_https());
-            let mut signing = Signing::new(self.sign.clone());
+            let mut signing = Signing::new(self.sign.clone()).waiting_for(self.other_zones.clone());
             let mut all_due = Deadline::after(GRACE_CHECK);
             loop {
                 // Read the connections before the view: a proxy stores its Dataplane before it counts as connected, so the view then has it.
@@ -92,10 +95,12 @@ impl Reconciler {
                 let view = self.views.borrow_and_update().clone();
                 let found = given.of(&view).await;
                 let mut problems = Vec::new();
+                let ProbeResults { silent, distances } = probed.borrow_and_update().clone();
                 let inputs = Inputs {
                     seen,
                     names: resolver.names(),
-                    silent: silent.borrow_and_update().clone(),
+                    silent,
+                    distances,
                     given: found,
                     key_sets: key_sets.sets(),
                     id_tokens: id_tokens.tokens(),
@@ -151,7 +156,7 @@ impl Reconciler {
                     () = wake.passed() => {}
                     changed = self.views.changed() => if changed.is_err() { return },
                     changed = connected.changed() => if changed.is_err() { return },
-                    changed = silent.changed() => if changed.is_err() { return },
+                    changed = probed.changed() => if changed.is_err() { return },
                     () = resolver.changed() => {}
                     () = given.changed() => {}
                     () = key_sets.changed() => {}

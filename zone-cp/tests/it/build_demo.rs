@@ -79,14 +79,16 @@ fn the_ingress_passes_tls_on_by_sni() {
     assert_eq!(names(&plan.listeners), ["self_zoneingress_dp_ingress"]);
     assert_eq!(
         names(&plan.clusters),
-        [BACKEND_WEST],
+        [BACKEND_WEST, &format!("{BACKEND_WEST}_lanes")],
         "the backend of another zone is not behind this ingress"
     );
     let listener = &plan.listeners["self_zoneingress_dp_ingress"];
     assert!(listener.tls_inspector);
     assert_eq!(listener.socket.to_string(), "127.0.2.2:10001");
-    assert_eq!(listener.chains.len(), 1);
-    let chain = &listener.chains[0];
+    let [lanes, chain] = &listener.chains[..] else {
+        panic!("{:?}", listener.chains)
+    };
+    assert_eq!(lanes.server_names, ["*.sni.msvc.default.west.backend.http"]);
     assert_eq!(chain.name.as_deref(), Some(BACKEND_WEST));
     assert_eq!(
         chain.server_names,

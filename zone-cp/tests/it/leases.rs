@@ -50,6 +50,7 @@ fn start(store: &MemoryStore) -> Plane {
         events: recorder,
         issuer_keys: None,
         sign: ursa_zone_cp::signing::signers(None, None),
+        other_zones: None,
     };
     tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
     Plane {
@@ -376,6 +377,7 @@ async fn what_is_derived_of_many_services_at_once_is_stored_in_parts() {
         events: Default::default(),
         issuer_keys: None,
         sign: ursa_zone_cp::signing::signers(None, None),
+        other_zones: None,
     };
     let tasks = Tasks::new();
     tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));

@@ -1,8 +1,10 @@
-//! Resolved IP addresses of DNS names, and the addresses of unreachable ingresses.
+//! Resolved IP addresses of DNS names, the addresses of unreachable ingresses, and the distance to other zones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    sync::Arc,
+    time::Duration,
 };
 
 use serde::Serialize;
@@ -23,6 +25,34 @@ impl std::fmt::Display for Socket {
 /// The ingresses of other zones that do not respond.
 pub type Silent = BTreeSet<Socket>;
 
+/// How far away another zone is. There are few steps, because a change replaces Envoy's clusters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Distance {
+    /// A round trip of up to 30 ms.
+    #[default]
+    Region,
+    /// A round trip of up to 100 ms.
+    Continent,
+    /// A longer round trip.
+    World,
+}
+
+impl Distance {
+    pub fn of(round_trip: Duration) -> Self {
+        match round_trip.as_millis() {
+            ..=30 => Self::Region,
+            31..=100 => Self::Continent,
+            _ => Self::World,
+        }
+    }
+}
+
+/// The zones that are further away than [`Distance::Region`].
+pub type Distances = BTreeMap<Arc<str>, Distance>;
+
+/// Most addresses of one name that become endpoints. A cloud's load balancer has one for each availability zone, and answers with up to eight.
+const MAX_ADDRESSES: usize = 8;
+
 /// IP addresses by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
@@ -32,22 +62,32 @@ pub struct Names {
 }
 
 /// The resolved addresses of one name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// The preferred address: IPv4 if there is one, because some networks have IPv6 addresses but no IPv6 connectivity.
-    first: IpAddr,
-    /// An address of the other IP family.
-    other: Option<IpAddr>,
+    /// The addresses of the preferred family, never empty: IPv4 if there is one, because some networks have IPv6 addresses but no IPv6 connectivity.
+    preferred: Vec<IpAddr>,
+    /// The addresses of the other IP family.
+    others: Vec<IpAddr>,
 }
 
 impl Addresses {
-    /// Picks from each IP family the address that sorts first as text. Returns `None` if no address is usable.
+    /// Takes from each IP family the addresses that sort first as text. Returns `None` if no address is usable.
     pub fn choose(found: impl IntoIterator<Item = IpAddr>) -> Option<Self> {
         let mut all: Vec<IpAddr> = found.into_iter().filter(|ip| !ip.is_unspecified()).collect();
         all.sort_by_key(|ip| (ip.is_ipv6(), ip.to_string()));
-        let first = *all.first()?;
-        let other = all.into_iter().find(|ip| ip.is_ipv6() != first.is_ipv6());
-        Some(Self { first, other })
+        all.dedup();
+        let is_ipv6 = all.first()?.is_ipv6();
+        let family = |is_ipv6: bool| {
+            all.iter()
+                .copied()
+                .filter(|ip| ip.is_ipv6() == is_ipv6)
+                .take(MAX_ADDRESSES)
+                .collect()
+        };
+        Some(Self {
+            preferred: family(is_ipv6),
+            others: family(!is_ipv6),
+        })
     }
 }
 
@@ -56,14 +96,17 @@ impl Names {
         Self::default()
     }
 
-    /// The address to use for a name.
+    /// The address to use for a name that stands for one machine.
     pub fn get(&self, name: &str) -> Option<&IpAddr> {
-        self.found.get(name).map(|found| &found.first)
+        self.found.get(name)?.preferred.first()
     }
 
-    /// Returns the name's address of the other IP family, for clients that can try both.
-    pub fn other(&self, name: &str) -> Option<IpAddr> {
-        self.found.get(name)?.other
+    /// Returns all addresses of a name, each with one of the other IP family for clients that can try both.
+    pub fn all(&self, name: &str) -> impl Iterator<Item = (IpAddr, Option<IpAddr>)> {
+        self.found.get(name).into_iter().flat_map(|found| {
+            let others = found.others.iter().copied().map(Some).cycle().chain(std::iter::repeat(None));
+            found.preferred.iter().copied().zip(others)
+        })
     }
 
     /// Whether the name of a server outside of the mesh did not resolve when it was last looked up.
@@ -92,8 +135,8 @@ impl Names {
         self.set(
             name,
             Addresses {
-                first: address,
-                other: None,
+                preferred: vec![address],
+                others: Vec::new(),
             },
         );
     }
@@ -108,15 +151,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_addresses_of_both_families_keeps_one_of_each() {
+    fn a_name_keeps_all_addresses_and_pairs_them_across_families() {
         let choose = |all: &[&str]| {
             let found = Addresses::choose(all.iter().map(|ip| ip.parse().unwrap()))?;
-            Some((found.first.to_string(), found.other.map(|ip| ip.to_string())))
+            let mut names = Names::new();
+            names.set("ingress".into(), found);
+            let text = |(ip, other): (IpAddr, Option<IpAddr>)| other.map_or(ip.to_string(), |other| format!("{ip}+{other}"));
+            Some(names.all("ingress").map(text).collect::<Vec<_>>().join(" "))
         };
-        let both = Some(("52.0.0.1".to_owned(), Some("2001:db8::1".to_owned())));
-        assert_eq!(choose(&["2001:db8::2", "2001:db8::1", "52.0.0.9", "52.0.0.1"]), both);
-        assert_eq!(choose(&["::1", "127.0.0.1"]), Some(("127.0.0.1".into(), Some("::1".into()))));
-        assert_eq!(choose(&["fd00::2", "fd00::1"]), Some(("fd00::1".into(), None)));
+        let both = "52.0.0.1+2001:db8::1 52.0.0.9+2001:db8::2";
+        assert_eq!(choose(&["2001:db8::2", "2001:db8::1", "52.0.0.9", "52.0.0.1"]).unwrap(), both);
+        assert_eq!(choose(&["::1", "127.0.0.1", "127.0.0.2"]).unwrap(), "127.0.0.1+::1 127.0.0.2+::1");
+        assert_eq!(choose(&["fd00::2", "fd00::1", "fd00::2"]).unwrap(), "fd00::1 fd00::2");
         assert_eq!(choose(&["0.0.0.0", "::"]), None);
     }
 }

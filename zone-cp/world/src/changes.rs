@@ -16,7 +16,7 @@ pub enum Topic {
     /// The destinations with this display name.
     Destination(Arc<str>),
     AnyDestination,
-    /// The endpoints behind this zone's service of this name.
+    /// The endpoints behind the service of this name: this zone's proxies, or the instances that another zone lists.
     Behind(Arc<str>),
     AnyEndpoint,
     /// This zone's egresses.
@@ -48,7 +48,7 @@ impl Changes {
 }
 
 impl Topic {
-    /// Whether the topic is about the endpoints of this zone's services. Only endpoint resources depend on such topics.
+    /// Whether the topic is about the endpoints of services. Only endpoint resources depend on such topics.
     pub fn is_of_endpoints(&self) -> bool {
         matches!(self, Self::Behind(_) | Self::AnyEndpoint)
     }

@@ -11,6 +11,7 @@ pub mod changes;
 pub mod directory;
 pub mod given;
 pub mod identity;
+pub mod instances;
 pub mod phase;
 pub mod proxy;
 pub mod reads;

@@ -126,6 +126,8 @@ pub struct NewStream {
     pub files: Option<Arc<Files>>,
     /// Its Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
+    /// Its listeners get socket options. Envoy refuses to change those of a running listener, so this is decided when Envoy starts.
+    pub has_socket_options: bool,
 }
 
 /// A stream of a proxy that is connected.

@@ -16,7 +16,7 @@ use ursa_policy::Parsed;
 use ursa_state::{GlobalRevision, HistoryId, View};
 
 use crate::{
-    addresses::{Names, Silent},
+    addresses::{Distances, Names, Silent},
     changes::{Changes, Topic},
     directory::{self, Generators},
     given::{Given, IdTokens, KeySets},
@@ -31,6 +31,7 @@ mod in_force;
 mod material;
 mod mesh;
 mod selection;
+mod sockets;
 mod stamps;
 
 pub use credentials::{Credentials, ServiceAccount};
@@ -52,6 +53,7 @@ pub struct Inputs {
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<Silent>,
+    pub distances: Arc<Distances>,
     /// The contents of the files and environment variables that identities name.
     pub given: Arc<Given>,
     /// Keys of the issuers that MeshJWT policies name.

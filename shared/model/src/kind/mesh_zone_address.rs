@@ -7,6 +7,14 @@ use crate::{name::is_address, validate::Violations};
 
 /// Label that lists the workloads of the zone's egresses, separated by dots. Other zones identify the egresses by it.
 pub const EGRESS_WORKLOADS: &str = "ursa.io/egress-workloads";
+/// Label with the namespace of the zone's egresses, if they are Pods.
+pub const EGRESS_NAMESPACE: &str = "ursa.io/egress-namespace";
+/// Label with the ServiceAccount of the zone's egresses, if they are Pods.
+pub const EGRESS_SERVICE_ACCOUNT: &str = "ursa.io/egress-service-account";
+/// Label of an address behind which one of several ingresses drains. Callers then renew their connections.
+pub const DRAINING: &str = "ursa.io/ingress-draining";
+/// The labels that the zone control plane derives from its proxies and keeps up to date.
+pub const DERIVED_LABELS: [&str; 4] = [EGRESS_WORKLOADS, EGRESS_NAMESPACE, EGRESS_SERVICE_ACCOUNT, DRAINING];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshZoneAddress {

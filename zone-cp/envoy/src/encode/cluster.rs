@@ -38,12 +38,12 @@ use ursa_zone_world::addresses::Socket;
 use super::{
     balancer,
     common::{address, ads, duration, ip_and_port, mesh_tls, pipe, uint},
-    health_check, outside,
+    crossing, health_check, outside,
 };
 use crate::plan::{
     Cluster, TextMatch,
     circuit_breaker::Outliers,
-    cluster::{HttpVersion, Members, UpstreamHttp, UpstreamTls},
+    cluster::{HttpVersion, Leg, Members, UpstreamHttp, UpstreamTls},
 };
 
 /// The ALPN protocol that mesh clients offer. Servers offer none: if `kuma` were negotiated, Envoy would speak HTTP/1.
@@ -101,8 +101,9 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         Some(balancer) => balancer::algorithm(balancer),
         None => (LbPolicy::default(), None),
     };
-    Message {
+    let mut message = Message {
         name: name.into(),
+        alt_stat_name: cluster.stat_name.clone().unwrap_or_default(),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(kind.into())),
         eds_cluster_config: eds,
         load_assignment: load,
@@ -134,10 +135,14 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         transport_socket: cluster
             .tls
             .as_ref()
-            .map(tls)
+            .map(|plan| tls(plan, cluster.leg == Some(Leg::ToIngress)))
             .or_else(|| cluster.server_tls.as_ref().map(outside::tls)),
         ..Message::default()
+    };
+    if let Some(leg) = cluster.leg {
+        crossing::cluster(&mut message, leg);
     }
+    message
 }
 
 fn limits(limits: &ConnectionLimits) -> CircuitBreakers {
@@ -220,6 +225,7 @@ fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobu
             connection_keepalive: plan.pings.map(|pings| KeepaliveSettings {
                 interval: Some(duration(pings.interval)),
                 timeout: Some(duration(pings.timeout)),
+                connection_idle_interval: pings.after_idle.map(duration),
                 ..KeepaliveSettings::default()
             }),
             ..Http2ProtocolOptions::default()
@@ -240,10 +246,12 @@ fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobu
     HashMap::from([("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".into(), pack_any(options))])
 }
 
-fn tls(plan: &UpstreamTls) -> TransportSocket {
+/// With `has_lanes`, an endpoint that has a hostname uses it as its SNI.
+fn tls(plan: &UpstreamTls, has_lanes: bool) -> TransportSocket {
     let accept = plan.sans.iter().cloned().map(TextMatch::Exact);
     let context = UpstreamTlsContext {
         sni: plan.sni.clone(),
+        auto_host_sni: has_lanes,
         common_tls_context: Some(mesh_tls(&plan.identity, &plan.trust, &plan.terms, accept, &[ALPN])),
         ..UpstreamTlsContext::default()
     };

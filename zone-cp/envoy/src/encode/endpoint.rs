@@ -3,8 +3,10 @@
 use envoy_types::pb::envoy::config::{
     core::v3::Locality,
     endpoint::v3::{
-        ClusterLoadAssignment, Endpoint as EndpointMessage, LbEndpoint, LocalityLbEndpoints, cluster_load_assignment::Policy,
-        endpoint::AdditionalAddress, lb_endpoint::HostIdentifier,
+        ClusterLoadAssignment, Endpoint as EndpointMessage, LbEndpoint, LocalityLbEndpoints,
+        cluster_load_assignment::Policy,
+        endpoint::{AdditionalAddress, HealthCheckConfig},
+        lb_endpoint::HostIdentifier,
     },
 };
 use ursa_zone_world::addresses::Socket;
@@ -46,14 +48,20 @@ fn group(group: &Group) -> LocalityLbEndpoints {
 
 fn host(endpoint: &Endpoint) -> LbEndpoint {
     let other = endpoint.other.map(|ip| Socket { ip, ..endpoint.socket });
+    let lane = endpoint
+        .lane
+        .as_ref()
+        .map(|lane| super::crossing::lane_address(&endpoint.socket, lane));
+    let mut addresses = lane.iter().chain([&endpoint.socket]).chain(&other).map(address);
     let message = EndpointMessage {
-        address: Some(address(&endpoint.socket)),
-        additional_addresses: other
-            .map(|socket| AdditionalAddress {
-                address: Some(address(&socket)),
-            })
-            .into_iter()
-            .collect(),
+        address: addresses.next(),
+        additional_addresses: addresses.map(|address| AdditionalAddress { address: Some(address) }).collect(),
+        hostname: endpoint.lane.clone().unwrap_or_default(),
+        // Health checks use only the first address, unless they have their own.
+        health_check_config: lane.as_ref().map(|_| HealthCheckConfig {
+            address: Some(address(&endpoint.socket)),
+            ..HealthCheckConfig::default()
+        }),
         ..EndpointMessage::default()
     };
     LbEndpoint {

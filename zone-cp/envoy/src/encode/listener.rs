@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use envoy_types::pb::envoy::r#type::v3::{HashPolicy, hash_policy};
 use envoy_types::{
     pb::{
         envoy::{
@@ -84,7 +85,7 @@ const FIRST_BYTES: Duration = Duration::from_secs(1);
 pub(super) fn encode(name: &str, listener: &Listener) -> Message {
     // If the server speaks first, the client's first byte never arrives.
     let may_stay_silent = listener.first_bytes.is_some() || listener.chains.iter().any(|chain| chain.of_mesh);
-    let message = Message {
+    let mut message = Message {
         name: name.into(),
         address: Some(address(&listener.socket)),
         traffic_direction: match listener.direction {
@@ -113,6 +114,9 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
         metadata: (!listener.tags.is_empty()).then(|| metadata(&["io.kuma.tags"], &listener.tags)),
         ..Message::default()
     };
+    if listener.crosses_zones {
+        super::crossing::listener(&mut message, listener.source != Source::HandedOver);
+    }
     match listener.public {
         Some(transport) => gateway::listener(message, transport),
         None => message,
@@ -387,6 +391,11 @@ fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
             base_interval: Some(duration(b.base)),
             max_interval: b.max.map(duration),
         }),
+        hash_policy: Vec::from_iter(tcp.hashed_state.map(|key| HashPolicy {
+            policy_specifier: Some(hash_policy::PolicySpecifier::FilterState(hash_policy::FilterState {
+                key: key.into(),
+            })),
+        })),
         access_log: tcp.logs.iter().map(log).collect(),
         ..TcpMessage::default()
     }

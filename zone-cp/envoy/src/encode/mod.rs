@@ -21,6 +21,7 @@ mod caller;
 mod choice;
 mod cluster;
 mod common;
+pub(crate) mod crossing;
 mod endpoint;
 mod gateway;
 mod health_check;

@@ -34,11 +34,26 @@ pub struct Cluster {
     /// Groups of endpoints get requests by their weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub weighs_localities: bool,
+    /// Set if its connections are a part of a call between zones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leg: Option<Leg>,
+    /// The name in its statistics. `None`: its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stat_name: Option<String>,
     /// TLS to proxies of the mesh.
     pub tls: Option<UpstreamTls>,
     /// TLS to servers outside of the mesh. Never set together with `tls`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_tls: Option<ServerTls>,
+}
+
+/// The part of a call between zones that a cluster's connections carry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Leg {
+    /// From the caller to the ingress of the other zone.
+    ToIngress,
+    /// From the ingress to an instance.
+    FromIngress,
 }
 
 /// Where the hosts of a cluster come from.
@@ -83,6 +98,8 @@ impl Cluster {
             fails_on_panic: false,
             balancer: None,
             weighs_localities: false,
+            leg: None,
+            stat_name: None,
             tls: None,
             server_tls: None,
         }
@@ -112,6 +129,9 @@ pub struct Pings {
     pub interval: Duration,
     /// The connection is closed if a ping has no answer within this time.
     pub timeout: Duration,
+    /// A request on a connection that was idle for this long also causes a ping.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after_idle: Option<Duration>,
 }
 
 impl UpstreamHttp {

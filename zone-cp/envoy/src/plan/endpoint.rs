@@ -27,7 +27,7 @@ pub struct Group {
     /// Share of the requests, beside the other groups of this priority; where the cluster weighs them, all have one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
-    /// Sorted by address, each once.
+    /// Sorted by address and lane, each once.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -37,6 +37,9 @@ pub struct Endpoint {
     /// The host's address in the other IP family, with the same port. Envoy uses the one that responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other: Option<std::net::IpAddr>,
+    /// The SNI that leads to one instance behind the ingress at `socket`. Several endpoints then have the same socket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lane: Option<String>,
     /// At least 1.
     pub weight: u32,
     /// Metadata for load balancing: the Dataplane's labels and the inbound's protocol.

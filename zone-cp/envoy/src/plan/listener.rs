@@ -34,6 +34,9 @@ pub struct Listener {
     /// wait for a first byte.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_bytes: Option<Ports>,
+    /// Its connections may come from another zone, so they get short queues and TCP keep-alive.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub crosses_zones: bool,
     /// Set for the listener of a gateway.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public: Option<Transport>,
@@ -260,6 +263,7 @@ impl TcpProxy {
             idle_timeout: None,
             max_connect_attempts: None,
             back_off: None,
+            hashed_state: None,
             permissions: None,
             logs: Vec::new(),
         }
@@ -314,6 +318,9 @@ pub struct TcpProxy {
     /// Between the attempts; without it they follow each other at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub back_off: Option<BackOff>,
+    /// The filter state whose hash chooses the host, if the cluster has a hash ring.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hashed_state: Option<&'static str>,
     /// Who may connect. Absent: anybody who gets this far.
     pub permissions: Option<Permissions>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -31,6 +31,10 @@ impl Effect for CircuitBreakers {
 
     fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
         limit_to(rules, to, cluster, to.destination.spans_zones());
+        // `at_once` marks the failover defaults. A policy's own outlier detection keeps Envoy's threshold.
+        if let Some(outliers) = cluster.breaker.outliers.as_mut().filter(|outliers| outliers.at_once) {
+            outliers.healthy_panic_millionths.get_or_insert(failover::PANIC_MILLIONTHS);
+        }
     }
 
     /// Only the egress sees the servers' responses and the total number of connections to them.

@@ -9,9 +9,11 @@
 //! - Many retries may run at once. Envoy's default is three, too few when all requests need one.
 //! - Pings detect a machine that stops responding without closing its connections.
 //!
-//! The panic threshold keeps Envoy's default. When no endpoint is left, all are tried, so a single endpoint is used again as soon as it works.
+//! Ejected endpoints are tried only when no other is left, so a single endpoint is used again as soon as it works.
 
 use std::time::Duration;
+
+use ursa_zone_world::addresses::Distance;
 
 use super::retry::safe::NUM_RETRIES;
 use crate::plan::{
@@ -23,6 +25,8 @@ use crate::plan::{
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_RETRIES: u32 = 1000;
+/// Panic threshold: 1 %. With Envoy's 50 %, a dead zone that has most of the instances would still get its share of the calls.
+pub(crate) const PANIC_MILLIONTHS: i64 = 1_000_000;
 
 /// Between the attempts of a new TCP connection. Envoy chooses a host anew for each and does not remember which ones failed
 /// (`source/common/tcp_proxy/tcp_proxy.cc`): without a pause one connection in five is lost, whose attempts are over before Envoy's workers hear from
@@ -32,11 +36,19 @@ const CONNECT_BACK_OFF: BackOff = BackOff {
     max: Some(Duration::from_millis(250)),
 };
 
-/// HTTP/2 keepalive for connections to other proxies.
-pub(crate) const PINGS: Pings = Pings {
-    interval: Duration::from_secs(1),
-    timeout: Duration::from_millis(500),
-};
+/// Returns the HTTP/2 keepalive for connections to other proxies, if the furthest zone is so far away. A new connection gets as much time as a ping: it
+/// needs two round trips, and may lose a packet.
+pub(crate) fn pings(distance: Distance) -> Pings {
+    Pings {
+        interval: Duration::from_secs(1),
+        timeout: match distance {
+            Distance::Region => CONNECT_TIMEOUT,
+            Distance::Continent => Duration::from_secs(1),
+            Distance::World => Duration::from_secs(2),
+        },
+        after_idle: None,
+    }
+}
 
 /// Sets failover defaults in the fields that policies left unset. `is_off`: a policy disables outlier detection.
 pub(crate) fn limit(breaker: &mut CircuitBreakerConf, is_off: bool) {

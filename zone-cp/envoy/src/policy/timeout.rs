@@ -136,7 +136,8 @@ impl Effect for Timeouts {
         let conf: Conf = rules.get(&to.kri()).and_then(|rule| rule.conf()).unwrap_or_default();
         let mut timeout = TimeoutConf::from(&conf);
         if conf.connection_timeout.is_none() && to.destination.spans_zones() {
-            timeout.connect = failover::CONNECT_TIMEOUT;
+            let pings = cluster.http.as_ref().and_then(|http| http.pings);
+            timeout.connect = pings.map_or(failover::CONNECT_TIMEOUT, |pings| pings.timeout);
         }
         timeout.set_cluster(HttpProtocol::parse(&to.port.app_protocol), cluster);
     }

@@ -5,10 +5,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
-    Kind, Labels, ResourceKey, Spec, Violations,
+    Kind, Labels, Resource, ResourceKey, Spec, Violations,
     kind::{
         dataplane::ListenerType,
-        mesh_zone_address::{EGRESS_WORKLOADS, MeshZoneAddress},
+        mesh_zone_address::{DERIVED_LABELS, DRAINING, MeshZoneAddress},
     },
     labels,
 };
@@ -17,6 +17,9 @@ use ursa_zone_world::{
     proxy::{Advertised, ProxyId},
     world::{MeshWorld, World},
 };
+
+use super::serving;
+use crate::connections::{Connected, Connection};
 
 /// Value of the label `kuma.io/managed-by` on a derived MeshZoneAddress.
 pub const MANAGED_BY: &str = "zone-ingress";
@@ -27,9 +30,19 @@ pub fn wanted(
     mesh: &MeshWorld,
     view: &View,
     advertised: &BTreeMap<ProxyId, Advertised>,
+    connected: &Connected,
     problems: &mut Vec<String>,
 ) -> Vec<Op> {
-    let mut ops = Vec::new();
+    let draining: Vec<_> = serving::draining_ingresses(mesh, connected).collect();
+    let derived_labels = |is_draining: bool| {
+        let mut labels = mesh.egresses.labels();
+        labels.extend(is_draining.then(|| (DRAINING.to_owned(), "true".to_owned())));
+        labels
+    };
+    let of_clusters = mesh.addresses.iter().filter(|address| is_of_cluster(world, &address.resource));
+    let mut ops: Vec<Op> = of_clusters
+        .filter_map(|address| with_labels(&address.resource, derived_labels(!draining.is_empty())))
+        .collect();
     for (proxy, advertised) in advertised.iter().filter(|(p, _)| p.mesh == mesh.mesh) {
         let Some(dataplane) = mesh.dataplanes.get(&proxy.name) else {
             continue;
@@ -65,7 +78,8 @@ pub fn wanted(
             (labels::ENV.into(), "universal".into()),
             (labels::MANAGED_BY.into(), MANAGED_BY.into()),
         ]);
-        wanted_labels.extend(mesh.egresses.workloads().map(|workloads| (EGRESS_WORKLOADS.to_owned(), workloads)));
+        let shares_address = |ingress: &&Connection| ingress.new.advertised.as_ref() == Some(advertised);
+        wanted_labels.extend(derived_labels(draining.iter().any(shares_address)));
         match view.get(&key).map(Arc::as_ref) {
             Some(stored) if stored.label(labels::MANAGED_BY) != Some(MANAGED_BY) => continue,
             Some(stored) if stored.spec == spec && stored.labels == wanted_labels => continue,
@@ -82,4 +96,26 @@ pub fn wanted(
         }));
     }
     ops
+}
+
+/// Whether an address was generated from a Service of this zone's Kubernetes cluster.
+fn is_of_cluster(world: &World, address: &Resource) -> bool {
+    address.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER) && address.zone() == Some(world.zone.as_str())
+}
+
+/// Returns the op that replaces the derived labels of an address, or `None` if it has these.
+fn with_labels(stored: &Resource, derived: Labels) -> Option<Op> {
+    let mut labels = stored.labels.clone();
+    labels.retain(|key, _| !DERIVED_LABELS.contains(&key.as_str()));
+    labels.extend(derived);
+    (labels != stored.labels).then(|| {
+        Op::Put(Put {
+            key: stored.key.clone(),
+            labels,
+            spec: stored.spec.value().into_owned(),
+            status: None,
+            owner: stored.owner.clone(),
+            expect: Expect::Version(stored.version),
+        })
+    })
 }

@@ -26,8 +26,8 @@ pub fn derive(world: &World, view: &View, connected: &Connected, now: Timestamp,
             ops.extend(trust::wanted(world, mesh, identity, OffsetDateTime::now_utc(), problems));
             ops.extend(rotation::wanted(world, mesh, identity, view, OffsetDateTime::now_utc()));
         }
-        ops.extend(services::wanted(world, mesh, now, problems));
-        ops.extend(addresses::wanted(world, mesh, view, &advertised, problems));
+        ops.extend(services::wanted(world, mesh, serving::routes_lanes(mesh, connected), now, problems));
+        ops.extend(addresses::wanted(world, mesh, view, &advertised, connected, problems));
     }
     ops
 }

@@ -40,6 +40,8 @@ pub(crate) struct Pending {
     unsettled: BTreeSet<ProxyId>,
     /// Connected proxies that advertise an address of the zone.
     ingresses: BTreeSet<ProxyId>,
+    /// Meshes whose ingresses could route to single instances in the last pass.
+    routes_lanes: BTreeSet<Arc<str>>,
 }
 
 impl Pending {
@@ -110,19 +112,27 @@ impl Pending {
     pub(crate) fn ops(&mut self, world: &World, view: &View, connected: &Connected, problems: &mut Vec<String>) -> Vec<Op> {
         let (now, mut ops) = (Timestamp::now(), Vec::new());
         let advertised = advertised(world, self.ingresses.iter().filter_map(|p| Some((p, connected.get(p)?))));
+        let routed_lanes = std::mem::take(&mut self.routes_lanes);
         for mesh in world.meshes.values() {
+            if super::serving::routes_lanes(mesh, connected) {
+                self.routes_lanes.insert(mesh.mesh.clone());
+                if !routed_lanes.contains(&mesh.mesh) {
+                    self.services
+                        .extend(services::names(mesh).into_iter().map(|name| (mesh.mesh.clone(), name)));
+                }
+            }
             for identity in mesh.identities.iter() {
                 ops.extend(trust::wanted(world, mesh, identity, OffsetDateTime::now_utc(), problems));
                 ops.extend(rotation::wanted(world, mesh, identity, view, OffsetDateTime::now_utc()));
             }
-            ops.extend(addresses::wanted(world, mesh, view, &advertised, problems));
+            ops.extend(addresses::wanted(world, mesh, view, &advertised, connected, problems));
         }
         let of_services = &mut self.problems;
         self.services.retain(|service| {
             let mut found = Vec::new();
             let op = world
                 .mesh(&service.0)
-                .and_then(|mesh| services::wanted_of(world, mesh, &service.1, now, &mut found));
+                .and_then(|mesh| services::wanted_of(world, mesh, &service.1, self.routes_lanes.contains(&service.0), now, &mut found));
             if found.is_empty() {
                 of_services.remove(service);
             } else {

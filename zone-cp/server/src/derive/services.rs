@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use serde_json::Value;
 use ursa_model::{
-    Kind, Labels, ResourceKey, Timestamp,
+    Kind, Labels, ResourceKey, Timestamp, instances,
     kind::{
         dataplane::{Dataplane, Inbound},
         mesh_service::{
@@ -33,9 +33,12 @@ pub const MANAGED_BY: &str = "meshservice-generator";
 /// forget it.
 const GRACE_MS: u64 = 3_600_000;
 
-/// Returns the ops that make a mesh's derived MeshServices match its Dataplanes; none if they already do.
-pub fn wanted(world: &World, mesh: &MeshWorld, now: Timestamp, problems: &mut Vec<String>) -> Vec<Op> {
-    let ops = names(mesh).into_iter().map(|name| wanted_of(world, mesh, &name, now, problems));
+/// Returns the ops that make a mesh's derived MeshServices match its Dataplanes; none if they already do. `routes_lanes`: the ingresses
+/// can route to single instances.
+pub fn wanted(world: &World, mesh: &MeshWorld, routes_lanes: bool, now: Timestamp, problems: &mut Vec<String>) -> Vec<Op> {
+    let ops = names(mesh)
+        .into_iter()
+        .map(|name| wanted_of(world, mesh, &name, routes_lanes, now, problems));
     ops.flatten().collect()
 }
 
@@ -45,10 +48,23 @@ pub fn names(mesh: &MeshWorld) -> BTreeSet<Arc<str>> {
 }
 
 /// Returns the op that makes one service match the Dataplanes of its workload, or `None` if it already does.
-pub fn wanted_of(world: &World, mesh: &MeshWorld, name: &str, now: Timestamp, problems: &mut Vec<String>) -> Option<Op> {
+pub fn wanted_of(
+    world: &World,
+    mesh: &MeshWorld,
+    name: &str,
+    routes_lanes: bool,
+    now: Timestamp,
+    problems: &mut Vec<String>,
+) -> Option<Op> {
     let stored = mesh.services.get(name).filter(|service| is_local(&service.resource));
+    // A list that is published stays up to date while an ingress reconnects.
+    let is_listed = stored.is_some_and(|service| service.resource.labels.keys().any(|key| instances::is_label(key)));
+    let instances = match routes_lanes || is_listed {
+        true => ursa_zone_world::instances::labels(mesh, name),
+        false => Labels::new(),
+    };
     if let Some(stored) = stored.filter(|service| service.resource.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER)) {
-        return of_cluster(world, mesh, stored);
+        return of_cluster(world, mesh, stored, instances);
     }
     let all = mesh.by_workload.get(name).into_iter().flat_map(|list| list.iter());
     let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = all
@@ -66,7 +82,7 @@ pub fn wanted_of(world: &World, mesh: &MeshWorld, name: &str, now: Timestamp, pr
     match stored {
         _ if !is_derived => None,
         Some(stored) if dataplanes.is_empty() => without_proxies(stored, now),
-        _ => service(world, mesh, name, &dataplanes, stored, problems),
+        _ => service(world, mesh, name, &dataplanes, stored, instances, problems),
     }
 }
 
@@ -142,6 +158,7 @@ fn service(
     workload: &str,
     dataplanes: &[&Arc<Parsed<Dataplane>>],
     stored: Option<&Arc<Parsed<MeshService>>>,
+    instances: Labels,
     problems: &mut Vec<String>,
 ) -> Option<Op> {
     // The stored ports stay while some proxy still has them; otherwise the first proxy decides.
@@ -184,7 +201,7 @@ fn service(
     let old: MeshServiceStatus = stored.and_then(|s| s.resource.status().ok()).unwrap_or_default();
     let status = status(mesh, &old, dataplanes, all_have_identity);
 
-    let wanted_labels = Labels::from([
+    let mut wanted_labels = Labels::from([
         (labels::DISPLAY_NAME.into(), workload.into()),
         (labels::MESH.into(), mesh.mesh.as_ref().into()),
         (labels::ORIGIN.into(), "zone".into()),
@@ -192,6 +209,7 @@ fn service(
         (labels::ENV.into(), "universal".into()),
         (labels::MANAGED_BY.into(), MANAGED_BY.into()),
     ]);
+    wanted_labels.extend(instances);
     let spec: Value = serde_json::to_value(spec).ok()?;
     if let Some(s) = stored
         && s.resource.spec == spec
@@ -267,7 +285,7 @@ fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<D
 }
 
 /// Adds the fields that depend on the proxies to a MeshService that was generated from a Kubernetes Service.
-fn of_cluster(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>) -> Option<Op> {
+fn of_cluster(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, instances: Labels) -> Option<Op> {
     let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = mesh.selection.behind(stored.resource.name())?.iter().collect();
     let old: MeshServiceStatus = stored.resource.status().unwrap_or_default();
     let mut spec = stored.spec.clone();
@@ -279,13 +297,16 @@ fn of_cluster(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>) -> 
         spec.identities = identities;
         next = status(mesh, &old, &dataplanes, all_have_identity);
     }
-    if spec == stored.spec && next == old {
+    let mut labels = stored.resource.labels.clone();
+    labels.retain(|key, _| !instances::is_label(key));
+    labels.extend(instances);
+    if spec == stored.spec && next == old && labels == stored.resource.labels {
         return None;
     }
     let resource = &stored.resource;
     Some(Op::Put(Put {
         key: resource.key.clone(),
-        labels: resource.labels.clone(),
+        labels,
         spec: serde_json::to_value(spec).ok()?,
         status: serde_json::to_value(next).ok(),
         owner: resource.owner.clone(),
@@ -314,6 +335,7 @@ fn without_proxies(stored: &Parsed<MeshService>, now: Timestamp) -> Option<Op> {
                 ..stored.spec.clone()
             };
             let mut labels = r.labels.clone();
+            labels.retain(|key, _| !instances::is_label(key));
             labels.insert(labels::DELETION_GRACE.into(), now.0.to_string());
             Some(Op::Put(Put {
                 key: r.key.clone(),

@@ -7,10 +7,10 @@ use ursa_state::Op;
 use ursa_zone_world::{
     phase::{self, Phase},
     proxy::{Advertised, GivenSpec, ProxyId},
-    world::World,
+    world::{MeshWorld, World},
 };
 
-use crate::connections::Connection;
+use crate::connections::{Connected, Connection};
 
 /// Returns the addresses of the connected ingresses that listen and do not drain.
 pub(crate) fn advertised<'a>(
@@ -20,6 +20,25 @@ pub(crate) fn advertised<'a>(
     let ingresses = connected.filter_map(|(proxy, connection)| Some((proxy, connection, connection.new.advertised.clone()?)));
     let serving = ingresses.filter(|(p, c, _)| c.is_serving() && phase_of(world, p) != Some(Phase::Draining));
     serving.map(|(proxy, _, advertised)| (proxy.clone(), advertised)).collect()
+}
+
+/// Whether the ingresses of a mesh have accepted listeners from this control plane. Until then they may lack the filter chains for lanes, so other zones
+/// must not learn of instances.
+pub(crate) fn routes_lanes(mesh: &MeshWorld, connected: &Connected) -> bool {
+    let mut in_use = ingresses(mesh, connected, Phase::Serving).peekable();
+    in_use.peek().is_some() && in_use.all(|connection| connection.is_some_and(Connection::is_serving))
+}
+
+/// The connections of the ingresses that drain.
+pub(super) fn draining_ingresses<'a>(mesh: &'a MeshWorld, connected: &'a Connected) -> impl Iterator<Item = &'a Connection> {
+    ingresses(mesh, connected, Phase::Draining).flatten()
+}
+
+/// The connection of each ingress in this phase, or `None` if it is not connected.
+fn ingresses<'a>(mesh: &'a MeshWorld, connected: &'a Connected, phase: Phase) -> impl Iterator<Item = Option<&'a Connection>> {
+    let all = mesh.ingresses.iter().filter_map(|name| mesh.dataplanes.get(name));
+    all.filter(move |ingress| Phase::of(&ingress.resource) == phase)
+        .map(|ingress| connected.get(&ProxyId::new(&mesh.mesh, ingress.resource.name())))
 }
 
 fn phase_of(world: &World, proxy: &ProxyId) -> Option<Phase> {

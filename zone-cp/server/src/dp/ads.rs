@@ -218,6 +218,7 @@ impl AdsServer {
             spire_socket: meta.spire_socket.clone(),
             files: meta.files.clone(),
             binds_outbounds: meta.binds_outbounds,
+            has_socket_options: meta.has_socket_options,
         };
         if self.require_token {
             let refuse = |denied: Denied| Status::unauthenticated(admission::explain(&denied, &registered));

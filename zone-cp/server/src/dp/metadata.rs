@@ -19,6 +19,8 @@ pub(super) const INSTANCE: &str = "ursa.io/instance";
 pub(super) const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
 /// Feature of a proxy whose Envoy listens at virtual IPs, as nothing redirects connections to it. Source: Kuma, `pkg/core/xds/types/features.go`.
 const BINDS_OUTBOUNDS: &str = "feature-bind-outbounds";
+/// Key in the node metadata of an Envoy whose listeners get socket options from its start. The value numbers the set of options.
+pub(super) const SOCKET_OPTIONS: &str = "ursa.socketOptions";
 /// Longest id of a run, in bytes.
 const MAX_INSTANCE: usize = 128;
 
@@ -42,6 +44,8 @@ pub struct NodeMetadata {
     pub files: Option<Arc<Files>>,
     /// Its Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
+    /// Its bootstrap has [`SOCKET_OPTIONS`].
+    pub has_socket_options: bool,
     /// The versions of the sidecar and of Envoy.
     pub version: Option<DpVersion>,
     /// The whole metadata as JSON, for the proxy's insight. It is cut at [`MAX_KEPT`] bytes.
@@ -105,6 +109,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         spire_socket: path("spireAgent.socketPath").map(Into::into),
         files: files.map(Arc::new),
         binds_outbounds,
+        has_socket_options: text(fields, SOCKET_OPTIONS).is_some(),
         version: version.and_then(|v| serde_json::from_value(v).ok()),
         all: struct_to_json(fields, 0, &mut left),
     })

@@ -151,6 +151,7 @@ impl TestZone {
             events: Default::default(),
             issuer_keys: None,
             sign: ursa_zone_cp::signing::signers(None, None),
+            other_zones: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
         let registrar = Registrar::new(zone.clone(), store.subscribe(), propose);

@@ -167,6 +167,7 @@ impl Life {
             events: Default::default(),
             issuer_keys: None,
             sign: ursa_zone_cp::signing::signers(None, None),
+            other_zones: None,
         };
         tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
         let registrar = Registrar::new(zone.clone(), self.store.subscribe(), propose);

@@ -4,13 +4,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use ursa_model::{
-    Kind, Origin, Resource, ResourceKey,
+    Kind, Labels, Origin, Resource, ResourceKey,
     kind::{
         dataplane::Dataplane,
         mesh::OfflineZones,
         mesh_external_service::{EGRESS_ZONE, MeshExternalService},
         mesh_identity::MeshIdentity,
-        mesh_zone_address::{EGRESS_WORKLOADS, MeshZoneAddress},
+        mesh_zone_address::{EGRESS_NAMESPACE, EGRESS_SERVICE_ACCOUNT, EGRESS_WORKLOADS, MeshZoneAddress},
     },
     labels,
 };
@@ -18,6 +18,12 @@ use ursa_policy::{Parsed, identity::selecting};
 
 use super::MeshWorld;
 use crate::{identity, phase::Phase};
+
+/// The labels of an egress Pod that its SPIFFE ID has, each after the label of a MeshZoneAddress that publishes it.
+const POD_LABELS: [(&str, &str); 2] = [
+    (EGRESS_NAMESPACE, labels::K8S_NAMESPACE),
+    (EGRESS_SERVICE_ACCOUNT, labels::K8S_SERVICE_ACCOUNT),
+];
 
 /// This zone's egress proxies and their SPIFFE IDs.
 #[derive(Clone, Debug, Default)]
@@ -49,13 +55,23 @@ impl Egresses {
         })
     }
 
-    /// Returns the workloads of the serving egresses, for a label that other zones read ([`EGRESS_WORKLOADS`]). `None`: there are none, or they do
-    /// not fit.
-    pub fn workloads(&self) -> Option<String> {
+    /// Returns the labels from which other zones compute the SPIFFE IDs of the serving egresses. There are none if the names do not fit. Of Pods, only
+    /// the namespace and ServiceAccount of the first one are published.
+    pub fn labels(&self) -> Labels {
         let serving = self.proxies.iter().filter(|proxy| Phase::of(&proxy.resource) == Phase::Serving);
-        let all: BTreeSet<&str> = serving.filter_map(|proxy| proxy.resource.label(labels::WORKLOAD)).collect();
-        let text = all.into_iter().collect::<Vec<_>>().join(".");
-        (!text.is_empty() && labels::is_label_value(&text)).then_some(text)
+        let all: BTreeSet<&str> = serving.clone().filter_map(|proxy| proxy.resource.label(labels::WORKLOAD)).collect();
+        let workloads = all.into_iter().collect::<Vec<_>>().join(".");
+        if workloads.is_empty() || !labels::is_label_value(&workloads) {
+            return Labels::new();
+        }
+        let pod = serving
+            .clone()
+            .find(|proxy| proxy.resource.label(labels::ENV) == Some(labels::KUBERNETES));
+        let of_pod = POD_LABELS
+            .iter()
+            .filter_map(|(published, own)| Some((*published, pod?.resource.label(own)?)));
+        let all = of_pod.chain([(EGRESS_WORKLOADS, workloads.as_str())]);
+        all.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
 
     /// Returns a copy with the SPIFFE IDs that these identities give the egresses.
@@ -93,27 +109,34 @@ pub fn ids_of_other_zone(mesh: &MeshWorld, zone: &str) -> Result<Vec<String>, St
     if addresses.is_empty() {
         return Err(format!("it is called through zone {zone} alone, which has no ingress"));
     }
-    let workloads = addresses.iter().filter_map(|address| address.resource.label(EGRESS_WORKLOADS));
-    let workloads: BTreeSet<&str> = workloads.flat_map(|all| all.split('.')).collect();
+    let workloads = addresses
+        .iter()
+        .filter_map(|address| Some((&*address.resource, address.resource.label(EGRESS_WORKLOADS)?)));
+    let workloads: Vec<_> = workloads
+        .flat_map(|(address, all)| all.split('.').map(move |workload| (address, workload)))
+        .collect();
     if workloads.is_empty() {
         return Err(format!("it is called through zone {zone} alone, which has no egress"));
     }
     let is_silent = |address: &&Arc<Parsed<MeshZoneAddress>>| {
-        mesh.socket(&address.spec.address, address.spec.port)
-            .is_some_and(|socket| mesh.silent.contains(&socket))
+        let sockets = mesh.ingress_sockets(&address.spec.address, address.spec.port);
+        !sockets.is_empty() && sockets.iter().all(|(socket, _)| mesh.silent.contains(socket))
     };
     if mesh.offline != OfflineZones::Keep && addresses.iter().all(is_silent) {
         return Err(format!("it is called through zone {zone} alone, none of whose ingresses answers"));
     }
-    let ids: BTreeSet<String> = workloads.into_iter().flat_map(|workload| ids_of(mesh, zone, workload)).collect();
+    let ids: BTreeSet<String> = workloads
+        .into_iter()
+        .flat_map(|(address, workload)| ids_of(mesh, zone, address, workload))
+        .collect();
     if ids.is_empty() {
         return Err(format!("no MeshIdentity says who the egress of zone {zone} is"));
     }
     Ok(ids.into_iter().collect())
 }
 
-/// The ids that the mesh's identities give an egress of another zone.
-fn ids_of(mesh: &MeshWorld, zone: &str, workload: &str) -> Vec<String> {
+/// The ids that the mesh's identities give an egress of another zone, which `address` describes.
+fn ids_of(mesh: &MeshWorld, zone: &str, address: &Resource, workload: &str) -> Vec<String> {
     let Ok(key) = ResourceKey::new(Kind::Dataplane, &mesh.mesh, workload) else {
         return Vec::new();
     };
@@ -124,9 +147,17 @@ fn ids_of(mesh: &MeshWorld, zone: &str, workload: &str) -> Vec<String> {
         (labels::WORKLOAD, workload),
         (labels::LISTENER_ZONE_EGRESS, "enabled"),
     ];
+    let of_pod = POD_LABELS
+        .iter()
+        .filter_map(|(published, own)| Some((*own, address.label(published)?)));
+    let environment = address.label(EGRESS_SERVICE_ACCOUNT).map(|_| (labels::ENV, labels::KUBERNETES));
     let resource = Resource::unstored(
         key,
-        all.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        all.into_iter()
+            .chain(of_pod)
+            .chain(environment)
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect(),
         serde_json::Value::Null,
     );
     let egress = Parsed {

@@ -9,7 +9,7 @@ use std::{
 
 use rpds::RedBlackTreeMapSync;
 use ursa_model::{
-    Kind, Kri, Resource, ResourceKey, Spec,
+    Kind, Kri, Resource, ResourceKey, Spec, instances,
     kind::{
         ALL, common::TargetKind, dataplane::Dataplane, mesh::OfflineZones, mesh_external_service::MeshExternalService,
         mesh_identity::MeshIdentity, mesh_multi_zone_service::MeshMultiZoneService, mesh_open_telemetry_backend::MeshOpenTelemetryBackend,
@@ -22,12 +22,12 @@ use ursa_state::View;
 
 use super::{Egresses, GatewaySecrets, Inputs, Materials, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material};
 use crate::{
-    addresses::{Names, Silent, Socket},
+    addresses::{Distances, Names, Silent},
     authority::{Authority, Known, Surroundings},
     changes::{Changes, Topic},
     directory::{Directory, Generators},
     given::{Given, IdTokens, KeySets},
-    services::{scales_from_zero, takes_tls},
+    services::{is_local, scales_from_zero, takes_tls},
     trusted::Trusted,
 };
 
@@ -50,6 +50,8 @@ pub struct MeshWorld {
     pub external_services: ByName<MeshExternalService>,
     /// The TLS material of the external services.
     pub materials: Arc<Materials>,
+    /// The names of this zone's ingresses.
+    pub ingresses: Arc<BTreeSet<Arc<str>>>,
     /// This zone's egresses, through which external services are reached.
     pub egresses: Arc<Egresses>,
     /// The ingress addresses of all zones.
@@ -79,6 +81,7 @@ pub struct MeshWorld {
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<Silent>,
+    pub distances: Arc<Distances>,
     /// How services behind unreachable ingresses are treated.
     pub offline: OfflineZones,
     pub given: Arc<Given>,
@@ -136,14 +139,20 @@ fn same_list<T>(a: &[Arc<Parsed<T>>], b: &[Arc<Parsed<T>>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
-/// Whether two services are equal in everything that proxies depend on, except for the state. The counts in the status change with every endpoint.
+/// Whether two services are equal in everything that proxies depend on, except for the state and the instances. These change with every
+/// endpoint, like the counts in the status.
 fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
     let in_same_state = MeshService {
         state: a.spec.state,
         ..b.spec.clone()
     };
+    let is_lasting = |(key, _): &(&String, &String)| !instances::is_label(key);
     a.spec == in_same_state
-        && a.resource.labels == b.resource.labels
+        && a.resource
+            .labels
+            .iter()
+            .filter(is_lasting)
+            .eq(b.resource.labels.iter().filter(is_lasting))
         && a.resource.created == b.resource.created
         && takes_tls(a) == takes_tls(b)
 }
@@ -159,6 +168,7 @@ impl MeshWorld {
     pub(super) fn is_beside(&self, inputs: &Inputs, generators: &Generators) -> bool {
         Arc::ptr_eq(&self.names, &inputs.names)
             && Arc::ptr_eq(&self.silent, &inputs.silent)
+            && Arc::ptr_eq(&self.distances, &inputs.distances)
             && Arc::ptr_eq(&self.given, &inputs.given)
             && Arc::ptr_eq(&self.key_sets, &inputs.key_sets)
             && Arc::ptr_eq(&self.id_tokens, &inputs.id_tokens)
@@ -177,13 +187,18 @@ impl MeshWorld {
             let was = std::mem::replace(&mut self.silent, inputs.silent.clone());
             // Ingresses that came or went concern everybody in any case.
             for address in self.addresses.iter() {
-                let socket = self.socket(&address.spec.address, address.spec.port);
-                if let (Some(zone), Some(socket)) = (address.resource.zone(), socket)
-                    && was.contains(&socket) != self.silent.contains(&socket)
-                {
+                let has_changed = |(socket, _): &(_, _)| was.contains(socket) != self.silent.contains(socket);
+                let is_changed = self
+                    .ingress_sockets(&address.spec.address, address.spec.port)
+                    .iter()
+                    .any(has_changed);
+                if let Some(zone) = address.resource.zone().filter(|_| is_changed) {
                     changes.topics.insert(Topic::Ingresses(zone.into()));
                 }
             }
+        }
+        if std::mem::replace(&mut self.distances, inputs.distances.clone()) != inputs.distances {
+            changes.topics.insert(Topic::Everything);
         }
         for (before, after) in self.update(view, Kind::Dataplane, touched, |mesh| &mut mesh.dataplanes) {
             if let Some(egresses) = self.egresses.change(before.as_ref(), after.as_ref()) {
@@ -344,6 +359,13 @@ impl MeshWorld {
             return;
         };
         changes.topics.insert(Topic::Dataplane(name.as_str().into()));
+        let is_ingress = after.as_ref().is_some_and(|dataplane| dataplane.spec.zone_listeners().0);
+        if is_ingress != self.ingresses.contains(name.as_str()) {
+            let ingresses = Arc::make_mut(&mut self.ingresses);
+            if !ingresses.remove(name.as_str()) {
+                ingresses.insert(name.as_str().into());
+            }
+        }
         // A proxy that takes no traffic is not an endpoint.
         let takes_traffic = both().any(|d| d.spec.networking.inbound.iter().any(|inbound| inbound.is_ready()));
         let services = self.selection.change_proxy(before.as_ref(), after.as_ref());
@@ -399,6 +421,11 @@ impl MeshWorld {
 
     /// A service gets its first ready proxy, or loses its last one. For most callers that changes only endpoints, which have their own topics.
     fn follow_state(&mut self, before: &Arc<Parsed<MeshService>>, after: &Arc<Parsed<MeshService>>, changes: &mut Changes) {
+        if !is_local(&after.resource) && (before.spec.state != after.spec.state || before.resource.labels != after.resource.labels) {
+            changes
+                .topics
+                .extend([Topic::AnyEndpoint, Topic::Behind(after.resource.name().into())]);
+        }
         if before.spec.state == after.spec.state {
             return;
         }
@@ -547,27 +574,5 @@ impl MeshWorld {
             Err(why) => ("False", "Unreachable", why),
         };
         Some(serde_json::json!({"type": "EgressReachable", "status": status, "reason": reason, "message": message}))
-    }
-
-    /// Parses an IP address, or returns the resolved address of a name. `None`: the name is not resolved yet.
-    pub fn ip(&self, address: &str) -> Option<IpAddr> {
-        address.parse().ok().or_else(|| self.names.get(address).copied())
-    }
-
-    /// An address that Envoy takes: an IP address that is not the wildcard, and a port that is not 0.
-    pub fn socket(&self, address: &str, port: u32) -> Option<Socket> {
-        let ip = self.ip(address)?;
-        let port = u16::try_from(port).ok().filter(|p| *p != 0)?;
-        (!ip.is_unspecified()).then_some(Socket { ip, port })
-    }
-
-    /// Addresses of a zone's ingress, in key order, without repeats.
-    pub fn zone_addresses<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = (&'a str, u32)> {
-        let mut seen = BTreeSet::new();
-        self.addresses
-            .iter()
-            .filter(move |a| a.resource.zone() == Some(zone))
-            .map(|a| (a.spec.address.as_str(), a.spec.port))
-            .filter(move |a| seen.insert(*a))
     }
 }

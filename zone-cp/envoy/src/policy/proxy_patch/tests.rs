@@ -30,6 +30,7 @@ fn plan(modifications: Value) -> Plan {
         source: Source::OwnSocket,
         direction: Direction::Inbound,
         tls_inspector: false,
+        crosses_zones: false,
         first_bytes: None,
         public: None,
         chains: vec![inbound.chain],

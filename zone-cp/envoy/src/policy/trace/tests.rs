@@ -38,6 +38,7 @@ fn tracing(tracer: &Tracer, direction: Direction, name: &str) -> Value {
         source: Source::OwnSocket,
         direction,
         tls_inspector: false,
+        crosses_zones: false,
         first_bytes: None,
         public: None,
         chains: vec![FilterChain::new(Handler::Http(HttpManager::new("a")))],

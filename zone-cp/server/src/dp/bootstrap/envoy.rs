@@ -78,6 +78,7 @@ fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Va
         "dataplane.admin.socketPath": socket,
         "dynamicMetadata": request.dynamic_metadata,
         "ipv6Enabled": request.ipv6_enabled,
+        crate::dp::metadata::SOCKET_OPTIONS: "1",
         PROXY: about(registered),
     });
     if let Value::Object(fields) = &mut metadata {

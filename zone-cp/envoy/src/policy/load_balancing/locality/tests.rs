@@ -17,6 +17,7 @@ fn endpoint(last: u8, node: &str) -> Endpoint {
             port: 80,
         },
         other: None,
+        lane: None,
         weight: 1,
         tags: BTreeMap::from([("node".to_owned(), node.to_owned())]),
     }

@@ -1,0 +1,63 @@
+//! The labels by which a zone tells other zones the ready instances of a MeshService. A status does not reach other zones, in Kuma either.
+//!
+//! An instance has an id of three letters or digits. A label value has at most 63 characters, so the ids fill several labels.
+use crate::Labels;
+
+/// The labels with the ids, in the order in which they are filled.
+pub const LABELS: [&str; 5] = [
+    "ursa.io/instances",
+    "ursa.io/instances-2",
+    "ursa.io/instances-3",
+    "ursa.io/instances-4",
+    "ursa.io/instances-5",
+];
+/// Length of an id.
+pub const ID_LENGTH: usize = 3;
+const IDS_PER_LABEL: usize = 20;
+
+/// Whether `key` is one of [`LABELS`].
+pub fn is_label(key: &str) -> bool {
+    LABELS.contains(&key)
+}
+
+/// Builds the labels for these ids. Ids after the first 100 are left out.
+pub fn to_labels(ids: &[String]) -> impl Iterator<Item = (String, String)> {
+    let values = ids.chunks(IDS_PER_LABEL).map(<[String]>::concat);
+    LABELS.into_iter().map(str::to_owned).zip(values)
+}
+
+/// Reads the ids from a service's labels. Another zone wrote them, so a label in any other form counts as absent.
+pub fn from_labels(labels: &Labels) -> Vec<&str> {
+    let is_valid = |value: &&String| {
+        let is_plain = value.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+        is_plain && value.len().is_multiple_of(ID_LENGTH) && value.len() <= IDS_PER_LABEL * ID_LENGTH
+    };
+    let values = LABELS.iter().filter_map(|key| labels.get(*key)).filter(is_valid);
+    let ids = values.flat_map(|value| (0..value.len()).step_by(ID_LENGTH).filter_map(|at| value.get(at..at + ID_LENGTH)));
+    ids.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hundred_ids_fit_into_valid_labels() {
+        let ids: Vec<String> = (0..130).map(|n| format!("{n:03}")).collect();
+        for count in [0, 2, 20, 21, 100, 130] {
+            let labels: Labels = to_labels(&ids[..count]).collect();
+            assert!(labels.values().all(|value| crate::labels::is_label_value(value)));
+            assert_eq!(from_labels(&labels), ids[..count.min(100)]);
+        }
+    }
+
+    #[test]
+    fn a_label_in_another_form_counts_as_absent() {
+        for value in ["ab", "n-1", "a.b", "ABC", "äb", &"abc".repeat(21)] {
+            assert!(
+                from_labels(&Labels::from([(LABELS[0].to_owned(), value.to_owned())])).is_empty(),
+                "{value}"
+            );
+        }
+    }
+}

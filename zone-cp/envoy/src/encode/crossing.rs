@@ -1,0 +1,125 @@
+//! Socket settings for calls between zones: TCP keep-alive, short queues, and the addresses of lanes.
+//!
+//! One HTTP/2 connection carries many calls. On a slow link, a small call waits behind whatever a download has queued on the way, and Envoy and Linux
+//! would each queue megabytes. The settings here leave a few hundred KiB. They do not limit the bytes in flight between the zones.
+
+use std::net::Ipv4Addr;
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::{
+                cluster::v3::{Cluster, UpstreamConnectionOptions},
+                core::v3::{SocketOption, SubstitutionFormatString, TcpKeepalive, socket_option, substitution_format_string::Format},
+                listener::v3::Listener,
+            },
+            extensions::filters::{
+                common::set_filter_state::v3::{
+                    FilterStateValue,
+                    filter_state_value::{Key, Value},
+                },
+                network::set_filter_state::v3::Config,
+            },
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+use sha2::{Digest, Sha256};
+use ursa_zone_world::addresses::Socket;
+
+use super::common::{inline_text, uint};
+use crate::plan::cluster::Leg;
+
+/// Bytes that Envoy, and then the kernel, may queue for a connection.
+const QUEUE: u32 = 64 * 1024;
+/// Receive buffer of the ingress' connections to instances. Linux doubles it, which allows 2 Gbit/s at a round trip of 1 ms.
+const RECEIVE_BUFFER: u32 = 128 * 1024;
+/// TCP keep-alive, in seconds. Azure's load balancers forget an idle connection after 240 s, AWS's after 350 s. `TCP_USER_TIMEOUT` is not set, because it
+/// also ends connections whose reader pauses.
+const KEEPALIVE_IDLE: u32 = 30;
+const KEEPALIVE_INTERVAL: u32 = 5;
+const KEEPALIVE_PROBES: u32 = 3;
+
+// Level and name of socket options on Linux: `include/uapi/asm-generic/socket.h` and `include/uapi/linux/tcp.h`.
+const SO_RCVBUF: (i64, i64) = (1, 8);
+const SO_KEEPALIVE: (i64, i64) = (1, 9);
+const TCP_KEEPIDLE: (i64, i64) = (6, 4);
+const TCP_KEEPINTVL: (i64, i64) = (6, 5);
+const TCP_KEEPCNT: (i64, i64) = (6, 6);
+const TCP_NOTSENT_LOWAT: (i64, i64) = (6, 25);
+
+fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
+    SocketOption {
+        level,
+        name,
+        value: Some(socket_option::Value::IntValue(value.into())),
+        ..SocketOption::default()
+    }
+}
+
+/// Adds the settings for one leg of a call to a cluster.
+pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
+    message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
+    let options = &mut message.upstream_bind_config.get_or_insert_default().socket_options;
+    options.push(option((TCP_NOTSENT_LOWAT, QUEUE)));
+    match leg {
+        Leg::FromIngress => options.push(option((SO_RCVBUF, RECEIVE_BUFFER))),
+        Leg::ToIngress => {
+            message.upstream_connection_options = Some(UpstreamConnectionOptions {
+                tcp_keepalive: Some(TcpKeepalive {
+                    keepalive_time: Some(uint(KEEPALIVE_IDLE)),
+                    keepalive_interval: Some(uint(KEEPALIVE_INTERVAL)),
+                    keepalive_probes: Some(uint(KEEPALIVE_PROBES)),
+                }),
+                ..UpstreamConnectionOptions::default()
+            });
+        }
+    }
+}
+
+/// Adds the settings to a listener. Accepted connections inherit the options of its socket, if it has one.
+///
+/// Never change these options for a running Envoy: it refuses that unless `enable_reuse_port` is set (`ListenerImpl::socketOptionsEqual`).
+pub(super) fn listener(message: &mut Listener, has_socket: bool) {
+    message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
+    let options = [
+        (TCP_NOTSENT_LOWAT, QUEUE),
+        (SO_KEEPALIVE, 1),
+        (TCP_KEEPIDLE, KEEPALIVE_IDLE),
+        (TCP_KEEPINTVL, KEEPALIVE_INTERVAL),
+        (TCP_KEEPCNT, KEEPALIVE_PROBES),
+    ];
+    message.socket_options = options.into_iter().filter(|_| has_socket).map(option).collect();
+}
+
+/// The address by which Envoy tells a lane from others with the same ingress. Envoy drops endpoints whose first addresses are equal.
+///
+/// It is a multicast address. Linux refuses TCP to those without sending a packet (`tcp_v4_connect`), and Envoy tries the next address at once.
+pub(super) fn lane_address(ingress: &Socket, lane: &str) -> Socket {
+    let digest: [u8; 32] = Sha256::digest(format!("{ingress} {lane}")).into();
+    Socket {
+        ip: Ipv4Addr::new(239, digest[0], digest[1], digest[2]).into(),
+        port: u16::from_be_bytes([digest[3], digest[4]]).max(1),
+    }
+}
+
+/// Builds the network filter that stores, under `key`, the position of a connection's SNI on a hash ring.
+///
+/// A host's first entry on the ring is the hash of `<hash_key>_0` (`source/extensions/load_balancing_policies/ring_hash/ring_hash_lb.cc`). So an SNI that
+/// is the `hash_key` of a host reaches that host, and any other SNI reaches the next one.
+pub(crate) fn ring_position(key: &&str) -> Any {
+    let value = FilterStateValue {
+        key: Some(Key::ObjectKey((*key).into())),
+        factory_key: "envoy.hashable_string".into(),
+        value: Some(Value::FormatString(SubstitutionFormatString {
+            format: Some(Format::TextFormatSource(inline_text("%REQUESTED_SERVER_NAME%_0"))),
+            ..SubstitutionFormatString::default()
+        })),
+        ..FilterStateValue::default()
+    };
+    pack_any(Config {
+        on_new_connection: vec![value],
+        ..Config::default()
+    })
+}

@@ -1,0 +1,146 @@
+//! The endpoints in other zones, which lead through their ingresses.
+//!
+//! An ingress passes TLS through, so it balances connections and not requests. A caller therefore gets one endpoint, a **lane**, for each remote
+//! instance and ingress. A lane's SNI is `<id of the instance>.<SNI of the port>`, and the ingress routes by it. Envoy then balances, retries, ejects
+//! and hashes as within a zone. A service that lists no instances, as in Kuma, gets one endpoint for each ingress.
+//!
+//! `chaos-tests/tests/it/clouds` tests this with real Envoys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ursa_model::{
+    Resource, instances,
+    kind::{
+        mesh::{OFFLINE_ZONES, OfflineZones},
+        mesh_service::{MeshService, ServiceState},
+    },
+    labels,
+    sni::sni,
+};
+use ursa_policy::{Backend, Parsed};
+use ursa_zone_world::world::MeshWorld;
+
+use super::{Groups, REMOTE_PRIORITY, SILENT_PRIORITY};
+use crate::plan::{endpoint::Endpoint, protocol::HttpProtocol};
+
+/// The key in an endpoint's metadata that gives its position on a hash ring.
+pub(super) const HASH_KEY: &str = "hash_key";
+/// Longest SNI: a DNS name.
+const MAX_SNI: usize = 253;
+/// Weight of one instance where zones differ in their number of ingresses. It is divisible by every number up to eight.
+const INSTANCE_WEIGHT: u32 = 840;
+
+/// Returns the SNI that the lanes of a port end with, or `None` if the port has no lanes. A TCP port needs none, because the ingress balances its
+/// connections.
+pub(crate) fn lane_suffix(to: &Backend<'_>) -> Option<String> {
+    let sni = sni(to.destination.resource(), &to.port.section())?;
+    let is_http = HttpProtocol::parse(&to.port.app_protocol).is_some() && to.destination.outside().is_none();
+    (is_http && sni.len() + instances::ID_LENGTH < MAX_SNI).then_some(sni)
+}
+
+/// The endpoints of one destination in other zones.
+#[derive(Default)]
+pub(super) struct RemoteEndpoints {
+    /// Each endpoint with its priority and zone. Its weight is a share of [`INSTANCE_WEIGHT`] for each instance that it stands for.
+    all: Vec<(u32, String, Endpoint)>,
+    /// Some service lists its instances.
+    has_instances: bool,
+}
+
+impl RemoteEndpoints {
+    /// Adds a service of another zone. `service` must be its newest version, which has the current instances.
+    pub(super) fn add_service(&mut self, mesh: &MeshWorld, to: &Backend<'_>, service: &Parsed<MeshService>, warnings: &mut Vec<String>) {
+        let Some(zone) = service.resource.zone() else {
+            return warnings.push(format!("{} belongs to another zone, but has no zone label", service.resource.key));
+        };
+        let ids = instances::from_labels(&service.resource.labels);
+        self.has_instances |= !ids.is_empty();
+        let (suffix, count) = (lane_suffix(to), u32::try_from(ids.len()).unwrap_or(1).max(1));
+        for (priority, ingress) in ingresses(mesh, zone, &service.resource, warnings) {
+            // A zone without a ready instance is the last resort: its state may be out of date, or a call may start an instance.
+            let is_empty = service.spec.state == ServiceState::Unavailable;
+            let priority = if is_empty { SILENT_PRIORITY } else { priority };
+            let Some(suffix) = suffix.as_ref().filter(|_| !ids.is_empty()) else {
+                let weight = ingress.weight * count;
+                self.all.push((priority, zone.to_owned(), Endpoint { weight, ..ingress }));
+                continue;
+            };
+            for id in &ids {
+                let mut lane = ingress.clone();
+                lane.lane = Some(format!("{id}.{suffix}"));
+                // The same through every ingress, so that a hashed request reaches the same instance.
+                lane.tags.insert(HASH_KEY.to_owned(), format!("{id}.{zone}"));
+                self.all.push((priority, zone.to_owned(), lane));
+            }
+        }
+    }
+
+    /// Adds the zone through whose egress an external service is called.
+    pub(super) fn add_zone(&mut self, mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Vec<String>) {
+        let ingresses = ingresses(mesh, zone, service, warnings).into_iter();
+        self.all
+            .extend(ingresses.map(|(priority, ingress)| (priority, zone.to_owned(), ingress)));
+    }
+
+    /// Adds the endpoints to `groups`, which has those of this zone. Every instance gets the same share, whatever the number of ingresses before it.
+    pub(super) fn merge_into(self, groups: &mut Groups) {
+        let hosts = groups.values_mut().flat_map(BTreeMap::values_mut);
+        hosts.for_each(|local| local.weight = INSTANCE_WEIGHT);
+        for (priority, zone, endpoint) in self.all {
+            let key = (endpoint.socket.clone(), endpoint.lane.clone());
+            groups.entry((priority, zone)).or_default().insert(key, endpoint);
+        }
+        // Envoy's balancers are simpler and exact when all weights are 1.
+        let weights: BTreeSet<u32> = groups.values().flat_map(BTreeMap::values).map(|host| host.weight).collect();
+        let divisor = weights.into_iter().fold(0, greatest_common_divisor).max(1);
+        for host in groups.values_mut().flat_map(BTreeMap::values_mut) {
+            host.weight = if self.has_instances { host.weight / divisor } else { 1 };
+        }
+    }
+}
+
+fn greatest_common_divisor(a: u32, b: u32) -> u32 {
+    if b == 0 { a } else { greatest_common_divisor(b, a % b) }
+}
+
+/// Returns the ingresses of another zone, through which `service` is called, with their priorities. Those of one priority share [`INSTANCE_WEIGHT`].
+fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Vec<String>) -> Vec<(u32, Endpoint)> {
+    let (mut answering, mut silent) = (BTreeMap::new(), BTreeMap::new());
+    for (address, port) in mesh.zone_addresses(zone) {
+        let sockets = mesh.ingress_sockets(address, port);
+        if sockets.is_empty() {
+            warnings.push(format!(
+                "ingress {address}:{port} of zone {zone} is left out: it needs a port, and an IP address or a name that resolves"
+            ));
+        }
+        for (socket, other) in sockets {
+            let is_silent = mesh.offline != OfflineZones::Keep && mesh.silent.contains(&socket);
+            if is_silent { &mut silent } else { &mut answering }.insert(socket, other);
+        }
+    }
+    if answering.is_empty() && silent.is_empty() {
+        warnings.push(format!("zone {zone} has no ingress address, so {} has no endpoints", service.key));
+    }
+    if answering.is_empty() && !silent.is_empty() && mesh.offline == OfflineZones::Withdraw {
+        warnings.push(format!(
+            "{} is withdrawn: no ingress of zone {zone} answers, and the Mesh's label {OFFLINE_ZONES} asks for this",
+            service.key
+        ));
+        silent.clear();
+    }
+    let mut all = Vec::new();
+    for (priority, sockets) in [(REMOTE_PRIORITY, answering), (SILENT_PRIORITY, silent)] {
+        let weight = (INSTANCE_WEIGHT / u32::try_from(sockets.len()).unwrap_or(u32::MAX).max(1)).max(1);
+        all.extend(sockets.into_iter().map(|(socket, other)| {
+            let endpoint = Endpoint {
+                socket,
+                other,
+                lane: None,
+                weight,
+                tags: BTreeMap::from([(labels::ZONE.to_owned(), zone.to_owned())]),
+            };
+            (priority, endpoint)
+        }));
+    }
+    all
+}

@@ -1,0 +1,60 @@
+//! Settings of the connections to other zones: pings, socket options, and renewal while an ingress drains.
+
+use std::time::Duration;
+
+use ursa_model::kind::mesh_zone_address::DRAINING;
+use ursa_policy::Backend;
+use ursa_zone_world::{
+    services::is_local,
+    world::{MeshWorld, egress_zone},
+};
+
+use crate::{
+    plan::{
+        Cluster,
+        cluster::{Leg, Pings},
+    },
+    policy::failover,
+};
+
+/// Pings to a service of one other zone. No other zone could take its calls, so they wait longer than [`failover::pings`].
+const PINGS: Pings = Pings {
+    interval: Duration::from_secs(10),
+    timeout: Duration::from_secs(5),
+    after_idle: Some(Duration::from_secs(1)),
+};
+/// How long a connection takes new requests while an ingress behind its address drains. A load balancer may send new connections to that ingress for
+/// some seconds, and the ingress waits for 30 s.
+const RENEWAL: Duration = Duration::from_secs(5);
+
+/// The other zones through whose ingresses a destination is called.
+fn zones<'a>(mesh: &'a MeshWorld, to: &'a Backend<'_>) -> impl Iterator<Item = &'a str> {
+    let remote = to.destination.members().iter().filter(|service| !is_local(&service.resource));
+    let pinned = to.destination.outside().and_then(|service| egress_zone(mesh, service));
+    remote.filter_map(|service| service.resource.zone()).chain(pinned)
+}
+
+/// Sets pings and socket options for a destination that is, or may come to be, in other zones. Call it before the policies, which may change them.
+pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
+    let distances = zones(mesh, to).map(|zone| mesh.distances.get(zone).copied().unwrap_or_default());
+    let distance = distances.max();
+    let pings = match to.destination.spans_zones() {
+        true => Some(failover::pings(distance.unwrap_or_default())),
+        false => distance.map(|_| PINGS),
+    };
+    cluster.leg = pings.map(|_| Leg::ToIngress);
+    if let Some(http) = &mut cluster.http {
+        http.pings = pings;
+    }
+}
+
+/// Moves HTTP calls away from an ingress that drains behind a load balancer. The ingress passes TLS through, so it cannot tell its callers to leave.
+///
+/// The changed cluster replaces the old one, whose connections Envoy closes after their last request.
+pub(super) fn leave_draining_ingresses(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
+    let mut draining = mesh.addresses.iter().filter(|address| address.resource.label(DRAINING).is_some());
+    let is_concerned = draining.any(|address| zones(mesh, to).any(|zone| address.resource.zone() == Some(zone)));
+    if let Some(http) = cluster.http.as_mut().filter(|_| is_concerned) {
+        http.max_connection_duration = Some(http.max_connection_duration.unwrap_or(RENEWAL).min(RENEWAL));
+    }
+}

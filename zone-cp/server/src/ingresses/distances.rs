@@ -1,0 +1,61 @@
+//! Decides how far away each other zone is, from the time that probes of its ingresses take. Pure.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+use ursa_zone_world::addresses::{Distance, Distances};
+
+/// A zone counts as nearer only after this long without a slower probe, because each change replaces Envoy's clusters.
+const HOLD: Duration = Duration::from_secs(300);
+
+/// The distance of each zone whose measurement has begun, and the last probe that showed it.
+#[derive(Debug, Default)]
+pub(super) struct ZoneDistances(BTreeMap<Arc<str>, (Distance, Instant)>);
+
+impl ZoneDistances {
+    /// Adds a zone, as near until it is measured. Returns whether it is new.
+    pub(super) fn add(&mut self, zone: &Arc<str>, now: Instant) -> bool {
+        let is_new = !self.0.contains_key(zone);
+        self.0.entry(zone.clone()).or_insert((Distance::Region, now));
+        is_new
+    }
+
+    pub(super) fn measured(&mut self, zone: &str, round_trip: Duration, now: Instant) {
+        let distance = Distance::of(round_trip);
+        if let Some(known) = self.0.get_mut(zone)
+            && (distance >= known.0 || now.saturating_duration_since(known.1) >= HOLD)
+        {
+            *known = (distance, now);
+        }
+    }
+
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(&Arc<str>) -> bool) {
+        self.0.retain(|zone, _| is_wanted(zone));
+    }
+
+    pub(super) fn far_zones(&self) -> Distances {
+        let far = self.0.iter().filter(|(_, (distance, _))| *distance > Distance::Region);
+        far.map(|(zone, (distance, _))| (zone.clone(), *distance)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_zone_is_further_at_once_and_nearer_after_five_minutes() {
+        let (mut zones, west, now) = (ZoneDistances::default(), Arc::from("west"), Instant::now());
+        assert!(zones.add(&west, now) && !zones.add(&west, now));
+        for (seconds, millis, distance) in [
+            (0, 5, None),
+            (1, 80, Some(Distance::Continent)),
+            (2, 280, Some(Distance::World)),
+            (301, 5, Some(Distance::World)),
+            (302, 5, None),
+        ] {
+            zones.measured(&west, Duration::from_millis(millis), now + Duration::from_secs(seconds));
+            assert_eq!(zones.far_zones().get(&west).copied(), distance, "after {seconds} s");
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The endpoints and clusters that a sidecar gets for other zones, without Envoy. `chaos-tests/tests/it/clouds` makes the calls.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use ursa_model::{Kind, Labels, hash::hashed, labels};
+use ursa_zone_envoy::plan::Plan;
+
+use crate::{
+    demo::BACKEND_WEST,
+    support::{Addresses, MESH, Zone, east, labels as label_map, spiffe_id},
+};
+
+const ALL_ZONES: &str = "kri_mzsvc_default___backend_http";
+
+/// Adds labels to a stored resource.
+fn add_labels(zone: &mut Zone, kind: Kind, name: &str, more: Labels) {
+    let stored = zone
+        .view()
+        .iter()
+        .find(|resource| resource.key.kind() == kind && resource.name() == name);
+    let stored = stored.unwrap().clone();
+    let all = stored.labels.clone().into_iter().chain(more).collect();
+    zone.put_raw(kind, MESH, name, all, stored.spec.to_value(), stored.status.clone());
+}
+
+/// Stores the backend of another zone with these instance ids, and ingresses at these addresses.
+fn put_zone(zone: &mut Zone, name: &str, ids: Option<&str>, ingresses: &[&str]) {
+    let ports = json!([{"name": "http", "port": 8080, "appProtocol": "http"}]);
+    zone.put_service("backend", name, ports, &[spiffe_id(name, "backend")], true);
+    if let Some(ids) = ids {
+        add_labels(
+            zone,
+            Kind::MeshService,
+            &hashed(MESH, "backend", &[name]),
+            label_map([("ursa.io/instances", ids)]),
+        );
+    }
+    for address in ingresses {
+        let labels = label_map([(labels::ORIGIN, "global"), (labels::ZONE, name)]);
+        zone.put(
+            Kind::MeshZoneAddress,
+            &format!("at-{address}"),
+            labels,
+            json!({"address": address, "port": 10001}),
+        );
+    }
+}
+
+/// Sums the weights of a cluster's endpoints in other zones, by zone and instance.
+fn weights(plan: &Plan, cluster: &str) -> BTreeMap<String, u32> {
+    let mut sums = BTreeMap::new();
+    for host in plan.endpoints[cluster].groups.iter().flat_map(|group| &group.endpoints) {
+        let instance = host.lane.as_deref().and_then(|lane| lane.split('.').next()).unwrap_or("any");
+        *sums.entry(format!("{} {instance}", host.tags[labels::ZONE])).or_default() += host.weight;
+    }
+    sums.retain(|name, _| !name.starts_with("east"));
+    sums
+}
+
+#[test]
+fn every_instance_gets_the_same_share_whatever_the_number_of_ingresses() {
+    let mut zone = east(&Addresses::default());
+    put_zone(&mut zone, "west", Some("aaabbbccc"), &[]);
+    put_zone(&mut zone, "north", Some("aaaddd"), &["127.0.3.1", "127.0.3.2"]);
+    // Like a Kuma zone, this one lists no instances.
+    put_zone(&mut zone, "south", None, &["127.0.4.1", "127.0.4.2", "127.0.4.3"]);
+    let selector = json!({"meshService": {"matchLabels": {labels::DISPLAY_NAME: "backend"}}});
+    let service = json!({"selector": selector, "ports": [{"name": "http", "port": 8080, "appProtocol": "http"}]});
+    zone.put_policy(Kind::MeshMultiZoneService, "backend", service);
+    let outbound = json!([{"port": 20002, "backendRef": {"kind": "MeshMultiZoneService", "name": "backend", "port": 8080}}]);
+    zone.put_dataplane("frontend-1", "frontend", json!({"address": "127.0.1.10", "outbound": outbound}));
+
+    let instances = ["north aaa", "north ddd", "south any", "west aaa", "west bbb", "west ccc"];
+    assert_eq!(
+        weights(&zone.plan("frontend-1"), ALL_ZONES),
+        instances.map(|name| (name.to_owned(), 6)).into()
+    );
+}
+
+#[test]
+fn a_list_of_instances_that_cannot_be_read_leaves_the_zone_callable() {
+    for ids in ["aaab", "AAABBB", "a.abbb"] {
+        let mut zone = east(&Addresses::default());
+        put_zone(&mut zone, "west", Some(ids), &[]);
+        assert_eq!(
+            weights(&zone.plan("frontend-1"), BACKEND_WEST),
+            [("west any".to_owned(), 1)].into(),
+            "{ids}"
+        );
+    }
+}
+
+#[test]
+fn an_egress_in_a_cluster_is_expected_with_the_identity_of_its_pod() {
+    let mut zone = east(&Addresses::default());
+    // Without `spiffeID`, a Pod's path has its namespace and ServiceAccount.
+    let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});
+    let identity = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": {"type": "Bundled", "bundled": bundled}});
+    zone.put_policy(Kind::MeshIdentity, "identity", identity);
+    let service = json!({"match": {"port": 443, "protocol": "tcp"}, "endpoints": [{"address": "192.0.2.1", "port": 443}]});
+    zone.put_pinned("bank", "west", service);
+    zone.put_zone_address_with_egress("west", "127.0.2.2", 10001);
+    let pod = label_map([
+        ("ursa.io/egress-namespace", "ursa-zone"),
+        ("ursa.io/egress-service-account", "ingress"),
+    ]);
+    add_labels(&mut zone, Kind::MeshZoneAddress, &hashed(MESH, "zone-ingress", &["west"]), pod);
+    let outbound = json!([{"port": 20002, "backendRef": {"kind": "MeshExternalService", "name": "bank"}}]);
+    zone.put_dataplane("frontend-1", "frontend", json!({"address": "127.0.1.10", "outbound": outbound}));
+
+    let plan = zone.plan("frontend-1");
+    let expected = &plan.clusters["kri_extsvc_default___bank_443"].tls.as_ref().unwrap().sans;
+    assert_eq!(expected, &["spiffe://default.west.mesh.local/ns/ursa-zone/sa/ingress"]);
+}

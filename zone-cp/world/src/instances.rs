@@ -1,0 +1,59 @@
+//! The ids by which callers in other zones choose an instance of a service behind this zone's ingress ([`ursa_model::instances`]).
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use sha2::{Digest, Sha256};
+use ursa_model::{Labels, instances::ID_LENGTH, kind::dataplane::Dataplane};
+use ursa_policy::Parsed;
+
+use crate::world::MeshWorld;
+
+/// The characters of an id. They are valid in a label value and in an SNI.
+const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
+/// Attempts to find a free id for an instance. They can all fail only in a service with tens of thousands of instances.
+const ATTEMPTS: u8 = 16;
+
+fn id(name: &str, attempt: u8) -> String {
+    let digest = Sha256::new().chain_update([attempt]).chain_update(name).finalize();
+    let letter = |byte: &u8| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]);
+    digest.iter().take(ID_LENGTH).map(letter).collect()
+}
+
+/// Gives each item a different id. An item keeps its id while others come and go, unless their first choices are the same.
+fn assign<'a, T>(named: impl Iterator<Item = (&'a str, T)>) -> BTreeMap<String, T> {
+    let mut ids = BTreeMap::new();
+    for (name, item) in named {
+        if let Some(free) = (0..ATTEMPTS).map(|attempt| id(name, attempt)).find(|id| !ids.contains_key(id)) {
+            ids.insert(free, item);
+        }
+    }
+    ids
+}
+
+/// The proxies behind a service of this zone, by id.
+pub fn by_id<'a>(mesh: &'a MeshWorld, service: &str) -> BTreeMap<String, &'a Arc<Parsed<Dataplane>>> {
+    let proxies = mesh.selection.behind(service).into_iter().flat_map(|list| list.iter());
+    assign(proxies.map(|proxy| (proxy.resource.name(), proxy)))
+}
+
+/// The labels that list the ready instances of a service of this zone. A service with a single one needs none.
+pub fn labels(mesh: &MeshWorld, service: &str) -> Labels {
+    let is_ready = |proxy: &Parsed<Dataplane>| proxy.spec.networking.inbound.iter().any(|inbound| inbound.is_ready());
+    let ready = by_id(mesh, service).into_iter().filter(|(_, proxy)| is_ready(proxy));
+    let ids: Vec<String> = ready.map(|(id, _)| id).collect();
+    ursa_model::instances::to_labels(&ids).filter(|_| ids.len() > 1).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instances_whose_ids_collide_all_get_one() {
+        let names: Vec<String> = (0..1000).map(|n| format!("backend-{n}")).collect();
+        let ids = assign(names.iter().map(|name| (name.as_str(), name)));
+        assert_eq!(ids.len(), names.len());
+        let moved = ids.iter().filter(|(given, name)| **given != id(name, 0)).count();
+        assert!((1..30).contains(&moved), "{moved}");
+    }
+}
