@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Joins two Kubernetes clusters in one mesh, and checks that Pods of one call services of the other by name, and that one stands in for the other.
+# Joins two Kubernetes clusters in one mesh, and checks that Pods of one call services of the other by name, that one stands in for the other, and
+# that an upgrade of a zone loses no call.
 #
 #   KUBECONFIGS="one two" check-zones.sh [OUT]        `make kube-check-zones` calls it
 #
@@ -98,5 +99,22 @@ kubectl -n "$shop" scale deployment web --replicas 0 >/dev/null
 check "without Pods in its own cluster the other one answers" answers web.mzsvc.mesh.local west
 wait $!
 check "  and none of 600 calls failed" grep -qx 0 "$out/failed"
+
+# This namespace has no sidecars, and only the second cluster knows its Service.
+on "$second" kubectl create namespace "$NAMESPACE" >/dev/null
+web outside | KUBECONFIG=$second kubectl -n "$NAMESPACE" apply -f - >/dev/null
+put meshexternalservices/outside "{\"type\":\"MeshExternalService\",\"mesh\":\"default\",\"name\":\"outside\",\"labels\":{\"ursa.io/egress-zone\":\"west\"},
+  \"spec\":{\"match\":{\"port\":80,\"protocol\":\"http\"},\"endpoints\":[{\"address\":\"web.$NAMESPACE.svc.cluster.local\",\"port\":80}]}}" >/dev/null
+check "it calls a server outside of the mesh through the egress of the other cluster" answers outside.extsvc.mesh.local outside
+
+kubectl -n "$shop" exec client -c client -- sh -c "n=0 f=0; until [ -e /tmp/stop ]; do n=\$((n+1)); sleep 0.05
+  wget -q -T 20 -O- http://web.$shop.svc.west.mesh.local/ >/dev/null || f=\$((f+1)); done; echo \$f of \$n" >"$out/upgrade" 2>&1 &
+old=$(on "$second" kubectl -n "$zone" get pods -o name)
+on "$second" helm upgrade ursa "$here/../charts/ursa-zone" -n "$zone" --reuse-values \
+  --set ingress.resources.requests.cpu=51m,controlPlane.resources.requests.cpu=51m >"$out/helm.log"
+check "an upgrade of the other zone's chart replaces all its Pods" lacks "$old" on "$second" kubectl -n "$zone" get pods -o name
+kubectl -n "$shop" exec client -c client -- touch /tmp/stop
+wait $!
+check "  and no call to that zone failed" has '^0 of [1-9][0-9]' tail -n 1 "$out/upgrade"
 
 result

@@ -21,11 +21,11 @@ storage:
 # Where zones connect to.
 kds:
   address: ""                   # host:port, if not that of the load balancer
-  service: { type: LoadBalancer, annotations: {}, loadBalancerSourceRanges: [] }
+  service: { type: LoadBalancer, port: 5685, annotations: {}, loadBalancerSourceRanges: [] }  # another port, such as 443, comes beside 5685
 
 # REST API, for kumactl and administrators.
 api:
-  service: { type: ClusterIP, annotations: {}, loadBalancerSourceRanges: [] }
+  service: { type: ClusterIP, port: 5682, annotations: {}, loadBalancerSourceRanges: [] }  # another port, such as 443, comes beside 5682
 
 tls:
   names: []                     # further names and addresses for the certificate
@@ -51,6 +51,12 @@ config: {}
 resources:
   requests: { cpu: 100m, memory: 256Mi }
   limits: { memory: 2Gi }
+# An HTTP proxy for connections that leave the cluster: docs/operate/across-clouds.md.
+proxy:
+  https: ""                     # HTTPS_PROXY: http://host:port
+  none: []                      # NO_PROXY, besides the cluster's Services
+  existingSecret: ""            # instead of `https`, if it has a password: a Secret with the key HTTPS_PROXY
+
 podSecurity: {}                 # put over the Pod's securityContext
 podAnnotations: {}
 nodeSelector: {}

@@ -42,7 +42,7 @@ scaleFromZero:
 # The way into this cluster for other zones, and out of it to servers that are not in the mesh.
 ingress:
   enabled: true
-  replicas: 1
+  replicas: 2                   # spread over nodes and availability zones, with a disruption budget
   address: ""                   # host:port for other zones, if not that of the load balancer
   service: { type: LoadBalancer, port: 10001, annotations: {}, loadBalancerSourceRanges: [] }
   resources:
@@ -79,8 +79,14 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
+# An HTTP proxy for connections that leave the cluster: docs/operate/across-clouds.md.
+proxy:
+  https: ""                     # HTTPS_PROXY: http://host:port
+  none: []                      # NO_PROXY, besides the cluster's Services
+  existingSecret: ""            # instead of `https`, if it has a password: a Secret with the key HTTPS_PROXY
+
 podSecurity: {}                 # put over the Pod's securityContext
 podAnnotations: {}
-nodeSelector: {}
+nodeSelector: {}                # this and the next two apply to the control plane and the ingresses
 tolerations: []
 priorityClassName: ""

@@ -89,3 +89,17 @@ securityContext: { runAsUser: 0, runAsNonRoot: false, allowPrivilegeEscalation: 
 volumeMounts: [{ name: {{ $volume }}, mountPath: {{ $path }} }]
 {{- end }}
 {{- end -}}
+
+{{- /* Environment variables for an HTTP proxy, as items of a list. */}}
+{{- define "proxy" -}}
+{{- with .Values.proxy }}
+{{- if or .https .existingSecret }}
+{{- if .existingSecret }}
+- { name: HTTPS_PROXY, valueFrom: { secretKeyRef: { name: {{ .existingSecret | quote }}, key: HTTPS_PROXY } } }
+{{- else }}
+- { name: HTTPS_PROXY, value: {{ .https | quote }} }
+{{- end }}
+- { name: NO_PROXY, value: {{ concat (list ".svc" ".svc.cluster.local") (default list .none) | join "," | quote }} }
+{{- end }}
+{{- end }}
+{{- end -}}

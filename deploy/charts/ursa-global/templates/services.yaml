@@ -29,6 +29,10 @@ spec:
   selector: {{- include "selector" $ | nindent 4 }}
   ports:
     - { name: {{ $name }}, port: {{ $of.port }}, targetPort: {{ $name }} }
+    {{- /* The usual port stays, because Pods of this chart and zones that have joined use it. */}}
+    {{- if ne (int (default $of.port $of.service.port)) $of.port }}
+    - { name: {{ $name }}-public, port: {{ $of.service.port }}, targetPort: {{ $name }} }
+    {{- end }}
 {{- end }}
 ---
 apiVersion: policy/v1

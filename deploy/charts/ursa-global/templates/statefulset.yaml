@@ -74,6 +74,9 @@ spec:
             {{- with .Values.kds.address }}
             - --zone-sync={{ . }}
             {{- end }}
+            {{- with .Values.kds.service.port }}{{ if ne (int .) 5685 }}
+            - --zone-sync-port={{ . }}
+            {{- end }}{{ end }}
             {{- range .Values.tls.names }}
             - --also-named={{ . }}
             {{- end }}
@@ -89,6 +92,9 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [global-cp]
           args: [run, --config, /run/ursa/config.yaml]
+          {{- with include "proxy" . }}
+          env: {{- . | trim | nindent 12 }}
+          {{- end }}
           ports:
             - { name: diagnostics, containerPort: 5680 }
             - { name: api, containerPort: 5682 }

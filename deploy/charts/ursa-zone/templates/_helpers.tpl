@@ -40,3 +40,17 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 {{- toYaml $settings -}}
 {{- end -}}
+
+{{- /* Environment variables for an HTTP proxy, as items of a list. */}}
+{{- define "proxy" -}}
+{{- with .Values.proxy }}
+{{- if or .https .existingSecret }}
+{{- if .existingSecret }}
+- { name: HTTPS_PROXY, valueFrom: { secretKeyRef: { name: {{ .existingSecret | quote }}, key: HTTPS_PROXY } } }
+{{- else }}
+- { name: HTTPS_PROXY, value: {{ .https | quote }} }
+{{- end }}
+- { name: NO_PROXY, value: {{ concat (list ".svc" ".svc.cluster.local") (default list .none) | join "," | quote }} }
+{{- end }}
+{{- end }}
+{{- end -}}

@@ -77,6 +77,7 @@ spec:
           args: [run, --config, /etc/ursa/config.yaml]
           env:
             - { name: URSA_KUBERNETES__POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            {{- with include "proxy" . }}{{ . | trim | nindent 12 }}{{ end }}
             {{- if or .Values.join.existingSecret .Values.controlPlane.kdsGlobalAddress }}
             {{- if .Values.controlPlane.kdsGlobalAddress }}
             - { name: GLOBAL, value: {{ .Values.controlPlane.kdsGlobalAddress | quote }} }

@@ -33,6 +33,16 @@ spec:
   selector: { app.kubernetes.io/name: {{ $app }}, app.kubernetes.io/instance: {{ $.Release.Name }} }
   ports: [{ name: ingress, port: {{ $ingress.service.port }}, targetPort: ingress }]
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{- include "labels" $ | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: {{ $app }}, app.kubernetes.io/instance: {{ $.Release.Name }} }
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -54,6 +64,25 @@ spec:
       {{- with $.Values.image.pullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
+      {{- with $.Values.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
+      {{- with $.Values.nodeSelector }}
+      nodeSelector: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with $.Values.tolerations }}
+      tolerations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: {{ . }}
+                labelSelector:
+                  matchLabels: { app.kubernetes.io/name: {{ $app }}, app.kubernetes.io/instance: {{ $.Release.Name }} }
+            {{- end }}
       securityContext: { runAsUser: 5678, runAsGroup: 5678, runAsNonRoot: true, seccompProfile: { type: RuntimeDefault } }
       containers:
         - name: zone-ingress
