@@ -21,7 +21,7 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 # it dynamically.
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
-.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
 help:
@@ -178,6 +178,11 @@ bench-calls: prerequisites envoy ## bench: the cost of a call between zones, thr
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
 	@exec $(TARGET)/release/bench scale calls --out $(TARGET)/bench --envoy "$(envoy_bin)" $(addprefix --policy ,$(POLICY))
+
+bench-clouds: prerequisites envoy ## bench: writes, fail-over and calls at round trips of 20, 80 and 280 ms, beside the bare link; 6 minutes | ROUND_TRIPS=ms,ms
+	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
+	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
+	@exec $(TARGET)/release/bench scale clouds --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ROUND_TRIPS),--round-trips $(ROUND_TRIPS))
 
 bench-start: prerequisites envoy ## bench: the start time of an Envoy with 20, 200 and 1,000 services
 	$(CARGO) build --locked --bin zone-cp

@@ -5,6 +5,7 @@
 //!
 //! - [`processes`]: processes, waiting, logs, addresses, latency stages
 //! - [`mesh`]: a whole mesh of those processes
+//! - [`clouds`]: a mesh whose hosts are joined by links with delay, loss and a rate
 //! - [`client`]: HTTP/1.1 over TCP, TLS or a unix socket, without retries
 //! - [`browser`]: drives the GUI with a real Chromium
 //! - [`traffic`]: open-loop load, and probes that time when a change takes effect
@@ -22,6 +23,7 @@
 
 pub mod browser;
 pub mod client;
+pub mod clouds;
 pub mod echo;
 pub mod envoy_admin;
 pub mod faults;

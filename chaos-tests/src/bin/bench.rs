@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_bench::scale::{self, calls, cost, proxies, rollouts, traffic, watchers, zones};
+use ursa_bench::scale::{self, calls, clouds, cost, proxies, rollouts, traffic, watchers, zones};
 use ursa_bench::store::{Options, Part, member, run};
 
 /// Benchmarks the real programs on loopback, and compares them with the bare disk, etcd and Kuma.
@@ -101,6 +101,15 @@ enum Scale {
         /// Number of one-second measurements of each mesh
         #[arg(long, value_name = "N", default_value_t = 10)]
         rounds: usize,
+    },
+    /// Measure writes, fail-over and calls over links with a long round trip, as ratios to the bare link
+    Clouds {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
+        /// Round trips in milliseconds, measured one after another
+        #[arg(long, value_name = "MS,MS", value_delimiter = ',', default_values_t = [20, 80, 280])]
+        round_trips: Vec<u64>,
     },
     /// Measure how well rollouts tell bad policies from good ones, with real Envoys in three zones
     Rollouts {
@@ -293,6 +302,10 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             envoy,
             policies: policy,
             rounds: rounds.clamp(1, 1000),
+        }),
+        Scale::Clouds { envoy, round_trips } => scale::Part::Clouds(clouds::Options {
+            envoy,
+            round_trips: round_trips.into_iter().map(Duration::from_millis).collect(),
         }),
         Scale::Rollouts {
             envoy,

@@ -3,6 +3,7 @@
 
 mod bench;
 mod check;
+mod clouds;
 mod gui;
 mod machines;
 mod no_timer_on_the_path;

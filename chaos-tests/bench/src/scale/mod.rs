@@ -9,6 +9,7 @@
 //! - [`start`]: how long a real Envoy takes to start with many services
 //! - [`traffic`]: the cost of counting calls, and how exact and fresh the numbers are
 //! - [`calls`]: what a call from zone to zone costs, with real Envoys
+//! - [`clouds`]: what distance between nodes and zones costs
 //! - [`rollouts`]: how well rollouts tell bad policies from good ones
 //! - [`cost`]: a mesh of two zones, compared with Kuma
 //! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
@@ -20,6 +21,7 @@
 //! The simulated clients use CPU on the same machine. The reports show how much.
 pub mod bootstrap;
 pub mod calls;
+pub mod clouds;
 pub mod cost;
 pub mod descriptors;
 pub mod envoy;
@@ -73,6 +75,8 @@ pub enum Part {
     Traffic(traffic::Options),
     /// The cost of a cross-zone call ([`calls`]).
     Calls(calls::Options),
+    /// The cost of distance between nodes and zones ([`clouds`]).
+    Clouds(clouds::Options),
     /// How well rollouts detect bad policies ([`rollouts`]).
     Rollouts(rollouts::Options),
 }
@@ -89,6 +93,7 @@ impl Part {
             Self::Start(_) => "scale-start",
             Self::Traffic(_) => "scale-traffic",
             Self::Calls(_) => "scale-calls",
+            Self::Clouds(_) => "scale-clouds",
             Self::Rollouts(_) => "scale-rollouts",
         }
     }
@@ -102,7 +107,7 @@ impl Part {
             Self::Watchers(options) => options.watchers,
             Self::Growth => growth::LARGE,
             Self::Cost(options) => 2 * options.proxies,
-            Self::Start(_) | Self::Calls(_) | Self::Rollouts(_) => 1,
+            Self::Start(_) | Self::Calls(_) | Self::Clouds(_) | Self::Rollouts(_) => 1,
             Self::Traffic(options) => (2 * most(&options.proxies)).max(4 * most(&options.services)),
         }
     }
@@ -128,6 +133,7 @@ pub async fn run(part: &Part, places: &Places) -> anyhow::Result<bool> {
         Part::Cost(options) => cost::run(options, &places.bin, &data, &mut report).await,
         Part::Start(options) => start::run(options, &places.bin, &data, &mut report).await,
         Part::Calls(options) => Box::pin(calls::run(options, &places.bin, &data, &mut report)).await,
+        Part::Clouds(options) => clouds::run(options, &places.bin, &data, &mut report).await,
         Part::Rollouts(options) => Box::pin(rollouts::run(options, &places.bin, &data, &mut report)).await,
         Part::Traffic(options) => Box::pin(traffic::run(options, &places.bin, &data, &mut report)).await,
     };

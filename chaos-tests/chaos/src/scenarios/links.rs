@@ -47,7 +47,12 @@ impl Links {
 
     /// Cuts exactly these directions between the nodes, and heals all others.
     pub fn cut(&self, partition: &Partition) {
-        let way = |from, to| if partition.cuts(from, to) { Way::Silent } else { Way::Open };
+        self.cut_and_delay(partition, Way::Open);
+    }
+
+    /// Cuts exactly these directions between the nodes, and sets all others to `others`.
+    pub fn cut_and_delay(&self, partition: &Partition, others: Way) {
+        let way = |from, to| if partition.cuts(from, to) { Way::Silent } else { others };
         for ((from, to), link) in &self.nodes {
             link.set(Weather {
                 there: way(*from, *to),

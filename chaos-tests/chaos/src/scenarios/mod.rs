@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod compaction;
 pub mod damaged;
 pub mod disks;
+pub mod distance;
 pub mod flapping;
 pub mod graceful;
 pub mod leader;
@@ -88,7 +89,7 @@ const fn scenario(name: &'static str, needs: Needs, (rounds, takes): (u32, u32),
 }
 
 /// All scenarios.
-pub const SCENARIOS: [Scenario; 18] = [
+pub const SCENARIOS: [Scenario; 19] = [
     scenario(
         "leader-kill",
         Needs::Cluster,
@@ -138,6 +139,12 @@ pub const SCENARIOS: [Scenario; 18] = [
         "all 64 directed partitions of three nodes; rounds: how many of them",
     ),
     scenario("flapping", Needs::Links, (1, 45), "flapping links: a follower's, the leader's, all"),
+    scenario(
+        "distance",
+        Needs::Links,
+        (2, 70),
+        "the round trip between the nodes jumps to 280 or 80 ms; the leader dies, and is cut off",
+    ),
     scenario(
         "pause",
         Needs::Links,
@@ -307,6 +314,7 @@ async fn staged(demo: &mut Demo, links: &Links, name: &str, settings: &Settings)
         "partition" => partition::run(&mut stage, rounds).await,
         "partitions" => all_partitions::run(&mut stage, many).await,
         "flapping" => flapping::run(&mut stage, rounds).await,
+        "distance" => Box::pin(distance::run(&mut stage, rounds)).await,
         "pause" => pauses::run(&mut stage, rounds).await,
         "wiped" => wiped::run(&mut stage, rounds).await,
         "damaged" => damaged::run(&mut stage, &damage::ALL[..many.min(damage::ALL.len())]).await,
@@ -444,7 +452,7 @@ mod tests {
     fn all_of_them_take_about_twenty_minutes() {
         let all: Duration = SCENARIOS.iter().map(|s| s.takes(s.rounds)).sum();
         let minutes = all.as_secs() / 60;
-        assert!((18..=22).contains(&minutes), "{all:?}");
+        assert!((18..=24).contains(&minutes), "{all:?}");
         let leader_kill = &SCENARIOS[0];
         assert!(leader_kill.takes(20) > leader_kill.takes(5) * 3 && leader_kill.takes(0) < leader_kill.takes(1));
     }

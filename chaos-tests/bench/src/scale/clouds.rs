@@ -1,0 +1,224 @@
+//! Measures what distance costs, as ratios to the bare link in the same run: writes, a change's way to a zone, fail-over, and calls between zones.
+//!
+//! The global's three nodes and the two zones are all equally far from each other. All settings are defaults.
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::join_all;
+use nix::sys::signal::Signal;
+use serde_json::json;
+use tokio::time::Instant;
+use ursa_harness::clouds::proxies::{Destination, resource};
+use ursa_harness::clouds::{Clouds, HostApi, Paths, node_name, until};
+use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::wait::pause_until;
+use ursa_harness::report::{Report, milliseconds};
+use ursa_harness::times::Times;
+use ursa_test_kit::links::Link;
+use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol, Server};
+
+/// Number of writes, changes and warm calls at each distance.
+const SAMPLES: u32 = 20;
+/// Number of times that the leader is killed at each distance.
+const KILLS: u32 = 3;
+/// Time after which the nodes' timings fit a new distance. They fall 10 s after they were last needed.
+const SETTLE: Duration = Duration::from_secs(12);
+/// Rate in Mbit/s and size in bytes of the download that is timed.
+const DOWNLOAD: (u32, usize) = (100, 60_000_000);
+/// Rate in Mbit/s and size in bytes of each of the two downloads that fill the link beside small calls.
+const LOAD: (u32, usize) = (20, 15_000_000);
+
+/// What to measure.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The Envoy binary.
+    pub envoy: PathBuf,
+    /// The round trips, measured one after another.
+    pub round_trips: Vec<Duration>,
+}
+
+/// Runs the measurements and adds the results to `report`.
+///
+/// # Errors
+/// If a program does not start, or a write or a call fails.
+pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+    let paths = Paths {
+        bin: bin.canonicalize()?,
+        envoy: options.envoy.canonicalize()?,
+        data: data.canonicalize()?,
+    };
+    let (round_trips, mut lent) = (options.round_trips.clone(), std::mem::replace(report, Report::quiet("")));
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    // The hosts need a thread that can leave the machine's network namespace.
+    std::thread::Builder::new().spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let done = runtime.map(|runtime| runtime.block_on(Box::pin(measure(paths, &round_trips, &mut lent))));
+        drop(sender.send((lent, done)));
+    })?;
+    let (lent, done) = receiver.await.context("the benchmark panicked")?;
+    *report = lent;
+    done?
+}
+
+async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) -> anyhow::Result<()> {
+    report.step("Start of the mesh");
+    let mut clouds = Clouds::new(paths, 3);
+    clouds.start_global(port::KDS).await?;
+    clouds.start_zones().await?;
+    clouds.start_ingress(1, port::INGRESS).await?;
+    let _backends = [clouds.start_backend(1).await?, clouds.start_backend(2).await?];
+    let server = clouds
+        .west
+        .run(Server::start("bare", Protocol::Http1, clouds.west.socket(8000)))
+        .await;
+    let bare = clouds.east.run(Caller::start(Protocol::Http1, server.address())).await;
+    let mesh = clouds.caller(Destination::West, Protocol::Http1).await?;
+    let near = warm_call(&mesh).await?;
+    report.fact("a warm call without distance", milliseconds(near));
+    for round_trip in round_trips {
+        report.step(&format!("Round trip: {}", milliseconds(*round_trip)));
+        let link = Link::new(*round_trip);
+        clouds.link_nodes(link);
+        clouds.link_zones(link);
+        for node in &clouds.nodes {
+            clouds.network.set_link(node, &clouds.east, link);
+            clouds.network.set_link(node, &clouds.west, link);
+        }
+        pause_until(Instant::now() + SETTLE).await;
+        let mut results = Results {
+            report,
+            round_trip: *round_trip,
+        };
+        let measured = warm_call(&bare).await?;
+        results.add(
+            "a warm call, less the call without distance",
+            warm_call(&mesh).await?.saturating_sub(near),
+            measured,
+            Some(1.1),
+        );
+        let term = clouds.node(1)?.get("/cluster").await?["term"].take();
+        changes(&clouds, measured, &mut results).await?;
+
+        clouds.link_zones(link.megabits(DOWNLOAD.0));
+        let download = || Call::default().download(Body::bytes(DOWNLOAD.1));
+        let direct = succeeded(&bare.call(download()).await)?;
+        results.add("a download", succeeded(&mesh.call(download()).await)?, direct, Some(1.1));
+        clouds.link_zones(link.megabits(LOAD.0));
+        let (direct, through) = (beside_downloads(&bare).await?, beside_downloads(&mesh).await?);
+        results.add(
+            "a small call beside downloads, median",
+            through.quantile(0.5),
+            direct.quantile(0.5),
+            Some(2.0),
+        );
+        results.add("a small call beside downloads, longest", through.max(), direct.max(), None);
+
+        let later = clouds.node(1)?.get("/cluster").await?["term"].take();
+        results
+            .report
+            .check("no new leader was elected", term == later, format!("term {term}, then {later}"));
+        results.add("fail-over", fail_over(&mut clouds).await?, measured, None);
+    }
+    Ok(())
+}
+
+/// Adds the results for one distance to a report.
+struct Results<'a> {
+    report: &'a mut Report,
+    round_trip: Duration,
+}
+
+impl Results<'_> {
+    /// Reports a time with its ratio to the bare link's, and checks the ratio if it has a limit.
+    fn add(&mut self, name: &str, time: Duration, bare: Duration, limit: Option<f64>) {
+        let ratio = time.as_secs_f64() / bare.as_secs_f64();
+        let detail = format!("{ratio:.2}: {} against {}", milliseconds(time), milliseconds(bare));
+        self.report.about(&format!("{} ms: {name}", self.round_trip.as_millis()), ratio);
+        match limit {
+            Some(limit) => drop(self.report.check(&format!("{name}: at most {limit}"), ratio <= limit, detail)),
+            None => self.report.fact(name, detail),
+        }
+    }
+}
+
+fn succeeded(outcome: &Outcome) -> anyhow::Result<Duration> {
+    anyhow::ensure!(outcome.is_ok(), "a call failed: {outcome:?}");
+    Ok(outcome.duration)
+}
+
+/// Returns the median time of a call on an open connection.
+async fn warm_call(caller: &Caller) -> anyhow::Result<Duration> {
+    let (caller, mut times) = (caller.clone().reuse_connections(), Times::default());
+    for _ in 0..SAMPLES {
+        times.record(succeeded(&caller.call(Call::default()).await)?);
+    }
+    Ok(times.quantile(0.5))
+}
+
+/// Times small calls, each on a new connection, while two downloads fill the link.
+async fn beside_downloads(caller: &Caller) -> anyhow::Result<Times> {
+    let mut times = Times::default();
+    let downloads = join_all([0, 1].map(|_| caller.call(Call::default().download(Body::bytes(LOAD.1)))));
+    let small = async {
+        loop {
+            match succeeded(&caller.call(Call::default()).await) {
+                Ok(time) => times.record(time),
+                Err(error) => return error,
+            }
+        }
+    };
+    tokio::select! {
+        error = small => return Err(error),
+        outcomes = downloads => outcomes.iter().try_for_each(|outcome| succeeded(outcome).map(drop))?,
+    }
+    Ok(times)
+}
+
+/// Changes a policy, so that it has `seconds` as its idle timeout. Returns the time until the acknowledgement.
+async fn write(api: &HostApi, seconds: u32) -> anyhow::Result<Duration> {
+    let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{seconds}s")}}]});
+    let mut policy = resource("MeshTimeout", "changed", spec);
+    // It selects no proxy, so the calls keep their connections.
+    policy["spec"]["targetRef"] = json!({"kind": "Dataplane", "labels": {"app": "none"}});
+    Ok(api.put(policy).await?.took())
+}
+
+/// Times writes at the leader and at a follower, and the way from the leader to a zone.
+async fn changes(clouds: &Clouds, round_trip: Duration, results: &mut Results<'_>) -> anyhow::Result<()> {
+    let id = clouds.leader().await?;
+    let (leader, follower, zone) = (clouds.node(id)?, clouds.node(id % 3 + 1)?, clouds.zone("west")?);
+    let [mut at_leader, mut at_follower, mut to_zone] = <[Times; 3]>::default();
+    for number in 1..=SAMPLES {
+        let began = Instant::now();
+        let arrival = until("the zone has the change", async || {
+            let policies = zone.get("/meshes/default/meshtimeouts").await?.to_string();
+            anyhow::ensure!(policies.contains(&format!("\"{number}s\"")), "{policies}");
+            Ok(began.elapsed())
+        });
+        let (written, arrived) = tokio::try_join!(write(&leader, number), arrival)?;
+        at_leader.record(written);
+        to_zone.record(arrived);
+        at_follower.record(write(&follower, number + SAMPLES).await?);
+    }
+    results.add("a write at the leader", at_leader.quantile(0.5), round_trip, None);
+    results.add("a write at a follower", at_follower.quantile(0.5), round_trip, None);
+    results.add("a change's way to a zone", to_zone.quantile(0.5), round_trip, None);
+    Ok(())
+}
+
+/// Returns the median time from the death of the leader to the next acknowledged write.
+async fn fail_over(clouds: &mut Clouds) -> anyhow::Result<Duration> {
+    let mut times = Times::default();
+    for number in 1..=KILLS {
+        let id = clouds.leader().await?;
+        let survivor = clouds.node(id % 3 + 1)?;
+        let began = Instant::now();
+        clouds.signal(&node_name(id), Signal::SIGKILL)?.wait().await?;
+        until("a write is accepted", async || write(&survivor, 2 * SAMPLES + number).await).await?;
+        times.record(began.elapsed());
+        clouds.start_node(id).await?;
+    }
+    clouds.leader().await?;
+    Ok(times.quantile(0.5))
+}

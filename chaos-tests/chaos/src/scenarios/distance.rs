@@ -1,0 +1,97 @@
+//! The nodes of the global move far apart while they run. Then the leader dies, a link is cut, and the round trip falls back.
+//!
+//! Nothing may be lost, a leader must stay once the timings have followed the distance, and writes must go on within a limit that grows with it.
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use tokio::time::Instant;
+use ursa_harness::faults::{Partition, Weather};
+use ursa_harness::mesh::{SOON, START};
+use ursa_harness::oracles;
+use ursa_harness::oracles::leadership::Tries;
+use ursa_harness::processes::{POLL, Poll, wait_through};
+use ursa_harness::report::milliseconds;
+use ursa_harness::traffic::probe::WriteProbe;
+
+use crate::scenarios::cluster;
+use crate::scenarios::stage::Stage;
+
+/// The round trips in milliseconds, one for each round.
+const ROUND_TRIPS: [u64; 3] = [280, 80, 150];
+/// How long a leader must stay.
+const CALM: Duration = Duration::from_secs(8);
+/// Longest time without a write after a fault, in leases of the leader: one ends, an election may tie twice, and a write follows.
+const LEASES: u32 = 6;
+
+/// Runs the faults `rounds` times, each time at another distance.
+///
+/// # Errors
+/// If the cluster does not recover.
+pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
+    for (_, millis) in (0..rounds).zip(ROUND_TRIPS.into_iter().cycle()) {
+        let (far, what) = (
+            Weather::slow(Duration::from_millis(millis / 2)),
+            format!("the nodes are {millis} ms apart"),
+        );
+        stage.demo.report.injected("distance", &what);
+        stage.links.between_nodes(far);
+        let limit = lease_at(stage, millis).await? * LEASES * stage.slack;
+        let mut tries = Tries::default();
+        while tries.due() {
+            let before = cluster::whole(stage.demo).await?;
+            stage.last(CALM).await;
+            let after = cluster::whole(stage.demo).await?;
+            stage.same_leader(&mut tries, before, after, &what);
+        }
+
+        let (leader, _) = stage.leader().await?;
+        let (probe, fault) = (stage.background.probe().await?, format!("{what}, and the leader dies"));
+        stage.demo.report.injected("distance", &fault);
+        stage.demo.fleet.signal(&leader.name(), Signal::SIGKILL)?;
+        writes_go_on(stage, probe, limit, &fault).await;
+        stage.demo.fleet.wait_gone(&leader.name(), SOON).await?;
+        stage.demo.fleet.restart(&leader.name())?;
+        stage.demo.fleet.wait_ready(&leader.name(), START).await?;
+
+        let (leader, _) = stage.leader().await?;
+        let (probe, fault) = (stage.background.probe().await?, format!("{what}, and the leader is cut off"));
+        stage.demo.report.injected("distance", &fault);
+        let alone = Partition::of_one(leader.id, &cluster::ids(stage.demo), true, true);
+        stage.links.cut_and_delay(&alone, far.there);
+        writes_go_on(stage, probe, limit, &fault).await;
+        stage.links.between_nodes(far);
+        cluster::whole(stage.demo).await?;
+        stage.whole(&what).await?;
+    }
+    Ok(())
+}
+
+/// Waits until every node has measured the round trip and lengthened its lease. Returns the longest lease.
+async fn lease_at(stage: &Stage<'_>, round_trip_ms: u64) -> anyhow::Result<Duration> {
+    let (lease, _) = wait_through("the timings follow the round trip", START, POLL, async || {
+        let mut leases = Vec::new();
+        for node in &stage.demo.topology.globals {
+            let status = stage.demo.diagnostics(node.ip).get_json("/cluster").await?;
+            let is_measured = status["longestRoundTripMs"].as_u64() >= Some(round_trip_ms);
+            leases.push(status["electionTimeoutMaxMs"].as_u64().filter(|_| is_measured).unwrap_or_default());
+        }
+        let (all_follow, longest) = (leases.iter().all(|lease| *lease > 5 * round_trip_ms), leases.iter().max());
+        Ok(Poll::when(all_follow, longest.copied().unwrap_or_default(), || {
+            format!("{leases:?}")
+        }))
+    })
+    .await?;
+    Ok(Duration::from_millis(lease))
+}
+
+/// Checks that a write which is sent from now on is accepted within `limit`.
+async fn writes_go_on(stage: &mut Stage<'_>, probe: WriteProbe, limit: Duration, fault: &str) {
+    let took = probe.accepted_after(Instant::now(), "a write is accepted", limit.max(START)).await;
+    probe.stop();
+    stage.demo.report.verdict(
+        oracles::LEADERSHIP,
+        &format!("{fault}: writes go on within {}", milliseconds(limit)),
+        took.as_ref().is_ok_and(|took| *took <= limit),
+        took.map_or_else(|error| format!("{error:#}"), milliseconds),
+    );
+}

@@ -1,0 +1,311 @@
+//! Control planes with default settings on hosts of a [`Network`], whose links can have the delay, loss and rate of links between clouds.
+//!
+//! Each node of the global has a host, and so has each of the zones `east` and `west`. [`proxies`] adds Envoys and applications to the zones.
+pub mod proxies;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use anyhow::Context as _;
+use http::Method;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+use tokio::process::{Child, Command};
+use ursa_test_kit::links::{Host, Link, Network};
+use ursa_test_kit::patience;
+
+use crate::client::{Answer, Api, Target, Trust};
+use crate::mesh::programs::path_of;
+use crate::mesh::topology::port;
+use crate::processes::{POLL, Poll, wait_through};
+
+/// The seed that decides which packets a link loses.
+const SEED: u64 = 1;
+/// Lines of each log that a failed test prints.
+const LOG_LINES: usize = 25;
+
+/// The paths of the programs and of a run's data.
+#[derive(Clone, Debug)]
+pub struct Paths {
+    /// Folder of the built programs.
+    pub bin: PathBuf,
+    /// The Envoy binary.
+    pub envoy: PathBuf,
+    /// An empty folder for data, tokens and logs.
+    pub data: PathBuf,
+}
+
+/// A client that sends its requests from one host.
+#[derive(Clone, Debug)]
+pub struct HostApi {
+    host: Host,
+    api: Api,
+}
+
+impl HostApi {
+    /// Sends one request, which must succeed.
+    ///
+    /// # Errors
+    /// If there is no answer, or its status is not 2xx.
+    pub async fn call(&self, method: Method, path: &str, body: Option<Value>) -> anyhow::Result<Answer> {
+        let (api, what) = (self.api.clone(), format!("{method} {path} at {}", self.host.address()));
+        let path = path.to_owned();
+        let answer = self.host.run(async move { api.call(method, &path, body.as_ref()).await }).await;
+        answer.and_then(Answer::success).context(what)
+    }
+
+    /// Reads JSON.
+    ///
+    /// # Errors
+    /// As [`Self::call`], or if the answer is not JSON.
+    pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
+        Ok(self.call(Method::GET, path, None).await?.json()?)
+    }
+
+    /// Stores a resource.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn put(&self, resource: Value) -> anyhow::Result<Answer> {
+        self.call(Method::PUT, &path_of(&resource)?, Some(resource)).await
+    }
+}
+
+/// Repeats `check` until it succeeds, and returns its value.
+///
+/// # Errors
+/// After [`patience::deadline`], with the last error.
+pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let waited = wait_through(what, patience::deadline(), POLL, async || check().await.map(Poll::Ready));
+    Ok(Box::pin(waited).await?.0)
+}
+
+/// A global control plane, two zones, and the network between them. Dropping it kills all programs.
+pub struct Clouds {
+    programs: BTreeMap<String, Child>,
+    pub network: Network,
+    /// The hosts of the global's nodes. The first one has the id 1.
+    pub nodes: Vec<Host>,
+    pub east: Host,
+    pub west: Host,
+    pub paths: Paths,
+}
+
+impl Clouds {
+    /// Creates the hosts, with a global of `nodes` nodes. Nothing runs yet. Do not call it on the main thread.
+    #[must_use]
+    pub fn new(paths: Paths, nodes: usize) -> Self {
+        let mut network = Network::new(SEED);
+        Self {
+            programs: BTreeMap::new(),
+            nodes: (0..nodes).map(|_| network.add_host()).collect(),
+            east: network.add_host(),
+            west: network.add_host(),
+            network,
+            paths,
+        }
+    }
+
+    /// Sets every link between two nodes of the global.
+    pub fn link_nodes(&self, link: Link) {
+        for (index, a) in self.nodes.iter().enumerate() {
+            self.nodes[..index].iter().for_each(|b| self.network.set_link(a, b, link));
+        }
+    }
+
+    /// Sets the link between the zones.
+    pub fn link_zones(&self, link: Link) {
+        self.network.set_link(&self.east, &self.west, link);
+    }
+
+    /// Starts the global and creates the mesh. Zones connect to `sync_port`.
+    ///
+    /// # Errors
+    /// If a node does not start, or no write is accepted.
+    pub async fn start_global(&mut self, sync_port: u16) -> anyhow::Result<()> {
+        self.operate(&["pki", "init", "--out", "ca", "--cluster", "clouds"]).await?;
+        let member = |(id, host): (usize, &Host)| json!({"id": id, "address": host.socket(port::CLUSTER)});
+        let members: Vec<Value> = (1..).zip(&self.nodes).map(member).collect();
+        for (id, host) in (1..).zip(self.nodes.clone()) {
+            let (pki, address) = (format!("pki-{id}"), host.address().to_string());
+            self.operate(&[
+                "pki",
+                "node",
+                "--ca",
+                "ca",
+                "--id",
+                &id.to_string(),
+                "--address",
+                &address,
+                "--out",
+                &pki,
+            ])
+            .await?;
+            let config = json!({
+                "data_dir": self.paths.data.join(node_name(id)),
+                "node": {"id": id},
+                "kds": {"address": host.socket(sync_port)},
+                "cluster": {"members": members, "cert_file": format!("{pki}/node.crt"), "key_file": format!("{pki}/node.key"), "ca_file": "ca/ca.crt"},
+            });
+            self.write(&format!("{}.yaml", node_name(id)), &config.to_string())?;
+            self.start_node(id).await?;
+        }
+        let mesh = json!({"type": "Mesh", "name": crate::MESH});
+        until("the global accepts a write", async || {
+            self.node(1)?.put(mesh.clone()).await.map(drop)
+        })
+        .await
+    }
+
+    /// Starts a node of the global, or starts it again.
+    ///
+    /// # Errors
+    /// If the program cannot be started.
+    pub async fn start_node(&mut self, id: usize) -> anyhow::Result<()> {
+        let mut command = self.command("global-cp");
+        command.args(["run", "--config", &format!("{}.yaml", node_name(id))]);
+        self.start(&node_name(id), self.nodes[id - 1].clone(), command).await
+    }
+
+    /// Starts a zone's control plane with these environment variables, and waits until it has the mesh.
+    ///
+    /// # Errors
+    /// If it does not start, or does not get the mesh.
+    pub async fn start_zone(&mut self, zone: &str, sync_port: u16, environment: &[(&str, &str)]) -> anyhow::Result<()> {
+        let ask = json!({"zone": zone, "scope": ["cp"], "validFor": "24h"});
+        let token = self.node(1)?.call(Method::POST, "/tokens/zone", Some(ask)).await?;
+        let addresses: Vec<String> = self
+            .nodes
+            .iter()
+            .map(|node| format!("grpcs://{}", node.socket(sync_port)))
+            .collect();
+        let config = json!({
+            "zone": zone,
+            "data_dir": self.paths.data.join(zone),
+            "tls": {"extra_sans": [self.host(zone).address()]},
+            "global": {"addresses": addresses, "ca_file": "ca/ca.crt", "token_file": self.write(&format!("{zone}.token"), &token.text())?},
+        });
+        let mut command = self.command("zone-cp");
+        let file = self.write(&format!("{zone}.yaml"), &config.to_string())?;
+        command.args(["run", "--config"]).arg(file).envs(environment.iter().copied());
+        self.start(zone, self.host(zone).clone(), command).await?;
+        until("the zone has the mesh", async || {
+            self.zone(zone)?.get("/meshes/default").await.map(drop)
+        })
+        .await
+    }
+
+    /// Returns a client of a node of the global, on the node's own host.
+    ///
+    /// # Errors
+    /// If the credentials do not exist yet.
+    pub fn node(&self, id: usize) -> anyhow::Result<HostApi> {
+        self.client(&self.nodes[id - 1], "ca/ca.crt", &node_name(id))
+    }
+
+    /// Returns a client of a zone's control plane, on the zone's own host.
+    ///
+    /// # Errors
+    /// If the credentials do not exist yet.
+    pub fn zone(&self, zone: &str) -> anyhow::Result<HostApi> {
+        self.client(self.host(zone), &format!("{zone}/tls/ca.crt"), zone)
+    }
+
+    /// Waits until all nodes are in contact with the same leader, and returns its id.
+    ///
+    /// # Errors
+    /// If they do not agree in time.
+    pub async fn leader(&self) -> anyhow::Result<usize> {
+        until("all nodes have the same leader", async || {
+            let mut leaders = Vec::new();
+            for id in 1..=self.nodes.len() {
+                let status = self.node(id)?.get("/cluster").await?;
+                leaders.push(status["leader"].as_u64().filter(|_| status["quorum"] == true));
+            }
+            leaders.dedup();
+            match leaders[..] {
+                [Some(leader)] => Ok(usize::try_from(leader)?),
+                _ => anyhow::bail!("{leaders:?}"),
+            }
+        })
+        .await
+    }
+
+    /// Sends a signal to a program. Returns the process, so that the caller can wait for its end. Dropping it kills the program.
+    ///
+    /// # Errors
+    /// If no such program runs.
+    pub fn signal(&mut self, name: &str, signal: Signal) -> anyhow::Result<Child> {
+        let child = self.programs.remove(name).with_context(|| format!("{name} was not started"))?;
+        let id = child.id().with_context(|| format!("{name} has ended"))?;
+        kill(Pid::from_raw(id.cast_signed()), signal)?;
+        Ok(child)
+    }
+
+    /// Returns what a program has logged.
+    #[must_use]
+    pub fn log(&self, name: &str) -> String {
+        std::fs::read_to_string(self.paths.data.join(format!("{name}.log"))).unwrap_or_default()
+    }
+
+    /// Returns the command for one of the built programs. It runs in the folder of the data, without environment variables.
+    #[must_use]
+    pub fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(self.paths.bin.join(program));
+        command.current_dir(&self.paths.data).env_clear().stdin(Stdio::null());
+        command
+    }
+
+    fn host(&self, zone: &str) -> &Host {
+        if zone == "east" { &self.east } else { &self.west }
+    }
+
+    fn client(&self, host: &Host, ca_file: &str, folder: &str) -> anyhow::Result<HostApi> {
+        let trust = Trust::from_ca_file(&self.paths.data.join(ca_file))?;
+        let token = self.paths.data.join(folder).join("admin-user-token");
+        let api = Api::new(Target::Tls(host.socket(port::API), trust)).with_token_file(&token)?;
+        Ok(HostApi { host: host.clone(), api })
+    }
+
+    fn write(&self, name: &str, text: &str) -> anyhow::Result<PathBuf> {
+        let path = self.paths.data.join(name);
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(path)
+    }
+
+    async fn operate(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        let done = self.command("global-cp").args(arguments).output().await?;
+        anyhow::ensure!(done.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&done.stderr));
+        Ok(())
+    }
+
+    async fn start(&mut self, name: &str, host: Host, mut command: Command) -> anyhow::Result<()> {
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.paths.data.join(format!("{name}.log")))?;
+        command.stdout(log.try_clone()?).stderr(log);
+        let child = host.start(command).await.with_context(|| format!("cannot start {name}"))?;
+        self.programs.insert(name.to_owned(), child);
+        Ok(())
+    }
+}
+
+impl Drop for Clouds {
+    fn drop(&mut self) {
+        for name in self.programs.keys().filter(|_| std::thread::panicking()) {
+            let log = self.log(name);
+            let lines: Vec<&str> = log.lines().collect();
+            eprintln!("--- {name}\n{}", lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"));
+        }
+    }
+}
+
+/// The name of a node's program, folder and log.
+#[must_use]
+pub fn node_name(id: usize) -> String {
+    format!("global-{id}")
+}

@@ -1,0 +1,163 @@
+//! The data plane of [`Clouds`]: a `frontend` in zone east calls the instances of a `backend`, with mutual TLS, in HTTP, gRPC and TCP.
+use std::net::{Ipv4Addr, SocketAddr};
+
+use http::Method;
+use serde_json::{Value, json};
+use tokio::process::Command;
+use ursa_test_kit::workloads::{Call, Caller, Protocol, Server};
+
+use super::{Clouds, HostApi, until};
+use crate::client::{Api, Target};
+use crate::mesh::topology::port;
+
+/// The ports of the backend, with their protocols.
+pub const PORTS: [(u16, Protocol, &str); 3] = [
+    (80, Protocol::Http1, "http"),
+    (81, Protocol::Grpc, "grpc"),
+    (82, Protocol::Tcp, "tcp"),
+];
+/// Added to a port of the backend, this gives the port of the application.
+const APPLICATION: u16 = 9000;
+
+/// How the frontend names the backend. The value is added to a port of the backend to get the frontend's outbound port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u16)]
+pub enum Destination {
+    /// The MeshService of zone west.
+    West = 20_000,
+    /// The MeshMultiZoneService of all zones.
+    AllZones = 21_000,
+}
+
+/// Builds a resource of the mesh.
+#[must_use]
+pub fn resource(kind: &str, name: &str, spec: Value) -> Value {
+    let mut resource = json!({"type": kind, "mesh": crate::MESH, "name": name});
+    resource["spec"] = spec;
+    resource
+}
+
+impl Clouds {
+    /// Starts both zones and the frontend, and stores the identity, the permission and the MeshMultiZoneService. The global must be running.
+    ///
+    /// # Errors
+    /// If a write is refused, or a program does not become ready.
+    pub async fn start_zones(&mut self) -> anyhow::Result<()> {
+        let global = self.node(1)?;
+        let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});
+        let identity = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": {"type": "Bundled", "bundled": bundled}});
+        global.put(resource("MeshIdentity", "identity", identity)).await?;
+        let allow = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default.east.mesh.local/"}}]);
+        let permission = json!({"rules": [{"default": {"allow": allow}}]});
+        global.put(resource("MeshTrafficPermission", "east", permission)).await?;
+        let ports = PORTS.map(|(port, _, protocol)| json!({"port": port, "name": protocol, "appProtocol": protocol}));
+        let service = json!({"selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "backend"}}}, "ports": ports});
+        global.put(resource("MeshMultiZoneService", "backend", service)).await?;
+        for zone in ["east", "west"] {
+            self.start_zone(zone, port::KDS, &[]).await?;
+        }
+        let outbounds = PORTS.iter().flat_map(|(port, ..)| {
+            let west = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}, "port": port});
+            let all = json!({"kind": "MeshMultiZoneService", "name": "backend", "port": port});
+            [(Destination::West, west), (Destination::AllZones, all)]
+                .map(|(to, backend)| json!({"port": to as u16 + port, "backendRef": backend}))
+        });
+        let networking = json!({"inbound": [{"port": 80, "servicePort": APPLICATION}], "outbound": Vec::from_iter(outbounds)});
+        self.start_sidecar("east", ("frontend", "frontend"), Ipv4Addr::new(127, 0, 2, 1), networking)
+            .await
+    }
+
+    /// Starts the instance `backend-<number>` in zone west. Returns its servers, in the order of [`PORTS`].
+    ///
+    /// # Errors
+    /// If its sidecar does not become ready.
+    pub async fn start_backend(&mut self, number: u8) -> anyhow::Result<Vec<Server>> {
+        let (name, ip) = (format!("backend-{number}"), Ipv4Addr::new(127, 0, 1, number));
+        let mut servers = Vec::new();
+        for (port, protocol, _) in PORTS {
+            let server = Server::start(name.clone(), protocol, (ip, APPLICATION + port).into());
+            servers.push(self.west.run(server).await);
+        }
+        let inbound = PORTS.map(|(port, _, name)| json!({"port": port, "servicePort": APPLICATION + port, "name": name, "protocol": name}));
+        self.start_sidecar("west", (&name, "backend"), ip, json!({"inbound": inbound}))
+            .await?;
+        Ok(servers)
+    }
+
+    /// Starts the ingress `ingress-<number>` of zone west. It listens on `port`, and tells other zones the port 10001.
+    ///
+    /// # Errors
+    /// If it does not become ready.
+    pub async fn start_ingress(&mut self, number: u8, port: u16) -> anyhow::Result<()> {
+        let (name, mut command) = (format!("ingress-{number}"), self.command("zone-ingress"));
+        command.args(["run", "--name", &name, "--address", &self.west.address().to_string()]);
+        command.args(["--port", &port.to_string(), "--advertised-port", &port::INGRESS.to_string()]);
+        let token = json!({"workload": "zone-ingress", "tags": {"kuma.io/listener-zoneingress": ["enabled"]}});
+        self.start_proxy("west", &name, Ipv4Addr::new(127, 0, 3, number), token, command)
+            .await
+    }
+
+    /// Returns a caller beside the frontend, once a call of it has succeeded. It opens a new connection to the sidecar for each call.
+    ///
+    /// # Errors
+    /// If no call succeeds in time.
+    pub async fn caller(&self, to: Destination, protocol: Protocol) -> anyhow::Result<Caller> {
+        let port = PORTS.iter().find(|port| port.1 == protocol).map_or(80, |port| port.0);
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, to as u16 + port));
+        let caller = self.east.run(Caller::start(protocol, address)).await;
+        until(&format!("a call to {to:?} in {protocol:?}"), async || {
+            let outcome = caller.call(Call::default()).await;
+            anyhow::ensure!(outcome.is_ok(), "{outcome:?}");
+            Ok(())
+        })
+        .await?;
+        Ok(caller)
+    }
+
+    async fn start_sidecar(
+        &mut self,
+        zone: &str,
+        (name, workload): (&str, &str),
+        ip: Ipv4Addr,
+        mut networking: Value,
+    ) -> anyhow::Result<()> {
+        networking["address"] = json!(ip);
+        let labels = json!({"kuma.io/workload": workload});
+        let dataplane = json!({"type": "Dataplane", "mesh": crate::MESH, "name": name, "labels": labels, "networking": networking});
+        let mut command = self.command("dataplane");
+        command.args(["run", "--dataplane-file"]);
+        command.arg(self.write(&format!("{name}.yaml"), &dataplane.to_string())?);
+        self.start_proxy(zone, name, ip, json!({"workload": workload}), command).await
+    }
+
+    /// Starts a proxy with a token of these claims, and waits until it is ready at `ip`.
+    async fn start_proxy(&mut self, zone: &str, name: &str, ip: Ipv4Addr, mut claims: Value, mut command: Command) -> anyhow::Result<()> {
+        (claims["mesh"], claims["name"], claims["validFor"]) = (json!(crate::MESH), json!(name), json!("24h"));
+        let api = self.zone(zone)?;
+        let token = until("a token", async || {
+            api.call(Method::POST, "/tokens/dataplane", Some(claims.clone())).await
+        })
+        .await?;
+        let host = self.host(zone).clone();
+        command.args(["--cp-address", &format!("https://{}", host.socket(port::DP_SERVER))]);
+        command.args(["--ca-cert-file", &format!("{zone}/tls/ca.crt"), "--concurrency", "1"]);
+        command.args([
+            "--readiness-address",
+            &ip.to_string(),
+            "--readiness-port",
+            &port::READINESS.to_string(),
+        ]);
+        command
+            .arg("--dataplane-token-file")
+            .arg(self.write(&format!("{name}.token"), &token.text())?);
+        command.arg("--envoy").arg(&self.paths.envoy);
+        command.arg("--work-dir").arg(self.paths.data.join(name));
+        self.start(name, host.clone(), command).await?;
+        let api = Api::new(Target::Tcp((ip, port::READINESS).into()));
+        let readiness = HostApi { host, api };
+        until(&format!("{name} is ready"), async || {
+            readiness.call(Method::GET, "/ready", None).await.map(drop)
+        })
+        .await
+    }
+}

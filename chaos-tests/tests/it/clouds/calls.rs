@@ -1,0 +1,177 @@
+//! Calls between zones through real Envoys, judged by what the callers saw.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use nix::sys::signal::Signal;
+use serde_json::json;
+use tokio::net::{TcpListener, TcpStream};
+use ursa_harness::clouds::proxies::{Destination, PORTS, resource};
+use ursa_harness::clouds::{Clouds, until};
+use ursa_harness::mesh::topology::port;
+use ursa_test_kit::wait;
+use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Outcome, Protocol};
+
+use super::{clouds, link};
+
+const DESTINATIONS: [Destination; 2] = [Destination::West, Destination::AllZones];
+
+/// Starts the control planes and the frontend.
+async fn mesh(data: &tempfile::TempDir) -> Option<Clouds> {
+    let mut clouds = clouds(data, 1)?;
+    clouds.start_global(port::KDS).await.unwrap();
+    clouds.start_zones().await.unwrap();
+    Some(clouds)
+}
+
+/// Makes calls at the same time, and counts them by the instance that answered. Failed calls count under `failed`.
+async fn shares(caller: &Caller, calls: impl Iterator<Item = Call>) -> BTreeMap<String, usize> {
+    let mut shares = BTreeMap::new();
+    for outcome in join_all(calls.map(|call| caller.call(call))).await {
+        let instance = outcome.instance.clone().filter(|_| outcome.is_ok());
+        *shares.entry(instance.unwrap_or_else(|| "failed".to_owned())).or_default() += 1;
+    }
+    shares
+}
+
+fn calls(count: usize) -> impl Iterator<Item = Call> {
+    std::iter::repeat_n(Call::default(), count)
+}
+
+/// Stores a policy for the backend of zone west.
+async fn apply(clouds: &Clouds, kind: &str, default: serde_json::Value) {
+    let target = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "west"}});
+    let policy = resource(kind, "backend", json!({"to": [{"targetRef": target, "default": default}]}));
+    clouds.node(1).unwrap().put(policy).await.unwrap();
+}
+
+#[tokio::test]
+async fn each_remote_instance_gets_its_share_keeps_its_users_and_is_ejected_alone() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut clouds) = mesh(&data).await else { return };
+    clouds.start_ingress(1, port::INGRESS).await.unwrap();
+    let mut backends = vec![clouds.start_backend(1).await.unwrap()];
+    clouds.link_zones(link(20));
+    // These callers have their connections before the service grows.
+    let mut callers = Vec::new();
+    for to in DESTINATIONS {
+        for (_, protocol, _) in PORTS {
+            callers.push((to, protocol, clouds.caller(to, protocol).await.unwrap()));
+        }
+    }
+    for number in [2, 3] {
+        backends.push(clouds.start_backend(number).await.unwrap());
+    }
+    for (to, protocol, caller) in &callers {
+        let is_even = |shares: &BTreeMap<String, usize>| shares.len() == 3 && shares.values().all(|calls| (9..=11).contains(calls));
+        let what = format!("30 calls to {to:?} in {protocol:?} reach three instances evenly");
+        wait::for_state(&what, async || shares(caller, calls(30)).await, is_even).await;
+    }
+
+    let http = &callers[0].2;
+    let outliers = json!({"baseEjectionTime": "10m", "maxEjectionPercent": 50, "detectors": {"totalFailures": {"consecutive": 2}}});
+    apply(&clouds, "MeshCircuitBreaker", json!({"outlierDetection": outliers})).await;
+    let hash = json!({"loadBalancer": {"type": "RingHash"}, "hashPolicies": [{"type": "Header", "header": {"name": "x-user"}}]});
+    apply(&clouds, "MeshLoadBalancingStrategy", hash).await;
+    let of_user = |user: usize| Call::default().header("x-user", &user.to_string());
+    let one_user = async |user| shares(http, std::iter::repeat_n(of_user(user), 12)).await;
+    wait::for_state(
+        "a user stays with one instance",
+        async || one_user(0).await,
+        |shares| shares.len() == 1,
+    )
+    .await;
+    let each = join_all((0..24).map(one_user)).await;
+    assert!(each.iter().all(|shares| shares.len() == 1), "{each:?}");
+    let reached = BTreeSet::from_iter(each.iter().flat_map(BTreeMap::keys).map(String::as_str));
+    assert_eq!(reached, ["backend-1", "backend-2", "backend-3"].into());
+
+    backends[1][0].fail(Fault::Status(500));
+    let all_users = async || shares(http, (0..24).map(of_user)).await;
+    let only_healthy = |shares: &BTreeMap<String, usize>| shares.keys().eq(["backend-1", "backend-3"]);
+    wait::for_state("the sick instance is ejected", all_users, only_healthy).await;
+    let before = backends[1][0].requests().len();
+    assert!(only_healthy(&all_users().await));
+    assert_eq!(backends[1][0].requests().len(), before, "no retry hides the sick instance");
+}
+
+#[tokio::test]
+async fn calls_pass_at_280_ms_and_after_a_nat_has_forgotten_their_connections() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut clouds) = mesh(&data).await else { return };
+    clouds.link_zones(link(280));
+    let nat = clouds.network.add_nat(&[&clouds.east], Duration::from_secs(350));
+    clouds.start_ingress(1, port::INGRESS).await.unwrap();
+    let _backend = clouds.start_backend(1).await.unwrap();
+    let all = DESTINATIONS
+        .iter()
+        .flat_map(|to| PORTS.map(|(_, protocol, _)| clouds.caller(*to, protocol)));
+    let callers: Vec<Caller> = join_all(all).await.into_iter().map(Result::unwrap).collect();
+    let none_fails = async |caller| shares(caller, calls(8)).await == [("backend-1".to_owned(), 8)].into();
+    assert_eq!(join_all(callers.iter().map(none_fails)).await, [true; 6]);
+
+    nat.forget_connections();
+    // Without pings, every call would wait on the forgotten connection until its deadline.
+    let recovers = async |caller: &Caller| {
+        let call = async || caller.call(Call::default()).await;
+        wait::for_state("a call passes on a new connection", call, Outcome::is_ok).await;
+    };
+    join_all(callers.iter().map(recovers)).await;
+}
+
+/// Forwards each new connection to the port that `target` has at that moment, like a load balancer.
+async fn balance(listener: TcpListener, target: Arc<AtomicU16>) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let address = (listener.local_addr().unwrap().ip(), target.load(Ordering::Relaxed));
+        tokio::spawn(async move {
+            let mut server = TcpStream::connect(address).await?;
+            client.set_nodelay(true).and(server.set_nodelay(true))?;
+            tokio::io::copy_bidirectional(&mut client, &mut server).await
+        });
+    }
+}
+
+#[tokio::test]
+async fn an_ingress_behind_a_load_balancer_stops_without_a_lost_call() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut clouds) = mesh(&data).await else { return };
+    clouds.link_zones(link(20));
+    let (address, target) = (clouds.west.socket(port::INGRESS), Arc::new(AtomicU16::new(11_001)));
+    let shared = target.clone();
+    let listen = async move { drop(tokio::spawn(balance(TcpListener::bind(address).await.unwrap(), shared))) };
+    clouds.west.run(listen).await;
+    clouds.start_ingress(1, 11_001).await.unwrap();
+    clouds.start_ingress(2, 11_002).await.unwrap();
+    let _backend = clouds.start_backend(1).await.unwrap();
+    // No retry can repeat a call whose answer has begun.
+    let slow = Call::post(Body::bytes(100)).download(Body::chunks(4, 100, Duration::from_millis(100)));
+    let mut load = Vec::new();
+    for to in DESTINATIONS {
+        for protocol in [Protocol::Http1, Protocol::Grpc] {
+            let caller = clouds.caller(to, protocol).await.unwrap();
+            load.push(caller.call_steadily(slow.clone(), Duration::from_millis(100)));
+        }
+    }
+
+    let mut stopping = clouds.signal("ingress-1", Signal::SIGTERM).unwrap();
+    // The load balancer is late: it still sends new connections to the old ingress when the callers' zone has heard of the drain.
+    let east = clouds.zone("east").unwrap();
+    let heard = until("zone east hears of the drain", async || {
+        let addresses = east.get("/meshes/default/meshzoneaddresses").await?.to_string();
+        anyhow::ensure!(addresses.contains("ursa.io/ingress-draining"), "{addresses}");
+        Ok(())
+    });
+    heard.await.unwrap();
+    let is_withdrawn = async || clouds.log("ingress-1").contains("draining: waiting for connections to end");
+    wait::until("the ingress waits for its connections", is_withdrawn).await;
+    target.store(11_002, Ordering::Relaxed);
+    wait::within("the ingress stops", stopping.wait()).await.unwrap();
+
+    let outcomes = join_all(load.into_iter().map(|calls| calls.stop())).await.concat();
+    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| !outcome.is_ok()).collect();
+    assert!(failed.is_empty() && outcomes.len() > 20, "of {}: {failed:?}", outcomes.len());
+    let log = clouds.log("ingress-1");
+    assert!(log.contains("drained: nobody is connected"), "{log}");
+}

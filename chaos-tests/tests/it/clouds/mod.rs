@@ -1,0 +1,23 @@
+//! Ursa with default settings over links as they are between clouds. The tests judge results; `make bench-clouds` measures times.
+mod calls;
+mod control_plane;
+
+use std::time::Duration;
+
+use ursa_harness::clouds::{Clouds, Paths};
+use ursa_test_kit::links::Link;
+
+fn link(round_trip_ms: u64) -> Link {
+    Link::new(Duration::from_millis(round_trip_ms))
+}
+
+/// Creates the hosts. Skips the test if a program is missing.
+fn clouds(data: &tempfile::TempDir, nodes: usize) -> Option<Clouds> {
+    ursa_test_kit::network::isolate();
+    let paths = Paths {
+        bin: crate::programs(&["global-cp", "zone-cp", "dataplane", "zone-ingress", "ursactl"])?.to_owned(),
+        envoy: ursa_test_kit::envoy::find()?,
+        data: data.path().to_owned(),
+    };
+    Some(Clouds::new(paths, nodes))
+}
