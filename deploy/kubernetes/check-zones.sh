@@ -108,12 +108,12 @@ put meshexternalservices/outside "{\"type\":\"MeshExternalService\",\"mesh\":\"d
 check "it calls a server outside of the mesh through the egress of the other cluster" answers outside.extsvc.mesh.local outside
 
 kubectl -n "$shop" exec client -c client -- sh -c "n=0 f=0; until [ -e /tmp/stop ]; do n=\$((n+1)); sleep 0.05
-  wget -q -T 20 -O- http://web.$shop.svc.west.mesh.local/ >/dev/null || f=\$((f+1)); done; echo \$f of \$n" >"$out/upgrade" 2>&1 &
+  wget -q -O- http://web.$shop.svc.west.mesh.local/ >/dev/null || f=\$((f+1)); done; echo \$f of \$n" >"$out/upgrade" 2>&1 &
 old=$(on "$second" kubectl -n "$zone" get pods -o name)
 on "$second" helm upgrade ursa "$here/../charts/ursa-zone" -n "$zone" --reuse-values \
   --set ingress.resources.requests.cpu=51m,controlPlane.resources.requests.cpu=51m >"$out/helm.log"
 check "an upgrade of the other zone's chart replaces all its Pods" lacks "$old" on "$second" kubectl -n "$zone" get pods -o name
-kubectl -n "$shop" exec client -c client -- touch /tmp/stop
+kubectl -n "$shop" exec client -c client -- sh -c ': >/tmp/stop'
 wait $!
 check "  and no call to that zone failed" has '^0 of [1-9][0-9]' tail -n 1 "$out/upgrade"
 

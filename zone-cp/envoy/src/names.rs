@@ -26,6 +26,11 @@ pub fn zone_ingress(section: &str) -> String {
     format!("self_zoneingress_dp_{section}")
 }
 
+/// Cluster from an ingress to the egresses of an external service, in a proxy that is also an egress. There, `service` names the cluster of the servers.
+pub fn to_egresses(service: &str) -> String {
+    format!("self_zoneingress_to_{service}")
+}
+
 /// Listener of a zone egress.
 pub fn zone_egress(section: &str) -> String {
     format!("self_zoneegress_dp_{section}")

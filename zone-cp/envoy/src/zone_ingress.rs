@@ -19,7 +19,7 @@ use ursa_model::{
     sni::sni as sni_of,
 };
 use ursa_policy::{Backend, Destination, Parsed};
-use ursa_zone_world::{phase, services::is_local};
+use ursa_zone_world::{phase, services::is_local, world::is_egress};
 
 use super::{
     Builder, CONNECT_TIMEOUT, encode,
@@ -111,8 +111,13 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
                     .warn(format!("{cluster_name} stands for the oldest of several services or ports"));
                 continue;
             }
+            let chain_name = Some(cluster_name.clone());
+            let cluster_name = match destination.outside().is_some() && is_egress(builder.dataplane) {
+                true => names::to_egresses(&cluster_name),
+                false => cluster_name,
+            };
             let mut chain = FilterChain {
-                name: Some(cluster_name.clone()),
+                name: chain_name,
                 server_names: vec![sni.clone()],
                 ..FilterChain::new(Handler::Tcp(TcpProxy::to(&cluster_name)))
             };

@@ -292,6 +292,32 @@ fn a_service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
     assert!(west.plan("zone-egress").clusters.contains_key(API));
 }
 
+/// The zone's chart runs such proxies.
+#[test]
+fn a_proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_other() {
+    let mut west = west(&Addresses::default());
+    west.put_pinned("api", "west", api(json!({})));
+    west.put_egress("127.0.2.30", 10002);
+    let egress = west
+        .view()
+        .iter()
+        .find(|resource| resource.name() == "zone-egress")
+        .unwrap()
+        .clone();
+    let mut spec = egress.spec.to_value();
+    let ingress = json!({"type": "ZoneIngress", "port": 10001, "name": "ingress"});
+    spec["networking"]["listeners"].as_array_mut().unwrap().push(ingress);
+    west.put(Kind::Dataplane, "zone-egress", egress.labels.clone(), spec);
+
+    let plan = west.plan("zone-egress");
+    assert!(matches!(plan.clusters[API].members, Members::Outside(_)));
+    let mut chains = plan.listeners["self_zoneingress_dp_ingress"].chains.iter();
+    let chain = chains.find(|chain| chain.name.as_deref() == Some(API)).unwrap();
+    let Handler::Tcp(tcp) = &chain.handler else { panic!("not TCP") };
+    let next = &plan.endpoints[&tcp.targets[0].cluster].groups[0].endpoints[0];
+    assert_eq!(next.socket.to_string(), "127.0.2.30:10002");
+}
+
 /// Nobody else has connections to the servers. How long a call may take is for the caller to say, whose own timeout the egress must not undercut.
 #[test]
 fn an_egress_limits_its_connections_and_leaves_calls_to_their_callers() {

@@ -22,8 +22,8 @@ pub(crate) fn advertised<'a>(
     serving.map(|(proxy, _, advertised)| (proxy.clone(), advertised)).collect()
 }
 
-/// Whether the ingresses of a mesh have accepted listeners from this control plane. Until then they may lack the filter chains for lanes, so other zones
-/// must not learn of instances.
+/// Whether all ingresses of a mesh listen and are connected, so that they get the filter chains for lanes at once. Until then other zones must not
+/// learn of instances.
 pub(crate) fn routes_lanes(mesh: &MeshWorld, connected: &Connected) -> bool {
     let mut in_use = ingresses(mesh, connected, Phase::Serving).peekable();
     in_use.peek().is_some() && in_use.all(|connection| connection.is_some_and(Connection::is_serving))

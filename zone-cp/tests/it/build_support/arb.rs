@@ -227,7 +227,7 @@ prop_compose! {
         permissions in prop::collection::vec(arb_permission(), 0..3),
         preferences in prop::collection::vec(arb_preference(), 0..3),
         trusts in prop::collection::vec(pick(&["east", "west"]), 0..3),
-        external in prop::collection::vec(arb_external(addresses, ports), 0..3),
+        external in prop::collection::vec((arb_external(addresses, ports), pick(&[None, None, Some("east"), Some("west")])), 0..3),
         identity in any::<bool>(),
         defaults in any::<bool>(),
     ) -> Zone {
@@ -257,8 +257,10 @@ prop_compose! {
             let spec = json!({"selector": {"meshService": {"matchLabels": {labels::DISPLAY_NAME: name}}}, "ports": [{"port": port, "appProtocol": protocol}]});
             zone.put_raw(Kind::MeshMultiZoneService, MESH, &format!("m{i}"), label_map([(labels::DISPLAY_NAME, name), (labels::ORIGIN, "global")]), spec, None);
         }
-        for (i, (name, spec)) in external.into_iter().enumerate() {
-            zone.put_raw(Kind::MeshExternalService, MESH, &format!("e{i}"), label_map([(labels::DISPLAY_NAME, name), (labels::ORIGIN, "global")]), spec, None);
+        for (i, ((name, spec), egress_zone)) in external.into_iter().enumerate() {
+            let mut labels = label_map([(labels::DISPLAY_NAME, name), (labels::ORIGIN, "global")]);
+            labels.extend(egress_zone.map(|zone| ("ursa.io/egress-zone".to_owned(), zone.to_owned())));
+            zone.put_raw(Kind::MeshExternalService, MESH, &format!("e{i}"), labels, spec, None);
         }
         for (i, (of_zone, address, port)) in addresses.into_iter().enumerate() {
             let labels = label_map([(labels::ZONE, of_zone)]);
