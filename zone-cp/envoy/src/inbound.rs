@@ -18,7 +18,7 @@ use super::{
     Builder, CONNECT_TIMEOUT, endpoints, names,
     plan::{
         Cluster, Listener, RouteConfig, Socket, Target,
-        cluster::{Members, UpstreamHttp},
+        cluster::{Leg, Members, UpstreamHttp},
         listener::{Direction, DownstreamTls, FilterChain, Handler, HttpManager, Source, TcpProxy},
         permission::Permissions,
         route::{Action, Forward, HeaderEdits, PathMatch, Route, RouteMatch},
@@ -74,6 +74,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     let to_application = builder.redirected.to_application(application.ip);
     let mut made = made(builder.matched, &section, HttpProtocol::parse(inbound.protocol()), tls, application);
     made.cluster.source = to_application;
+    made.cluster.leg = HttpProtocol::parse(inbound.protocol()).map(|_| Leg::ToApplication);
     let problems = policy::jwt::require(builder.matched, &builder.mesh.key_sets, &section, &mut made);
     problems.into_iter().for_each(|problem| builder.plan.warn(problem));
     let listener = Listener {

@@ -61,10 +61,10 @@ fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
 /// Adds the settings for one leg of a call to a cluster.
 pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
-    let options = &mut message.upstream_bind_config.get_or_insert_default().socket_options;
-    options.push(option((TCP_NOTSENT_LOWAT, QUEUE)));
-    match leg {
-        Leg::FromIngress => options.push(option((SO_RCVBUF, RECEIVE_BUFFER))),
+    let options: &[_] = match leg {
+        // Envoy queues all that it has read from the application at once, before it pauses reading. The limit above bounds that.
+        Leg::ToApplication => return,
+        Leg::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
         Leg::ToIngress => {
             message.upstream_connection_options = Some(UpstreamConnectionOptions {
                 tcp_keepalive: Some(TcpKeepalive {
@@ -74,8 +74,11 @@ pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
                 }),
                 ..UpstreamConnectionOptions::default()
             });
+            &[(TCP_NOTSENT_LOWAT, QUEUE)]
         }
-    }
+    };
+    let bind = message.upstream_bind_config.get_or_insert_default();
+    bind.socket_options.extend(options.iter().copied().map(option));
 }
 
 /// Adds the settings to a listener. Accepted connections inherit the options of its socket, if it has one.

@@ -54,6 +54,8 @@ pub enum Leg {
     ToIngress,
     /// From the ingress to an instance.
     FromIngress,
+    /// From the instance's sidecar to its HTTP application. Its answers share a connection to the caller.
+    ToApplication,
 }
 
 /// Where the hosts of a cluster come from.
