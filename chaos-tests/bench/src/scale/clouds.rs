@@ -22,6 +22,10 @@ use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol, Server};
 const SAMPLES: u32 = 20;
 /// Number of times that the leader is killed at each distance.
 const KILLS: u32 = 3;
+/// Number of times that the downloads are repeated at each distance.
+const DOWNLOADS: u32 = 3;
+/// Interval of the small calls beside downloads.
+const SMALL_CALLS: Duration = Duration::from_millis(100);
 /// Time after which the nodes' timings fit a new distance. They fall 10 s after they were last needed.
 const SETTLE: Duration = Duration::from_secs(12);
 /// Rate in Mbit/s and size in bytes of the download that is timed.
@@ -99,20 +103,7 @@ async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) ->
         );
         let term = clouds.node(1)?.get("/cluster").await?["term"].take();
         changes(&clouds, measured, &mut results).await?;
-
-        clouds.link_zones(link.megabits(DOWNLOAD.0));
-        let download = || Call::default().download(Body::bytes(DOWNLOAD.1));
-        let direct = succeeded(&bare.call(download()).await)?;
-        results.add("a download", succeeded(&mesh.call(download()).await)?, direct, Some(1.1));
-        clouds.link_zones(link.megabits(LOAD.0));
-        let (direct, through) = (beside_downloads(&bare).await?, beside_downloads(&mesh).await?);
-        results.add(
-            "a small call beside downloads, median",
-            through.quantile(0.5),
-            direct.quantile(0.5),
-            Some(2.0),
-        );
-        results.add("a small call beside downloads, longest", through.max(), direct.max(), None);
+        downloads(&clouds, link, [&bare, &mesh], &mut results).await?;
 
         let later = clouds.node(1)?.get("/cluster").await?["term"].take();
         results
@@ -156,23 +147,36 @@ async fn warm_call(caller: &Caller) -> anyhow::Result<Duration> {
     Ok(times.quantile(0.5))
 }
 
-/// Times small calls, each on a new connection, while two downloads fill the link.
-async fn beside_downloads(caller: &Caller) -> anyhow::Result<Times> {
-    let mut times = Times::default();
-    let downloads = join_all([0, 1].map(|_| caller.call(Call::default().download(Body::bytes(LOAD.1)))));
-    let small = async {
-        loop {
-            match succeeded(&caller.call(Call::default()).await) {
-                Ok(time) => times.record(time),
-                Err(error) => return error,
-            }
-        }
-    };
-    tokio::select! {
-        error = small => return Err(error),
-        outcomes = downloads => outcomes.iter().try_for_each(|outcome| succeeded(outcome).map(drop))?,
+/// Times small calls, each on a new connection, while two downloads fill the link. A call does not wait for the previous one: otherwise most samples
+/// would be from the moments when calls are quick.
+async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<()> {
+    let small = caller.call_steadily(Call::default(), SMALL_CALLS);
+    let downloads = join_all([0, 1].map(|_| caller.call(Call::default().download(Body::bytes(LOAD.1))))).await;
+    for outcome in small.stop().await {
+        times.record(succeeded(&outcome)?);
     }
-    Ok(times)
+    downloads.iter().try_for_each(|outcome| succeeded(outcome).map(drop))
+}
+
+/// Times downloads, and small calls beside them, in turn without and with the mesh.
+async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: &mut Results<'_>) -> anyhow::Result<()> {
+    let [mut alone, mut beside] = <[[Times; 2]; 2]>::default();
+    for _ in 0..DOWNLOADS {
+        for (index, caller) in callers.into_iter().enumerate() {
+            clouds.link_zones(link.megabits(DOWNLOAD.0));
+            alone[index].record(succeeded(&caller.call(Call::default().download(Body::bytes(DOWNLOAD.1))).await)?);
+            clouds.link_zones(link.megabits(LOAD.0));
+            beside_downloads(caller, &mut beside[index]).await?;
+        }
+    }
+    for (name, [bare, mesh], quantile, limit) in [
+        ("a download", &alone, 0.5, Some(1.1)),
+        ("a small call beside downloads, median", &beside, 0.5, Some(2.0)),
+        ("a small call beside downloads, p90", &beside, 0.9, None),
+    ] {
+        results.add(name, mesh.quantile(quantile), bare.quantile(quantile), limit);
+    }
+    Ok(())
 }
 
 /// Changes a policy, so that it has `seconds` as its idle timeout. Returns the time until the acknowledgement.
