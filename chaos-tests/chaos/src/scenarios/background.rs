@@ -190,6 +190,12 @@ impl Background {
         WriteProbe::at_once(&self.nodes)
     }
 
+    /// Starts a write probe at every node, whose writes may each take `attempt`.
+    #[must_use]
+    pub fn slow_probe(&self, attempt: Duration) -> WriteProbe {
+        WriteProbe::with_attempt_deadline(&self.nodes, attempt)
+    }
+
     /// Waits until this many further requests of the traffic were due.
     pub async fn pass(&self, requests: u32) {
         let mut pace = Pace::every(Duration::from_secs(1) / RATE);

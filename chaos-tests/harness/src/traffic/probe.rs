@@ -68,8 +68,14 @@ impl WriteProbe {
     /// Starts a probe when possibly no write is accepted yet. The first write at each node also opens the connection.
     #[must_use]
     pub fn at_once(nodes: &[Api]) -> Self {
+        Self::with_attempt_deadline(nodes, ATTEMPT)
+    }
+
+    /// Starts a probe like [`Self::at_once`], for nodes that are far apart: each write may take `attempt`.
+    #[must_use]
+    pub fn with_attempt_deadline(nodes: &[Api], attempt: Duration) -> Self {
         let (stop, seen, mut task) = (CancellationToken::new(), Arc::<Mutex<ProbeResults>>::default(), JoinSet::new());
-        task.spawn(run(nodes.to_vec(), stop.clone(), seen.clone()));
+        task.spawn(run(nodes.to_vec(), attempt, stop.clone(), seen.clone()));
         Self { stop, _task: task, seen }
     }
 
@@ -124,9 +130,9 @@ fn key(turn: u64) -> String {
     format!("probe-{}", turn % KEYS)
 }
 
-async fn run(nodes: Vec<Api>, stop: CancellationToken, seen: Arc<Mutex<ProbeResults>>) {
+async fn run(nodes: Vec<Api>, attempt: Duration, stop: CancellationToken, seen: Arc<Mutex<ProbeResults>>) {
     let mut idle: Vec<VecDeque<Api>> = nodes.iter().map(|_| VecDeque::new()).collect();
-    // Each write ends after ATTEMPT at the latest, so at most ATTEMPT / PERIOD are running.
+    // Each write ends after `attempt` at the latest, so at most `attempt` / PERIOD are running.
     let mut on_their_way: JoinSet<(usize, Api)> = JoinSet::new();
     let (mut pace, mut turn) = (Pace::every(PERIOD), 0_u64);
     loop {
@@ -141,7 +147,7 @@ async fn run(nodes: Vec<Api>, stop: CancellationToken, seen: Arc<Mutex<ProbeResu
             _due = pace.slot() => {
                 turn += 1;
                 let node = usize::try_from(turn).unwrap_or_default() % nodes.len();
-                let client = idle[node].pop_front().unwrap_or_else(|| nodes[node].fork().with_deadline(ATTEMPT));
+                let client = idle[node].pop_front().unwrap_or_else(|| nodes[node].fork().with_deadline(attempt));
                 let (key, seen) = (key(turn), seen.clone());
                 on_their_way.spawn(async move {
                     let sent = Instant::now();
