@@ -39,7 +39,7 @@ pub struct Check {
 /// One check: its name and its function. The function returns no findings if the check does not apply.
 type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
 
-const CHECKS: [Row; 18] = [
+const CHECKS: [Row; 19] = [
     ("nodes", planes::nodes),
     ("leader", planes::leader),
     ("members", planes::members),
@@ -50,6 +50,7 @@ const CHECKS: [Row; 18] = [
     ("certificate", credentials::of_node),
     ("authorities", credentials::authorities),
     ("zones", planes::zones),
+    ("zone-round-trips", planes::zone_round_trips),
     ("changes", planes::changes),
     ("deletions", planes::deletions),
     ("identities", mesh::identities),

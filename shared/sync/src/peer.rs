@@ -25,6 +25,8 @@ pub const INSTANCE_HEADER: &str = "ursa-instance-id";
 pub const RESUME_HEADER: &str = "ursa-resume";
 /// gRPC response metadata of HealthCheck: seconds until the next check. A global with many zones asks for a longer interval.
 pub const HEARTBEAT_HEADER: &str = "ursa-heartbeat";
+/// In a zone's health check: the shortest duration of its last checks, in milliseconds.
+pub const ROUND_TRIP_HEADER: &str = "ursa-round-trip";
 /// gRPC request metadata (zone to global): decimal number of the process's session. It grows with each session and is the same on all its calls.
 pub const SESSION_HEADER: &str = "ursa-session";
 /// gRPC request metadata of HealthCheck (zone to global): decimal number of milliseconds. The answer comes once the other zones have stored what the

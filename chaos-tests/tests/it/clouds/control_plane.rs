@@ -104,6 +104,17 @@ async fn a_large_write_passes_a_slow_link_and_reaches_a_zone() {
     assert!(stored.await.unwrap()["data"] == text);
     let events = east.get("/events?reason=GlobalDisconnected").await.unwrap();
     assert!(!events.to_string().contains("health check"), "{events}");
+
+    let check = async || ursactl(&clouds, &clouds.nodes[0], &["check"], &[]).await;
+    let round_trip = |text: &String| {
+        text.split("round trip to a zone is ")
+            .nth(1)?
+            .split_once(" ms, to east")?
+            .0
+            .parse::<u32>()
+            .ok()
+    };
+    wait::for_state("`check` shows the zone's round trip", check, |text| round_trip(text) >= Some(110)).await;
 }
 
 /// Serves `CONNECT`, and records the address of each tunnel.

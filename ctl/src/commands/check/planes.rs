@@ -54,6 +54,16 @@ pub(super) fn round_trips(facts: &Facts) -> Vec<Finding> {
     Vec::from_iter(longest.map(|longest| Finding::ok(format!("The longest round trip between two nodes is {longest} ms"))))
 }
 
+pub(super) fn zone_round_trips(facts: &Facts) -> Vec<Finding> {
+    let connected = facts
+        .items("/zones/_overview")
+        .iter()
+        .filter(|zone| of_zone(zone).state == State::Online);
+    let measured = connected.filter_map(|zone| Some((zone["zoneInsight"]["ursaRoundTripMs"].as_u64()?, text(zone, "/name"))));
+    let describe = |(millis, zone)| Finding::ok(format!("The longest round trip to a zone is {millis} ms, to {zone}"));
+    Vec::from_iter(measured.max().map(describe))
+}
+
 pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     let Some(cluster) = facts.get("/cluster") else { return Vec::new() };
     let problem = |member: &Value| {

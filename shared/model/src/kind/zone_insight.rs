@@ -20,6 +20,9 @@ pub struct ZoneInsight {
     /// An Ursa extension. Kuma's clients ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ursa_progress: Option<UrsaProgress>,
+    /// The round trip between the zone and its node of the global control plane, as the zone has measured it. An Ursa extension.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ursa_round_trip_ms: Option<u32>,
 }
 
 /// The zone's sync progress, as revisions of the global control plane in decimal strings.

@@ -36,7 +36,7 @@ use crate::{
     distribution::{Distribution, Distributor},
     mapping::Recipient,
     metrics::Metrics,
-    peer::{FEATURES_HEADER, Features, RESUME_HEADER, heartbeat},
+    peer::{FEATURES_HEADER, Features, RESUME_HEADER, ROUND_TRIP_HEADER, heartbeat},
     ports::{Sink, Source},
     receiver::{self, Batch, PendingDeletions, Receiver},
     revision,
@@ -449,16 +449,23 @@ fn compare_clocks(client: &KdsClient, answer: &tonic::metadata::MetadataMap, sen
 /// unreachable.
 async fn health(session: &Session<'_>) -> String {
     let mut ours = session.ours.subscribe();
+    // Durations of the last three checks. The shortest is the round trip: the others may have waited behind content.
+    let mut durations = [None::<u64>; 3];
     loop {
         let is_ours = *ours.borrow_and_update();
         let heard = session.heard.load(Ordering::Relaxed);
         let patience = if is_ours { HEARTBEAT_TIMEOUT } else { HEALTH_CHECK_TIMEOUT };
         let sent = clock::now_ms();
         let mut global = session.global();
-        let call = global.health_check(session.request(ZoneHealthCheckRequest {}));
+        let mut request = session.request(ZoneHealthCheckRequest {});
+        if let Some(millis) = durations.into_iter().flatten().min() {
+            request.metadata_mut().insert(ROUND_TRIP_HEADER, millis.into());
+        }
+        let call = global.health_check(request);
         let answered = session.progress.unless_stalled(patience, call).await;
         let (heartbeat, interval) = match answered {
             Ok(Ok(response)) => {
+                durations = [clock::now_ms().checked_sub(sent), durations[0], durations[1]];
                 compare_clocks(session.client, response.metadata(), sent);
                 (heartbeat(response.metadata()), response.into_inner().interval)
             }

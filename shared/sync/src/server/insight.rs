@@ -94,6 +94,7 @@ impl Insights {
             self.set_stream(z, Stream::GlobalToZone);
             // Present from the start for a zone that reports its progress, and missing for a stock zone.
             z.insight.ursa_progress = peer.features.contains(Features::PROGRESS).then(UrsaProgress::default);
+            z.insight.ursa_round_trip_ms = None;
             (z.subscription, z.open) = (Some(id.clone()), true);
             for old in z.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
                 old.disconnect_time = Some(now.clone());
@@ -200,6 +201,15 @@ impl Insights {
             z.health = Some(Deadline::after(HEALTH));
             z.insight.health_check = Some(HealthCheck { time });
         });
+    }
+
+    /// Records the round trip that a zone reports. A change of up to 10 ms and a quarter is left out, because each one is a write.
+    pub(super) fn round_trip(&self, zone: &ZoneName, millis: u32) {
+        let is_near = |shown: u32| shown.abs_diff(millis) <= 10 + shown / 4;
+        let is_shown = |known: &Mutex<Zone>| known.lock().insight.ursa_round_trip_ms.is_some_and(is_near);
+        if !self.zones.read().get(zone).is_some_and(is_shown) {
+            self.change(zone, false, |z| z.insight.ursa_round_trip_ms = Some(millis));
+        }
     }
 
     fn change(&self, zone: &ZoneName, at_once: bool, change: impl FnOnce(&mut Zone)) {

@@ -47,7 +47,7 @@ use crate::{
     events::Listener,
     mapping::Problem,
     metrics::Metrics,
-    peer::{FEATURES_HEADER, Features, HEARTBEAT, HEARTBEAT_HEADER},
+    peer::{FEATURES_HEADER, Features, HEARTBEAT, HEARTBEAT_HEADER, ROUND_TRIP_HEADER},
     ports::{Alone, Quorum, Sink, Source, ZoneAuth},
     quotas::Quotas,
     shell::{OUTBOUND_QUEUE, QUEUE_TO_ZONE},
@@ -443,6 +443,13 @@ impl GlobalKdsService for KdsServer {
     async fn health_check(&self, request: Request<ZoneHealthCheckRequest>) -> Result<Response<ZoneHealthCheckResponse>, Status> {
         let caller = self.inner.caller(&request)?;
         self.inner.insights.health(&caller.zone);
+        if let Some(millis) = request
+            .metadata()
+            .get(ROUND_TRIP_HEADER)
+            .and_then(|value| value.to_str().ok()?.parse().ok())
+        {
+            self.inner.insights.round_trip(&caller.zone, millis);
+        }
         let interval = self.inner.config.health_check_interval;
         let interval = prost_types::Duration {
             seconds: i64::try_from(interval.as_secs()).unwrap_or(i64::MAX),
