@@ -30,8 +30,10 @@ pub(super) async fn stopped(node: &Node) -> String {
 
 pub(in crate::tests) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
+    let mut entries: Vec<_> = std::fs::read_dir(from).unwrap().map(Result::unwrap).collect();
+    // Files come before folders. If the node is running, `confirmed` must not be newer than the log: the store would refuse such a copy.
+    entries.sort_by_cached_key(|entry| entry.path().is_dir());
+    for entry in entries {
         let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &to);
