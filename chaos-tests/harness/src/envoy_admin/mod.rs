@@ -79,12 +79,11 @@ impl EnvoyAdmin {
     /// # Errors
     /// If the socket does not answer, or not as expected.
     pub async fn endpoints(&self) -> anyhow::Result<Endpoints> {
-        let clusters = self
+        let dump = self
             .api
-            .get_json("/clusters?format=json")
-            .await
-            .with_context(|| format!("clusters of {}", self.api.target()))?;
-        Ok(endpoints(&clusters))
+            .get_json("/config_dump?include_eds&resource=dynamic_endpoint_configs")
+            .await;
+        Ok(endpoints(&dump.with_context(|| format!("endpoints of {}", self.api.target()))?))
     }
 
     /// Envoy's version, as in "1.40.0".
@@ -115,16 +114,21 @@ pub fn lost(before: &Endpoints, now: &Endpoints) -> Vec<String> {
     lost
 }
 
-fn endpoints(clusters: &Value) -> Endpoints {
-    let address = |host: &Value| {
-        let socket = &host["address"]["socket_address"];
-        Some(format!("{}:{}", socket["address"].as_str()?, socket["port_value"]))
+fn endpoints(dump: &Value) -> Endpoints {
+    // The first address of an instance in another zone is a placeholder, and the next one is its ingress. `/clusters` shows only the first.
+    let addresses = |host: &Value| -> Vec<String> {
+        let all = std::iter::once(&host["endpoint"]).chain(each(&host["endpoint"]["additional_addresses"]));
+        let sockets = all.map(|one| &one["address"]["socket_address"]);
+        sockets
+            .filter_map(|socket| Some(format!("{}:{}", socket["address"].as_str()?, socket["port_value"])))
+            .collect()
     };
-    each(&clusters["cluster_statuses"])
-        .filter(|cluster| cluster["added_via_api"].as_bool().unwrap_or_default())
-        .map(|cluster| {
-            let name = cluster["name"].as_str().unwrap_or_default().to_owned();
-            (name, each(&cluster["host_statuses"]).filter_map(address).collect())
+    each(&dump["configs"])
+        .map(|config| {
+            let cluster = &config["endpoint_config"];
+            let hosts = each(&cluster["endpoints"]).flat_map(|group| each(&group["lb_endpoints"]));
+            let name = cluster["cluster_name"].as_str().unwrap_or_default().to_owned();
+            (name, hosts.flat_map(addresses).collect())
         })
         .collect()
 }
@@ -253,12 +257,10 @@ mod tests {
 
     #[test]
     fn a_lost_endpoint_is_named_and_a_new_one_is_no_loss() {
-        let host = |ip: &str| json!({"address": {"socket_address": {"address": ip, "port_value": 8080}}});
+        let host = |ip: &str| json!({"endpoint": {"address": {"socket_address": {"address": ip, "port_value": 8080}}}});
         let clusters = |hosts: Vec<Value>| {
-            endpoints(
-                &json!({"cluster_statuses": [{"name": "k", "added_via_api": true, "host_statuses": hosts},
-                {"name": "system_ads", "host_statuses": [host("127.0.0.1")]}]}),
-            )
+            let cluster = json!({"cluster_name": "k", "endpoints": [{"lb_endpoints": hosts}]});
+            endpoints(&json!({"configs": [{"endpoint_config": cluster}]}))
         };
         let (two, one) = (
             clusters(vec![host("127.0.2.10"), host("127.0.2.11")]),
