@@ -60,7 +60,7 @@ impl HostApi {
     /// Reads JSON.
     ///
     /// # Errors
-    /// As [`Self::call`], or if the answer is not JSON.
+    /// If there is no answer, its status is not 2xx, or its body is not JSON.
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
         Ok(self.call(Method::GET, path, None).await?.json()?)
     }
@@ -68,7 +68,7 @@ impl HostApi {
     /// Stores a resource.
     ///
     /// # Errors
-    /// As [`Self::call`].
+    /// If the resource has no valid path, there is no answer, or the status is not 2xx.
     pub async fn put(&self, resource: Value) -> anyhow::Result<Answer> {
         self.call(Method::PUT, &path_of(&resource)?, Some(resource)).await
     }

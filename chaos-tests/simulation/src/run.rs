@@ -188,7 +188,7 @@ fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (Settings, Link, 
     (settings, link, behaviour, rng.random_range(2..7))
 }
 
-/// The round trip between the nodes that distance causes. In seeds that end in 7, they are in different regions.
+/// Returns the extra round trip between the nodes. In seeds that end in 7, the nodes are in different regions.
 fn round_trip(seed: u64) -> Duration {
     match seed % 30 {
         7 => ms(300),

@@ -120,7 +120,7 @@ pub(crate) struct ClusterView {
     clock_ms: u64,
     /// The longest round trip between any two members.
     longest_round_trip_ms: u64,
-    /// What is wrong, if the timings are too short for that round trip.
+    /// A warning with advice, if the configured timings are too short for the longest round trip.
     #[serde(skip_serializing_if = "Option::is_none")]
     timings_problem: Option<String>,
     /// The timings that apply now.

@@ -41,7 +41,7 @@ use probes::{AT_ONCE, Action, Event, INTERVAL, Ingress, Ingresses, Probes};
 /// Connect timeout of a probe.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What the probes have found out about other zones.
+/// The unreachable ingresses of other zones, and the distance to each zone.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeResults {
     pub silent: Arc<Silent>,

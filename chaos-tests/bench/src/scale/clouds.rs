@@ -33,7 +33,7 @@ const DOWNLOAD: (u32, usize) = (100, 60_000_000);
 /// Rate in Mbit/s and size in bytes of each of the two downloads that fill the link beside small calls.
 const LOAD: (u32, usize) = (20, 15_000_000);
 
-/// What to measure.
+/// The settings of `bench scale clouds`.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The Envoy binary.

@@ -115,7 +115,7 @@ pub fn lost(before: &Endpoints, now: &Endpoints) -> Vec<String> {
 }
 
 fn endpoints(dump: &Value) -> Endpoints {
-    // The first address of an instance in another zone is a placeholder, and the next one is its ingress. `/clusters` shows only the first.
+    // An instance in another zone has a multicast address that only identifies it, and then the address of its ingress. `/clusters` omits the latter.
     let addresses = |host: &Value| -> Vec<String> {
         let all = std::iter::once(&host["endpoint"]).chain(each(&host["endpoint"]["additional_addresses"]));
         let sockets = all.map(|one| &one["address"]["socket_address"]);

@@ -136,7 +136,7 @@ pub struct ClientStatus {
     pub global: Option<GlobalRevision>,
     /// The global supports Ursa's extensions.
     pub progress: bool,
-    /// How this zone's clock differed from the global's at the last health check, if that matters.
+    /// How this zone's clock differed from the global's at the last health check. `None` for up to 10 s.
     pub clock: Option<ursa_runtime::clock::ClockError>,
 }
 

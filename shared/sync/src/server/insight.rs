@@ -203,7 +203,7 @@ impl Insights {
         });
     }
 
-    /// Records the round trip that a zone reports. A change of up to 10 ms and a quarter is left out, because each one is a write.
+    /// Records the round trip that a zone reports. To save writes, it ignores a change of up to 25 % plus 10 ms.
     pub(super) fn round_trip(&self, zone: &ZoneName, millis: u32) {
         let is_near = |shown: u32| shown.abs_diff(millis) <= 10 + shown / 4;
         let is_shown = |known: &Mutex<Zone>| known.lock().insight.ursa_round_trip_ms.is_some_and(is_near);
