@@ -1,6 +1,8 @@
 //! The labels by which a zone tells other zones the ready instances of a MeshService. A status does not reach other zones, in Kuma either.
 //!
 //! An instance has an id of three letters or digits. A label value has at most 63 characters, so the ids fill several labels.
+use sha2::{Digest, Sha256};
+
 use crate::Labels;
 
 /// The labels with the ids, in the order in which they are filled.
@@ -14,6 +16,15 @@ pub const LABELS: [&str; 5] = [
 /// Length of an id.
 pub const ID_LENGTH: usize = 3;
 const IDS_PER_LABEL: usize = 20;
+/// The characters of an id. They are valid in a label value and in an SNI.
+const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
+
+/// The id of the Dataplane that its zone stores under `name`. A later `attempt` gives another id, for the case that the first is taken.
+pub fn id(name: &str, attempt: u8) -> String {
+    let digest = Sha256::new().chain_update([attempt]).chain_update(name).finalize();
+    let letter = |byte: &u8| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]);
+    digest.iter().take(ID_LENGTH).map(letter).collect()
+}
 
 /// Whether `key` is one of [`LABELS`].
 pub fn is_label(key: &str) -> bool {

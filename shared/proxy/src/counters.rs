@@ -6,22 +6,26 @@ use std::collections::BTreeMap;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ursa_traffic::Counts;
+use ursa_traffic::outcome::{self, Connections, Counter, Outcome, Outcomes, PASSTHROUGH};
 
 use crate::admin::{Admin, Error};
 
 mod hosts;
 
-/// The two requests, for counters and then histograms, each with its metrics. Envoy walks all its metrics once per type, whatever the filter is.
+/// The two requests, for counters and then histograms, each with its filter. Envoy walks all its metrics once per type, whatever the filter is.
 /// Skipping gauges saves a quarter of the time; open connections are computed from two counters.
 const QUESTIONS: [(&str, &str); 2] = [
     (
         "type=Counters",
-        "upstream_rq_(completed|4xx|5xx|timeout|rx_reset|pending_overflow)|\
-         upstream_cx_(total|destroy|overflow|connect_fail|none_healthy|tx_bytes_total|rx_bytes_total)",
+        concat!(
+            r"^ursa_|^cluster\.kri_.+\.(upstream_rq_(completed|4xx|5xx|timeout|rx_reset|pending_overflow)|",
+            r"upstream_cx_(total|destroy|destroy_local|overflow|connect_fail|none_healthy|tx_bytes_total|rx_bytes_total)|",
+            r"ssl\.(connection_error|fail_verify_error|fail_verify_san))$",
+        ),
     ),
     (
         "type=Histograms&histogram_buckets=detailed",
-        "upstream_rq_time|upstream_cx_connect_ms",
+        r"^cluster\.kri_.+\.(upstream_rq_time|upstream_cx_connect_ms)$",
     ),
 ];
 /// Suffixes of metrics that count calls a second time, by origin or as retries.
@@ -29,10 +33,8 @@ const REPEATED: [&str; 4] = [".external", ".internal", ".canary", ".retry"];
 /// Characters of a line that an error quotes.
 const QUOTED: usize = 200;
 
-/// Builds the request path for the clusters of services, whose names are KRIs.
-fn path((kind, metrics): (&str, &str)) -> String {
-    let filter = format!(r"^cluster\.kri_.+\.({metrics})$");
-    format!("/stats?usedonly&{kind}&filter={}", utf8_percent_encode(&filter, NON_ALPHANUMERIC))
+fn path((kind, filter): (&str, &str)) -> String {
+    format!("/stats?usedonly&{kind}&filter={}", utf8_percent_encode(filter, NON_ALPHANUMERIC))
 }
 
 /// Totals of one cluster.
@@ -43,6 +45,12 @@ pub struct Total {
     pub counts: Counts,
     /// Counters per endpoint. Empty unless the cluster is a MeshMultiZoneService.
     pub hosts: hosts::Hosts,
+    /// Calls that have ended, by outcome. Empty if the zone has not configured these counters, or the cluster gets only mirrored requests.
+    pub outcomes: Outcomes,
+    /// Connections that this Envoy closed. Of a TCP connection, that is the one whose other side had ended first, or that timed out.
+    pub closed_locally: u64,
+    /// TCP connections that have been reported as calls, and have no outcome yet.
+    pub counted_ahead: u64,
 }
 
 impl Total {
@@ -51,10 +59,40 @@ impl Total {
         self.counts.connections.saturating_sub(self.closed)
     }
 
-    /// What was counted since an earlier state of the same cluster.
-    pub fn since(&self, before: &Self) -> Counts {
+    /// Open TCP connections without those that are still being made: Envoy goes on with an attempt after its caller has left.
+    fn established(&self) -> u64 {
+        let ended_attempts = self.counts.latency.calls().saturating_add(self.counts.connect_failures);
+        ended_attempts.saturating_sub(self.closed).min(self.open())
+    }
+
+    /// What was counted since an earlier state of the same cluster. Keeps in `self` what the next difference needs.
+    pub fn since(&mut self, before: &Self, name: &str) -> Counts {
         let mut counts = self.counts.since(&before.counts);
         hosts::add_since(&mut counts, &self.hosts, &before.hosts, self.counts.requests > 0);
+        let since = |now: u64, then: u64| now.checked_sub(then).unwrap_or(now);
+        let new = |(outcome, now): (&Outcome, &u64)| (outcome.clone(), since(*now, before.outcomes.get(outcome).copied().unwrap_or(0)));
+        let outcomes: Outcomes = self.outcomes.iter().map(new).collect();
+        let mut connections = Connections {
+            opened: outcome::ended_connections(&outcomes),
+            ended_by_service: since(self.closed_locally, before.closed_locally),
+            has_answered: self.counts.received_bytes > 0 || self.outcomes.contains_key(&Outcome::AnsweredConnection),
+        };
+        if name == PASSTHROUGH {
+            // These calls have no cluster counters, and may be of both kinds.
+            let mut requests = Counts::default();
+            outcome::count_requests(&mut requests, &outcomes);
+            outcome::count_connections(&mut counts, &outcomes, connections);
+            counts.add_calls(&requests);
+        } else if outcome::is_http(&self.outcomes) {
+            outcome::count_requests(&mut counts, &outcomes);
+        } else if self.outcomes.is_empty() {
+            self.counted_ahead = self.open();
+        } else {
+            // A connection counts when it ends, or earlier if it is seen open.
+            self.counted_ahead = self.established().max(before.counted_ahead.saturating_sub(connections.opened));
+            connections.opened = connections.opened.saturating_add(self.counted_ahead) - before.counted_ahead;
+            outcome::count_connections(&mut counts, &outcomes, connections);
+        }
         counts
     }
 }
@@ -120,7 +158,27 @@ impl Reading {
     }
 
     fn number(&mut self, name: &str, value: u64) {
-        let Some((Total { closed, counts, .. }, metric)) = find(&mut self.totals, name) else {
+        if let Some(Counter { called, outcome }) = Counter::parse(name) {
+            let calls = self
+                .totals
+                .entry(called.to_owned())
+                .or_default()
+                .outcomes
+                .entry(outcome)
+                .or_default();
+            *calls = calls.saturating_add(value);
+            return;
+        }
+        let Some((
+            Total {
+                closed,
+                closed_locally,
+                counts,
+                ..
+            },
+            metric,
+        )) = find(&mut self.totals, name)
+        else {
             return;
         };
         let number = match metric {
@@ -136,6 +194,8 @@ impl Reading {
             "upstream_cx_tx_bytes_total" => &mut counts.sent_bytes,
             "upstream_cx_rx_bytes_total" => &mut counts.received_bytes,
             "upstream_cx_destroy" => closed,
+            "upstream_cx_destroy_local" => closed_locally,
+            "connection_error" | "fail_verify_error" | "fail_verify_san" => &mut counts.tls_failures,
             _ => return,
         };
         *number = number.saturating_add(value);
@@ -161,6 +221,7 @@ impl Reading {
 /// The cluster that a metric belongs to, and the metric's own name.
 fn find<'a, 'b>(totals: &'a mut Totals, name: &'b str) -> Option<(&'a mut Total, &'b str)> {
     let (cluster, metric) = name.strip_prefix("cluster.")?.rsplit_once('.')?;
+    let cluster = cluster.strip_suffix(".ssl").unwrap_or(cluster);
     let is_repeated = REPEATED.iter().any(|suffix| cluster.ends_with(suffix));
     if is_repeated {
         return None;
@@ -224,6 +285,29 @@ cluster.kri_msvc_default_west__db_5432.upstream_cx_connect_ms:
         assert_eq!((http.counts.latency.calls(), http.counts.latency.quantile(0.99)), (7, Some(12.0)));
         let tcp = &totals["kri_msvc_default_west__db_5432"];
         assert_eq!((tcp.counts.calls(), tcp.counts.latency.calls()), (3, 3));
+    }
+
+    #[test]
+    fn a_tcp_connection_counts_once_however_often_envoy_tries() {
+        let reading = |tries: u64, failed_tries: u64, given_up: u64| {
+            let outcome = "ursa_calls.tcp.call.UF,URX tcp_initializion_failure:0 kri_a kri_a.answer.silent";
+            let text = format!(
+                "cluster.kri_a.upstream_cx_total: {tries}\ncluster.kri_a.upstream_cx_destroy: {failed_tries}\n{outcome}: {given_up}"
+            );
+            parse(&text).remove("kri_a").unwrap()
+        };
+        let (mut before, mut sum) = (Total::default(), Counts::default());
+        // The second connection is read during its first try, between two tries, and after its third.
+        for mut now in [reading(3, 3, 1), reading(4, 3, 1), reading(4, 4, 1), reading(6, 6, 2)] {
+            sum.add(&now.since(&before, "kri_a"));
+            before = now;
+        }
+        assert_eq!((sum.calls(), sum.failed()), (2, 2));
+        assert_eq!(
+            reading(7, 6, 2).since(&before, "kri_a").calls(),
+            0,
+            "an attempt whose caller has left"
+        );
     }
 
     #[test]

@@ -28,8 +28,9 @@ pub const NODE: &str = "Node";
 pub const USER: &str = "User";
 
 /// Whether an event needs attention. The values are those of Kubernetes events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Severity {
+    #[default]
     Normal,
     Warning,
 }
@@ -143,6 +144,7 @@ reasons! {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Subject {
     /// The kind of a resource, [`NODE`] or [`USER`].
+    #[serde(default)]
     pub kind: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub mesh: String,

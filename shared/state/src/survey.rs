@@ -10,7 +10,7 @@ use ursa_traffic::picture::Missing;
 use crate::question::{Question, Respondent};
 
 /// The answers of the zones, and the zones that gave none.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Survey<T> {
     pub zones: Vec<T>,
     pub missing: Vec<Missing>,

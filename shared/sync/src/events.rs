@@ -5,13 +5,13 @@
 use futures::future::BoxFuture;
 use ursa_model::{Kind, Timestamp};
 use ursa_proto::peer::{EventReport, EventReports};
-use ursa_state::events::{Event, Reason, Report, Subject};
+use ursa_state::events::{Event, Reason, Report, Severity, Subject};
 
 /// Most reports in a request.
 pub const MAX_REPORTS: usize = 100;
 
-/// The reasons whose warnings zones report. The global detects by itself when a proxy connects or rejects its configuration.
-pub const REPORTED_REASONS: [Reason; 15] = [
+/// The reasons that zones report: as warnings, except the end of an alarm. The global detects by itself when a proxy connects or rejects its configuration.
+pub const REPORTED_REASONS: [Reason; 16] = [
     Reason::CaAging,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
@@ -25,9 +25,19 @@ pub const REPORTED_REASONS: [Reason; 15] = [
     Reason::CallsFail,
     Reason::CallsRefused,
     Reason::CallsSlow,
+    Reason::CallsWell,
     Reason::WebhooksRestored,
     Reason::WebhooksMissing,
 ];
+
+/// The severity that an event must have for a zone to report it.
+fn severity(reason: Reason) -> Severity {
+    if reason == Reason::CallsWell {
+        Severity::Normal
+    } else {
+        Severity::Warning
+    }
+}
 
 /// Receives the events that zones report.
 pub trait Listener: Send + Sync + 'static {
@@ -35,10 +45,10 @@ pub trait Listener: Send + Sync + 'static {
     fn told(&self, reports: EventReports) -> BoxFuture<'static, ()>;
 }
 
-/// Converts an event to a report for the global, where its subject is called `name`. `None` if zones do not report its reason.
+/// Converts an event to a report for the global, where its subject is called `name`. `None` if zones do not report such an event.
 pub fn to_global(event: &Event, name: String) -> Option<EventReport> {
     let reason = REPORTED_REASONS.iter().find(|reason| reason.name() == event.reason)?;
-    Some(EventReport {
+    (event.severity == severity(*reason)).then(|| EventReport {
         at: event.time.0,
         reason: reason.name().into(),
         kind: event.subject.kind.clone(),
@@ -53,17 +63,19 @@ pub fn of_zone(told: &EventReports) -> impl Iterator<Item = Report> {
     told.reports.iter().take(MAX_REPORTS).filter_map(|report| {
         let reason = REPORTED_REASONS.into_iter().find(|reason| reason.name() == report.reason)?;
         let subject = Subject::named(report.kind.parse::<Kind>().ok()?, &report.mesh, &report.name);
-        let kept = Report::new(reason, subject, &report.message).warning().in_zone(&told.zone);
+        let kept = Report::new(reason, subject, &report.message).in_zone(&told.zone);
         // Clamp the time, because the zone's clock may be ahead.
         let at = Timestamp(report.at).min(kept.at);
-        Some(Report { at, ..kept })
+        Some(Report {
+            at,
+            severity: severity(reason),
+            ..kept
+        })
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::events::Severity;
-
     use super::*;
 
     fn report(reason: &str, kind: &str) -> EventReport {

@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
-use crate::alarm::{Health, Kind, Level};
-use crate::cause::{self, Affected, Cause, Change, Others, Revision};
+use crate::cause::{self, Affected, Cause, Change, Others};
 use crate::counts::Counts;
-use crate::edge::{Callee, Caller};
+use crate::detector::{Health, Kind, Level};
+use crate::edge::{Callee, Caller, Edge};
+use crate::findings::{Findings, Noticed};
 use crate::ledger::Window;
-use crate::lookout::{Findings, Noticed};
+use crate::lookout::MINUTE;
+use crate::reason::Reason;
 
 /// Maximum number of callers listed in an alarm.
 const CALLERS: usize = 10;
 /// Maximum number of changes listed in addition to the most likely cause.
 const OTHERS: usize = 3;
-/// Seconds that [`Noticed::counts`] cover.
-const MINUTE: f64 = 60.0;
 
 /// Reports that the calls to one service got worse: since when, for which callers, and which change probably caused it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -48,8 +48,17 @@ pub struct Alarm {
     /// The most likely cause. `None` if no configuration change explains the trouble.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Cause>,
+    /// Seconds since the last bad call, if the calls of all callers are good again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovering: Option<u64>,
+    /// The degraded edges, for the diagnosis.
+    #[serde(skip)]
+    pub edges: Vec<Edge>,
+    /// The sum of their counts.
+    #[serde(skip)]
+    pub counts: Counts,
 }
 
 /// Identifies an alarm: mesh, service and kind of trouble.
@@ -59,6 +68,74 @@ impl Alarm {
     pub fn key(&self) -> Key {
         (self.mesh.clone(), self.service.clone(), self.what)
     }
+
+    /// Adds the callers and calls of another alarm with the same cause.
+    pub fn join(&mut self, other: Self) {
+        self.counts.add_calls(&other.counts);
+        let rate = self.calls_per_second + other.calls_per_second;
+        if rate > 0.0 && self.what == other.what {
+            self.share = (self.share * self.calls_per_second + other.share * other.calls_per_second) / rate;
+        }
+        self.calls_per_second = rate;
+        self.certain |= other.certain;
+        self.since = self.since.min(other.since);
+        self.recovering = self.recovering.min(other.recovering);
+        self.edges.extend(other.edges);
+        let callers: BTreeSet<&Caller> = self.edges.iter().map(|edge| &edge.from).collect();
+        self.caller_count = callers.len();
+        self.callers = callers.into_iter().take(CALLERS).cloned().collect();
+    }
+
+    /// Says what happens to the calls: `fail`, `are refused` or `are slow`.
+    pub fn verb(&self) -> &'static str {
+        match self.what {
+            Kind::Failed => "fail",
+            Kind::Refused => "are refused",
+            Kind::Slow => "are slow",
+        }
+    }
+
+    /// Says how bad the calls are, as in `31%, usually 0.1%`.
+    pub fn extent(&self) -> String {
+        match (self.recovering, self.p95.zip(self.usual_p95)) {
+            (Some(seconds), _) => format!("recovering, no bad call for {seconds} s"),
+            (_, Some((now, usual))) if now > usual => format!("p95 {now} ms, usually {usual} ms"),
+            (_, Some((_, usual))) => format!("{} took longer than the usual p95 of {usual} ms", percent(self.share)),
+            // The usual share is an estimate that is never zero.
+            _ if self.usual_share < 0.005 => format!("{}, usually almost none", percent(self.share)),
+            _ => format!("{}, usually {}", percent(self.share), percent(self.usual_share)),
+        }
+    }
+
+    /// Says how the bad calls ended, as in `calls got status 500, or timed out`. `None` if that is not known. Omits reasons below a tenth.
+    pub fn symptoms(&self) -> Option<String> {
+        let is_own = |reason: Reason| self.what != Kind::Slow && reason.is_refusal() == (self.what == Kind::Refused);
+        let least = self.counts.calls_with(is_own) / 10;
+        let main = self
+            .counts
+            .reasons
+            .iter()
+            .filter(|(reason, calls)| is_own(**reason) && **calls >= least);
+        let texts: Vec<String> = main.map(|(reason, _)| reason.describe()).collect();
+        (!texts.is_empty()).then(|| format!("calls {}", texts.join(", or ")))
+    }
+}
+
+/// Formats a share as a percentage. A share above zero is never rounded to 0%.
+pub fn percent(share: f64) -> String {
+    match share * 100.0 {
+        0.0 => "0%".to_owned(),
+        share if share < 0.1 => "<0.1%".to_owned(),
+        share if share < 10.0 => format!("{share:.1}%"),
+        share => format!("{share:.0}%"),
+    }
+}
+
+/// Whether an edge's 95th percentile is a quarter and 5 ms above the usual one. The detector also finds rises that nobody would notice.
+fn is_noticeably_slow(noticed: &Noticed) -> bool {
+    let now = noticed.counts.latency.quantile(0.95).filter(|_| noticed.counts.timeouts == 0);
+    now.zip(noticed.usual_p95)
+        .is_none_or(|(now, usual)| now >= (usual * 1.25).max(usual + 5.0))
 }
 
 /// Builds the alarms from the findings in these zones' windows.
@@ -68,8 +145,12 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
     let causes = causes(&edges, &changes(&zones, &edges));
     let mut groups: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
     for (at, noticed) in edges.iter().enumerate() {
-        for trouble in &noticed.troubles {
-            let key = (noticed.edge.mesh.clone(), without_port(&noticed.edge.to), trouble.kind);
+        for trouble in noticed
+            .troubles
+            .iter()
+            .filter(|trouble| trouble.kind != Kind::Slow || is_noticeably_slow(noticed))
+        {
+            let key = (noticed.edge.mesh.clone(), noticed.edge.to.without_port(), trouble.kind);
             groups.entry(key).or_default().push(at);
         }
     }
@@ -89,11 +170,11 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
     alarms
 }
 
-fn without_port(callee: &Callee) -> Callee {
-    Callee {
-        port: String::new(),
-        ..callee.clone()
-    }
+/// Estimates when a change of an inbound, sent at time `at`, reached the calls of an edge. Open connections keep the old listener while it drains,
+/// so only half of the time until an outage counts against the change.
+fn in_effect(at: u64, health: Health) -> u64 {
+    let outage = health.worse_since.filter(|_| health.is_sudden);
+    outage.map_or(at, |(since, _)| at + since.saturating_sub(at) / 2)
 }
 
 /// The changes of all zones, with the indexes of the degraded edges that they touched.
@@ -101,15 +182,20 @@ fn changes(zones: &[&Findings], edges: &[&Noticed]) -> Vec<Change<usize>> {
     let mut by_service: HashMap<(&str, Callee), Vec<usize>> = HashMap::new();
     for (at, noticed) in edges.iter().enumerate() {
         by_service
-            .entry((&noticed.edge.mesh, without_port(&noticed.edge.to)))
+            .entry((&noticed.edge.mesh, noticed.edge.to.without_port()))
             .or_default()
             .push(at);
     }
-    let mut changes: BTreeMap<&Revision, (BTreeMap<usize, u64>, Others)> = BTreeMap::new();
+    // Proxies that get the same revision may come from different earlier ones.
+    let mut changes = BTreeMap::new();
     let mut first = 0;
     for zone in zones {
         for touched in &zone.changes {
-            let (all, others) = changes.entry(&touched.revision).or_default();
+            let new = || (touched.revision.clone(), BTreeMap::new(), Others::default());
+            let (revision, all, others) = changes
+                .entry((&touched.revision.zone, touched.revision.revision))
+                .or_insert_with(new);
+            revision.after = revision.after.min(touched.revision.after);
             others.called += touched.others.called;
             others.worse += touched.others.worse;
             let mut add = |edge: usize, at: u64| {
@@ -117,50 +203,51 @@ fn changes(zones: &[&Findings], edges: &[&Noticed]) -> Vec<Change<usize>> {
             };
             touched.edges.iter().for_each(|(edge, at)| add(first + edge, *at));
             for (mesh, service, at) in &touched.services {
-                let callers = by_service.get(&(mesh.as_str(), without_port(service)));
-                callers.into_iter().flatten().for_each(|edge| add(*edge, *at));
+                let callers = by_service.get(&(mesh.as_str(), service.without_port()));
+                callers
+                    .into_iter()
+                    .flatten()
+                    .for_each(|edge| add(*edge, in_effect(*at, edges[*edge].health)));
             }
         }
         first += zone.edges.len();
     }
-    let changes = changes.into_iter().map(|(revision, (touched, others))| Change {
-        revision: revision.clone(),
+    let changes = changes.into_values().map(|(revision, touched, others)| Change {
+        revision,
         touched: touched.into_iter().collect(),
         others,
     });
     changes.collect()
 }
 
-/// The likely causes for each edge, best first.
+/// The likely causes for each edge, best first. Each service is explained alone, because several changes can break several services at once.
 fn causes(edges: &[&Noticed], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
-    let mut causes = vec![Vec::new(); edges.len()];
-    let affected = edges.iter().enumerate().map(|(at, noticed)| Affected {
-        edge: at,
-        caller: (
-            &noticed.edge.mesh,
-            &noticed.edge.from.zone,
-            &noticed.edge.from.namespace,
-            &noticed.edge.from.workload,
-        ),
-        callee: (
-            &noticed.edge.mesh,
-            &noticed.edge.to.zone,
-            &noticed.edge.to.namespace,
-            &noticed.edge.to.name,
-        ),
-    });
-    let mut left: Vec<_> = affected.collect();
     let health = |edge: &usize| -> Option<Health> { edges.get(*edge).map(|noticed| noticed.health) };
-    // Trouble that began at another time has another cause.
-    while !left.is_empty() {
-        let found = cause::find(&left, changes, health);
-        if found.edges.is_empty() {
-            break;
+    let service = |edge: usize| (&edges[edge].edge.mesh, edges[edge].edge.to.without_port());
+    let mut services: BTreeMap<_, (Vec<_>, Vec<Change<usize>>)> = BTreeMap::new();
+    for (at, Noticed { edge, .. }) in edges.iter().enumerate() {
+        services.entry(service(at)).or_default().0.push(Affected {
+            edge: at,
+            caller: (&edge.from.zone, &edge.from.namespace, &edge.from.workload),
+            callee: (&edge.to.zone, &edge.to.namespace, &edge.to.name),
+        });
+    }
+    for change in changes {
+        for (service, part) in change.split(|edge| service(*edge), health) {
+            services.entry(service).or_default().1.push(part);
         }
-        let explained: BTreeSet<usize> = found.edges.into_iter().collect();
-        left.retain(|one| !explained.contains(&one.edge));
-        for edge in explained {
-            causes[edge].clone_from(&found.causes);
+    }
+    let mut causes = vec![Vec::new(); edges.len()];
+    for (mut left, changes) in services.into_values() {
+        // Trouble that began at another time has another cause.
+        while let found = cause::find(&left, &changes, health)
+            && !found.edges.is_empty()
+        {
+            let explained: BTreeSet<usize> = found.edges.into_iter().collect();
+            left.retain(|one| !explained.contains(&one.edge));
+            for edge in explained {
+                causes[edge].clone_from(&found.causes);
+            }
         }
     }
     causes
@@ -171,15 +258,18 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&Noticed], caus
     let mut callers = BTreeSet::new();
     let (mut certain, mut since) = (false, u64::MAX);
     let (mut usual, mut usual_p95, mut share, mut weight) = (0.0, 0.0_f64, 0.0, 0.0);
+    let (mut rate, mut recovering) = (0.0, Some(u64::MAX));
     let mut best: &[Cause] = &[];
     for at in members {
         let noticed = edges[*at];
-        counts.add(&noticed.counts);
+        counts.add_calls(&noticed.counts);
+        rate += number(noticed.counts.calls()) / number(noticed.seconds.unwrap_or(MINUTE).max(1));
         callers.insert(&noticed.edge.from);
         let calls = number(noticed.counts.calls()).max(1.0);
         for trouble in noticed.troubles.iter().filter(|trouble| trouble.kind == what) {
             certain |= trouble.level == Level::Alarm;
             since = since.min(trouble.since);
+            recovering = recovering.min(trouble.recovering);
             usual += calls * trouble.usual;
             share += calls * trouble.share;
             weight += calls;
@@ -205,13 +295,16 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&Noticed], caus
         since,
         caller_count: callers.len(),
         callers: callers.into_iter().take(CALLERS).cloned().collect(),
-        calls_per_second: calls / MINUTE,
+        calls_per_second: rate,
         share: now,
         usual_share: usual / weight,
         p95: counts.latency.quantile(0.95).map(f64::trunc).filter(|_| is_slow),
         usual_p95: Some(usual_p95.trunc()).filter(|_| is_slow),
         cause: best.first().cloned(),
         others: best.iter().skip(1).take(OTHERS).cloned().collect(),
+        recovering,
+        edges: members.iter().map(|at| edges[*at].edge.clone()).collect(),
+        counts,
     }
 }
 
@@ -225,7 +318,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::edge::Edge;
+    use crate::cause::Revision;
+    use crate::ledger::Ledger;
     use crate::lookout::{Lookout, STEP, Touch};
 
     const BEGAN: u64 = 1_800_000_000;
@@ -284,13 +378,8 @@ mod tests {
     }
 
     fn told(lookout: &Lookout) -> Window {
-        let minute = |_: &Edge| Counts {
-            requests: 600,
-            status_5xx: 300,
-            ..Counts::default()
-        };
         Window {
-            findings: Some(lookout.findings(|_| true, minute, |_, workload| vec![service(workload)])),
+            findings: Some(lookout.findings(BEGAN, &Ledger::default(), |_| true, |_, workload| vec![service(workload)])),
             ..Window::default()
         }
     }
@@ -327,6 +416,73 @@ mod tests {
         assert_eq!(alarm.cause.as_ref().map(|cause| cause.revision.revision), Some(840));
         assert!(alarm.others.is_empty() && (alarm.share - 0.5).abs() < 1e-9);
         assert_eq!(alarm.since, BEGAN + 59 * STEP, "the begin of the step with the first bad call");
+    }
+
+    #[test]
+    fn two_changes_nine_seconds_apart_are_each_named_by_their_own_alarm() {
+        let mut east = Lookout::default();
+        let services = ["payments", "stock", "search", "mail"];
+        for step in 0..80 {
+            let counts = |index: u64| Counts {
+                requests: 100,
+                status_5xx: if step >= 60 + index { 50 } else { 0 },
+                ..Counts::default()
+            };
+            let counted = services
+                .iter()
+                .zip(0..)
+                .map(|(name, index)| (edge("east", "web", name), counts(index)));
+            east.look(BEGAN + step * STEP, counted.collect());
+            if let Some(name) = step.checked_sub(59).and_then(|index| services.get(index as usize)) {
+                let touch = Touch {
+                    mesh: "default".to_owned(),
+                    workload: caller("east", "web"),
+                    services: vec![edge("east", "web", name).to.clone()],
+                    inbound: false,
+                };
+                east.touch(BEGAN + 59 * STEP + 9 * (step - 59) + 3, &revision(step), touch);
+            }
+        }
+        let alarms = of(&[told(&east)]);
+        let cause = |name: &str| {
+            Some(
+                alarms
+                    .iter()
+                    .find(|alarm| alarm.service.name == name)?
+                    .cause
+                    .as_ref()?
+                    .revision
+                    .revision,
+            )
+        };
+        assert_eq!(services.map(cause), [59, 60, 61, 62].map(Some));
+    }
+
+    #[test]
+    fn a_change_is_found_although_its_proxies_came_from_different_revisions() {
+        let (mut east, callers) = (Lookout::default(), ["a", "b", "c"]);
+        for step in 0..80 {
+            let counts = Counts {
+                requests: 100,
+                status_5xx: if step >= 60 { 50 } else { 0 },
+                ..Counts::default()
+            };
+            east.look(
+                BEGAN + step * STEP,
+                callers.map(|name| (edge("east", name, "payments"), counts.clone())).into(),
+            );
+        }
+        for (name, after) in callers.into_iter().zip(837..) {
+            let touch = Touch {
+                mesh: "default".to_owned(),
+                workload: caller("east", name),
+                services: vec![edge("east", name, "payments").to.clone()],
+                inbound: false,
+            };
+            east.touch(BEGAN + 59 * STEP, &Revision { after, ..revision(840) }, touch);
+        }
+        let cause = of(&[told(&east)]).remove(0).cause.unwrap().revision;
+        assert_eq!((cause.after, cause.revision), (837, 840));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Finds the configuration change, if any, that made calls worse.
 //!
-//! Input: the degraded edges, and the changes of the last ten minutes with the edges that they touched. Output: the likely causes, best first. A
+//! Input: the degraded edges, and the recent changes with the edges that they touched. Output: the likely causes, best first. A
 //! change is a likely cause if it took effect just before the trouble began, touched most of the degraded edges, and touched few healthy ones.
 //!
 //! Time: linear in the touched edges. 100 changes of 10,000 edges each take 0.15 s, if ten of them happened near the start of the trouble.
@@ -10,12 +10,14 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::alarm::Health;
+use crate::detector::Health;
 
 /// Edges that degrade within this many seconds are assumed to share a cause.
 const TOGETHER: u64 = 60;
 /// How many seconds a change may precede the last good call. Edges with few calls show its effect late.
 const EARLIER: u64 = 60;
+/// How many seconds a change may precede an outage, whose start is known more exactly.
+const EARLIER_THAN_OUTAGE: u64 = 20;
 /// How many seconds a change may follow the start of the step with the first bad call.
 const LATER: u64 = 15;
 /// Evidence above which an edge counts as worse, even if it has no notice or alarm yet.
@@ -52,6 +54,33 @@ pub struct Change<E> {
     pub touched: Vec<(E, u64)>,
     /// Counts of further touched edges, which are not degraded.
     pub others: Others,
+}
+
+impl<E: Clone> Change<E> {
+    /// Splits the change by a key of its edges. In each part, the edges of the other parts count as [`Change::others`].
+    pub fn split<K: Eq + Hash>(&self, key: impl Fn(&E) -> K, health: impl Fn(&E) -> Option<Health>) -> HashMap<K, Self> {
+        let count = |mut sum: Others, touched: &[(E, u64)]| {
+            for (edge, at) in touched {
+                health(edge).iter().for_each(|health| sum.count(health, *at));
+            }
+            sum
+        };
+        let mut parts: HashMap<K, Vec<(E, u64)>> = HashMap::new();
+        for touched in &self.touched {
+            parts.entry(key(&touched.0)).or_default().push(touched.clone());
+        }
+        let all = count(self.others, &self.touched);
+        let part = |(key, touched): (K, Vec<(E, u64)>)| {
+            let own = count(Others::default(), &touched);
+            let others = Others {
+                called: all.called - own.called,
+                worse: all.worse - own.worse,
+            };
+            let revision = self.revision.clone();
+            (key, Self { revision, touched, others })
+        };
+        parts.into_iter().map(part).collect()
+    }
 }
 
 /// Counts the edges that a change touched and that had at least ten calls since.
@@ -95,13 +124,17 @@ pub struct Finding<E> {
     pub causes: Vec<Cause>,
 }
 
-/// Explains the most recent trouble. Works best half a minute after the first notice, when other edges have degraded too.
+/// Explains the most recent trouble among the edges to one service. Works best half a minute after the first notice, when other edges have degraded too.
 pub fn find<E, S>(affected: &[Affected<E, S>], changes: &[Change<E>], health: impl Fn(&E) -> Option<Health>) -> Finding<E>
 where
     E: Eq + Hash + Clone,
     S: Eq + Hash,
 {
-    let since = |edge: &E| health(edge).and_then(|health| health.worse_since);
+    let since = |edge: &E| {
+        let health = health(edge)?;
+        let (good, bad) = health.worse_since?;
+        Some((good + if health.is_sudden { EARLIER - EARLIER_THAN_OUTAGE } else { 0 }, bad))
+    };
     let worse: Vec<_> = affected.iter().filter_map(|one| Some((one, since(&one.edge)?))).collect();
     let newest = worse.iter().map(|(_, (good, _))| *good).max().unwrap_or(0);
     let together: Vec<_> = worse.into_iter().filter(|(_, (_, bad))| bad + TOGETHER >= newest).collect();
@@ -192,6 +225,7 @@ mod tests {
             evidence: if worse { 30.0 } else { 0.0 },
             called_since: Some(BEGAN + 30),
             worse_since: worse.then_some((BEGAN - 10, BEGAN)),
+            is_sudden: false,
         })
     }
 

@@ -4,9 +4,15 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
+use crate::reason::Reason;
 
 /// Maximum number of zones per edge. Attempts in further zones are not counted.
 pub const MAX_ZONES: usize = 64;
+
+/// Maximum number of reasons per edge. Further ones count as [`Reason::Other`].
+const MAX_REASONS: usize = 24;
+/// Maximum number of instances per edge. Failures at further ones are not attributed.
+const MAX_INSTANCES: usize = 8;
 
 /// Attempts at the endpoints of one zone. Each retry counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,17 +22,17 @@ pub struct Tries {
     pub failed: u64,
 }
 
-/// The counters of one edge. Source of the counters: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>.
+/// The counters of one edge. A sidecar replaces Envoy's counts of requests and connections with the [`crate::outcome`] of each call. Source of the counters: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Counts {
     /// Completed HTTP requests, with any result. A retried request counts once. Envoy: `upstream_rq_completed`.
     #[serde(skip_serializing_if = "is_zero")]
     pub requests: u64,
-    /// Requests answered with a status from 400 to 499. `upstream_rq_4xx`.
+    /// Refused requests. Without outcomes: those with a status from 400 to 499, `upstream_rq_4xx`.
     #[serde(skip_serializing_if = "is_zero")]
     pub status_4xx: u64,
-    /// Requests answered with a status from 500 to 599, including Envoy's own responses. `upstream_rq_5xx`.
+    /// Failed requests. Without outcomes: those with a status from 500 to 599, `upstream_rq_5xx`.
     #[serde(skip_serializing_if = "is_zero")]
     pub status_5xx: u64,
     /// Requests that timed out. `upstream_rq_timeout`.
@@ -41,7 +47,7 @@ pub struct Counts {
     /// Connection attempts. `upstream_cx_total`.
     #[serde(skip_serializing_if = "is_zero")]
     pub connections: u64,
-    /// Connection attempts that failed. `upstream_cx_connect_fail`.
+    /// Connection attempts that failed, `upstream_cx_connect_fail`. With the outcomes of a TCP port: connections that failed in any way.
     #[serde(skip_serializing_if = "is_zero")]
     pub connect_failures: u64,
     /// There was no endpoint to connect to. `upstream_cx_none_healthy`.
@@ -59,6 +65,22 @@ pub struct Counts {
     /// Attempts by destination zone. Set only for a MeshMultiZoneService.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, Tries>,
+    /// Calls whose proxy counts outcomes. For the other calls, only HTTP statuses and failed connection attempts are known.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub classified: u64,
+    /// Failed and refused calls by their reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub reasons: BTreeMap<Reason, u64>,
+    /// Calls that count as good, and may have been cut short: the caller left during the answer, the service or a timeout ended a TCP connection
+    /// that had an answer, or a TCP service that never answers did not answer.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub inconclusive: u64,
+    /// TLS handshakes that failed. `ssl.connection_error`, `ssl.fail_verify_error`, `ssl.fail_verify_san`.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub tls_failures: u64,
+    /// Failures by the instance that got the call: its address, or its id if it is in another zone. The history does not keep them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub instances: BTreeMap<String, u64>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -101,7 +123,8 @@ impl Counts {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.numbers().iter().all(|number| *number == 0) && self.latency.is_empty() && self.zones.is_empty()
+        let mut numbers = self.numbers().into_iter().chain([self.inconclusive, self.tls_failures]);
+        numbers.all(|number| number == 0) && self.latency.is_empty() && self.zones.is_empty()
     }
 
     pub fn add(&mut self, other: &Self) {
@@ -110,6 +133,35 @@ impl Counts {
         }
         self.latency.add(&other.latency);
         other.zones.iter().for_each(|(zone, tries)| self.add_tries(zone, *tries));
+        self.classified = self.classified.saturating_add(other.classified);
+        self.inconclusive = self.inconclusive.saturating_add(other.inconclusive);
+        self.tls_failures = self.tls_failures.saturating_add(other.tls_failures);
+        other.reasons.iter().for_each(|(reason, calls)| self.add_reason(*reason, *calls));
+        other.instances.iter().for_each(|(host, calls)| self.add_instance(host, *calls));
+    }
+
+    /// Adds to [`Counts::reasons`].
+    pub fn add_reason(&mut self, reason: Reason, calls: u64) {
+        let has_room = self.reasons.len() < MAX_REASONS || self.reasons.contains_key(&reason);
+        if calls > 0 {
+            let sum = self.reasons.entry(if has_room { reason } else { Reason::Other }).or_default();
+            *sum = sum.saturating_add(calls);
+        }
+    }
+
+    /// Adds to [`Counts::instances`].
+    pub fn add_instance(&mut self, instance: &str, calls: u64) {
+        let has_room = self.instances.len() < MAX_INSTANCES || self.instances.contains_key(instance);
+        if calls > 0 && has_room && instance.len() <= 63 {
+            let sum = self.instances.entry(instance.to_owned()).or_default();
+            *sum = sum.saturating_add(calls);
+        }
+    }
+
+    /// The number of calls whose reason `is_wanted`.
+    pub fn calls_with(&self, is_wanted: impl Fn(Reason) -> bool) -> u64 {
+        let wanted = self.reasons.iter().filter(|(reason, _)| is_wanted(**reason));
+        wanted.fold(0, |sum, (_, calls)| sum.saturating_add(*calls))
     }
 
     /// Adds the counts of another edge, which may use another protocol. Afterwards `requests` and `status_5xx` cover the calls of both edges.
@@ -133,9 +185,10 @@ impl Counts {
         }
     }
 
-    /// Validates counts received from another process. A zone name has at most 63 bytes.
+    /// Validates counts received from another process. A name of a zone or an instance has at most 63 bytes.
     pub fn is_valid(&self) -> bool {
-        self.latency.is_valid() && self.zones.len() <= MAX_ZONES && self.zones.keys().all(|zone| zone.len() <= 63)
+        let has_room = self.zones.len() <= MAX_ZONES && self.reasons.len() <= MAX_REASONS + 1 && self.instances.len() <= MAX_INSTANCES;
+        self.latency.is_valid() && has_room && self.zones.keys().chain(self.instances.keys()).all(|name| name.len() <= 63)
     }
 
     /// Returns the difference from `before`. If connections or bytes decreased, Envoy or the cluster is new, and the full values are returned.
@@ -149,6 +202,7 @@ impl Counts {
             for (number, then) in since.numbers_mut().into_iter().zip(before.numbers()) {
                 *number = number.checked_sub(then).unwrap_or(*number);
             }
+            since.tls_failures = self.tls_failures.checked_sub(before.tls_failures).unwrap_or(self.tls_failures);
         }
         // Envoy merges histograms later than it updates counters, so a histogram may reset on its own.
         since.latency = self.latency.since(&before.latency).unwrap_or_else(|| self.latency.clone());
@@ -165,8 +219,13 @@ impl Counts {
 
     /// Calls that failed in the service or on the way to it.
     pub fn failed(&self) -> u64 {
+        self.failures().min(self.calls())
+    }
+
+    /// Like [`Counts::failed`], and includes TCP connections that were opened in an earlier period. It can exceed [`Counts::calls`].
+    pub(crate) fn failures(&self) -> u64 {
         match self.requests {
-            0 => self.connect_failures.saturating_add(self.no_endpoint).min(self.calls()),
+            0 => self.connect_failures.saturating_add(self.no_endpoint),
             _ => self.status_5xx,
         }
     }

@@ -3,7 +3,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::outcome::PASSTHROUGH;
 use crate::report::OTHERS;
+
+/// The type of [`Callee::passthrough`].
+const PASSTHROUGH_KIND: &str = "MeshPassthrough";
 
 /// Calls of one workload in one zone to one port of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -59,12 +63,35 @@ impl Callee {
             ..Self::default()
         }
     }
+
+    /// The placeholder for all addresses outside of the mesh that are no MeshExternalService.
+    pub fn passthrough() -> Self {
+        Self {
+            kind: PASSTHROUGH_KIND.to_owned(),
+            name: PASSTHROUGH.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    /// Whether this is [`Callee::passthrough`].
+    pub fn is_passthrough(&self) -> bool {
+        self.kind == PASSTHROUGH_KIND
+    }
+
+    /// Returns the service that this port belongs to.
+    #[must_use]
+    pub fn without_port(&self) -> Self {
+        Self {
+            port: String::new(),
+            ..self.clone()
+        }
+    }
 }
 
 /// The service that is called.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Callee {
-    /// Type of the resource: `MeshService`, `MeshMultiZoneService`, `MeshExternalService`.
+    /// Type of the resource: `MeshService`, `MeshMultiZoneService`, `MeshExternalService`, or `MeshPassthrough` for other addresses.
     #[serde(rename = "type")]
     pub kind: String,
     /// The zone of the resource. Empty if it belongs to no zone.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key     tier (1 byte) | shard (1 byte) | begin (8 bytes, big-endian, seconds since 1970)
-//! value   format (1 byte) | LZ4 block of the flows, in postcard
+//! value   format (1 byte) | LZ4 block of the flows and then of their outcomes, in postcard
 //! ```
 //! The shard is a hash of the called service's name, so a query for one service reads a sixteenth of the rows. Each row contains the names of its
 //! edges, so losing one row does not affect the others.
@@ -15,6 +15,7 @@ use crate::edge::{Callee, Caller, Edge};
 use crate::latency::Latency;
 use crate::ledger::{Flow, MAX_EDGES, MAX_IDENTITIES, Window};
 use crate::picture::Query;
+use crate::reason::Reason;
 
 /// Number of rows over which the edges of one minute or hour are spread.
 pub const SHARDS: u8 = 16;
@@ -105,6 +106,15 @@ struct Record<'a> {
     zones: BTreeMap<String, Tries>,
 }
 
+/// The stored outcomes of a flow. Their list follows the list of records, where releases without outcomes ignore it.
+#[derive(Default, Serialize, Deserialize)]
+struct OutcomeRecord {
+    classified: u64,
+    inconclusive: u64,
+    tls_failures: u64,
+    reasons: BTreeMap<Reason, u64>,
+}
+
 impl Sums {
     pub fn add(&mut self, flow: Flow) {
         let (edge, identities) = match self.0.len() < MAX_SUMMED || self.0.contains_key(&flow.edge) {
@@ -123,9 +133,9 @@ impl Sums {
     pub fn into_flows(self) -> impl Iterator<Item = Flow> {
         self.0.into_iter().map(|(edge, (counts, identities))| Flow {
             edge,
-            open: 0,
             counts,
             identities,
+            ..Flow::default()
         })
     }
 
@@ -149,7 +159,14 @@ impl Sums {
             latency: counts.latency.coarse(),
             zones: counts.zones.clone(),
         });
-        let plain = postcard::to_stdvec(&records.collect::<Vec<_>>()).expect("texts and numbers can always be written");
+        let outcomes = self.0.values().map(|(counts, _)| OutcomeRecord {
+            classified: counts.classified,
+            inconclusive: counts.inconclusive,
+            tls_failures: counts.tls_failures,
+            reasons: counts.reasons.clone(),
+        });
+        let lists = (records.collect::<Vec<_>>(), outcomes.collect::<Vec<_>>());
+        let plain = postcard::to_stdvec(&lists).expect("texts and numbers can always be written");
         [&[FORMAT][..], &lz4_flex::compress_prepend_size(&plain)].concat()
     }
 }
@@ -158,12 +175,18 @@ impl Sums {
 pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
     let packed = value.strip_prefix(&[FORMAT])?;
     let plain = lz4_flex::decompress_size_prepended(packed).ok()?;
-    let records: Vec<Record<'_>> = postcard::from_bytes(&plain).ok()?;
+    let (records, rest): (Vec<Record<'_>>, _) = postcard::take_from_bytes(&plain).ok()?;
+    let mut outcomes = postcard::from_bytes::<Vec<OutcomeRecord>>(rest).unwrap_or_default().into_iter();
     let flow = |record: Record<'_>| {
+        let outcomes = outcomes.next().unwrap_or_default();
         let [mesh, from_zone, from_namespace, workload, kind, zone, namespace, name, port] = record.names.map(str::to_owned);
         let mut counts = Counts {
             latency: record.latency,
             zones: record.zones,
+            classified: outcomes.classified,
+            inconclusive: outcomes.inconclusive,
+            tls_failures: outcomes.tls_failures,
+            reasons: outcomes.reasons,
             ..Counts::default()
         };
         for (number, stored) in counts.numbers_mut().into_iter().zip(record.numbers) {
@@ -183,9 +206,9 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
         };
         Flow {
             edge: Edge { mesh, from, to },
-            open: 0,
             counts,
             identities: record.identities.into_iter().map(str::to_owned).collect(),
+            ..Flow::default()
         }
     };
     Some(records.into_iter().map(flow).collect())
@@ -319,6 +342,15 @@ mod tests {
             (full.counts.requests, full.counts.status_5xx, full.counts.received_bytes),
             (1, 3, 11)
         );
+        full.counts.classified = 15;
+        full.counts.add_reason(Reason::Timeout, 16);
+        let with_outcomes = [&plain[..], b"\x01\x0f\x00\x00\x01\x07timeout\x10"].concat();
+        assert!(
+            postcard::from_bytes::<Vec<Record<'_>>>(&with_outcomes).is_ok(),
+            "as earlier releases read it"
+        );
+        let stored = [&[1][..], &lz4_flex::compress_prepend_size(&with_outcomes)].concat();
+        assert_eq!(decode(&stored), Some(vec![full.clone()]));
         let rows = rows(vec![(HOUR + 60, full)]);
         let (key, sums) = rows.iter().find(|(key, _)| key.tier == Tier::Minutes).unwrap();
         assert_eq!(key.bytes(), [b'm', 9, 0, 0, 0, 0, 0x6b, 0x49, 0xd2, 0x3c]);

@@ -1,7 +1,10 @@
 //! Latency histograms that can be summed.
 //!
-//! The buckets are those of Envoy's histograms: two decimal digits and a power of ten, so a quantile is wrong by 5 % at most.
+//! The buckets are those of Envoy's histograms: two decimal digits and a power of ten. A quantile is the middle of its bucket, so it is
+//! wrong by 5 % at most. Envoy rounds times down to whole milliseconds.
 //! Source: <https://github.com/openhistogram/libcircllhist>, which Envoy uses.
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 /// Buckets from one power of ten to the next: 1.0, 1.1, … 9.9.
@@ -64,9 +67,9 @@ impl Latency {
         self.0.iter().fold(0, |sum, (_, calls)| sum.saturating_add(*calls))
     }
 
-    /// Iterates over the buckets: lower bound in milliseconds, and number of calls.
-    pub fn iter(&self) -> impl Iterator<Item = (f64, u64)> {
-        self.0.iter().map(|(bucket, calls)| (start(*bucket), *calls))
+    /// Iterates over the buckets: the times in milliseconds that each covers, and its number of calls.
+    pub fn iter(&self) -> impl Iterator<Item = (Range<f64>, u64)> {
+        self.0.iter().map(|(bucket, calls)| (start(*bucket)..end(*bucket), *calls))
     }
 
     /// Calls that took `milliseconds` or longer.
@@ -89,10 +92,10 @@ impl Latency {
             seen = seen.saturating_add(*calls);
             #[expect(clippy::cast_precision_loss, reason = "as above")]
             if seen as f64 >= wanted {
-                return Some(start(*bucket));
+                return Some(middle(*bucket));
             }
         }
-        self.0.last().map(|(bucket, _)| start(*bucket))
+        self.0.last().map(|(bucket, _)| middle(*bucket))
     }
 
     /// Merges neighbouring buckets, for long-term storage. Quantiles move by at most 5 %; times below 20 ms are unchanged.
@@ -153,6 +156,16 @@ fn start(bucket: u16) -> f64 {
     }
 }
 
+/// The upper bound of a bucket, in milliseconds.
+fn end(bucket: u16) -> f64 {
+    start(bucket + 1).max(start(bucket) + 1.0)
+}
+
+/// The middle of a bucket, rounded down to whole milliseconds.
+fn middle(bucket: u16) -> f64 {
+    start(bucket).midpoint(end(bucket)).floor()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,7 +206,7 @@ mod tests {
         let quantile = |share| latency.quantile(share).unwrap();
         assert_eq!(
             (quantile(0.5), quantile(0.95), quantile(0.99), quantile(1.0)),
-            (50.0, 95.0, 99.0, 100.0)
+            (50.0, 95.0, 99.0, 105.0)
         );
         assert_eq!(latency.slower(91.0), 10);
         assert_eq!(Latency::default().quantile(0.5), None);

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::counts::Counts;
 use crate::edge::{Callee, Caller, Edge};
-use crate::lookout::Findings;
+use crate::findings::Findings;
+use crate::outcome::PASSTHROUGH;
 use crate::report::{OTHERS, Report};
 
 /// Maximum number of edges. The calls of further edges are summed per mesh.
@@ -24,6 +25,8 @@ const LONG_STEP: u64 = 60;
 pub const RECENT: u64 = 120;
 /// How long idle edges and unsaved minutes are kept, in seconds.
 const KEPT: u64 = 3600;
+/// The rate of a new edge is computed over at least this many seconds, so that one call gives no high rate.
+const SHORTEST_AGE: u64 = 10;
 /// Maximum SPIFFE ids per edge. A workload has one, or two while its MeshIdentity changes.
 pub const MAX_IDENTITIES: usize = 16;
 /// A proxy reports at least every 10 s. After this many seconds without a report, its connections stop counting as open.
@@ -31,9 +34,18 @@ const SILENT: u64 = 30;
 
 /// The counts of the step that starts at `begin`.
 #[derive(Debug)]
-struct Step {
-    begin: u64,
-    counts: Counts,
+pub struct Step {
+    pub begin: u64,
+    pub counts: Counts,
+}
+
+/// The recent counts of an edge that has had failed or refused calls, for [`crate::outage`].
+#[derive(Clone, Copy, Debug)]
+pub struct Recent<'a> {
+    /// The steps of the last two minutes that had calls, oldest first.
+    pub steps: &'a VecDeque<Step>,
+    /// Counts since the edge's first report.
+    pub total: &'a Counts,
 }
 
 /// The numbers of one edge, newest last.
@@ -42,6 +54,8 @@ struct Series {
     /// The times of the edge's first and last report.
     first: u64,
     last: u64,
+    /// The time of the last report with a failed or refused call.
+    last_bad: u64,
     /// Counts since the first report.
     total: Counts,
     identities: BTreeSet<String>,
@@ -98,6 +112,9 @@ pub struct Flow {
     /// The SPIFFE ids that the caller's proxies had.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub identities: BTreeSet<String>,
+    /// The seconds that the counts cover, if the edge's calls began within the window.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seconds: Option<u64>,
 }
 
 /// The proxy that sends a report, as the control plane knows it.
@@ -106,6 +123,8 @@ pub struct Source {
     pub caller: Caller,
     /// The SPIFFE id in its certificate.
     pub identity: Option<String>,
+    /// Its Envoy counts the [`crate::outcome`] of each call.
+    pub has_outcomes: bool,
 }
 
 /// The counts of one edge since its first report.
@@ -143,10 +162,20 @@ impl Series {
         if counts.is_empty() {
             return;
         }
+        if counts.failures() > 0 || counts.refused() > 0 {
+            self.last_bad = now;
+        }
         self.total.add(counts);
         self.new.add(counts);
         record(&mut self.recent, STEP, RECENT, now, counts);
         record(&mut self.unsaved, LONG_STEP, KEPT, now, counts);
+    }
+
+    fn recent(&self) -> Recent<'_> {
+        Recent {
+            steps: &self.recent,
+            total: &self.total,
+        }
     }
 
     /// The sum of the steps that begin within `begins`.
@@ -172,6 +201,7 @@ impl Ledger {
         for cluster in &report.clusters {
             let to = match cluster.name.as_str() {
                 OTHERS => Some(Callee::others()),
+                PASSTHROUGH => Some(Callee::passthrough()),
                 name => service(name),
             };
             let Some(to) = to else { continue };
@@ -180,7 +210,11 @@ impl Ledger {
                 from: from.caller.clone(),
                 to,
             };
-            let edge = self.count(now, edge, from.identity.as_ref(), &cluster.counts);
+            let counts = Counts {
+                classified: if from.has_outcomes { cluster.counts.calls() } else { 0 },
+                ..cluster.counts.clone()
+            };
+            let edge = self.count(now, edge, from.identity.as_ref(), &counts);
             if cluster.open > 0 {
                 open.push((edge, cluster.open));
             }
@@ -231,9 +265,9 @@ impl Ledger {
             for step in series.unsaved.iter().filter(|step| begins.contains(&step.begin)) {
                 let flow = Flow {
                     edge: Edge::clone(edge),
-                    open: 0,
                     counts: step.counts.clone(),
                     identities: series.identities.clone(),
+                    ..Flow::default()
                 };
                 minutes.push((step.begin, flow));
             }
@@ -291,6 +325,22 @@ impl Ledger {
             .map_or_else(Counts::default, |series| series.sum(now.saturating_sub(seconds)..u64::MAX))
     }
 
+    /// The edges that had a failed or refused call in the last [`RECENT`] seconds.
+    pub fn with_bad_calls(&self, now: u64) -> impl Iterator<Item = (&Arc<Edge>, Recent<'_>)> {
+        let edges = self.edges.iter().filter(move |(_, series)| series.last_bad + RECENT > now);
+        edges.map(|(edge, series)| (edge, series.recent()))
+    }
+
+    /// All edges that had calls in the last hour.
+    pub fn edges(&self) -> impl Iterator<Item = &Arc<Edge>> {
+        self.edges.keys()
+    }
+
+    /// The recent counts of one edge.
+    pub fn recent(&self, edge: &Edge) -> Option<Recent<'_>> {
+        self.edges.get(edge).map(Series::recent)
+    }
+
     /// The number of proxies that report.
     pub fn reporters(&self) -> usize {
         self.reporters.len()
@@ -299,7 +349,11 @@ impl Ledger {
     /// The traffic of the `wanted` edges in the last `seconds`, at most [`RECENT`].
     pub fn window(&self, now: u64, seconds: u64, wanted: impl Fn(&Edge) -> bool) -> Window {
         let seconds = seconds.clamp(STEP, RECENT);
-        let flows = self.flows(now.saturating_sub(seconds)..u64::MAX, &self.open(now), wanted);
+        let mut flows = self.flows(now.saturating_sub(seconds)..u64::MAX, &self.open(now), wanted);
+        for flow in &mut flows {
+            let age = self.edges.get(&flow.edge).map(|series| now.saturating_sub(series.first) + STEP);
+            flow.seconds = age.map(|age| age.max(SHORTEST_AGE)).filter(|age| *age < seconds);
+        }
         Window {
             until: now,
             seconds,
@@ -325,6 +379,7 @@ impl Ledger {
             open: open.get(edge.as_ref()).copied().unwrap_or(0),
             counts: series.sum(begins.clone()),
             identities: series.identities.clone(),
+            seconds: None,
         });
         let mut flows: Vec<Flow> = flows.filter(|flow| flow.open > 0 || !flow.counts.is_empty()).collect();
         flows.sort_by(|a, b| a.edge.cmp(&b.edge));
@@ -375,7 +430,10 @@ mod tests {
             namespace: String::new(),
             workload: "web".to_owned(),
         };
-        Source { caller, identity: None }
+        Source {
+            caller,
+            ..Source::default()
+        }
     }
 
     fn only(window: &Window) -> (u64, u64) {

@@ -2,29 +2,34 @@
 //! caused it. The crate is pure: it uses no clock and does no I/O.
 //!
 //! ```text
-//! Envoy's counters -> [`Report`] of one proxy -> [`Ledger`] of a zone -> [`Window`] -> [`Picture`] that users see
-//!                                                  |-> [`history`] of minutes and hours -> [`Window`] -> [`Picture`], [`timeline`]
-//!                             [`alarm`] per edge <-+-> [`Findings`] -> [`alarms`] that users see, with their [`cause`]
+//! Envoy's counters -> [`outcome`] -> [`Report`] of one proxy -> [`Ledger`] of a zone -> [`Window`] -> [`Picture`] that users see
+//!                                                              |-> [`history`] of minutes and hours -> [`Window`] -> [`Picture`], [`timeline`]
+//!                          [`detector`], [`outage`] per edge <-+-> [`Findings`] -> [`alarms`] that users see, with their [`cause`]
 //! ```
 //! Calls are counted at the caller: only the caller sees failed connections, and its proxy's token proves its identity.
 
-pub mod alarm;
 pub mod alarms;
 pub mod cause;
 pub mod counts;
+pub mod detector;
 pub mod edge;
+pub mod findings;
 pub mod history;
 pub mod latency;
 pub mod ledger;
 pub mod lookout;
+pub mod outage;
+pub mod outcome;
 pub mod picture;
+pub mod reason;
 pub mod report;
 pub mod timeline;
 
 pub use counts::Counts;
 pub use edge::{Callee, Caller, Edge};
+pub use findings::Findings;
 pub use latency::Latency;
 pub use ledger::{Ledger, Window};
-pub use lookout::Findings;
 pub use picture::{Picture, Query};
+pub use reason::Reason;
 pub use report::Report;

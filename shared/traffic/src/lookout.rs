@@ -1,31 +1,40 @@
 //! Watches a zone's traffic for edges that got worse, and records which edges each configuration change touched.
 //!
 //! Input: each edge's counts since the last pass, and the changes sent to proxies. Output: [`Findings`], from which [`crate::alarms`] are built.
-//! Memory: see [`crate::alarm`] for the cost per edge. At most [`MAX_TOUCHES`] touches of the last ten minutes are kept. Each takes about 50 bytes,
+//! Memory: see [`crate::detector`] for the cost per edge. At most [`MAX_TOUCHES`] touches of the last hour are kept. Each takes about 50 bytes,
 //! because edge names are shared.
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use crate::alarm::{Health, Trouble, Usual, Watch};
 use crate::cause::{Others, Revision};
 use crate::counts::Counts;
+use crate::detector::{Health, Kind, Trouble, Usual, Watch};
 use crate::edge::{Callee, Caller, Edge};
+use crate::findings::{Findings, Noticed, Touched};
+use crate::ledger::{Ledger, RECENT};
+use crate::outage::{self, Baseline, Outage};
 
 /// Seconds between two passes.
 pub const STEP: u64 = 10;
-/// How long changes are kept, in seconds. An older change is not considered a cause of new trouble.
-const KEPT: u64 = 600;
+/// How long changes are kept, in seconds. An alarm names its cause for that long.
+const KEPT: u64 = 3600;
+/// Maximum number of changes that are kept.
+const MAX_CHANGES: usize = 600;
 /// Maximum number of recorded touches. Above it, the oldest changes are dropped.
 pub const MAX_TOUCHES: usize = 200_000;
+/// The longest time that the counts of a degraded edge cover, in seconds.
+pub const MINUTE: u64 = 60;
 /// How often the mean of a mesh is recomputed, in seconds.
 const MEAN: u64 = 300;
 
-/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Lookout::look`] every [`STEP`] seconds.
+/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Lookout::look`] every [`STEP`] seconds,
+/// and [`Lookout::check_outages`] every [`outage::STEP`] seconds.
 #[derive(Debug, Default)]
 pub struct Lookout {
     watches: HashMap<Arc<Edge>, Watch>,
+    outages: HashMap<Arc<Edge>, Vec<Outage>>,
+    /// When the outages of the last two minutes ended.
+    ends: HashMap<(Arc<Edge>, Kind), u64>,
     means: HashMap<String, Usual>,
     means_at: u64,
     changes: VecDeque<Change>,
@@ -58,47 +67,6 @@ pub struct Touch {
     pub services: Vec<Callee>,
     /// Whether the inbound configuration changed.
     pub inbound: bool,
-}
-
-/// A zone's report of degraded edges and of the changes that may explain them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Findings {
-    pub edges: Vec<Noticed>,
-    #[serde(default)]
-    pub changes: Vec<Touched>,
-    /// Number of edges that have calls but no baseline yet.
-    #[serde(default)]
-    pub new_edges: usize,
-}
-
-/// A degraded edge.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Noticed {
-    #[serde(flatten)]
-    pub edge: Edge,
-    pub troubles: Vec<Trouble>,
-    pub health: Health,
-    /// The edge's baseline 95th percentile, in milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub usual_p95: Option<f64>,
-    /// The counts of the last minute.
-    pub counts: Counts,
-}
-
-/// A change, and what it touched in a zone.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Touched {
-    #[serde(flatten)]
-    pub revision: Revision,
-    /// The degraded edges that it touched: index in [`Findings::edges`], and time of the change.
-    pub edges: Vec<(usize, u64)>,
-    /// Counts of the touched edges that are not degraded.
-    pub others: Others,
-    /// The zone's services whose inbound configuration changed: mesh, service and time.
-    #[serde(default)]
-    pub services: Vec<(String, Callee, u64)>,
 }
 
 impl Lookout {
@@ -137,7 +105,7 @@ impl Lookout {
         while let Some(oldest) = self
             .changes
             .front()
-            .filter(|oldest| self.touches > MAX_TOUCHES || oldest.began + KEPT < now)
+            .filter(|oldest| self.touches > MAX_TOUCHES || self.changes.len() > MAX_CHANGES || oldest.began + KEPT < now)
         {
             self.touches -= oldest.touches();
             self.changes.pop_front();
@@ -162,8 +130,100 @@ impl Lookout {
         for (edge, counts) in counted {
             let mut watch = before.remove(&edge).unwrap_or_default();
             let mean = self.means.get(&edge.mesh).copied().unwrap_or_default();
-            watch.count(now, seconds, &counts, &mean);
+            if self
+                .outages
+                .get(&edge)
+                .into_iter()
+                .flatten()
+                .all(|outage| outage.may_become_usual(now))
+            {
+                watch.count(now, seconds, &counts, &mean);
+            }
             self.watches.insert(edge, watch);
+        }
+    }
+
+    /// Begins and ends outages, by the ledger's newest counts. Returns whether one has begun.
+    pub fn check_outages(&mut self, now: u64, ledger: &Ledger) -> bool {
+        let mut has_begun = false;
+        let watches = &mut self.watches;
+        // A change is recorded only for known edges, and may come before an edge's first pass.
+        for edge in ledger.edges() {
+            if !watches.contains_key(edge) {
+                watches.insert(edge.clone(), Watch::default());
+            }
+        }
+        self.ends.retain(|_, end| *end + RECENT > now);
+        let ends = &mut self.ends;
+        let baseline = |watch: Option<&Watch>, edge: &Edge, kind, last_end| Baseline {
+            usual: watch.and_then(|watch| watch.usual(kind)),
+            needs_good_past: edge.to.is_passthrough(),
+            last_end,
+        };
+        self.outages.retain(|edge, outages| {
+            let Some(recent) = ledger.recent(edge) else { return false };
+            let is_over = |outage: &mut Outage| outage.is_over(recent, baseline(watches.get(edge), edge, outage.trouble.kind, 0), now);
+            ends.extend(
+                outages
+                    .extract_if(.., is_over)
+                    .map(|outage| ((edge.clone(), outage.trouble.kind), now)),
+            );
+            !outages.is_empty()
+        });
+        for (edge, recent) in ledger.with_bad_calls(now) {
+            for kind in [Kind::Failed, Kind::Refused] {
+                let known = self
+                    .outages
+                    .get(edge)
+                    .into_iter()
+                    .flatten()
+                    .find(|outage| outage.trouble.kind == kind);
+                let last_end = ends.get(&(edge.clone(), kind)).copied().unwrap_or(0);
+                // A partial outage that becomes total may have a second cause.
+                let new = match known {
+                    Some(known) if known.is_total() => None,
+                    _ => Outage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last_end), now),
+                };
+                if let Some(mut new) = new.filter(|new| known.is_none() || new.is_total()) {
+                    new.trouble.since = known.map_or(new.trouble.since, |known| known.trouble.since);
+                    let outages = self.outages.entry(edge.clone()).or_default();
+                    outages.retain(|outage| outage.trouble.kind != kind);
+                    outages.push(new);
+                    watches.get_mut(edge).into_iter().for_each(Watch::forget_newest);
+                    has_begun = true;
+                }
+            }
+        }
+        has_begun
+    }
+
+    /// The troubles of an edge, at most one of each kind. An outage takes the place of the detector's trouble.
+    fn troubles(&self, edge: &Edge, watch: &Watch) -> Vec<Trouble> {
+        let mut troubles: Vec<Trouble> = self.outages.get(edge).into_iter().flatten().map(|outage| outage.trouble).collect();
+        let others: Vec<Trouble> = watch
+            .troubles()
+            .filter(|other| troubles.iter().all(|own| own.kind != other.kind))
+            .collect();
+        troubles.extend(others);
+        troubles
+    }
+
+    fn describe(&self, now: u64, ledger: &Ledger, edge: &Edge, watch: &Watch) -> Noticed {
+        let mut troubles = self.troubles(edge, watch);
+        for trouble in &mut troubles {
+            trouble.recovering = ledger.recent(edge).and_then(|recent| outage::recovering(trouble, recent, now));
+        }
+        let outages = || self.outages.get(edge).into_iter().flatten();
+        let outage_since = outages().map(|outage| outage.trouble.since).min();
+        let worst_since = outages().map(|outage| outage.worst_since).max().unwrap_or(0);
+        let seconds = outage_since.map_or(MINUTE, |since| now.saturating_sub(since + 2 * outage::STEP).clamp(1, MINUTE));
+        Noticed {
+            edge: edge.clone(),
+            troubles,
+            health: outage_since.map_or_else(|| watch.health(), |since| Health::of_outage(since, worst_since, now)),
+            usual_p95: watch.usual_p95(),
+            counts: ledger.counts(edge, now, seconds),
+            seconds: Some(seconds),
         }
     }
 
@@ -174,17 +234,18 @@ impl Lookout {
 
     /// Whether any edge is degraded.
     pub fn is_troubled(&self) -> bool {
-        self.watches.values().any(|watch| watch.troubles().next().is_some())
+        !self.outages.is_empty() || self.watches.values().any(|watch| watch.troubles().next().is_some())
     }
 
-    /// Builds the zone's findings. `minute` returns an edge's counts of the last minute. `services` returns the services of a workload in a mesh.
+    /// Builds the zone's findings. `services` returns the services of a workload in a mesh.
     pub fn findings(
         &self,
+        now: u64,
+        ledger: &Ledger,
         wanted: impl Fn(&Edge) -> bool,
-        minute: impl Fn(&Edge) -> Counts,
         services: impl Fn(&str, &str) -> Vec<Callee>,
     ) -> Findings {
-        let troubled = self.watches.iter().filter(|(_, watch)| watch.troubles().next().is_some());
+        let troubled = self.watches.iter().filter(|(edge, watch)| !self.troubles(edge, watch).is_empty());
         let mut troubled: Vec<_> = troubled.filter(|(edge, _)| wanted(edge)).collect();
         troubled.sort_by(|a, b| a.0.cmp(b.0));
         let places: HashMap<&Edge, usize> = troubled.iter().enumerate().map(|(at, (edge, _))| (edge.as_ref(), at)).collect();
@@ -217,17 +278,69 @@ impl Lookout {
         let changes = changes
             .filter(|change| !change.edges.is_empty() || !change.services.is_empty())
             .collect();
-        let edges = troubled.into_iter().map(|(edge, watch)| Noticed {
-            edge: Edge::clone(edge),
-            troubles: watch.troubles().collect(),
-            health: watch.health(),
-            usual_p95: watch.usual_p95(),
-            counts: minute(edge),
-        });
+        let edges = troubled.into_iter().map(|(edge, watch)| self.describe(now, ledger, edge, watch));
         Findings {
             edges: edges.collect(),
             changes,
             new_edges: self.watches.iter().filter(|(edge, watch)| watch.is_new() && wanted(edge)).count(),
+            unreachable_zones: Vec::new(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ledger::Source;
+    use crate::report::{Cluster, Report};
+
+    const START: u64 = 1_800_000_000;
+
+    /// Plays 20 calls every two seconds, of which `failed` fail quickly. Returns the seconds at which the edge was in trouble.
+    fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Lookout, Vec<u64>) {
+        let (mut ledger, mut lookout, mut troubled) = (Ledger::default(), Lookout::default(), Vec::new());
+        for second in (2..seconds).step_by(2) {
+            let mut counts = Counts {
+                requests: 20,
+                status_5xx: failed(second),
+                ..Counts::default()
+            };
+            counts.latency.count(if counts.status_5xx > 0 { 2.0 } else { 50.0 }, 20);
+            let report = Report {
+                number: second,
+                clusters: vec![Cluster {
+                    counts,
+                    ..Cluster::default()
+                }],
+                ..Report::default()
+            };
+            ledger.take(START + second, &Source::default(), &report, |_| Some(Callee::others()));
+            if second % STEP == 0 {
+                lookout.look(START + second, ledger.drain());
+            }
+            lookout.check_outages(START + second, &ledger);
+            troubled.extend(lookout.is_troubled().then_some(second));
+        }
+        (lookout, troubled)
+    }
+
+    #[test]
+    fn an_outage_ends_soon_after_its_repair_and_does_not_become_usual() {
+        let (lookout, troubled) = play(900, |second| if (150..600).contains(&second) { 20 } else { 0 });
+        assert!(matches!(troubled[..], [..=166, .., ..=624]), "{troubled:?}");
+        let watch = lookout.watches.values().next().unwrap();
+        assert!(watch.usual(Kind::Failed).unwrap() < 0.01 && watch.usual_p95().unwrap() >= 50.0);
+    }
+
+    #[test]
+    fn a_partial_outage_that_becomes_total_keeps_both_times() {
+        let (lookout, _) = play(330, |second| match second {
+            ..130 => 0,
+            130..300 => 5,
+            _ => 20,
+        });
+        let outage = lookout.outages.values().flatten().next().unwrap();
+        let times = [outage.trouble.since, outage.worst_since].map(|time| time - START);
+        assert!(matches!(times, [124..=130, 294..=300]), "{times:?}");
     }
 }

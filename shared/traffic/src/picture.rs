@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::counts::{Counts, Tries};
 use crate::edge::{Callee, Caller, Edge};
 use crate::ledger::{Flow, RECENT, Window};
+use crate::reason::{self, ReasonCount};
 
 /// Default number of edges in a response.
 const SIZE: usize = 100;
@@ -119,7 +120,7 @@ impl Default for ListOptions {
 
 /// The response of `GET /traffic`: figures in total, and per edge, service and pair of zones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub struct Picture {
     /// Seconds that the numbers cover.
     pub seconds: u64,
@@ -183,13 +184,16 @@ pub struct Figures {
     /// Requests over HTTP; without HTTP, connections.
     pub calls: u64,
     pub calls_per_second: f64,
-    /// Answered with 500 to 599, or not at all.
+    /// Calls that got a server error or no complete answer.
     pub failed: u64,
     pub failed_share: f64,
-    /// Answered with 400 to 499.
+    /// Calls that got status 400 to 499, or a gRPC status that blames the caller.
     pub refused: u64,
     pub refused_share: f64,
-    /// Why calls failed, as far as Envoy reports it.
+    /// Failed and refused calls by their reason, the most frequent first. Empty for proxies that count no outcomes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reasons: Vec<ReasonCount>,
+    /// Envoy's counters of failed tries.
     #[serde(skip_serializing_if = "Causes::is_empty")]
     pub causes: Causes,
     /// `None` if no call has a measured time.
@@ -246,6 +250,7 @@ impl Figures {
             failed_share: ratio(failed, calls),
             refused,
             refused_share: ratio(refused, calls),
+            reasons: reason::ranked(&counts.reasons),
             causes: Causes {
                 timeouts: counts.timeouts,
                 resets: counts.resets,
@@ -258,6 +263,23 @@ impl Figures {
             sent_bytes: counts.sent_bytes,
             received_bytes: counts.received_bytes,
         }
+    }
+
+    /// Says why calls failed or were refused, as in `120 got status 500, 3 timed out`. Empty if that is not known.
+    pub fn why(&self) -> String {
+        if !self.reasons.is_empty() {
+            return reason::with_numbers(&self.reasons);
+        }
+        let causes = &self.causes;
+        let tries = [
+            (causes.timeouts, "timed out"),
+            (causes.resets, "reset"),
+            (causes.overflows, "over the caller's limits"),
+            (causes.connect_failures, "connections failed"),
+            (causes.no_endpoint, "without an endpoint"),
+        ];
+        let parts = tries.iter().filter(|(count, _)| *count > 0);
+        parts.map(|(count, text)| format!("{count} {text}")).collect::<Vec<_>>().join(", ")
     }
 
     /// The sort key. Larger values come first.
@@ -276,10 +298,15 @@ impl Figures {
 struct Sum {
     counts: Counts,
     open: u64,
+    /// What the rate gains if the calls of new edges are divided by the age of those edges, and not by the length of the window.
+    extra_rate: f64,
 }
 
 impl Sum {
-    fn add(&mut self, flow: &Flow) {
+    /// Adds a flow of a window of `seconds`.
+    fn add(&mut self, flow: &Flow, seconds: u64) {
+        let rate = |seconds| ratio(flow.counts.calls(), seconds);
+        self.extra_rate += rate(flow.seconds.unwrap_or(seconds).min(seconds)) - rate(seconds);
         self.counts.add_calls(&flow.counts);
         self.open = self.open.saturating_add(flow.open);
     }
@@ -293,7 +320,9 @@ impl Sum {
     }
 
     fn figures(&self, seconds: u64) -> Figures {
-        Figures::of(&self.counts, self.open, seconds)
+        let mut figures = Figures::of(&self.counts, self.open, seconds);
+        figures.calls_per_second += self.extra_rate;
+        figures
     }
 }
 
@@ -315,16 +344,12 @@ impl Picture {
         let mut zones: BTreeMap<(&str, &str), Sum> = BTreeMap::new();
         for flow in flows() {
             let Edge { mesh, from, to } = &flow.edge;
-            total.add(flow);
-            let service = Callee {
-                port: String::new(),
-                ..to.clone()
-            };
-            let (callers, sum) = services.entry((mesh, service)).or_default();
+            total.add(flow, seconds);
+            let (callers, sum) = services.entry((mesh, to.without_port())).or_default();
             callers.insert(from);
-            sum.add(flow);
+            sum.add(flow, seconds);
             if flow.counts.zones.is_empty() {
-                zones.entry((&from.zone, &to.zone)).or_default().add(flow);
+                zones.entry((&from.zone, &to.zone)).or_default().add(flow, seconds);
             }
             for (zone, tries) in &flow.counts.zones {
                 zones.entry((&from.zone, zone)).or_default().add_tries(*tries);
@@ -333,7 +358,7 @@ impl Picture {
         let edges: Vec<EdgeFigures> = flows()
             .map(|flow| EdgeFigures {
                 edge: flow.edge.clone(),
-                figures: Figures::of(&flow.counts, flow.open, seconds),
+                figures: Figures::of(&flow.counts, flow.open, flow.seconds.unwrap_or(seconds).min(seconds)),
                 zones: flow.counts.zones.clone(),
             })
             .collect();
@@ -479,6 +504,18 @@ mod tests {
             ..query()
         };
         assert_eq!([between("", ""), between("web", ""), between("web", "grpc")].map(wanted), [2, 1, 0]);
+    }
+
+    #[test]
+    fn the_rate_of_a_new_edge_covers_only_its_age() {
+        let mut window = window();
+        window.seconds = 60;
+        window.flows.truncate(1);
+        window.flows[0].seconds = Some(20);
+        let picture = Picture::of(&[window], Vec::new(), ListOptions::default());
+        let rates =
+            [&picture.edges[0].figures, &picture.services[0].figures, &picture.total].map(|figures| figures.calls_per_second.round());
+        assert_eq!(rates, [50.0; 3]);
     }
 
     #[test]

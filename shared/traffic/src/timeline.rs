@@ -1,7 +1,26 @@
 //! The time series of `GET /traffic/history`, built from the [`Window`]s of one zone or of all zones.
 use crate::counts::Counts;
 use crate::ledger::Window;
-use crate::picture::Figures;
+use crate::picture::{Figures, Missing};
+
+/// The response of `GET /traffic/history`.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct History {
+    /// The length of a step, in seconds.
+    pub step: u64,
+    pub steps: Vec<Step>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<Missing>,
+}
+
+/// The calls of one step of a [`History`].
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct Step {
+    /// Its start, in RFC 3339.
+    pub at: String,
+    #[serde(flatten)]
+    pub figures: Figures,
+}
 
 /// Returns the steps of the `window` before `now`, oldest first, each with its start time. Includes steps without calls. The last step is incomplete,
 /// so its rate covers only the elapsed time. All times are in seconds.

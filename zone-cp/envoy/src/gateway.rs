@@ -118,6 +118,10 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
         .spec
         .client_address
         .is_some_and(|address| address.from == AddressSource::ProxyProtocol);
+    let [mut chains, mut of_quic] = [chains, of_quic];
+    for chains in [&mut chains, &mut of_quic] {
+        builder.count_calls(ursa_traffic::outcome::ABSENT, chains);
+    }
     let listener = Listener {
         socket: Socket { ip, port: port.number },
         source: Source::OwnSocket,

@@ -44,7 +44,10 @@ pub use encoder::{Encoder, tell_program};
 use outbound::ForAll;
 pub use outbound::{CalledPort, SharedParts};
 pub use plan::Plan;
-use plan::{Listener, Socket, listener::Source};
+use plan::{
+    Listener, Socket,
+    listener::{FilterChain, Handler, Source},
+};
 use policy::{collectors, trace::Tracer};
 use snapshot::{EndpointSource, ProxySnapshot};
 use transparent::Redirected;
@@ -158,6 +161,8 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
         ports: None,
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
         has_socket_options: stream.is_some_and(|stream| stream.has_socket_options),
+        delays_tcp_routes: stream.is_some_and(|stream| stream.delays_tcp_routes),
+        counts_outcomes: stream.is_some_and(|stream| stream.counts_outcomes),
         redirected,
         tracer,
         token_workload: stream.and_then(|stream| stream.workload.as_deref()),
@@ -209,6 +214,10 @@ struct Builder<'a> {
     outbounds: Option<Source>,
     /// Whether the proxy's listeners may get socket options.
     has_socket_options: bool,
+    /// Whether the proxy's listeners count the outcome of each call that it makes.
+    counts_outcomes: bool,
+    /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
+    delays_tcp_routes: bool,
     /// Tracing settings, if the proxy's requests are traced.
     tracer: Option<Tracer>,
     /// The workload that the proxy's token is bound to.
@@ -233,9 +242,33 @@ impl Builder<'_> {
         policy::metric::build(self);
     }
 
+    /// Makes these chains count the outcome of each call, if the proxy reads such counters. `listener` names what the calls are for.
+    fn count_calls(&self, listener: &str, chains: &mut [FilterChain]) {
+        if self.counts_outcomes {
+            chains.iter_mut().for_each(|chain| chain.handler.count_as(listener));
+        }
+    }
+
+    /// Makes the TCP chains with permissions deny a caller before the server can send anything, if this Envoy can.
+    fn decide_at_handshake(&mut self, name: &str, listener: &mut Listener) {
+        for chain in listener.chains.iter_mut().filter(|_| self.delays_tcp_routes) {
+            if let Handler::Tcp(tcp) = &mut chain.handler
+                && let (Some(permissions), [target]) = (&tcp.permissions, &tcp.targets[..])
+            {
+                tcp.decides_at_handshake =
+                    encode::handshake::expression(permissions, &target.cluster).len() <= encode::handshake::MAX_LENGTH;
+                if !tcp.decides_at_handshake {
+                    let limit = "its permissions name too many callers, so they apply only at a caller's first byte; use prefixes";
+                    self.plan.warn(format!("{name}: {limit}"));
+                }
+            }
+        }
+    }
+
     /// Adds a listener. `false` when another has its name or socket.
     fn listen(&mut self, name: &str, mut listener: Listener) -> bool {
         listener.crosses_zones &= self.has_socket_options;
+        self.decide_at_handshake(name, &mut listener);
         if self.plan.listeners.contains_key(name) {
             self.plan.warn(format!("{name} is left out: another listener has this name"));
             return false;

@@ -106,7 +106,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         None => Arc::new(CalledPort::new(builder, backend)),
     };
     port.topics().for_each(|topic| builder.reads.add(topic));
-    let listener = Listener {
+    let mut listener = Listener {
         socket,
         source,
         direction: Direction::Outbound,
@@ -117,6 +117,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         chains: vec![FilterChain::new(port.handler.clone())],
         tags: names::unified(&port.name),
     };
+    builder.count_calls(&port.name, &mut listener.chains);
     let is_second = builder.plan.listeners.contains_key(&port.name);
     let name = names::outbound(&port.name, is_second.then_some(&listener.socket));
     if !builder.listen(&name, listener) {

@@ -154,6 +154,9 @@ fn redirected(
     for (family, ip) in families(ipv6).zip(addresses) {
         let name = names::passthrough(direction, family == Family::V6);
         let Chains { mut chains, first_bytes } = chains(&mut builder.plan, family, &name);
+        if direction == Direction::Outbound {
+            builder.count_calls(ursa_traffic::outcome::PASSTHROUGH, &mut chains);
+        }
         chains.insert(0, to_itself(port, chains.iter().any(|chain| chain.takes.is_some())));
         if direction == Direction::Outbound {
             chains.iter_mut().for_each(|chain| policy::passthrough(builder.matched, chain));

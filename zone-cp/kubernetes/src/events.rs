@@ -11,9 +11,9 @@ use kube::{
 };
 use serde_json::json;
 use tracing::debug;
+use ursa_backend::{Backend, Events};
 use ursa_model::{Kind, ResourceKey};
 use ursa_plane::Host;
-use ursa_rest::{Backend, Events};
 use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
 use ursa_state::{
     View,

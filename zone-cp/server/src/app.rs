@@ -7,9 +7,10 @@ use futures::future::BoxFuture;
 use serde_json::json;
 use tokio::sync::watch;
 use tracing::{info, warn};
+use ursa_backend::Site;
 use ursa_model::ZoneName;
 use ursa_plane::{Host, HostConfig};
-use ursa_rest::{GuiFiles, Info, Site};
+use ursa_rest::{GuiFiles, Info};
 use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,
@@ -24,6 +25,7 @@ use ursa_zone_world::world::World;
 use ursa_zone_xds::{Generator, hds::HealthDiscoveryServiceServer, holds::HoldServer, rate_limits::RateLimitServiceServer, server};
 
 use crate::{
+    ca_metrics::CaExpiry,
     config::Config,
     connections::Connections,
     dp::{
@@ -158,6 +160,7 @@ async fn serve(
         metrics: IngressMetrics::default(),
     };
     prober.metrics.register(&mut host.registry.lock());
+    host.registry.lock().register_collector(Box::new(CaExpiry(world_views.clone())));
     let global = if config.is_federated() {
         Some(client(host, &zone, config)?)
     } else {

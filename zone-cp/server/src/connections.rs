@@ -61,10 +61,14 @@ struct StreamState {
     ended: CancellationToken,
     /// Envoy has accepted its listeners.
     serving: AtomicBool,
+    /// The proxy has said that it stops, and was not drained because no other can take its calls.
+    stops: AtomicBool,
     /// Notified when a new world affects the proxy.
     news: Notify,
     /// The part of the configuration that must be rebuilt.
     stale: Mutex<Stale>,
+    /// The zone revision and global revision before the first change that made it stale.
+    current_until: Mutex<Option<(u64, Option<GlobalRevision>)>>,
     /// The revisions that Envoy has not answered yet.
     reached: watch::Sender<Reached>,
     /// The host names that Envoy has listeners for, or `None` before it has accepted any.
@@ -99,6 +103,16 @@ impl Connection {
     /// Whether Envoy has accepted its listeners, so that it can receive traffic.
     pub fn is_serving(&self) -> bool {
         self.state.serving.load(Ordering::Acquire)
+    }
+
+    /// Records that the proxy stops in order without a drain, as the last one of a service does.
+    pub fn announce_stop(&self) {
+        self.state.stops.store(true, Ordering::Release);
+    }
+
+    /// Whether [`Connection::announce_stop`] was called.
+    pub fn has_announced_stop(&self) -> bool {
+        self.state.stops.load(Ordering::Acquire)
     }
 
     /// Returns the proxy's newest configuration, once there is one.
@@ -185,7 +199,9 @@ impl Connections {
             let known = connected.get(&proxy).filter(|connection| world.has_seen(&proxy, connection.stream));
             concerned.extend(known.map(|connection| (connection.stream, (connection.state.clone(), Stale::All))));
         }
+        let previous = self.published();
         for (state, stale) in concerned.values() {
+            state.current_until.lock().get_or_insert(previous);
             state.concern(revision, *stale);
         }
         let before = self.0.published.send_replace((revision, world.global)).1;
@@ -313,6 +329,11 @@ impl Connections {
 }
 
 impl Registration {
+    /// Whether the proxy has said that it stops in order without a drain.
+    pub fn has_announced_stop(&self) -> bool {
+        self.state.stops.load(Ordering::Acquire)
+    }
+
     pub fn stream(&self) -> u64 {
         self.stream
     }
@@ -357,6 +378,11 @@ impl Registration {
     /// Returns and clears the part of the configuration that must be rebuilt.
     pub(crate) fn take_stale(&self) -> Stale {
         mem::take(&mut self.state.stale.lock())
+    }
+
+    /// Returns the zone revision and global revision up to which nothing has affected the configuration, if a change has affected it since.
+    pub(crate) fn take_current_until(&self) -> Option<(u64, Option<GlobalRevision>)> {
+        self.state.current_until.lock().take()
     }
 
     /// Records the topics that a build read in the world with this number. Wakes the stream again if one of them changed in the meantime.

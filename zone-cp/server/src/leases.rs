@@ -50,6 +50,8 @@ struct Away {
     since: Instant,
     /// The process whose stream ended, if this control plane saw that.
     left: Option<ProxyProcess>,
+    /// It was the last proxy of its service, and said that it would stop.
+    has_announced_stop: bool,
 }
 
 impl Away {
@@ -94,11 +96,16 @@ impl Leases {
                 self.away.remove(proxy);
                 continue;
             };
-            let away = self.away.entry(proxy.clone()).or_insert(Away { since: now, left: None });
+            let away = self.away.entry(proxy.clone()).or_insert(Away {
+                since: now,
+                left: None,
+                has_announced_stop: false,
+            });
             if let Some(before) = self.before.get(proxy) {
                 away.left = Some(before.new.peer.clone());
+                away.has_announced_stop = before.has_announced_stop();
             }
-            if away.left_in_order(stored) {
+            if away.has_announced_stop || away.left_in_order(stored) {
                 self.in_order.insert(proxy.clone());
             }
         }
@@ -162,12 +169,14 @@ impl Leases {
     }
 }
 
-/// Describes a lost proxy. The message has the details, because the Dataplane is deleted.
+/// Describes a lost proxy. The message has the details, because the Dataplane is deleted. `ursa_diagnosis::LostProxy` reads it.
 fn lost(dataplane: &Resource) -> String {
     let workload = dataplane.label(labels::WORKLOAD).map(|workload| format!(" of workload {workload}"));
     let address = dataplane.spec["networking"]["address"]
         .as_str()
         .map(|address| format!(" at {address}"));
     let (workload, address) = (workload.unwrap_or_default(), address.unwrap_or_default());
-    format!("the proxy{workload}{address} ended without a drain and did not come back, so its Dataplane was removed")
+    let is_ingress = dataplane.label(labels::LISTENER_ZONE_INGRESS).is_some();
+    let what = if is_ingress { "zone ingress" } else { "proxy" };
+    format!("the {what}{workload}{address} ended without a drain and did not come back, so its Dataplane was removed")
 }

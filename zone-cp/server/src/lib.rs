@@ -8,6 +8,7 @@
 
 pub mod aging;
 pub mod app;
+pub mod ca_metrics;
 pub mod cli;
 pub mod config;
 pub mod connections;

@@ -3,7 +3,7 @@
 //! An orderly shutdown loses no call; a crash loses those of the last minute.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -19,16 +19,18 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_model::{Kind, Kri, Resource, Timestamp, ZoneName, labels};
 use ursa_runtime::{CancellationToken, error::Chain, heartbeat, lease::within};
+use ursa_state::GlobalRevision;
 use ursa_state::events::{Recorder, Subject};
 use ursa_store::local::Local;
 use ursa_traffic::{
     Callee, Caller, Edge, Ledger, Query, Report, Window,
-    alarm::Watch,
     alarms::{self, Alarm, Key},
     cause::Revision,
+    detector::Watch,
     history::Tier,
     ledger::{Flow, MAX_EDGES, Source},
-    lookout::{self, Lookout, Touch},
+    lookout::{self, Lookout, MINUTE, Touch},
+    outage,
     picture::Missing,
 };
 use ursa_zone_world::{proxy::ProxyId, world::World};
@@ -36,6 +38,8 @@ use ursa_zone_xds::{
     names,
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
+
+use crate::connections::Connection;
 
 mod alarm_events;
 mod archive;
@@ -46,8 +50,6 @@ mod settings;
 pub use otlp::Exporter;
 pub use settings::Settings;
 
-/// The window that an alarm's numbers cover, in seconds.
-const MINUTE: u64 = 60;
 /// Seconds of history from which alarms learn their baseline at startup.
 const RECALLED: u64 = 70 * 60;
 /// How often the saver looks whether a minute is over.
@@ -88,9 +90,9 @@ fn service(cluster: &str, mesh: &str) -> Option<Callee> {
     })
 }
 
-/// Returns the revision that turned `old` into `new`. Without a newer global revision, the change was made in this zone.
-pub fn revision(zone: &str, old: &ProxySnapshot, new: &ProxySnapshot) -> Revision {
-    match (old.global, new.global) {
+/// Returns the revisions that led to `new` from a zone revision and a global revision. Without a newer global revision, the change was made in this zone.
+pub fn revision(zone: &str, (zone_revision, global): (u64, Option<GlobalRevision>), new: &ProxySnapshot) -> Revision {
+    match (global, new.global) {
         (before, Some(global)) if before != Some(global) => Revision {
             revision: global.revision,
             after: before
@@ -100,7 +102,7 @@ pub fn revision(zone: &str, old: &ProxySnapshot, new: &ProxySnapshot) -> Revisio
         },
         _ => Revision {
             revision: new.zone_revision,
-            after: old.zone_revision,
+            after: zone_revision,
             zone: zone.to_owned(),
         },
     }
@@ -121,6 +123,22 @@ fn services_of(world: &World, mesh: &str, workload: &str) -> Vec<Callee> {
         port: String::new(),
     };
     ours.filter_map(|service| Kri::of(&service.resource)).map(callee).collect()
+}
+
+/// The other zones of which no ingress answers this control plane's probes, each with its mesh.
+fn unreachable_zones(world: &World) -> Vec<(String, String)> {
+    let mut unreachable = Vec::new();
+    for mesh in world.meshes.values().filter(|mesh| !mesh.silent.is_empty()) {
+        let zones: BTreeSet<&str> = mesh.addresses.iter().filter_map(|address| address.resource.zone()).collect();
+        for zone in zones {
+            let addresses = mesh.zone_addresses(zone);
+            let sockets: Vec<_> = addresses.flat_map(|(address, port)| mesh.ingress_sockets(address, port)).collect();
+            if !sockets.is_empty() && sockets.iter().all(|(socket, _)| mesh.silent.contains(socket)) {
+                unreachable.push((mesh.mesh.to_string(), zone.to_owned()));
+            }
+        }
+    }
+    unreachable
 }
 
 impl Traffic {
@@ -150,15 +168,22 @@ impl Traffic {
         }
     }
 
-    /// Counts a proxy's validated report, but only calls to the clusters in `served`. Returns the number of reporting proxies. `None`: this control
-    /// plane is stopping, and the proxy must send the report to the next one.
-    pub fn take(&self, dataplane: &Resource, identity: Option<String>, served: &ProxySnapshot, report: &Report) -> Option<usize> {
+    /// Counts a proxy's validated report, but only calls to services that its configuration has. Returns the number of reporting proxies. `None`:
+    /// the proxy has no configuration yet or this control plane is stopping, and the proxy must send the report again.
+    pub fn take(&self, dataplane: &Resource, identity: Option<String>, connection: &Connection, report: &Report) -> Option<usize> {
+        let served = connection.served()?;
         let source = Source {
             caller: self.caller(dataplane),
             identity,
+            has_outcomes: connection.new.counts_outcomes,
         };
-        let clusters = served.of(XdsType::Cluster);
-        let called = |cluster: &str| clusters.contains_key(cluster).then(|| service(cluster, &report.mesh))?;
+        // A port whose routes all lead nowhere has a listener and no cluster.
+        let is_served = |name: &str| {
+            [XdsType::Cluster, XdsType::Listener]
+                .iter()
+                .any(|kind| served.of(*kind).contains_key(name))
+        };
+        let called = |name: &str| is_served(name).then(|| service(name, &report.mesh))?;
         let mut ledger = self.ledger.lock();
         // Read under the lock: the saver sets it before it takes the last minutes.
         if self.is_closed.load(Ordering::Acquire) {
@@ -191,6 +216,9 @@ impl Traffic {
             let destination = name.split_once('@').map_or(name, |(destination, _)| destination);
             touch.inbound |= name.starts_with(names::INBOUND);
             touch.services.extend(service(destination, &proxy.mesh));
+            touch
+                .services
+                .extend(name.starts_with(names::OUTBOUND_PASSTHROUGH).then(Callee::passthrough));
             // A route may lead to other services: their calls get its timeouts and retries, too.
             if kind != XdsType::Cluster && number < MAX_FOLLOWED {
                 let kris = served.of(kind).get(name).into_iter().flat_map(XdsResource::kris);
@@ -249,11 +277,9 @@ impl Traffic {
     fn findings(&self, world: &World, query: &Query) -> Window {
         let now = seconds();
         let ledger = self.ledger.lock();
-        let findings = self.lookout.lock().findings(
-            |edge| query.wants(edge),
-            |edge| ledger.counts(edge, now, MINUTE),
-            |mesh, workload| services_of(world, mesh, workload),
-        );
+        let services = |mesh: &str, workload: &str| services_of(world, mesh, workload);
+        let mut findings = self.lookout.lock().findings(now, &ledger, |edge| query.wants(edge), services);
+        findings.unreachable_zones = unreachable_zones(world);
         Window {
             until: now,
             seconds: MINUTE,
@@ -309,26 +335,30 @@ impl Traffic {
     /// Checks for alarms and records them as events, until cancelled.
     pub async fn run(self, worlds: watch::Receiver<Arc<World>>, events: Recorder, cancel: CancellationToken) {
         cancel.run_until_cancelled(self.recall()).await;
-        let mut ticker = heartbeat::every(Duration::from_secs(lookout::STEP), &cancel);
+        let mut ticker = heartbeat::every(Duration::from_secs(outage::STEP), &cancel);
         let mut told: BTreeMap<Key, Alarm> = BTreeMap::new();
+        let mut ticks = (0..lookout::STEP / outage::STEP).cycle();
         while ticker.tick().await {
-            let now = seconds();
-            let counted = {
+            let (now, is_step) = (seconds(), ticks.next() == Some(0));
+            let counted = is_step.then(|| {
                 let mut ledger = self.ledger.lock();
                 ledger.forget(now);
                 ledger.drain()
-            };
-            let is_troubled = {
+            });
+            if let Some(counted) = counted {
+                self.lookout.lock().look(now, counted);
+            }
+            let is_due = {
+                let ledger = self.ledger.lock();
                 let mut lookout = self.lookout.lock();
-                lookout.look(now, counted);
-                lookout.is_troubled()
+                lookout.check_outages(now, &ledger) || (is_step && (lookout.is_troubled() || !told.is_empty()))
             };
-            if !is_troubled && told.is_empty() {
+            if !is_due {
                 continue;
             }
             let world = worlds.borrow().clone();
             let alarms = alarms::of(&[self.findings(&world, &Query::default())]);
-            for report in alarm_events::news(&mut told, alarms, |alarm| subject(&world, alarm)) {
+            for report in alarm_events::news(&mut told, alarms, self.zone.as_str(), |alarm| subject(&world, alarm)) {
                 events.record(report);
             }
         }

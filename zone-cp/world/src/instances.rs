@@ -2,22 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use sha2::{Digest, Sha256};
-use ursa_model::{Labels, instances::ID_LENGTH, kind::dataplane::Dataplane};
+use ursa_model::{Labels, instances::id, kind::dataplane::Dataplane};
 use ursa_policy::Parsed;
 
 use crate::world::MeshWorld;
 
-/// The characters of an id. They are valid in a label value and in an SNI.
-const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 /// Attempts to find a free id for an instance. They can all fail only in a service with tens of thousands of instances.
 const ATTEMPTS: u8 = 16;
-
-fn id(name: &str, attempt: u8) -> String {
-    let digest = Sha256::new().chain_update([attempt]).chain_update(name).finalize();
-    let letter = |byte: &u8| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]);
-    digest.iter().take(ID_LENGTH).map(letter).collect()
-}
 
 /// Gives each item a different id. An item keeps its id while others come and go, unless their first choices are the same.
 fn assign<'a, T>(named: impl Iterator<Item = (&'a str, T)>) -> BTreeMap<String, T> {

@@ -128,6 +128,10 @@ pub struct NewStream {
     pub binds_outbounds: bool,
     /// Its listeners get socket options. Envoy refuses to change those of a running listener, so this is decided when Envoy starts.
     pub has_socket_options: bool,
+    /// Its sidecar reads the counters of outcomes, and this zone counts calls. Other proxies keep their listeners as they are.
+    pub counts_outcomes: bool,
+    /// Its Envoy can choose the cluster of a TCP connection after the TLS handshake.
+    pub delays_tcp_routes: bool,
 }
 
 /// A stream of a proxy that is connected.

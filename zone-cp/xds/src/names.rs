@@ -7,3 +7,6 @@ pub const INBOUND: &str = "self_inbound_dp_";
 pub fn inbound(section: &str) -> String {
     format!("{INBOUND}{section}")
 }
+
+/// Prefix of the listeners that take redirected connections to addresses outside of the mesh.
+pub const OUTBOUND_PASSTHROUGH: &str = "self_transparentproxy_passthrough_outbound_";

@@ -130,6 +130,12 @@ pub struct EnvoyVersion {
 }
 
 impl DataplaneInsight {
+    /// Whether the proxy's Envoy listens at the virtual IPs of services by itself.
+    pub fn binds_outbounds(&self) -> bool {
+        let features = self.metadata.as_ref().and_then(|metadata| metadata.get("features")?.as_array());
+        features.into_iter().flatten().any(|feature| feature == "feature-bind-outbounds")
+    }
+
     /// Whether a subscription is open.
     pub fn is_online(&self) -> bool {
         self.subscriptions

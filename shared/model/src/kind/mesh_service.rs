@@ -51,17 +51,26 @@ pub fn is_behind(service: &Resource, selector: &Selector, dataplane: &Resource) 
         return false;
     }
     match (&selector.dataplane_ref, &selector.dataplane_labels) {
-        (Some(by_name), _) => dataplane.display_name() == by_name.name,
+        (Some(by_name), _) => dataplane.display_name() == by_name.display_name(dataplane),
         (None, Some(by_labels)) => !by_labels.match_labels.is_empty() && dataplane.matches_labels(&by_labels.match_labels),
         (None, None) => false,
     }
 }
 
+impl DataplaneRef {
+    /// The display name of the Dataplane. In Kubernetes, the reference ends in the namespace, which is that of `neighbour`.
+    fn display_name(&self, neighbour: &Resource) -> &str {
+        let namespace = neighbour.label(crate::labels::K8S_NAMESPACE);
+        let pod = namespace.and_then(|namespace| self.name.strip_suffix(namespace)?.strip_suffix('.'));
+        pod.unwrap_or(&self.name)
+    }
+}
+
 impl Selector {
-    /// The first label that it asks for, with its value: the key for an index of Dataplanes.
-    pub fn first_label(&self) -> Option<(&str, &str)> {
+    /// The first label that the selector of `service` asks for, with its value: the key for an index of Dataplanes.
+    pub fn first_label(&self, service: &Resource) -> Option<(&str, &str)> {
         match (&self.dataplane_ref, &self.dataplane_labels) {
-            (Some(by_name), _) => Some((DISPLAY_NAME, &by_name.name)),
+            (Some(by_name), _) => Some((DISPLAY_NAME, by_name.display_name(service))),
             (None, by_labels) => {
                 let (label, value) = by_labels.as_ref()?.match_labels.iter().next()?;
                 Some((label, value))

@@ -3,7 +3,7 @@
 //! The stored resources stay unchanged while a rollout runs. Zones whose wave has begun receive the changed versions instead. The last step stores
 //! the changes as one changeset.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -115,6 +115,18 @@ pub struct RolloutStatus {
     pub proxies: u64,
     /// How many configurations those proxies had rejected when the wave began.
     pub rejections: u64,
+    /// The proxies whose Envoy had refused a configuration when the wave began, by their stored names. At most 200 are listed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub refusing: BTreeMap<String, Refusals>,
+}
+
+/// The configurations that an Envoy has refused on one connection to its control plane.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Refusals {
+    /// When the connection began, in RFC 3339.
+    pub connected: String,
+    pub count: u64,
 }
 
 impl RolloutStatus {

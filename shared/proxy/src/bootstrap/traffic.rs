@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use tracing::warn;
 use ursa_runtime::lease::within;
 use ursa_runtime::{Backoff, CancellationToken};
+use ursa_traffic::outcome::Outcome;
 use ursa_traffic::report::{Cluster, Received, Report, limit};
 
 use super::client::{Client, Failure, Session, reason};
@@ -75,8 +76,10 @@ impl State {
     /// Envoy merges its histograms only at each `stats_flush_interval`, while counters are current. Failures are never postponed.
     fn postpone_calls_without_latency(&mut self, now: &mut Totals) {
         let postponed = std::mem::take(&mut self.postponed);
-        now.retain(|name, Total { counts, .. }| {
-            let lacks_latency = counts.requests > 0 && counts.failed() == 0 && counts.refused() == 0 && counts.latency.is_empty();
+        now.retain(|name, Total { counts, outcomes, .. }| {
+            let has_bad_calls =
+                counts.failed() > 0 || counts.refused() > 0 || outcomes.keys().any(|one| matches!(one, Outcome::BadRequest(_)));
+            let lacks_latency = counts.requests > 0 && !has_bad_calls && counts.latency.is_empty();
             let waits = lacks_latency && !self.known.contains_key(name) && !postponed.contains(name);
             if waits {
                 self.postponed.insert(name.clone());
@@ -86,13 +89,13 @@ impl State {
     }
 
     /// Makes the next report, if there is something new. The one before must be confirmed.
-    fn next(&mut self, now: Totals, at: Instant) {
+    fn next(&mut self, mut now: Totals, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
         // The control plane counts connections as open only while reports confirm them.
         let mut is_due = seconds >= REPEAT_SECONDS;
-        let clusters = now.iter().filter_map(|(name, total)| {
+        let clusters = now.iter_mut().filter_map(|(name, total)| {
             let before = self.known.get(name);
-            let counts = total.since(before.unwrap_or(&Total::default()));
+            let counts = total.since(before.unwrap_or(&Total::default()), name);
             is_due |= !counts.is_empty() || before.is_some_and(|before| before.open() != total.open());
             (!counts.is_empty() || total.open() > 0).then(|| Cluster {
                 name: name.clone(),

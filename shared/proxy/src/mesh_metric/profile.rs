@@ -131,6 +131,8 @@ impl Profile {
             Base::None => false,
         };
         let any = |tests: &[Test]| tests.iter().any(|test| test.takes(name));
+        // The counters of outcomes have an internal format, and the zone exports what they count.
+        let of_base = of_base && !name.starts_with("envoy_ursa_");
         (of_base && !any(&self.exclude)) || any(&self.include)
     }
 

@@ -86,6 +86,7 @@ impl ProxySpec {
             (TRANSPARENT_PROXY, self.transparent_proxy.is_some()),
             (TELLS_REFUSALS, true),
             (token::FEATURE, true),
+            (ursa_traffic::outcome::FEATURE, true),
         ]
         .into_iter()
         .filter(|(_, on)| *on)

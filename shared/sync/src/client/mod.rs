@@ -234,6 +234,8 @@ impl KdsClient {
     /// Keeps the zone connected until cancelled.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            // An alert needs the series also if the zone never connects.
+            drop(self.parts.metrics.active.get_or_create(&Metrics::zone(self.config.zone.as_str())));
             let mut rotation = Rotation::new(self.endpoints.len(), self.config.zone.as_str());
             while let Some((address, endpoint)) = self.endpoints.get(rotation.current()) {
                 *self.flowing.lock() = None;

@@ -1,6 +1,6 @@
 //! One edge: when trouble is noticed, and when it ends.
 use ursa_traffic::Counts;
-use ursa_traffic::alarm::{Kind, Level, Step, Trouble, Usual, Watch};
+use ursa_traffic::detector::{Kind, Level, Step, Trouble, Usual, Watch};
 
 const NOW: u64 = 1_800_000_000;
 /// After so many seconds without a call, trouble ends.

@@ -1,5 +1,5 @@
 //! Four rules side by side on all edges of a mesh: notices and alarms of this crate, fixed limits, and three standard deviations.
-use ursa_traffic::alarm::{Kind, Level, Step, Usual, Watch};
+use ursa_traffic::detector::{Kind, Level, Step, Usual, Watch};
 
 use crate::mesh::Counts;
 use crate::plain::Plain;

@@ -1,8 +1,8 @@
 //! Lets a mesh run for a day or through an incident, and judges what the rules say.
 use std::collections::HashMap;
 
-use ursa_traffic::alarm::Watch;
 use ursa_traffic::cause::{self, Affected, Change, Others, Revision};
+use ursa_traffic::detector::Watch;
 
 use crate::incident::{Commit, Incident, Kind, commits};
 use crate::mesh::{DAY, HOUR, LAG, Mesh};
@@ -87,11 +87,12 @@ pub fn outcome(seed: u64, kind: Kind, edges: usize) -> Outcome {
 
 /// Whether the cause that is found at this step is the right one.
 fn is_right(mesh: &Mesh, watches: &[Watch], incident: &Incident, commits: &[Commit], now: u64) -> bool {
-    let affected = watches
-        .iter()
-        .zip(&mesh.edges)
-        .enumerate()
-        .filter(|(_, (watch, _))| watch.troubles().next().is_some());
+    let troubled = watches.iter().zip(&mesh.edges).enumerate();
+    let troubled = troubled.filter(|(_, (watch, _))| watch.troubles().next().is_some());
+    // An alarm is about one service: here the first that the incident hit.
+    let hit = troubled.clone().find(|(edge, _)| incident.direct[*edge]);
+    let service = hit.map(|(_, (_, ends))| ends.called);
+    let affected = troubled.filter(|(_, (_, ends))| Some(ends.called) == service);
     let affected: Vec<_> = affected
         .map(|(edge, (_, ends))| Affected {
             edge,

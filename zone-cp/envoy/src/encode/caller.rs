@@ -27,9 +27,31 @@ const SNI: &str = "ursa.caller.sni";
 
 /// Builds the network filter that stores the SPIFFE ID and the SNI after the TLS handshake.
 pub(super) fn remember() -> Any {
-    let value = |key: &str, format: &str| FilterStateValue {
-        key: Some(Key::ObjectKey(key.into())),
+    let text = |key, format| FilterStateValue {
         factory_key: "envoy.string".into(),
+        ..value(key, format)
+    };
+    after_handshake(vec![
+        text(SPIFFE_ID, "%DOWNSTREAM_PEER_URI_SAN%"),
+        text(SNI, "%REQUESTED_SERVER_NAME%"),
+    ])
+}
+
+/// Builds the network filter that sets one of Envoy's own filter states after the TLS handshake.
+pub(super) fn set_after_handshake(key: &str, format: &str) -> Any {
+    after_handshake(vec![value(key, format)])
+}
+
+fn after_handshake(values: Vec<FilterStateValue>) -> Any {
+    pack_any(Config {
+        on_downstream_tls_handshake: values,
+        ..Config::default()
+    })
+}
+
+fn value(key: &str, format: &str) -> FilterStateValue {
+    FilterStateValue {
+        key: Some(Key::ObjectKey(key.into())),
         skip_if_empty: true,
         value: Some(Value::FormatString(SubstitutionFormatString {
             format: Some(Format::TextFormatSource(inline_text(format))),
@@ -37,11 +59,7 @@ pub(super) fn remember() -> Any {
             ..SubstitutionFormatString::default()
         })),
         ..FilterStateValue::default()
-    };
-    pack_any(Config {
-        on_downstream_tls_handshake: vec![value(SPIFFE_ID, "%DOWNSTREAM_PEER_URI_SAN%"), value(SNI, "%REQUESTED_SERVER_NAME%")],
-        ..Config::default()
-    })
+    }
 }
 
 /// Builds a route's matchers for a caller. All of them must match.

@@ -35,7 +35,7 @@ use envoy_types::{
                             http_filter,
                         },
                         tcp_proxy::v3::{
-                            TcpProxy as TcpMessage,
+                            TcpProxy as TcpMessage, UpstreamConnectMode,
                             tcp_proxy::{ClusterSpecifier, WeightedCluster, weighted_cluster::ClusterWeight},
                         },
                     },
@@ -57,7 +57,7 @@ use super::{
     caller, choice,
     cluster::ALPN,
     common::{address, ads, boolean, duration, mesh_tls, metadata, range, text, uint},
-    gateway, rbac,
+    gateway, handshake, outcomes, rbac,
     route::header_options,
 };
 use crate::plan::{
@@ -169,8 +169,9 @@ fn handler(handler: &Handler) -> Vec<Filter> {
                 .permissions
                 .as_ref()
                 .map(|p| filter("envoy.filters.network.rbac", rbac::network(p, &tcp.stat_prefix)));
-            guard
-                .into_iter()
+            let gate = handshake::filter(tcp).map(|gate| filter("envoy.filters.network.set_filter_state", gate));
+            gate.into_iter()
+                .chain(guard)
                 .chain([filter("envoy.filters.network.tcp_proxy", pack_any(tcp_proxy(tcp)))])
                 .collect()
         }
@@ -277,7 +278,12 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
             ..HttpProtocolOptions::default()
         }),
         request_headers_timeout: (!http.request_headers_timeout.is_zero()).then(|| duration(http.request_headers_timeout)),
-        access_log: http.logs.iter().map(log).collect(),
+        access_log: http
+            .logs
+            .iter()
+            .map(log)
+            .chain(http.counted_as.as_deref().into_iter().flat_map(outcomes::of_requests))
+            .collect(),
         tracing: http.tracing.as_ref().map(tracing),
         local_reply_config: http.marks_undelivered.then(mark_undelivered),
         ..HttpConnectionManager::default()
@@ -396,7 +402,20 @@ fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
                 key: key.into(),
             })),
         })),
-        access_log: tcp.logs.iter().map(log).collect(),
+        access_log: tcp
+            .logs
+            .iter()
+            .map(log)
+            .chain(tcp.counted_as.as_deref().into_iter().flat_map(outcomes::of_connections))
+            .chain(handshake::denials(tcp))
+            .collect(),
+        upstream_connect_mode: if tcp.decides_at_handshake {
+            UpstreamConnectMode::OnDownstreamTlsHandshake
+        } else {
+            UpstreamConnectMode::Immediate
+        }
+        .into(),
+        max_early_data_bytes: tcp.decides_at_handshake.then(|| uint(0)),
         ..TcpMessage::default()
     }
 }

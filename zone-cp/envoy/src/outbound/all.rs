@@ -51,6 +51,7 @@ pub(crate) struct Outbounds {
 struct Basis {
     caller: Caller,
     tracer: Option<Tracer>,
+    counts_outcomes: bool,
     /// A token for the state of the mesh, except for this zone's endpoints.
     surroundings: Arc<()>,
 }
@@ -113,12 +114,15 @@ impl Basis {
         Self {
             caller: Caller::of(builder),
             tracer: builder.tracer.clone(),
+            counts_outcomes: builder.counts_outcomes,
             surroundings: builder.mesh.surroundings_as_of.clone(),
         }
     }
 
     fn same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.surroundings, &other.surroundings) && self.tracer == other.tracer && self.caller.same(&other.caller)
+        Arc::ptr_eq(&self.surroundings, &other.surroundings)
+            && (&self.tracer, self.counts_outcomes) == (&other.tracer, other.counts_outcomes)
+            && self.caller.same(&other.caller)
     }
 }
 

@@ -207,6 +207,12 @@ impl Handler {
         }
     }
 
+    /// Makes the handler count the outcome of each call, under this name of the listener.
+    pub fn count_as(&mut self, listener: &str) {
+        let (Self::Http(HttpManager { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
+        *counted_as = Some(listener.to_owned());
+    }
+
     /// Name of its statistics.
     pub fn stat_prefix(&self) -> &str {
         match self {
@@ -245,6 +251,7 @@ impl HttpManager {
             filters: Vec::new(),
             request_headers_timeout: Duration::ZERO,
             logs: Vec::new(),
+            counted_as: None,
             tracing: None,
             public: None,
         }
@@ -265,7 +272,9 @@ impl TcpProxy {
             back_off: None,
             hashed_state: None,
             permissions: None,
+            decides_at_handshake: false,
             logs: Vec::new(),
+            counted_as: None,
         }
     }
 }
@@ -301,6 +310,9 @@ pub struct HttpManager {
     pub request_headers_timeout: Duration,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<AccessLog>,
+    /// Counts the outcome of each call, under this name of the listener.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counted_as: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<Tracing>,
     /// Set at a gateway.
@@ -323,6 +335,12 @@ pub struct TcpProxy {
     pub hashed_state: Option<&'static str>,
     /// Who may connect. Absent: anybody who gets this far.
     pub permissions: Option<Permissions>,
+    /// The permissions apply as soon as the TLS handshake has ended, and not only at the caller's first byte.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub decides_at_handshake: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<AccessLog>,
+    /// Counts the outcome of each call, under this name of the listener.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub counted_as: Option<String>,
 }

@@ -219,6 +219,8 @@ impl AdsServer {
             files: meta.files.clone(),
             binds_outbounds: meta.binds_outbounds,
             has_socket_options: meta.has_socket_options,
+            delays_tcp_routes: meta.delays_tcp_routes,
+            counts_outcomes: meta.counts_outcomes && self.traffic.is_enabled(),
         };
         if self.require_token {
             let refuse = |denied: Denied| Status::unauthenticated(admission::explain(&denied, &registered));

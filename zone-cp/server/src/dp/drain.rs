@@ -47,7 +47,7 @@ use super::{
     succession::has_other,
     zone_acks::{OtherZones, Others},
 };
-use crate::connections::Connections;
+use crate::connections::{Connection, Connections};
 
 /// Largest request, in bytes: two names and a token.
 const MAX_BODY: usize = 64 * 1024;
@@ -168,6 +168,7 @@ impl Drain {
         let view = self.registrar.view();
         if keeps_last && !has_other(&view, &self.connections.now(), &proxy, stored) {
             info!(%proxy, "proxy stops, and no other proxy can take its calls: it serves them until it exits");
+            self.connections.now().get(&proxy).into_iter().for_each(Connection::announce_stop);
             return Ok(Answer {
                 revision: view.revision(),
                 applied: true,

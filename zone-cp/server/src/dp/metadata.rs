@@ -21,6 +21,8 @@ pub(super) const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
 const BINDS_OUTBOUNDS: &str = "feature-bind-outbounds";
 /// Key in the node metadata of an Envoy whose listeners get socket options from its start. The value numbers the set of options.
 pub(super) const SOCKET_OPTIONS: &str = "ursa.socketOptions";
+/// Key in the node metadata of an Envoy whose bootstrap has the runtime flag `tcp_proxy_delay_route_selection`.
+pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
 /// Longest id of a run, in bytes.
 const MAX_INSTANCE: usize = 128;
 
@@ -46,6 +48,10 @@ pub struct NodeMetadata {
     pub binds_outbounds: bool,
     /// Its bootstrap has [`SOCKET_OPTIONS`].
     pub has_socket_options: bool,
+    /// Its sidecar reads the counters of outcomes, and its Envoy can make them.
+    pub counts_outcomes: bool,
+    /// Its bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
+    pub delays_tcp_routes: bool,
     /// The versions of the sidecar and of Envoy.
     pub version: Option<DpVersion>,
     /// The whole metadata as JSON, for the proxy's insight. It is cut at [`MAX_KEPT`] bytes.
@@ -92,13 +98,16 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         workdir,
         metrics_certificate: path("metricsCertPath").zip(path("metricsKeyPath")),
     });
-    let is_binding = |feature: &Value| matches!(&feature.kind, Some(ValueKind::StringValue(name)) if name == BINDS_OUTBOUNDS);
-    let binds_outbounds = match fields.fields.get("features").and_then(|value| value.kind.as_ref()) {
-        Some(ValueKind::ListValue(features)) => features.values.iter().any(is_binding),
+    let has_feature = |wanted: &str| match fields.fields.get("features").and_then(|value| value.kind.as_ref()) {
+        Some(ValueKind::ListValue(features)) => {
+            let mut kinds = features.values.iter().map(|feature| &feature.kind);
+            kinds.any(|kind| matches!(kind, Some(ValueKind::StringValue(name)) if name == wanted))
+        }
         _ => false,
     };
     let mut left = MAX_KEPT;
     let version = fields.fields.get("version").map(|v| value_to_json(v, 0, &mut left));
+    let version: Option<DpVersion> = version.and_then(|v| serde_json::from_value(v).ok());
     let mut left = MAX_KEPT;
     Ok(NodeMetadata {
         dataplane,
@@ -108,11 +117,19 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         system_ca: text(fields, "systemCaPath").filter(|path| path.len() <= MAX_PATH).map(Into::into),
         spire_socket: path("spireAgent.socketPath").map(Into::into),
         files: files.map(Arc::new),
-        binds_outbounds,
+        binds_outbounds: has_feature(BINDS_OUTBOUNDS),
+        counts_outcomes: has_feature(ursa_traffic::outcome::FEATURE) && version.as_ref().is_some_and(is_envoy_1_40),
+        delays_tcp_routes: text(fields, DELAYS_TCP_ROUTES).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         has_socket_options: text(fields, SOCKET_OPTIONS).is_some(),
-        version: version.and_then(|v| serde_json::from_value(v).ok()),
+        version,
         all: struct_to_json(fields, 0, &mut left),
     })
+}
+
+/// Whether an Envoy has version 1.40 or later. An older one would refuse all listeners with a stats logger or a delayed TCP route.
+fn is_envoy_1_40(version: &DpVersion) -> bool {
+    let numbers = version.envoy.iter().flat_map(|envoy| envoy.version.split(['.', '-']));
+    numbers.map_while(|number| number.parse().ok()).take(2).collect::<Vec<u32>>() >= vec![1, 40]
 }
 
 /// Deepest nesting that is shown; a client cannot make us recurse further.

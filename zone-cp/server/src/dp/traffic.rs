@@ -47,9 +47,9 @@ impl Reports {
         if passes_on.iter().any(|label| dataplane.label(label).is_some()) {
             return Some(NEVER_MIND);
         }
-        let served = self.connections.now().get(proxy)?.served()?;
+        let connection = self.connections.now().get(proxy)?.clone();
         let identity = self.worlds.borrow().spiffe_id(proxy);
-        let proxies = self.traffic.take(dataplane, identity, &served, report)?;
+        let proxies = self.traffic.take(dataplane, identity, &connection, report)?;
         Some(
             u64::try_from(proxies / PROXIES_PER_SECOND)
                 .unwrap_or(PAUSE.1)
@@ -76,7 +76,9 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
     };
     let is_valid = report.clusters.len() <= MAX_CLUSTERS && report.clusters.iter().all(|cluster| cluster.counts.is_valid());
     if !is_valid {
-        let why = format!("the report names more than {MAX_CLUSTERS} clusters, or one of them has unknown buckets or too many zones");
+        let why = format!(
+            "the report names more than {MAX_CLUSTERS} clusters, or one of them has unknown buckets, or too many zones, reasons or instances"
+        );
         return (StatusCode::UNPROCESSABLE_ENTITY, why).into_response();
     }
     let proxy = ProxyId::new(&report.mesh, &report.name);

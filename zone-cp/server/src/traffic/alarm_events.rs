@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use ursa_model::Timestamp;
 use ursa_state::events::{Reason, Report, Subject};
 use ursa_traffic::{
-    alarm,
     alarms::{Alarm, Key},
     cause::Cause,
+    detector,
 };
 
 /// Returns the events for these alarms, given those already reported in `told`. Notices get no event, because most are harmless; only the page shows
-/// them. `subject` returns the local resource that an alarm is about.
-pub(super) fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>, subject: impl Fn(&Alarm) -> Subject) -> Vec<Report> {
+/// them. `zone` is this zone. `subject` returns the local resource that an alarm is about.
+pub(super) fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>, zone: &str, subject: impl Fn(&Alarm) -> Subject) -> Vec<Report> {
     let mut now: BTreeMap<Key, Alarm> = alarms.into_iter().map(|alarm| (alarm.key(), alarm)).collect();
     // A reported alarm ends only when not even a notice of it is left.
     let over: Vec<Key> = told.keys().filter(|key| !now.contains_key(*key)).cloned().collect();
@@ -21,32 +21,28 @@ pub(super) fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>, subject:
         .map(|alarm| well(&alarm, subject(&alarm)))
         .collect();
     now.retain(|key, alarm| alarm.certain && !told.contains_key(key));
-    reports.extend(now.values().map(|alarm| worse(alarm, subject(alarm))));
+    reports.extend(now.values().map(|alarm| worse(alarm, zone, subject(alarm))));
     told.append(&mut now);
     reports
 }
 
-fn worse(alarm: &Alarm, subject: Subject) -> Report {
-    let (reason, what) = match alarm.what {
-        alarm::Kind::Failed => (Reason::CallsFail, "fail"),
-        alarm::Kind::Refused => (Reason::CallsRefused, "are refused"),
-        alarm::Kind::Slow => (Reason::CallsSlow, "are slow"),
+fn worse(alarm: &Alarm, zone: &str, subject: Subject) -> Report {
+    let reason = match alarm.what {
+        detector::Kind::Failed => Reason::CallsFail,
+        detector::Kind::Refused => Reason::CallsRefused,
+        detector::Kind::Slow => Reason::CallsSlow,
     };
     let callers: Vec<String> = alarm.callers.iter().map(ToString::to_string).collect();
-    let much = match (alarm.p95, alarm.usual_p95) {
-        (Some(now), Some(usual)) => format!("95 % of them take up to {now} ms, usually {usual} ms"),
-        _ => format!("{:.1} %, usually {:.1} %", alarm.share * 100.0, alarm.usual_share * 100.0),
-    };
     let since = Timestamp(alarm.since.saturating_mul(1000)).rfc3339();
-    let why = alarm
-        .cause
-        .as_ref()
-        .map_or_else(|| "no change of configuration fits".to_owned(), because);
-    let message = format!(
-        "calls from {} to {} {what} since {since}: {much}; {why}",
-        callers.join(", "),
-        alarm.service
-    );
+    let why = match &alarm.cause {
+        Some(cause) => because(cause),
+        None if alarm.service.zone == zone => "no change of configuration fits".to_owned(),
+        // A change that reached only the called proxies is known in their zone.
+        None => "`ursactl traffic` at the global control plane names the cause".to_owned(),
+    };
+    let symptoms = alarm.symptoms().map(|symptoms| symptoms + "; ").unwrap_or_default();
+    let (callers, service, verb, extent) = (callers.join(", "), &alarm.service, alarm.verb(), alarm.extent());
+    let message = format!("calls from {callers} to {service} {verb} since {since}: {extent}; {symptoms}{why}");
     Report::new(reason, subject, message)
 }
 
@@ -59,16 +55,8 @@ fn because(cause: &Cause) -> String {
 }
 
 fn well(alarm: &Alarm, subject: Subject) -> Report {
-    let what = match alarm.what {
-        alarm::Kind::Failed => "fail",
-        alarm::Kind::Refused => "are refused",
-        alarm::Kind::Slow => "are slow",
-    };
-    Report::new(
-        Reason::CallsWell,
-        subject,
-        format!("calls to {} no longer {what} more than usual", alarm.service),
-    )
+    let message = format!("calls to {} no longer {} more than usual", alarm.service, alarm.verb());
+    Report::new(Reason::CallsWell, subject, message)
 }
 
 #[cfg(test)]
@@ -87,7 +75,7 @@ mod tests {
                 name: "payments".to_owned(),
                 ..Callee::default()
             },
-            what: alarm::Kind::Failed,
+            what: detector::Kind::Failed,
             certain,
             since: 1_800_000_000,
             callers: vec![Caller {
@@ -112,11 +100,14 @@ mod tests {
                 worse: 4,
             }),
             others: Vec::new(),
+            recovering: None,
+            edges: Vec::new(),
+            counts: ursa_traffic::Counts::default(),
         }
     }
 
     fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>) -> Vec<Report> {
-        super::news(told, alarms, |alarm| {
+        super::news(told, alarms, "east", |alarm| {
             Subject::named(Kind::MeshService, &alarm.mesh, &alarm.service.name)
         })
     }
@@ -129,7 +120,7 @@ mod tests {
         assert_eq!(begun.len(), 1);
         assert_eq!(
             begun[0].message,
-            "calls from shop to payments in west fail since 2027-01-15T08:00:00Z: 31.0 %, usually 0.1 %; most likely because of revision 840"
+            "calls from shop to payments in west fail since 2027-01-15T08:00:00Z: 31%, usually almost none; most likely because of revision 840"
         );
         assert!(news(&mut told, vec![alarm(true)]).is_empty());
         assert!(news(&mut told, vec![alarm(false)]).is_empty(), "it is not over yet");

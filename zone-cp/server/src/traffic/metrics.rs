@@ -41,7 +41,8 @@ pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
     let mut buckets: Vec<(f64, u64)> = BUCKETS.into_iter().chain([f64::INFINITY]).map(|end| (end, 0)).collect();
     let mut sum = 0.0;
     for (milliseconds, calls) in latency.iter() {
-        let seconds = milliseconds / 1000.0;
+        // Each limit is the border between two of Envoy's buckets, so the middle decides rightly.
+        let seconds = milliseconds.start.midpoint(milliseconds.end) / 1000.0;
         #[expect(clippy::cast_precision_loss, reason = "for a graph")]
         let calls_there = calls as f64;
         sum += seconds * calls_there;
@@ -71,7 +72,7 @@ pub(super) const COUNTERS: [Counter; 3] = [
         name: "ursa.client.requests",
         unit: "{request}",
         prometheus: "ursa_client_requests",
-        help: "HTTP requests that ended, by outcome",
+        help: "HTTP requests and gRPC calls that ended, by outcome",
         attribute: "outcome",
         values: |counts| {
             let answered = counts.requests.saturating_sub(counts.status_4xx).saturating_sub(counts.status_5xx);
@@ -154,7 +155,8 @@ mod tests {
             sent_bytes: 7,
             ..Counts::default()
         };
-        counts.latency.count(5.0, 6);
+        counts.latency.count(4.0, 5);
+        counts.latency.count(1080.0, 1);
         counts.latency.count(20_000.0, 1);
         let report = Report {
             mesh: "m".to_owned(),
@@ -175,7 +177,7 @@ mod tests {
         let ledger = Arc::new(Mutex::new(Ledger::default()));
         let web = Source {
             caller: web,
-            identity: None,
+            ..Source::default()
         };
         ledger.lock().take(seconds(), &web, &report, |name| {
             Some(Callee {
@@ -190,7 +192,8 @@ mod tests {
         let edge = r#"mesh="m",service_name="we\"b",service_namespace="",service_peer_name="backend",service_peer_zone="",service_peer_type="",service_peer_namespace="",service_peer_port="""#;
         for line in [
             format!("http_client_request_duration_seconds_count{{{edge}}} 7"),
-            format!("http_client_request_duration_seconds_bucket{{le=\"0.005\",{edge}}} 6"),
+            format!("http_client_request_duration_seconds_bucket{{le=\"0.005\",{edge}}} 5"),
+            format!("http_client_request_duration_seconds_bucket{{le=\"1.0\",{edge}}} 5"),
             format!("http_client_request_duration_seconds_bucket{{le=\"10.0\",{edge}}} 6"),
             format!("http_client_request_duration_seconds_bucket{{le=\"+Inf\",{edge}}} 7"),
             format!("ursa_client_requests_total{{{edge},outcome=\"answered\"}} 8"),

@@ -30,12 +30,18 @@ use super::{
     settings::Otlp,
 };
 
-/// Maximum number of edges in one request. Each takes up to 3 KiB, and collectors accept 4 MiB or more.
-const EDGES: usize = 500;
+/// Maximum number of edges in one request. Each takes up to 9 KiB, and collectors accept 4 MiB or more.
+const EDGES: usize = 400;
 /// Timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Longest answer of a collector.
 const MAX_ANSWER: usize = 64 * 1024;
+/// Two of Ursa's metrics, each with its second name from OpenTelemetry's conventions for HTTP. They lack the attributes that those conventions require,
+/// such as the method, and an application's own library sends the same names.
+const HTTP_NAMES: [(&str, &str); 2] = [
+    ("ursa.client.open_connections", "http.client.open_connections"),
+    ("ursa.client.request.duration", "http.client.request.duration"),
+];
 const NANOS: u64 = 1_000_000_000;
 
 /// The connection to one collector.
@@ -45,6 +51,7 @@ pub struct Exporter {
     url: Uri,
     headers: HeaderMap,
     interval: Duration,
+    has_http_names: bool,
 }
 
 impl Exporter {
@@ -71,6 +78,7 @@ impl Exporter {
             url,
             headers,
             interval: settings.interval,
+            has_http_names: settings.http_names,
         }))
     }
 
@@ -101,16 +109,18 @@ impl Exporter {
         let now = Timestamp::now().0;
         let mut totals = self.ledger.lock().totals(now / 1000);
         totals.sort_by(|a, b| a.edge.cmp(&b.edge));
+        let mut first_refusal = None;
         for part in totals.chunks(EDGES) {
-            let body = request(part, now.saturating_mul(NANOS / 1000)).encode_to_vec();
-            within(PATIENCE, self.post(body))
-                .await
-                .map_err(|_| "it does not answer in time".to_owned())??;
+            let body = request(part, now.saturating_mul(NANOS / 1000), self.has_http_names).encode_to_vec();
+            let answer = within(PATIENCE, self.post(body)).await;
+            let refusal = answer.map_err(|_| "it does not answer in time".to_owned())??;
+            first_refusal = first_refusal.or(refusal);
         }
-        Ok(())
+        first_refusal.map_or(Ok(()), Err)
     }
 
-    async fn post(&self, body: Vec<u8>) -> Result<(), String> {
+    /// Posts one request. Returns the collector's reason if it has refused some of the points, which does not end the export.
+    async fn post(&self, body: Vec<u8>) -> Result<Option<String>, String> {
         let mut request = Request::post(&self.url).body(Full::from(body)).map_err(|error| error.to_string())?;
         *request.headers_mut() = self.headers.clone();
         let answer = self.client.request(request).await;
@@ -120,10 +130,8 @@ impl Exporter {
         }
         let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
         let answer = ExportMetricsServiceResponse::decode(body.map_err(|error| error.to_string())?.to_bytes()).unwrap_or_default();
-        match answer.partial_success.filter(|refused| refused.rejected_data_points > 0) {
-            Some(refused) => Err(format!("it refused some: {}", refused.error_message)),
-            None => Ok(()),
-        }
+        let refused = answer.partial_success.filter(|refused| refused.rejected_data_points > 0);
+        Ok(refused.map(|refused| format!("it refused some: {}", refused.error_message)))
     }
 }
 
@@ -139,9 +147,14 @@ fn attributes<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<KeyV
     all.into_iter().filter(|(_, value)| !value.is_empty()).map(attribute).collect()
 }
 
-fn of_callee(Edge { to, .. }: &Edge, more: Option<(&str, &str)>) -> Vec<KeyValue> {
+/// The attributes of an edge's points. They repeat the resource's mesh, zone and workload, which do not become labels in Prometheus by default.
+fn of_callee(Edge { mesh, from, to }: &Edge, more: Option<(&str, &str)>) -> Vec<KeyValue> {
     let own = [
-        ("service.peer.name", to.name.as_str()),
+        ("mesh", mesh.as_str()),
+        ("zone", &from.zone),
+        ("service.name", &from.workload),
+        ("service.namespace", &from.namespace),
+        ("service.peer.name", &to.name),
         ("service.peer.namespace", &to.namespace),
         ("service.peer.zone", &to.zone),
         ("service.peer.type", &to.kind),
@@ -151,7 +164,7 @@ fn of_callee(Edge { to, .. }: &Edge, more: Option<(&str, &str)>) -> Vec<KeyValue
 }
 
 /// The request for these totals, which are sorted by edge. `now`: nanoseconds since 1970.
-fn request(totals: &[Total], now: u64) -> ExportMetricsServiceRequest {
+fn request(totals: &[Total], now: u64, has_http_names: bool) -> ExportMetricsServiceRequest {
     let callers = totals.chunk_by(|a, b| (&a.edge.mesh, &a.edge.from) == (&b.edge.mesh, &b.edge.from));
     let resource = |totals: &[Total]| {
         let Edge { mesh, from, .. } = &*totals.first()?.edge;
@@ -176,7 +189,7 @@ fn request(totals: &[Total], now: u64) -> ExportMetricsServiceRequest {
             }),
             scope_metrics: vec![ScopeMetrics {
                 scope: Some(scope),
-                metrics: metrics(totals, now),
+                metrics: with_http_names(metrics(totals, now), has_http_names),
                 ..ScopeMetrics::default()
             }],
             ..ResourceMetrics::default()
@@ -185,6 +198,18 @@ fn request(totals: &[Total], now: u64) -> ExportMetricsServiceRequest {
     ExportMetricsServiceRequest {
         resource_metrics: callers.filter_map(resource).collect(),
     }
+}
+
+/// Adds a copy of each metric that has one of the [`HTTP_NAMES`], if those are wanted.
+fn with_http_names(mut metrics: Vec<Metric>, are_wanted: bool) -> Vec<Metric> {
+    for (own, name) in HTTP_NAMES.into_iter().filter(|_| are_wanted) {
+        let copy = metrics.iter().find(|metric| metric.name == own).cloned();
+        metrics.extend(copy.map(|copy| Metric {
+            name: name.to_owned(),
+            ..copy
+        }));
+    }
+    metrics
 }
 
 /// The metrics of one caller.
@@ -212,7 +237,7 @@ fn metrics(totals: &[Total], now: u64) -> Vec<Metric> {
         })
     };
     let open = totals.iter().map(|total| point(total, None, total.open)).collect();
-    let mut metrics = vec![metric("http.client.open_connections", "{connection}", OPEN_HELP, sum(open, false))];
+    let mut metrics = vec![metric(HTTP_NAMES[0].0, "{connection}", OPEN_HELP, sum(open, false))];
     for counter in COUNTERS {
         let mut points = Vec::new();
         for total in totals {
@@ -240,7 +265,7 @@ fn metrics(totals: &[Total], now: u64) -> Vec<Metric> {
             data_points,
             aggregation_temporality,
         });
-        metrics.push(metric("http.client.request.duration", "s", DURATION_HELP, times));
+        metrics.push(metric(HTTP_NAMES[1].0, "s", DURATION_HELP, times));
     }
     metrics
 }

@@ -37,6 +37,8 @@ pub struct Otlp {
     pub ca_file: Option<PathBuf>,
     /// Sent with each request, such as `authorization`.
     pub headers: BTreeMap<String, Secret<String>>,
+    /// Also sends two metrics under their names `http.client.*`. Turn it off if applications send these names themselves.
+    pub http_names: bool,
 }
 
 impl Default for Settings {
@@ -57,6 +59,7 @@ impl Default for Otlp {
             interval: Duration::from_secs(60),
             ca_file: None,
             headers: BTreeMap::new(),
+            http_names: true,
         }
     }
 }

@@ -120,7 +120,7 @@ impl<'a> StreamTask<'a> {
                         return Ok(Left::Orderly("the proxy left"));
                     }
                     // A stopping Envoy closes the connection, not the stream. An earlier drain shows that the stop was intended.
-                    Err(_) if self.drained() => {
+                    Err(_) if self.drained() || self.registration.has_announced_stop() => {
                         info!("proxy left");
                         return Ok(Left::Orderly("the proxy left after its drain"));
                     }
@@ -155,6 +155,7 @@ impl<'a> StreamTask<'a> {
             let snapshot = built.snapshot.clone();
             return self.handle(Event::Snapshot(snapshot)).await;
         }
+        let current_until = self.registration.take_current_until();
         let world = self.server.worlds.borrow().clone();
         if !world.has_seen(self.proxy, self.registration.stream()) {
             return Ok(());
@@ -178,10 +179,14 @@ impl<'a> StreamTask<'a> {
         self.server.metrics.built();
         self.stage("built", snapshot.global);
         let snapshot = Arc::new(snapshot);
-        let change = self
-            .built
-            .as_ref()
-            .map(|old| traffic::revision(&mesh.zone, &old.snapshot, &snapshot));
+        let change = self.built.as_ref().and_then(|old| match only_endpoints {
+            // Envoy may not have been sent all of the earlier change yet.
+            true => old.change.clone(),
+            false => {
+                let before = current_until.unwrap_or((old.snapshot.zone_revision, old.snapshot.global));
+                Some(traffic::revision(&mesh.zone, before, &snapshot))
+            }
+        });
         self.built = Some(Built {
             snapshot: snapshot.clone(),
             change,

@@ -79,6 +79,7 @@ fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Va
         "dynamicMetadata": request.dynamic_metadata,
         "ipv6Enabled": request.ipv6_enabled,
         crate::dp::metadata::SOCKET_OPTIONS: "1",
+        crate::dp::metadata::DELAYS_TCP_ROUTES: "1",
         PROXY: about(registered),
     });
     if let Value::Object(fields) = &mut metadata {
@@ -234,6 +235,7 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
         "admin": {"address": {"pipe": {"path": socket, "mode": 0o600}}},
         "layered_runtime": {"layers": [{"name": "kuma", "static_layer": {
             "re2.max_program_size.error_level": 4_294_967_295u64, "re2.max_program_size.warn_level": 1000,
+            "envoy.reloadable_features.tcp_proxy_delay_route_selection": true,
             cluster::BY_OWN_CLUSTER: 100, cluster::BY_ADS_CLUSTER: 0}}]},
         "default_regex_engine": {"name": "envoy.regex_engines.google_re2", "typed_config": {
             "@type": "type.googleapis.com/envoy.extensions.regex_engines.v3.GoogleRE2"}},

@@ -72,9 +72,9 @@ const SOME_CALLS: u64 = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Kind {
-    /// Answered with 500 to 599, or not at all.
+    /// Got a server error or no complete answer.
     Failed,
-    /// Answered with 400 to 499.
+    /// Got status 400 to 499, or a gRPC status that blames the caller.
     Refused,
     /// Took longer than 95 % of the edge's calls of the past hour.
     Slow,
@@ -127,6 +127,9 @@ pub struct Trouble {
     pub share: f64,
     /// Number of bad calls since the trouble began.
     pub bad: u64,
+    /// Seconds since the last bad call, if good calls have followed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovering: Option<u64>,
 }
 
 /// What [`crate::cause`] needs to know about an edge.
@@ -139,6 +142,21 @@ pub struct Health {
     pub called_since: Option<u64>,
     /// If the edge is degraded: the start of the step with the last good call, and of the step with the first bad call.
     pub worse_since: Option<(u64, u64)>,
+    /// The edge has an [`crate::outage`], whose start is known to a few seconds.
+    #[serde(default)]
+    pub is_sudden: bool,
+}
+
+impl Health {
+    /// Returns the health of an edge whose outage began at `since`, and has not grown after `worst_since`. A change near either time may be its cause.
+    pub fn of_outage(since: u64, worst_since: u64, now: u64) -> Self {
+        Self {
+            evidence: MAX_EVIDENCE,
+            called_since: Some(now),
+            worse_since: Some((since, worst_since)),
+            is_sudden: true,
+        }
+    }
 }
 
 /// Tests one edge. The zone control plane keeps one per edge.
@@ -146,6 +164,8 @@ pub struct Health {
 pub struct Watch {
     tests: [Test; 3],
     latency: LatencyBaseline,
+    /// The usual 95th percentile at the last step without evidence of slow calls.
+    p95_before: Option<f64>,
     /// The newest steps that together have ten calls: start time and number of calls.
     newest: VecDeque<(u64, u64)>,
 }
@@ -167,6 +187,8 @@ struct Test {
     part_seconds: u64,
     /// Unknown until the first part is complete.
     usual: Option<f64>,
+    /// The usual share when the evidence began. A short history goes on learning during trouble.
+    usual_before: f64,
     evidence: f64,
     /// Start of the last step with calls and without evidence.
     last_good: Option<u64>,
@@ -195,6 +217,7 @@ impl Default for Watch {
         Self {
             tests: [Kind::Failed, Kind::Refused, Kind::Slow].map(Test::new),
             latency: LatencyBaseline::default(),
+            p95_before: None,
             newest: VecDeque::new(),
         }
     }
@@ -206,17 +229,34 @@ impl Watch {
         self.tests.iter().all(|test| test.usual.is_none())
     }
 
-    /// The 95th percentile of the edge's latency in the past hour, in milliseconds.
+    /// The 95th percentile of the edge's latency in the past hour, in milliseconds. While calls are slow, it is the one from before.
     pub fn usual_p95(&self) -> Option<f64> {
-        self.latency.usual()
+        self.p95_before.or_else(|| self.latency.usual())
+    }
+
+    /// The usual share of bad calls of one kind, if the edge has a history.
+    pub fn usual(&self, kind: Kind) -> Option<f64> {
+        self.tests.iter().find(|test| test.kind == kind)?.usual
     }
 
     /// Adds the counts of the `seconds` before `now`. Call it even without calls: trouble ends after five idle minutes.
     pub fn count(&mut self, now: u64, seconds: u64, counts: &Counts, usual: &Usual) {
+        if self.tests.iter().all(|test| test.kind != Kind::Slow || test.evidence <= 0.0) {
+            self.p95_before = self.latency.usual();
+        }
         self.take(&self.step(now, seconds, counts), usual);
         if self.tests.iter().all(|test| test.learns(now)) {
             self.latency.take(seconds, &counts.latency);
         }
+    }
+
+    /// Forgets the current troubles and the newest calls, because an [`crate::outage`] has taken them over. They must not become the baseline.
+    pub(crate) fn forget_newest(&mut self) {
+        for test in &mut self.tests {
+            test.end();
+            (test.part, test.part_seconds) = (Tally::default(), 0);
+        }
+        (self.latency.part, self.latency.part_seconds) = (Latency::default(), 0);
     }
 
     /// Learns the baseline from counts recorded before this process started. They raise no alarm. Pass the oldest first.
@@ -282,6 +322,7 @@ impl Watch {
             evidence: self.tests.iter().map(|test| test.evidence).fold(0.0, f64::max),
             called_since: self.newest.front().filter(|_| enough).map(|(begin, _)| *begin),
             worse_since: good.zip(since),
+            is_sudden: false,
         }
     }
 }
@@ -372,6 +413,7 @@ impl Test {
             part: Tally::default(),
             part_seconds: 0,
             usual: None,
+            usual_before: 0.0,
             evidence: 0.0,
             last_good: None,
             since: 0,
@@ -407,6 +449,7 @@ impl Test {
         }
         if self.evidence <= 0.0 {
             self.since = begin;
+            self.usual_before = usual;
             self.counted = Tally::default();
         }
         let bad = self.kind.bad(usual);
@@ -475,9 +518,10 @@ impl Test {
             kind: self.kind,
             level: self.level?,
             since: self.since,
-            usual: self.usual?,
+            usual: self.usual_before,
             share: self.counted.share(0.0, 0.0),
             bad: self.counted.bad.into(),
+            recovering: None,
         })
     }
 }

@@ -1,0 +1,54 @@
+//! What a zone reports about its degraded edges. [`crate::lookout`] writes it, and [`crate::alarms`] reads the findings of all zones.
+use serde::{Deserialize, Serialize};
+
+use crate::cause::{Others, Revision};
+use crate::counts::Counts;
+use crate::detector::{Health, Trouble};
+use crate::edge::{Callee, Edge};
+
+/// A zone's report of degraded edges and of the changes that may explain them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Findings {
+    pub edges: Vec<Noticed>,
+    #[serde(default)]
+    pub changes: Vec<Touched>,
+    /// Number of edges that have calls but no baseline yet.
+    #[serde(default)]
+    pub new_edges: usize,
+    /// The other zones of which no ingress responds to this zone's control plane, each with its mesh.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable_zones: Vec<(String, String)>,
+}
+
+/// A degraded edge.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Noticed {
+    #[serde(flatten)]
+    pub edge: Edge,
+    pub troubles: Vec<Trouble>,
+    pub health: Health,
+    /// The edge's baseline 95th percentile, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usual_p95: Option<f64>,
+    /// The counts of the last minute, or since the trouble began if that is later.
+    pub counts: Counts,
+    /// The seconds that `counts` covers. `None`: a minute.
+    #[serde(default)]
+    pub seconds: Option<u64>,
+}
+
+/// A change, and what it touched in a zone.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Touched {
+    #[serde(flatten)]
+    pub revision: Revision,
+    /// The degraded edges that it touched: index in [`Findings::edges`], and time of the change.
+    pub edges: Vec<(usize, u64)>,
+    /// Counts of the touched edges that are not degraded.
+    pub others: Others,
+    /// The zone's services whose inbound configuration changed: mesh, service and time.
+    #[serde(default)]
+    pub services: Vec<(String, Callee, u64)>,
+}

@@ -1,0 +1,294 @@
+//! Detects an outage of an edge within seconds: nearly all of its calls, or a large part of them, fail or are refused.
+//!
+//! [`crate::detector`] finds much smaller changes, and for that needs two minutes of history and two more of evidence. This test needs no history.
+//! It looks for the run of recent steps with the most bad calls above a threshold, and requires bad calls in each third of that run.
+use crate::counts::Counts;
+use crate::detector::{Kind, Level, Trouble};
+use crate::ledger::{RECENT, Recent};
+use crate::reason::Reason;
+
+/// Seconds between two checks.
+pub const STEP: u64 = 2;
+
+/// The least that a run of bad calls must have to be an outage.
+struct Rule {
+    seconds: u64,
+    bad_calls: f64,
+}
+
+/// The rule for a run in which [`TOTAL_SHARE`] of the calls are bad. The restart of a single instance is usually shorter.
+const TOTAL: Rule = Rule {
+    seconds: 12,
+    bad_calls: 5.0,
+};
+const TOTAL_SHARE: f64 = 0.8;
+/// The rule for a run whose share of bad calls is [`PARTIAL_RISE`] above the usual one, and at least twice that.
+const PARTIAL: Rule = Rule {
+    seconds: 30,
+    bad_calls: 15.0,
+};
+const PARTIAL_RISE: f64 = 0.15;
+/// Calls before a run that give a usual share.
+const LEAST_BEFORE: f64 = 10.0;
+/// An outage ends when the share of bad calls has been within [`RECOVERED_RISE`] of the usual one for this many seconds.
+const RECOVERED_SECONDS: u64 = 20;
+const RECOVERED_RISE: f64 = 0.05;
+/// Calls count as recovering when this many of them would have been bad at the earlier share, and none was.
+const EXPECTED_BAD: f64 = 5.0;
+/// After this many seconds, a partial outage is compared with the newest usual share.
+const ACCEPTED: u64 = 3600;
+
+/// An edge's ongoing outage of one kind.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Outage {
+    pub trouble: Trouble,
+    /// When it became as bad as it is, in seconds since 1970. That is after its start, if a partial outage has become total.
+    pub worst_since: u64,
+}
+
+/// What is known about an edge beside its recent calls.
+#[derive(Clone, Copy, Debug)]
+pub struct Baseline {
+    /// The usual share of bad calls, if the edge has a history.
+    pub usual: Option<f64>,
+    /// Failures are an outage only if earlier calls succeeded. Calls to arbitrary addresses outside of the mesh often fail by design.
+    pub needs_good_past: bool,
+    /// When the edge's last outage ended, in seconds since 1970. Its bad calls must not begin another one.
+    pub last_end: u64,
+}
+
+/// Bad calls and all calls.
+#[derive(Clone, Copy, Debug, Default)]
+struct Tally {
+    bad: f64,
+    calls: f64,
+    /// The bad calls that a permission or a rate limit refused.
+    denied: f64,
+}
+
+impl Tally {
+    #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+    fn of(kind: Kind, counts: &Counts) -> Self {
+        let bad = if kind == Kind::Refused {
+            counts.refused()
+        } else {
+            counts.failures()
+        };
+        Self {
+            bad: bad as f64,
+            calls: counts.calls() as f64,
+            denied: counts.calls_with(Reason::is_denial) as f64,
+        }
+    }
+
+    fn sum<'a>(steps: impl IntoIterator<Item = &'a (u64, Self)>) -> Self {
+        steps.into_iter().fold(Self::default(), |sum, (_, step)| Self {
+            bad: sum.bad + step.bad,
+            calls: sum.calls + step.calls,
+            denied: sum.denied + step.denied,
+        })
+    }
+
+    fn share(self) -> f64 {
+        (self.bad / self.calls.max(1.0)).min(1.0)
+    }
+}
+
+/// The tallies of the last two minutes, each with its time, oldest first.
+fn tallies(kind: Kind, recent: Recent<'_>, now: u64) -> Vec<(u64, Tally)> {
+    let steps = recent.steps.iter().filter(|step| step.begin + RECENT > now);
+    steps.map(|step| (step.begin, Tally::of(kind, &step.counts))).collect()
+}
+
+/// Returns the newest steps whose share of bad calls is at least `share`, with their start time, if they meet the rule.
+fn find_run(steps: &[(u64, Tally)], share: f64, rule: &Rule) -> Option<(u64, Tally)> {
+    let (mut excess, mut best) = (0.0, (0.0, steps.len()));
+    for (index, (_, step)) in steps.iter().enumerate().rev() {
+        excess += step.bad - share * step.calls;
+        if excess > best.0 {
+            best = (excess, index);
+        }
+    }
+    let run = steps.get(best.1..)?;
+    let (first, last) = (run.first()?.0, run.last()?.0);
+    let (tally, seconds) = (Tally::sum(run), last - first);
+    let is_bad = |third: u64| {
+        let part = Tally::sum(run.iter().filter(|(at, _)| (at - first) * 3 / (seconds + 1) == third));
+        part.bad >= share * part.calls * 0.75
+    };
+    // The first bad calls may share their step with good ones.
+    let before = steps.get(..best.1)?.last().filter(|(_, step)| step.bad > 0.0);
+    let since = before.map_or(first, |(at, _)| *at);
+    (seconds >= rule.seconds && tally.bad >= rule.bad_calls && (0..3).all(is_bad)).then_some((since, tally))
+}
+
+impl Outage {
+    /// Returns the outage that an edge's recent calls show, if any.
+    pub fn begin(kind: Kind, recent: Recent<'_>, baseline: Baseline, now: u64) -> Option<Self> {
+        let mut steps = tallies(kind, recent, now);
+        steps.retain(|(at, _)| *at >= baseline.last_end);
+        let least = |usual: f64| (usual + PARTIAL_RISE).max(2.0 * usual);
+        let total = find_run(&steps, TOTAL_SHARE, &TOTAL);
+        let (since, run) = total.or_else(|| find_run(&steps, least(baseline.usual.unwrap_or(0.0)), &PARTIAL))?;
+        let all = Tally::of(kind, recent.total);
+        let own = Tally::sum(steps.iter().filter(|(at, _)| *at >= since));
+        let before = (all.calls - own.calls >= LEAST_BEFORE).then(|| ((all.bad - own.bad) / (all.calls - own.calls)).clamp(0.0, 1.0));
+        let usual = baseline.usual.or(before);
+        let is_never_normal = !baseline.needs_good_past && (kind == Kind::Failed || run.denied * 2.0 > run.bad);
+        let is_outage = match usual {
+            _ if total.is_some() && is_never_normal => true,
+            // A history that consists of bad calls has the usual share 0.5.
+            Some(usual) => usual < 0.4 && run.share() >= least(usual),
+            None => is_never_normal,
+        };
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a sum of counts")]
+        let trouble = Trouble {
+            kind,
+            level: Level::Alarm,
+            // The calls of a step were made before it was reported.
+            since: since.saturating_sub(STEP),
+            usual: usual.unwrap_or(0.0),
+            share: run.share(),
+            bad: run.bad as u64,
+            recovering: None,
+        };
+        is_outage.then_some(Self {
+            trouble,
+            worst_since: trouble.since,
+        })
+    }
+
+    /// Whether nearly all calls are bad.
+    pub fn is_total(&self) -> bool {
+        self.trouble.share >= TOTAL_SHARE
+    }
+
+    /// Whether it is partial, and has lasted so long that the baseline learns from its calls.
+    pub fn may_become_usual(&self, now: u64) -> bool {
+        now >= self.trouble.since + ACCEPTED && !self.is_total()
+    }
+
+    /// Whether the outage is over: the calls are as good as before it, or there have been none for two minutes.
+    pub fn is_over(&self, recent: Recent<'_>, baseline: Baseline, now: u64) -> bool {
+        let Trouble { kind, share, .. } = self.trouble;
+        let learned = baseline.usual.filter(|_| self.may_become_usual(now));
+        let usual = learned.unwrap_or(self.trouble.usual).min(0.5);
+        let steps = tallies(kind, recent, now);
+        // A total outage needs fewer good calls as proof than a partial one.
+        let mut calls = 0.0;
+        let newest = steps.iter().rev().take_while(|(at, step)| {
+            let is_needed = at + RECOVERED_SECONDS >= now || calls * share < EXPECTED_BAD;
+            calls += step.calls;
+            is_needed
+        });
+        Tally::sum(newest).share() <= usual + RECOVERED_RISE
+    }
+}
+
+/// Returns the seconds since an edge's last bad call, if enough good calls have followed to show that its trouble is ending.
+pub fn recovering(trouble: &Trouble, recent: Recent<'_>, now: u64) -> Option<u64> {
+    let steps = tallies(trouble.kind, recent, now);
+    let good = steps.iter().rev().take_while(|(_, step)| step.bad == 0.0);
+    let seconds = now.saturating_sub(good.clone().last()?.0);
+    let is_proven = trouble.kind != Kind::Slow && seconds >= 2 * STEP && Tally::sum(good).calls * trouble.share >= EXPECTED_BAD;
+    is_proven.then_some(seconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+    use crate::ledger::Step;
+
+    const START: u64 = 1_800_000_000;
+
+    /// Plays calls, which are reported each `interval`. `bad` gives the share of bad calls at a second. Returns when outages began and ended.
+    fn play(reason: Reason, interval: u64, rate: u64, bad: impl Fn(u64) -> f64) -> Vec<u64> {
+        let kind = if reason.is_refusal() { Kind::Refused } else { Kind::Failed };
+        let (mut steps, mut total, mut outage, mut changes) = (VecDeque::new(), Counts::default(), None::<Outage>, Vec::new());
+        let mut baseline = Baseline {
+            usual: None,
+            needs_good_past: false,
+            last_end: 0,
+        };
+        let (mut counts, mut owed) = (Counts::default(), 0.0);
+        for second in 1..400 {
+            for _ in 0..rate {
+                counts.requests += 1;
+                owed += bad(second);
+                if owed >= 1.0 {
+                    owed -= 1.0;
+                    counts.add_reason(reason, 1);
+                    *if reason.is_refusal() {
+                        &mut counts.status_4xx
+                    } else {
+                        &mut counts.status_5xx
+                    } += 1;
+                }
+            }
+            let now = START + second;
+            if second % interval == 0 {
+                total.add(&counts);
+                let counts = std::mem::take(&mut counts);
+                steps.push_back(Step { begin: now, counts });
+            }
+            let recent = Recent {
+                steps: &steps,
+                total: &total,
+            };
+            let next = match outage {
+                Some(outage) => Some(outage).filter(|outage| !outage.is_over(recent, baseline, now)),
+                None => Outage::begin(kind, recent, baseline, now),
+            };
+            changes.extend((next.is_some() != outage.is_some()).then_some(second));
+            if outage.is_some() {
+                baseline.last_end = now;
+            }
+            outage = next;
+        }
+        changes
+    }
+
+    fn during(seconds: std::ops::Range<u64>, share: f64) -> impl Fn(u64) -> f64 {
+        move |second| if seconds.contains(&second) { share } else { 0.0 }
+    }
+
+    #[test]
+    fn a_total_outage_is_found_within_thirty_seconds_and_ends_once() {
+        for (interval, rate) in [(2, 1), (2, 500), (6, 3)] {
+            for reason in [Reason::Timeout, Reason::Status(403), Reason::Status(404)] {
+                let changes = play(reason, interval, rate, during(101..200, 1.0));
+                assert!(
+                    matches!(changes[..], [111..=125, 200..=230]),
+                    "{reason:?} {interval} {rate}: {changes:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn one_bad_instance_of_three_is_found_within_a_minute() {
+        let changes = play(Reason::Status(500), 2, 3, during(101..200, 0.34));
+        assert!(matches!(changes[..], [130..=145, 200..=230]), "{changes:?}");
+    }
+
+    #[test]
+    fn calls_that_never_worked_are_an_outage_unless_their_answer_can_be_normal() {
+        let count = |reason| play(reason, 2, 5, |_| 1.0).len();
+        assert_eq!([Reason::Closed, Reason::GrpcStatus(7), Reason::Status(404)].map(count), [1, 1, 0]);
+    }
+
+    #[test]
+    fn restarts_and_a_few_failures_are_no_outage() {
+        let restarts = |second| if second % 50 < 8 { 1.0 } else { 0.0 };
+        for changes in [
+            play(Reason::Closed, 2, 50, during(100..110, 1.0)),
+            play(Reason::Closed, 2, 50, during(100..120, 0.4)),
+            play(Reason::Closed, 2, 50, restarts),
+            play(Reason::Status(500), 2, 50, |_| 0.1),
+        ] {
+            assert_eq!(changes, [0; 0]);
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! Counts each call once, by how it ended for the application that made it.
+//!
+//! Envoy's cluster counters follow the HTTP status of each try. They miss gRPC statuses, answers that break off, callers that give up, calls that
+//! Envoy answers itself, and TCP connections that the other side closes. So each outbound listener has an access logger that increments a counter
+//! whose name holds the call's outcome. This module has both ends of that format: the tags for the zone, and the parser for the sidecar.
+//!
+//! ```text
+//! ursa_calls.http.call.FLAGS GRPC_STATUS STATUS CLUSTER LISTENER
+//! ursa_calls.tcp.call.FLAGS CLOSE_REASON CLUSTER LISTENER[.answer.ANSWER]
+//! ursa_failures.calls.at.CLUSTER HOST
+//! ```
+//! A field without a value is empty, except that no flag is `-`.
+//! Source: Envoy, `extensions/access_loggers/stats/v3/stats.proto`, and `%RESPONSE_FLAGS%` in its page "Substitution formatter".
+//! `chaos-tests/tests/it/outages` compares the result with what callers see.
+use std::collections::BTreeMap;
+
+use crate::counts::Counts;
+use crate::reason::Reason;
+
+/// The feature by which a sidecar says that it reads these counters.
+pub const FEATURE: &str = "feature-call-outcomes";
+/// The name that stands for all addresses outside of the mesh, as a listener and as a called service.
+pub const PASSTHROUGH: &str = "passthrough";
+/// The listener of a gateway, which stands for no single service.
+pub const ABSENT: &str = "-";
+
+/// Prefix of the counters of calls, and the most that an Envoy keeps. A server can invent any number of gRPC statuses.
+pub const CALLS: (&str, u32) = ("ursa_calls", 50_000);
+/// Prefix of the counters of failures by instance, and the most that an Envoy keeps. Instances come and go, and their counters stay.
+pub const FAILURES: (&str, u32) = ("ursa_failures", 2_000);
+
+/// The start of the tag `call` of an HTTP request.
+pub const HTTP_RESULT: &str = "%RESPONSE_FLAGS% %GRPC_STATUS_NUMBER% %RESPONSE_CODE%";
+/// The values of [`HTTP_RESULT`] that begin like this are no failure of an instance.
+pub const HTTP_NO_FAILURE: [&str; 4] = ["-  2", "- 0 ", "-  3", "-  4"];
+/// The start of the tag `call` of a TCP connection.
+pub const TCP_RESULT: &str = "%RESPONSE_FLAGS% %DOWNSTREAM_LOCAL_CLOSE_REASON%";
+/// The input of the tag `answer` of a TCP connection. The zone's rules turn it into [`BRIEF`], [`SILENT`] or no tag.
+pub const TCP_BYTES: &str = "%BYTES_SENT% %BYTES_RECEIVED% %DURATION%";
+/// The `answer` of a connection that carried no byte and lasted under a second, as that of a port check does; and its pattern.
+pub const BRIEF: (&str, &str) = ("brief", "0 0 [0-9]{1,3}");
+/// The `answer` of any other connection on which the service sent no byte; and its prefix.
+pub const SILENT: (&str, &str) = ("silent", "0 ");
+/// The field that names the cluster of a call.
+pub const CLUSTER: &str = "%UPSTREAM_CLUSTER_RAW%";
+/// The field that names the instance of a call: its address, or in another zone its SNI.
+pub const HOST: &str = "%UPSTREAM_HOST_NAME%";
+
+/// How one call ended.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outcome {
+    /// An HTTP request succeeded.
+    Answered,
+    /// The caller of an HTTP request left during the answer. That is normal for a stream.
+    Cancelled,
+    /// An HTTP request failed or was refused.
+    BadRequest(Reason),
+    /// The service sent something on a TCP connection.
+    AnsweredConnection,
+    /// The service sent nothing on a TCP connection. This holds the reason, in case that is a failure; `None` for a [`BRIEF`] connection.
+    SilentConnection(Option<Reason>),
+    /// A TCP connection reached no instance.
+    Unconnected(Reason),
+    /// A call to this instance may have failed. The call has another outcome too.
+    SuspectInstance(String),
+}
+
+/// The meaning of one counter's name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Counter<'a> {
+    /// The KRI of the called port, or [`PASSTHROUGH`].
+    pub called: &'a str,
+    pub outcome: Outcome,
+}
+
+impl<'a> Counter<'a> {
+    /// Parses the name of a counter. Returns `None` if it is in another form, or if the call was for no service.
+    pub fn parse(name: &'a str) -> Option<Self> {
+        if let Some(tag) = name.strip_prefix(FAILURES.0) {
+            let (called, host) = tag.strip_prefix(".calls.at.")?.split_once(' ')?;
+            // In another zone, the first label of the SNI is the instance's id.
+            let host = if host.contains(':') { host } else { host.split('.').next()? };
+            let outcome = Outcome::SuspectInstance(host.to_owned());
+            return (is_service(called) && !host.is_empty()).then_some(Self { called, outcome });
+        }
+        let (protocol, tag) = name.strip_prefix(CALLS.0)?.split_once(".call.")?;
+        let fields: Vec<&str> = tag.split(' ').collect();
+        let (outcome, cluster, listener) = match (protocol, &fields[..]) {
+            (".http", [flags, grpc, status, cluster, listener]) => {
+                let is_routed = is_service(cluster) || (*listener == PASSTHROUGH && !cluster.is_empty());
+                (
+                    of_request(flags, grpc.parse().ok(), status.parse().unwrap_or(0), is_routed),
+                    *cluster,
+                    *listener,
+                )
+            }
+            (".tcp", [flags, close, cluster, rest]) => {
+                let answer = |word: &'static str| Some((rest.strip_suffix(word)?.strip_suffix(".answer.")?, word));
+                let (listener, answer) = answer(BRIEF.0).or_else(|| answer(SILENT.0)).unwrap_or((rest, ""));
+                (of_connection(flags, close, answer, is_service(cluster)), *cluster, listener)
+            }
+            _ => return None,
+        };
+        let called = if is_service(cluster) { cluster } else { listener };
+        (called != ABSENT).then_some(Self { called, outcome })
+    }
+}
+
+fn is_service(cluster: &str) -> bool {
+    cluster.starts_with("kri_")
+}
+
+fn has(flags: &str, wanted: &[&str]) -> bool {
+    flags.split(',').any(|flag| wanted.contains(&flag))
+}
+
+/// Classifies a request. `status` is 0 if no answer began. For a gRPC call without a status, Envoy derives one from the HTTP status.
+fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> Outcome {
+    const SWITCHING_PROTOCOLS: u16 = 101;
+    const UNAVAILABLE: u64 = 14;
+    let reason = match status {
+        SWITCHING_PROTOCOLS => return Outcome::Answered,
+        _ if grpc == Some(0) => return Outcome::Answered,
+        _ if has(flags, &["UT", "SI", "DT", "UMSDR"]) => Reason::Timeout,
+        0 if has(flags, &["DC", "DR"]) => Reason::Abandoned,
+        ..400 if has(flags, &["DC", "DR"]) => return Outcome::Cancelled,
+        _ if has(flags, &["UH"]) => Reason::NoEndpoint,
+        _ if has(flags, &["UF"]) => Reason::Unreachable,
+        _ if has(flags, &["UO"]) => Reason::Overflow,
+        _ if has(flags, &["NR", "NC"]) => Reason::NoRoute,
+        400..500 => Reason::Status(status),
+        // Envoy's own answer to a gRPC call has status 200 and UNAVAILABLE.
+        200..400 if has(flags, &["UR", "UC", "UPE", "LR"]) && grpc != Some(UNAVAILABLE) => Reason::BrokeOff,
+        _ if status == 0 || has(flags, &["UR", "UC", "UPE", "LR"]) => Reason::Closed,
+        200..400 if grpc.is_none() => return Outcome::Answered,
+        _ if !is_routed => Reason::NoRoute,
+        _ => match grpc.filter(|_| status == 200) {
+            Some(grpc) => u8::try_from(grpc).map_or(Reason::Other, Reason::GrpcStatus),
+            None => Reason::Status(status),
+        },
+    };
+    Outcome::BadRequest(reason)
+}
+
+/// Classifies a connection. A failed try leaves its flag even if a later one succeeds, so only the reason of the close shows that all failed.
+fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Outcome {
+    // Envoy's word is `tcp_initializion_failure`.
+    if close.starts_with("tcp_initializ") {
+        return Outcome::Unconnected(match () {
+            () if has(flags, &["UO"]) => Reason::Overflow,
+            () if has(flags, &["UF"]) => Reason::Unreachable,
+            () if is_service => Reason::NoEndpoint,
+            () => Reason::NoRoute,
+        });
+    }
+    match answer {
+        "" => Outcome::AnsweredConnection,
+        _ if has(flags, &["UR", "UC"]) => Outcome::SilentConnection(Some(Reason::Closed)),
+        _ if close.ends_with("timeout") => Outcome::SilentConnection(Some(Reason::Timeout)),
+        _ if answer == BRIEF.0 => Outcome::SilentConnection(None),
+        _ => Outcome::SilentConnection(Some(Reason::Abandoned)),
+    }
+}
+
+/// Calls by their outcome.
+pub type Outcomes = BTreeMap<Outcome, u64>;
+
+/// What Envoy's cluster counters add to the outcomes of TCP connections.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Connections {
+    /// Connections that the application has opened in this period. A connection has an outcome only when it ends.
+    pub opened: u64,
+    /// Connections of this period that the service or a timeout ended before the caller did.
+    pub ended_by_service: u64,
+    /// The service has sent something on some connection, at any time.
+    pub has_answered: bool,
+}
+
+/// Whether these are the outcomes of HTTP requests.
+pub fn is_http(outcomes: &Outcomes) -> bool {
+    let mut all = outcomes.keys();
+    all.any(|outcome| matches!(outcome, Outcome::Answered | Outcome::Cancelled | Outcome::BadRequest(_)))
+}
+
+/// The number of TCP connections among these outcomes.
+pub fn ended_connections(outcomes: &Outcomes) -> u64 {
+    let is_connection = |outcome: &Outcome| {
+        matches!(
+            outcome,
+            Outcome::AnsweredConnection | Outcome::SilentConnection(_) | Outcome::Unconnected(_)
+        )
+    };
+    outcomes
+        .iter()
+        .filter(|(outcome, _)| is_connection(outcome))
+        .map(|(_, calls)| calls)
+        .sum()
+}
+
+/// Replaces the requests in `counts`, which Envoy's cluster has counted, with the `outcomes` of the same period.
+pub fn count_requests(counts: &mut Counts, outcomes: &Outcomes) {
+    (counts.requests, counts.status_4xx, counts.status_5xx) = (0, 0, 0);
+    for (outcome, calls) in outcomes {
+        match outcome {
+            Outcome::Answered => {}
+            Outcome::Cancelled => counts.inconclusive += calls,
+            Outcome::BadRequest(reason) => {
+                counts.add_reason(*reason, *calls);
+                *if reason.is_refusal() {
+                    &mut counts.status_4xx
+                } else {
+                    &mut counts.status_5xx
+                } += calls;
+            }
+            _ => continue,
+        }
+        counts.requests += calls;
+    }
+    add_instances(counts, outcomes);
+}
+
+/// Replaces the connections in `counts`, which include each retry, with the `outcomes` of the same period.
+///
+/// Some protocols never answer, such as syslog. So a connection without an answer has failed only if the service closed it, or if the service
+/// has answered on other connections.
+pub fn count_connections(counts: &mut Counts, outcomes: &Outcomes, connections: Connections) {
+    let calls_of = |wanted: Outcome| outcomes.get(&wanted).copied().unwrap_or(0);
+    let [reset, timed_out, silent, brief] = [Some(Reason::Closed), Some(Reason::Timeout), Some(Reason::Abandoned), None]
+        .map(|reason| calls_of(Outcome::SilentConnection(reason)));
+    let mut ended_by_service = connections.ended_by_service.saturating_sub(timed_out);
+    let [closed_silent, closed_brief, cut] = [silent, brief, calls_of(Outcome::AnsweredConnection)].map(|calls| {
+        let ended = calls.min(ended_by_service);
+        ended_by_service -= ended;
+        ended
+    });
+    counts.inconclusive = cut + brief - closed_brief;
+    counts.add_reason(Reason::Closed, reset + closed_silent + closed_brief);
+    for (reason, calls) in [(Reason::Timeout, timed_out), (Reason::Abandoned, silent - closed_silent)] {
+        match connections.has_answered {
+            true => counts.add_reason(reason, calls),
+            false => counts.inconclusive += calls,
+        }
+    }
+    for (outcome, calls) in outcomes {
+        if let Outcome::Unconnected(reason) = outcome {
+            counts.add_reason(*reason, *calls);
+        }
+    }
+    counts.no_endpoint = calls_of(Outcome::Unconnected(Reason::NoEndpoint)).min(connections.opened);
+    counts.connections = connections.opened - counts.no_endpoint;
+    counts.connect_failures = counts.reasons.values().sum::<u64>() - counts.no_endpoint;
+    add_instances(counts, outcomes);
+}
+
+fn add_instances(counts: &mut Counts, outcomes: &Outcomes) {
+    for (outcome, calls) in outcomes {
+        if let (Outcome::SuspectInstance(host), false) = (outcome, counts.reasons.is_empty()) {
+            counts.add_instance(host, *calls);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(name: &str) -> (String, Outcome) {
+        let counter = Counter::parse(name).unwrap();
+        (counter.called.to_owned(), counter.outcome)
+    }
+
+    #[test]
+    fn a_request_is_judged_as_its_caller_saw_it() {
+        let bad = Outcome::BadRequest;
+        for (result, expected) in [
+            ("-  200", Outcome::Answered),
+            ("- 0 200", Outcome::Answered),
+            ("UR 0 200", Outcome::Answered),
+            ("DC  101", Outcome::Answered),
+            ("DR 2 200", Outcome::Cancelled),
+            ("- 13 200", bad(Reason::GrpcStatus(13))),
+            ("- 4000 200", bad(Reason::Other)),
+            ("- 14 503", bad(Reason::Status(503))),
+            ("-  403", bad(Reason::Status(403))),
+            ("UR  413", bad(Reason::Status(413))),
+            ("URX  500", bad(Reason::Status(500))),
+            ("UT  200", bad(Reason::Timeout)),
+            ("DC  0", bad(Reason::Abandoned)),
+            ("UR  200", bad(Reason::BrokeOff)),
+            ("UC 14 200", bad(Reason::Closed)),
+            ("UF,URX  503", bad(Reason::Unreachable)),
+        ] {
+            let found = outcome(&format!("ursa_calls.http.call.{result} kri_b kri_a"));
+            assert_eq!(found, ("kri_b".to_owned(), expected), "{result}");
+        }
+        assert_eq!(
+            outcome("ursa_calls.http.call.-  500  kri_a"),
+            ("kri_a".to_owned(), bad(Reason::NoRoute))
+        );
+        assert_eq!(outcome("ursa_calls.http.call.-  302  kri_a").1, Outcome::Answered);
+        assert_eq!(Counter::parse("ursa_calls.http.call.NR  404  -"), None, "no host of a gateway");
+    }
+
+    #[test]
+    fn names_with_dots_keep_them() {
+        let silent = outcome("ursa_calls.tcp.call.-  kri_a.b kri_a.b.answer.brief");
+        assert_eq!(silent, ("kri_a.b".to_owned(), Outcome::SilentConnection(None)));
+        let blocked = outcome("ursa_calls.tcp.call.UH tcp_initializion_failure:2 self_no passthrough.answer.brief");
+        assert_eq!(blocked, (PASSTHROUGH.to_owned(), Outcome::Unconnected(Reason::NoRoute)));
+        for (host, instance) in [("10.0.0.7:80", "10.0.0.7:80"), ("x7q.sni.msvc.default", "x7q")] {
+            let found = outcome(&format!("ursa_failures.calls.at.kri_a.b {host}"));
+            assert_eq!(found.1, Outcome::SuspectInstance(instance.to_owned()));
+        }
+    }
+
+    #[test]
+    fn a_silent_connection_fails_if_the_service_closed_it_or_usually_answers() {
+        let count = |reason, ended_by_service, has_answered| {
+            let mut counts = Counts::default();
+            let connections = Connections {
+                opened: 10,
+                ended_by_service,
+                has_answered,
+            };
+            count_connections(&mut counts, &[(Outcome::SilentConnection(reason), 10)].into(), connections);
+            (counts.calls(), counts.failed(), counts.inconclusive)
+        };
+        let silent = Some(Reason::Abandoned);
+        assert_eq!(count(silent, 0, false), (10, 0, 10), "a protocol without answers");
+        assert_eq!(count(None, 0, true), (10, 0, 10), "port checks");
+        assert_eq!(count(silent, 0, true), (10, 10, 0), "a service that hangs");
+        assert_eq!(count(None, 10, false), (10, 10, 0), "a caller without a permission");
+    }
+}

@@ -1,0 +1,91 @@
+//! Applies the permissions of a TCP port as soon as the TLS handshake has shown the caller.
+//!
+//! Envoy's RBAC filter decides only at the caller's first byte. Until then, a caller without a permission would get whatever a server sends first,
+//! such as MySQL's greeting. So the TCP proxy chooses its cluster after the handshake, and a denied caller gets one that does not exist. The RBAC
+//! filter stays behind this gate.
+//! Source: Envoy, `filters/network/rbac/v3/rbac.proto`; `envoy.tcp_proxy.cluster` in "Well known filter state objects". It needs the runtime flag
+//! `tcp_proxy_delay_route_selection`, which the bootstrap sets.
+
+use envoy_types::pb::{
+    envoy::config::accesslog::v3::{AccessLog, AccessLogFilter, ResponseFlagFilter, access_log_filter::FilterSpecifier},
+    google::protobuf::Any,
+};
+use ursa_model::kind::caller::{Match, SpiffeIdMatchType};
+
+use super::{caller, outcomes};
+use crate::plan::{
+    listener::TcpProxy,
+    permission::{Permission, Permissions},
+};
+
+/// The name of no cluster.
+const DENIED: &str = "self_denied";
+/// Maximum length of the expression. CEL's parser accepts 100,000 characters.
+pub(crate) const MAX_LENGTH: usize = 90_000;
+const ID: &str = "connection.uri_san_peer_certificate";
+
+/// Writes a text as a CEL literal that is also safe in a format string.
+fn literal(text: &str) -> String {
+    let escape = |letter: char| match letter.is_ascii_alphanumeric() || "/:._-".contains(letter) {
+        true => letter.to_string(),
+        false => format!("\\U{:08x}", u32::from(letter)),
+    };
+    format!("'{}'", text.chars().map(escape).collect::<String>())
+}
+
+/// The condition that a caller is in one of these lists. Exact ids, of which there may be hundreds, form one list.
+fn is_in(lists: &[Permission]) -> String {
+    let (mut ids, mut conditions) = (Vec::new(), Vec::new());
+    for Match { spiffe_id, sni } in lists.iter().flat_map(|list| &list.matches) {
+        let id = match spiffe_id {
+            Some(id) if id.kind == SpiffeIdMatchType::Prefix => Some(format!("{ID}.startsWith({})", literal(&id.value))),
+            Some(id) if sni.is_none() => {
+                ids.push(literal(&id.value));
+                continue;
+            }
+            id => id.as_ref().map(|id| format!("{ID} == {}", literal(&id.value))),
+        };
+        let sni = sni
+            .as_ref()
+            .map(|sni| format!("connection.requested_server_name == {}", literal(&sni.value)));
+        conditions.extend(id.into_iter().chain(sni).reduce(|id, sni| format!("{id} && {sni}")));
+    }
+    conditions.push(format!("{ID} in [{}]", ids.join(",")));
+    conditions.join(" || ")
+}
+
+/// The CEL expression for the cluster of a connection: `cluster` if the permissions allow its caller.
+pub(crate) fn expression(permissions: &Permissions, cluster: &str) -> String {
+    let (deny, allow) = (is_in(&permissions.deny), is_in(&permissions.allow));
+    format!("!({deny}) && ({allow}) ? {} : '{DENIED}'", literal(cluster))
+}
+
+/// Builds the filter that chooses the cluster. `None` if the proxy does not decide at the handshake.
+pub(super) fn filter(tcp: &TcpProxy) -> Option<Any> {
+    let permissions = tcp.permissions.as_ref().filter(|_| tcp.decides_at_handshake)?;
+    let format = format!("%CEL({})%", expression(permissions, &tcp.targets.first()?.cluster));
+    Some(caller::set_after_handshake("envoy.tcp_proxy.cluster", &format))
+}
+
+/// Builds the logger that counts the denied connections in the RBAC filter's own counter, which never sees them.
+pub(super) fn denials(tcp: &TcpProxy) -> Option<AccessLog> {
+    let flags = ResponseFlagFilter {
+        flags: vec!["NC".into(), "NR".into()],
+    };
+    tcp.decides_at_handshake.then(|| AccessLog {
+        filter: Some(AccessLogFilter {
+            filter_specifier: Some(FilterSpecifier::ResponseFlagFilter(flags)),
+        }),
+        ..outcomes::logger((&tcp.stat_prefix, 1), "rbac.denied", Vec::new())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_users_text_stays_a_literal() {
+        assert_eq!(literal("spiffe://a/b')%"), r"'spiffe://a/b\U00000027\U00000029\U00000025'");
+    }
+}

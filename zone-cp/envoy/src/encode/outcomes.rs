@@ -1,0 +1,139 @@
+//! The access loggers that count each call by its outcome. [`ursa_traffic::outcome`] has the format, and the sidecar reads the counters.
+//! Source: Envoy, `extensions/access_loggers/stats/v3/stats.proto`.
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::accesslog::v3::{AccessLog, access_log::ConfigType},
+            extensions::{
+                access_loggers::stats::v3::{
+                    Config,
+                    config::{Counter, Stat, Tag},
+                },
+                matching::{
+                    actions::transform_stat::v3::{
+                        TransformStat,
+                        transform_stat::{DropStat, DropTag, UpdateTag},
+                    },
+                    common_inputs::stats::v3::StatTagValueInput,
+                },
+            },
+            r#type::v3::Scope,
+        },
+        google::protobuf::UInt64Value,
+        xds::r#type::matcher::v3::{
+            Matcher, RegexMatcher,
+            matcher::{MatcherList, MatcherType, OnMatch, matcher_list::FieldMatcher},
+            regex_matcher::{EngineType, GoogleRe2},
+            string_matcher::MatchPattern,
+        },
+    },
+    util::pack_any,
+};
+use ursa_traffic::outcome::{
+    BRIEF, CALLS, CLUSTER, FAILURES, HOST, HTTP_NO_FAILURE, HTTP_RESULT, PASSTHROUGH, SILENT, TCP_BYTES, TCP_RESULT,
+};
+
+use super::{
+    common::uint,
+    predicate::{act, single},
+};
+
+/// What a rule does with a tag.
+#[derive(Clone, Copy)]
+enum Action {
+    DropCounter,
+    DropTag,
+    SetTag(&'static str),
+}
+
+/// Builds the loggers of an HTTP connection manager. `listener` names what its calls are for.
+pub(super) fn of_requests(listener: &str) -> Vec<AccessLog> {
+    let call = tag("call", &format!("{HTTP_RESULT} {CLUSTER} {}", escape(listener)));
+    let rules = HTTP_NO_FAILURE.map(|start| (MatchPattern::Prefix(start.into()), Action::DropCounter));
+    let only_failures = with_rules(tag("result", HTTP_RESULT), rules, Action::DropTag);
+    loggers(listener, logger(CALLS, "http", vec![call]), only_failures)
+}
+
+/// Builds the loggers of a TCP proxy. `listener` names what its calls are for.
+pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
+    let call = tag("call", &format!("{TCP_RESULT} {CLUSTER} {}", escape(listener)));
+    let brief = MatchPattern::SafeRegex(RegexMatcher {
+        regex: BRIEF.1.into(),
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
+    });
+    let silent = || MatchPattern::Prefix(SILENT.1.into());
+    let rules = [(brief, Action::SetTag(BRIEF.0)), (silent(), Action::SetTag(SILENT.0))];
+    let answer = with_rules(tag("answer", TCP_BYTES), rules, Action::DropTag);
+    let only_silent = with_rules(tag("answer", TCP_BYTES), [(silent(), Action::DropTag)], Action::DropCounter);
+    loggers(listener, logger(CALLS, "tcp", vec![call, answer]), only_silent)
+}
+
+/// Adds the logger of failures by instance, whose `filter` drops the other calls. Addresses outside of the mesh are never collected.
+fn loggers(listener: &str, calls: AccessLog, filter: Tag) -> Vec<AccessLog> {
+    let failures = || logger(FAILURES, "calls", vec![filter, tag("at", &format!("{CLUSTER} {HOST}"))]);
+    [calls].into_iter().chain((listener != PASSTHROUGH).then(failures)).collect()
+}
+
+fn escape(text: &str) -> String {
+    text.replace('%', "%%")
+}
+
+/// Builds a logger with one counter. All listeners share its scope, so the counters outlive a listener that is replaced.
+pub(super) fn logger((prefix, limit): (&str, u32), name: &str, tags: Vec<Tag>) -> AccessLog {
+    let config = Config {
+        stats_scope: Some(Scope {
+            prefix: prefix.into(),
+            sharing_name: prefix.into(),
+            max_counters: Some(uint(limit)),
+            ..Scope::default()
+        }),
+        counters: vec![Counter {
+            stat: Some(Stat { name: name.into(), tags }),
+            value_fixed: Some(UInt64Value { value: 1 }),
+            ..Counter::default()
+        }],
+        ..Config::default()
+    };
+    AccessLog {
+        name: "envoy.access_loggers.stats".into(),
+        config_type: Some(ConfigType::TypedConfig(pack_any(config))),
+        filter: None,
+    }
+}
+
+fn tag(name: &str, format: &str) -> Tag {
+    Tag {
+        name: name.into(),
+        value_format: format.into(),
+        rules: None,
+    }
+}
+
+/// Adds rules to a tag. The first one that matches its value decides.
+fn with_rules(tag: Tag, rules: impl IntoIterator<Item = (MatchPattern, Action)>, otherwise: Action) -> Tag {
+    let rule = |(pattern, action)| FieldMatcher {
+        predicate: Some(single("value", pack_any(StatTagValueInput {}), pattern)),
+        on_match: Some(transform(action)),
+    };
+    let matchers = rules.into_iter().map(rule).collect();
+    let rules = Some(Matcher {
+        matcher_type: Some(MatcherType::MatcherList(MatcherList { matchers })),
+        on_no_match: Some(Box::new(transform(otherwise))),
+    });
+    Tag { rules, ..tag }
+}
+
+fn transform(action: Action) -> OnMatch {
+    let mut message = TransformStat::default();
+    match action {
+        Action::DropCounter => message.drop_stat = Some(DropStat {}),
+        Action::DropTag => message.drop_tag = Some(DropTag {}),
+        Action::SetTag(value) => {
+            message.update_tag = Some(UpdateTag {
+                new_tag_value: value.into(),
+            })
+        }
+    }
+    act("transform", pack_any(message))
+}
