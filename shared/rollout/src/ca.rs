@@ -94,7 +94,10 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
     waiting.truncate(rotation.issuing.len().max(1));
     for (name, ca) in waiting {
         if let Some(zone) = taking_part(rotation, survey).find(|zone| !zone.trusted.contains(&ca.fingerprint)) {
-            return Err(format!("zone {} does not have the new root of zone {name} yet", zone.zone));
+            return Err(match zone.zone == *name {
+                true => format!("zone {name} does not trust its own new root yet"),
+                false => format!("zone {} does not have the new root of zone {name} yet", zone.zone),
+            });
         }
         next.issuing.insert(name.clone(), ca.fingerprint.clone());
     }

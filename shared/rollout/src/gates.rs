@@ -11,20 +11,82 @@ use std::{
 use ursa_model::kind::rollout::Gate;
 use ursa_traffic::{Caller, Counts, Edge};
 
-use crate::{Sample, Scope};
+use crate::{Baseline, Sample, Scope};
 
 /// Natural logarithm of the likelihood ratio that one test needs. Independent calls reach it by chance in fewer than 1 of 100,000 tests.
 const EVIDENCE: f64 = 10.0;
+/// A rise of failed or refused calls by this much pauses a rollout already at this evidence. Few earlier calls cannot give more.
+const SUSPICION: (f64, f64) = (0.10, 3.0);
 /// Minimum number of bad calls for a finding.
 const LEAST_BAD: f64 = 5.0;
 /// Calls that a baseline needs.
 const LEAST_BASELINE: u64 = 10;
 /// Without a baseline, calls are compared with this many assumed good calls.
 const ASSUMED_CALLS: f64 = 100.0;
-/// A call is slow if it takes this many times the earlier 95th percentile, and this many milliseconds longer.
-const SLOW: (f64, f64) = (1.5, 10.0);
+/// A call is slow if it takes much longer than nearly all earlier calls.
+const SLOW_TAIL: Slow = Slow {
+    quantile: 0.95,
+    factor: 1.5,
+    milliseconds: 10.0,
+};
+/// A call is also slow if it takes very much longer than the typical earlier call. A few long downloads would otherwise hide all quick calls.
+const SLOW_TYPICAL: Slow = Slow {
+    quantile: 0.5,
+    factor: 3.0,
+    milliseconds: 100.0,
+};
+/// A rise of slow calls by this much is a finding even if calls without the changes are slow too.
+const MOSTLY_SLOW: f64 = 0.5;
 /// Seconds of a sample whose calls may not be reported yet.
 const UNREPORTED: u64 = 4;
+
+/// A call is slow if it takes `factor` times the `quantile` of the earlier calls, and `milliseconds` longer.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Slow {
+    quantile: f64,
+    factor: f64,
+    milliseconds: f64,
+}
+
+impl Slow {
+    /// The latency in milliseconds from which a call is slow.
+    fn limit(self, baseline: &Counts) -> Option<f64> {
+        let usual = baseline.latency.quantile(self.quantile)?;
+        Some((usual * self.factor).max(usual + self.milliseconds).ceil())
+    }
+}
+
+/// The kind of call that a test counts as bad.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Measure {
+    Failed,
+    Refused,
+    Slow(Slow),
+    /// Calls that may have been cut short: [`Counts::inconclusive`]. More of them pause a rollout.
+    Inconclusive,
+}
+
+impl Measure {
+    fn gate(self) -> Gate {
+        match self {
+            Self::Failed | Self::Inconclusive => Gate::Failed,
+            Self::Refused => Gate::Refused,
+            Self::Slow(_) => Gate::Slow,
+        }
+    }
+
+    /// The least rise of the share of bad calls that matters, if a `share` of the calls passes proxies with the changes.
+    ///
+    /// It is higher for refusals, which clients can cause themselves, and for slow calls, which a busy machine causes too.
+    fn least_rise(self, share: f64) -> f64 {
+        match self {
+            Self::Failed => 0.01 * share.max(0.1),
+            Self::Refused => 0.05 * share.max(0.1),
+            Self::Slow(_) => 0.10 * share.max(0.5),
+            Self::Inconclusive => 0.20 * share.max(0.25),
+        }
+    }
+}
 
 /// Calls that are tested together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +125,8 @@ pub struct Finding {
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     calls: f64,
+    /// The estimated number of calls that passed a proxy with the changes.
+    with_changes: f64,
     bad: f64,
     expected: f64,
     /// Calls that the prediction rests on.
@@ -74,7 +138,7 @@ struct Tally {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
-fn float(count: u64) -> f64 {
+pub(crate) fn float(count: u64) -> f64 {
     count as f64
 }
 
@@ -91,25 +155,32 @@ fn evidence((n, p): (f64, f64), (m, q): (f64, f64)) -> f64 {
 }
 
 impl Tally {
-    /// `None`: the gate cannot judge this edge.
-    fn of(gate: Gate, now: &Counts, baseline: Option<&Counts>) -> Option<Self> {
-        let limit = match gate {
-            Gate::Slow => Some(
-                baseline?
-                    .latency
-                    .quantile(0.95)
-                    .map(|p95| (p95 * SLOW.0).max(p95 + SLOW.1).ceil())?,
-            ),
+    /// `share` of the edge's calls pass a proxy with the changes. Returns `None` if the measure cannot judge this edge.
+    fn of(measure: Measure, now: &Counts, baseline: Option<&Counts>, share: f64) -> Option<Self> {
+        let limit = match measure {
+            // Many such calls are normal for streams, so only a rise says something.
+            Measure::Inconclusive if baseline.is_none() => return None,
+            // Errors are often quick, so a change that repairs them would look slow.
+            Measure::Slow(slow) => Some(slow.limit(baseline.filter(|calls| (calls.failed() + calls.refused()) * 3 < calls.calls())?)?),
             _ => None,
         };
         let count = |counts: &Counts| match limit {
             Some(limit) => (float(counts.latency.calls()), float(counts.latency.slower(limit))),
-            None if gate == Gate::Refused => (float(counts.calls()), float(counts.refused().min(counts.calls()))),
-            None => (float(counts.calls()), float(counts.failed().min(counts.calls()))),
+            None => {
+                let bad = match measure {
+                    Measure::Refused => counts.refused(),
+                    Measure::Inconclusive => counts.inconclusive,
+                    // Without outcomes, a timeout after the headers has no status of its own.
+                    _ if counts.classified == 0 => counts.failed().max(counts.timeouts),
+                    _ => counts.failed(),
+                };
+                (float(counts.calls()), float(bad.min(counts.calls())))
+            }
         };
         let ((calls, bad), (earlier, earlier_bad)) = (count(now), baseline.map_or((ASSUMED_CALLS, 0.0), count));
         (calls > 0.0).then(|| Self {
             calls,
+            with_changes: calls * share,
             bad,
             expected: calls * earlier_bad / earlier,
             baseline: earlier,
@@ -120,6 +191,7 @@ impl Tally {
 
     fn add(&mut self, other: &Self) {
         self.calls += other.calls;
+        self.with_changes += other.with_changes;
         self.bad += other.bad;
         self.expected += other.expected;
         self.baseline += other.baseline;
@@ -132,14 +204,9 @@ impl Tally {
     }
 
     /// The evidence that the calls are worse; zero if the difference is too small to matter.
-    fn evidence(&self, gate: Gate) -> f64 {
+    fn evidence(&self, measure: Measure) -> f64 {
         let (now, before) = self.shares();
-        // Use higher thresholds for refusals, which clients can cause themselves, and for slow calls: by definition, 5 % are above the p95.
-        let least_rise = match gate {
-            Gate::Refused => 0.05,
-            Gate::Slow => 0.10,
-            _ => 0.01,
-        };
+        let least_rise = measure.least_rise(self.with_changes / self.calls);
         let tolerated = before + before.min((1.0 - before) / 4.0).max(least_rise);
         match self.bad >= LEAST_BAD && now >= tolerated {
             true => evidence((self.calls, now), (self.baseline, before)),
@@ -151,17 +218,22 @@ impl Tally {
         (self.bad - self.expected) / self.calls
     }
 
-    fn text(&self, gate: Gate, group: &Group) -> String {
-        let what = match (gate, self.limit) {
-            (Gate::Slow, Some(limit)) => format!("took {limit} ms or longer"),
-            (Gate::Slow, None) => "were slow".to_owned(),
-            (Gate::Refused, _) => "were refused".to_owned(),
-            _ => "failed".to_owned(),
+    fn text(&self, measure: Measure, group: &Group) -> String {
+        let what = match (measure, self.limit) {
+            (Measure::Slow(_), Some(limit)) => format!("took {limit} ms or longer"),
+            (Measure::Slow(_), None) => "were slow".to_owned(),
+            (Measure::Refused, _) => "were refused".to_owned(),
+            (Measure::Inconclusive, _) => "were ended early or had no answer".to_owned(),
+            (Measure::Failed, _) => "failed".to_owned(),
         };
         let (now, before) = self.shares();
         let numbers = format!("{} of {} {group} {what} ({:.1} %)", self.bad, self.calls, now * 100.0);
         match self.lacks_baseline() {
             true => format!("{numbers}, and there are no earlier calls to compare with"),
+            false if measure == Measure::Inconclusive => format!(
+                "{numbers}, against {:.1} % before; Ursa cannot see whether their callers got what they needed",
+                before * 100.0
+            ),
             false => format!("{numbers}, against {:.1} % before", before * 100.0),
         }
     }
@@ -175,7 +247,7 @@ impl Tally {
 #[derive(Clone, Copy, Debug)]
 pub struct Comparison<'a> {
     pub scope: &'a Scope,
-    pub before: &'a Sample,
+    pub before: &'a Baseline,
     pub now: &'a Sample,
 }
 
@@ -186,33 +258,44 @@ impl Comparison<'_> {
         let mut by_caller: BTreeMap<&Caller, Counts> = BTreeMap::new();
         for (edge, counts) in self
             .before
+            .wave
             .edges
             .iter()
             .filter(|(edge, _)| self.scope.of_caller(edge).has_changes())
         {
-            by_caller.entry(&edge.from).or_default().add_calls(counts);
+            by_caller
+                .entry(&edge.from)
+                .or_default()
+                .add_calls(self.before.of(edge).unwrap_or(counts));
         }
         let mut findings = Vec::new();
-        for gate in gates {
-            match gate {
-                Gate::Failed | Gate::Refused | Gate::Slow => findings.extend(self.bad_calls(*gate, &by_caller)),
-                Gate::Volume => findings.extend(self.lost_calls()),
-                Gate::Config | Gate::Proxies => {}
+        let slow = [SLOW_TAIL, SLOW_TYPICAL].map(Measure::Slow);
+        for measure in [Measure::Failed, Measure::Refused, Measure::Inconclusive].into_iter().chain(slow) {
+            if gates.contains(&measure.gate()) {
+                findings.extend(self.bad_calls(measure, &by_caller));
             }
+        }
+        if gates.contains(&Gate::Volume) {
+            findings.extend(self.lost_calls());
         }
         let rank = |finding: &Finding| (!finding.blames_rollout, !matches!(finding.group, Group::Edge(_)));
         findings.sort_by(|a, b| rank(a).cmp(&rank(b)).then(b.evidence.total_cmp(&a.evidence)));
+        let mut slow_groups = BTreeSet::new();
+        findings.retain(|finding| finding.gate != Gate::Slow || slow_groups.insert(finding.group.clone()));
         findings
     }
 
-    fn bad_calls(&self, gate: Gate, by_caller: &BTreeMap<&Caller, Counts>) -> Vec<Finding> {
+    fn bad_calls(&self, measure: Measure, by_caller: &BTreeMap<&Caller, Counts>) -> Vec<Finding> {
         let (mut with, mut without) = (BTreeMap::<Group, Tally>::new(), BTreeMap::<Group, Tally>::new());
         for (edge, counts) in &self.now.edges {
             let has_changes = self.scope.of_edge(edge).has_changes();
-            let of_caller = by_caller.get(&edge.from).filter(|_| self.scope.of_caller(edge).has_changes());
-            let mut baselines = self.before.edges.get(edge).into_iter().chain(of_caller);
+            let is_comparable = measure != Measure::Inconclusive && self.scope.of_caller(edge).has_changes();
+            let of_caller = by_caller.get(&edge.from).filter(|_| is_comparable);
+            let mut baselines = self.before.of(edge).into_iter().chain(of_caller);
             let baseline = baselines.find(|counts| counts.calls() >= LEAST_BASELINE);
-            let Some(tally) = Tally::of(gate, counts, baseline) else { continue };
+            let Some(tally) = Tally::of(measure, counts, baseline, self.scope.share(edge)) else {
+                continue;
+            };
             let tallies = if has_changes { &mut with } else { &mut without };
             for group in [Group::To(edge.to.name.clone()), Group::All] {
                 tallies.entry(group).or_default().add(&tally);
@@ -223,38 +306,66 @@ impl Comparison<'_> {
         }
         let needed = EVIDENCE + float(with.len() as u64).ln();
         let mut findings = Vec::new();
-        for (group, tally) in with.iter().filter(|(_, tally)| tally.evidence(gate) >= needed) {
+        let is_suspicious = |tally: &Tally| {
+            let is_large = matches!(measure, Measure::Failed | Measure::Refused) && tally.rise() >= SUSPICION.0;
+            is_large && tally.evidence(measure) >= SUSPICION.1 + needed - EVIDENCE
+        };
+        for (group, tally) in with
+            .iter()
+            .filter(|(_, tally)| tally.evidence(measure) >= needed || is_suspicious(tally))
+        {
+            let is_certain = tally.evidence(measure) >= needed;
             let others = match group {
                 Group::Edge(edge) => without.get(&Group::To(edge.to.name.clone())),
                 _ => without.get(group),
             };
-            let others = others.filter(|others| others.bad >= LEAST_BAD && others.rise() >= tally.rise() / 2.0);
-            let mut text = tally.text(gate, group);
+            // A busy machine or network slows the calls to other services too.
+            let all_others = without.get(&Group::All).filter(|_| measure.gate() == Gate::Slow);
+            let mut others = others.into_iter().chain(all_others);
+            let others = others.find(|others| others.bad >= LEAST_BAD && others.rise() >= tally.rise() / 2.0);
+            if measure.gate() == Gate::Slow && others.is_some() && tally.rise() < MOSTLY_SLOW {
+                continue;
+            }
+            let mut text = tally.text(measure, group);
             if let Some(others) = others {
                 text += &format!("; without the changes {:.1} % too", others.shares().0 * 100.0);
             }
+            if !is_certain {
+                text += "; these are too few calls to be sure";
+            }
             findings.push(Finding {
-                gate,
+                gate: measure.gate(),
                 group: group.clone(),
                 text,
-                blames_rollout: others.is_none() && !tally.lacks_baseline(),
-                evidence: tally.evidence(gate),
+                blames_rollout: is_certain && others.is_none() && !tally.lacks_baseline() && measure != Measure::Inconclusive,
+                evidence: tally.evidence(measure),
             });
         }
         // Prefer findings of single edges, because a sum also includes edges with another cause.
-        if findings.iter().any(|finding| matches!(finding.group, Group::Edge(_))) {
+        let is_certain_edge = |finding: &Finding| matches!(finding.group, Group::Edge(_)) && finding.evidence >= needed;
+        if findings.iter().any(is_certain_edge) {
             findings.retain(|finding| matches!(finding.group, Group::Edge(_)));
         }
         findings
     }
 
-    /// Finds callers whose call count fell below half. Envoy itself answers a call whose route leads nowhere, and counts it for no service.
+    /// Finds callers whose call count fell below half. Calls vanish if their listener is gone, if they never end, or if a proxy that counts no
+    /// outcomes answers them itself. A caller may also have ended its work.
     fn lost_calls(&self) -> Vec<Finding> {
         // By caller: calls now, calls that the baseline predicts, calls of the baseline.
         let mut callers: BTreeMap<(&Caller, bool), [f64; 3]> = BTreeMap::new();
         let touched = |edge: &Edge| Some(self.scope.of_caller(edge)).filter(|exposure| *exposure > crate::scope::Exposure::Never);
-        for (edge, counts) in &self.before.edges {
-            let seconds = self.now.seconds.get(&edge.from.zone).zip(self.before.seconds.get(&edge.from.zone));
+        let Baseline { wave, last_seconds, .. } = self.before;
+        let mut with_outcomes = BTreeSet::new();
+        for (edge, counts) in &wave.edges {
+            if counts.classified > 0 {
+                with_outcomes.insert(&edge.from);
+                let is_quiet = last_seconds.edges.get(edge).is_none_or(|counts| counts.calls() == 0);
+                if is_quiet && last_seconds.seconds.contains_key(&edge.from.zone) {
+                    continue;
+                }
+            }
+            let seconds = self.now.seconds.get(&edge.from.zone).zip(wave.seconds.get(&edge.from.zone));
             if let (Some(exposure), Some((now, before))) = (touched(edge), seconds) {
                 let [_, expected, baseline] = callers.entry((&edge.from, exposure.has_changes())).or_default();
                 *expected += float(counts.calls()) * float(now.saturating_sub(UNREPORTED)) / float((*before).max(1));
@@ -274,6 +385,8 @@ impl Comparison<'_> {
         } else {
             "; without the changes there are fewer too"
         };
+        let mut with = callers.iter().filter(|((_, has_changes), _)| *has_changes);
+        let some_go_on = with.any(|(_, [calls, expected, _])| *calls >= expected * 0.75 && *calls > 0.0);
         let needed = EVIDENCE + float(callers.len() as u64).ln();
         let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&Caller, bool), &[f64; 3])| {
             // Test which share of the calls of both periods fell into the second one.
@@ -283,7 +396,7 @@ impl Comparison<'_> {
                 gate: Gate::Volume,
                 text: format!("{calls} {group} reached a service, against {expected:.0} in the same time before{also}"),
                 group,
-                blames_rollout,
+                blames_rollout: blames_rollout && !(some_go_on && with_outcomes.contains(caller)),
                 evidence,
             })
         };

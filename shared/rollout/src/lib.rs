@@ -11,9 +11,11 @@
 //!
 //! CA rotations also proceed in steps, which wait for the zones' reports instead of calls: [`ca`].
 
+mod blind_spots;
 pub mod ca;
 pub mod gates;
 mod progress;
+mod proxies;
 mod sample;
 mod scope;
 pub mod start;
@@ -21,8 +23,8 @@ mod steps;
 mod supervisor;
 pub mod waves;
 
-pub use progress::Progress;
-pub use sample::Sample;
+pub use progress::{Calls, Progress};
+pub use sample::{Baseline, Sample};
 pub use scope::Scope;
 pub use steps::{Active, Step};
 pub use supervisor::Supervisor;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use ursa_model::{
     Resource, Timestamp,
     kind::rollout::{Phase, Rollout, RolloutStatus},
@@ -11,7 +11,7 @@ use ursa_state::{Catalog, question::Respondent};
 use ursa_traffic::picture::{Figures, Missing};
 
 use crate::{
-    Active, Sample, Scope,
+    Active, Baseline, Sample, Scope,
     gates::Comparison,
     sample::seconds,
     scope::Exposure,
@@ -23,8 +23,8 @@ use crate::{
 const FINDINGS: usize = 5;
 
 /// A rollout's state for display: its phase, its waves and its call statistics.
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Progress {
     pub mesh: String,
     pub name: String,
@@ -50,8 +50,8 @@ pub struct Progress {
 }
 
 /// The calls that the changes apply to.
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Calls {
     /// Calls through proxies that have the changes, since the wave began but at most in the last two minutes.
     pub with: Figures,
@@ -130,8 +130,8 @@ impl Progress {
 impl Calls {
     async fn of(rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Self {
         let scope = &Scope::of(rollout, catalog);
-        let mut before = Sample::default();
-        before.add_baseline(rollout, zones, now).await;
+        let mut baseline = Baseline::default();
+        baseline.complete(rollout, catalog, zones, now).await;
         let sample = Sample::of_wave(rollout, zones, now).await;
         let figures = |sample: &Sample, is_wanted: fn(Exposure) -> bool| {
             let seconds = sample.seconds.values().copied().max().unwrap_or(0);
@@ -139,12 +139,20 @@ impl Calls {
         };
         let comparison = Comparison {
             scope,
-            before: &before,
+            before: &baseline,
             now: &sample,
         };
         let findings = comparison.findings(&gates(rollout, &sample, now));
         // Edges have different normal failure rates, so compare only the edges that have calls now.
-        before.edges.retain(|edge, _| sample.edges.contains_key(edge));
+        let earlier = sample
+            .edges
+            .keys()
+            .filter_map(|edge| Some((edge.clone(), baseline.of(edge)?.clone())));
+        let before = Sample {
+            edges: earlier.collect(),
+            seconds: baseline.wave.seconds.clone(),
+            ..Sample::default()
+        };
         Self {
             with: figures(&sample, Exposure::has_changes),
             before: figures(&before, Exposure::has_changes),

@@ -1,15 +1,19 @@
 //! The calls of a mesh during one period, as its zones report them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ursa_model::Timestamp;
-use ursa_state::question::Respondent;
+use ursa_state::{Catalog, question::Respondent};
 use ursa_traffic::{Counts, Edge, Query, Window, ledger::RECENT, picture::Missing};
 
-use crate::Active;
+use crate::{Active, Scope};
 
 /// Length of the baseline before a wave in seconds, while the zones still have it in memory.
 const BASELINE: u64 = 90;
+/// The shortest baseline from the zones' memory, in seconds.
+const SHORTEST_BASELINE: u64 = 30;
+/// A caller without calls in this many seconds before a wave had ended its work.
+const LAST_SECONDS: u64 = 12;
 /// Length of the baseline in seconds when it comes from the zones' history, which has whole minutes.
 const SAVED_BASELINE: u64 = 300;
 
@@ -20,6 +24,65 @@ pub struct Sample {
     /// The time that the numbers of each zone cover. A zone counts the calls that its proxies make.
     pub(crate) seconds: BTreeMap<String, u64>,
     pub(crate) missing: Vec<Missing>,
+    /// The edges that have open connections.
+    pub(crate) open: BTreeSet<Edge>,
+}
+
+/// The calls with which those of a wave are compared.
+#[derive(Clone, Debug, Default)]
+pub struct Baseline {
+    /// The calls before the wave.
+    pub(crate) wave: Sample,
+    /// The calls of the last seconds before the wave.
+    pub(crate) last_seconds: Sample,
+    /// The calls before the first wave.
+    pub(crate) start: Sample,
+    /// The scope of the previous wave.
+    earlier: Scope,
+}
+
+impl Baseline {
+    /// Returns an empty baseline for the next wave of the same rollout. It keeps the calls before the first wave.
+    pub(crate) fn next_wave(self) -> Self {
+        Self {
+            start: self.start,
+            ..Self::default()
+        }
+    }
+
+    /// Asks the zones whose numbers are missing so far.
+    pub(crate) async fn complete(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) {
+        let began = rollout.status.wave_started();
+        self.wave.add(zones.traffic(before(rollout, began, now)).await);
+        let ago = seconds(began, now) + 1;
+        if ago + LAST_SECONDS <= RECENT {
+            self.last_seconds.add(zones.traffic(query(rollout, LAST_SECONDS, Some(ago))).await);
+        }
+        if rollout.status.wave <= 1 {
+            return self.start.clone_from(&self.wave);
+        }
+        self.earlier = Scope::in_wave(rollout, rollout.status.wave - 1, catalog);
+        if self.start.seconds.is_empty() || !self.start.missing.is_empty() {
+            self.start.add(zones.traffic(before(rollout, rollout.resource.created, now)).await);
+        }
+    }
+
+    /// The calls of an edge before any of its proxies had the changes. Otherwise harm that an earlier wave has done would count as usual.
+    pub(crate) fn of(&self, edge: &Edge) -> Option<&Counts> {
+        let at_start = self.start.edges.get(edge).filter(|_| self.earlier.has_changes(edge));
+        at_start.or_else(|| self.wave.edges.get(edge))
+    }
+}
+
+/// The query for the calls before a time.
+fn before(rollout: &Active, time: Timestamp, now: Timestamp) -> Query {
+    // One more second, so that rounding lets no later call in.
+    let ago = seconds(time, now) + 1;
+    let window = match RECENT.saturating_sub(ago) {
+        ..SHORTEST_BASELINE => SAVED_BASELINE,
+        in_memory => in_memory.min(BASELINE),
+    };
+    query(rollout, window, Some(ago))
 }
 
 /// Whole seconds from one time to a later one.
@@ -35,6 +98,8 @@ impl Sample {
             match answer {
                 Ok(window) if !self.seconds.contains_key(&window.zone) => {
                     self.seconds.insert(window.zone, window.seconds);
+                    let open = window.flows.iter().filter(|flow| flow.open > 0);
+                    self.open.extend(open.map(|flow| flow.edge.clone()));
                     self.edges.extend(window.flows.into_iter().map(|flow| (flow.edge, flow.counts)));
                 }
                 Err(missing) if !self.seconds.contains_key(&missing.zone) => self.missing.push(missing),
@@ -53,14 +118,6 @@ impl Sample {
     /// The calls since the wave began, at most of the last two minutes.
     pub(crate) async fn of_wave(rollout: &Active, zones: &dyn Respondent, now: Timestamp) -> Self {
         Self::last(seconds(rollout.status.wave_started(), now).min(RECENT), rollout, zones).await
-    }
-
-    /// Adds the calls before the wave began.
-    pub(crate) async fn add_baseline(&mut self, rollout: &Active, zones: &dyn Respondent, now: Timestamp) {
-        // One more second, so that rounding lets no call of the wave in.
-        let ago = seconds(rollout.status.wave_started(), now) + 1;
-        let window = if ago + BASELINE <= RECENT { BASELINE } else { SAVED_BASELINE };
-        self.add(zones.traffic(query(rollout, window, Some(ago))).await);
     }
 
     /// The sum of some edges.

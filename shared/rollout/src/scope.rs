@@ -15,6 +15,8 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey,
     kind::{
         common::{TargetKind, TargetRef},
+        dataplane::{Dataplane, Outbound},
+        dataplane_insight::DataplaneInsight,
         mesh_multi_zone_service::MeshMultiZoneService,
         mesh_service::{MeshService, is_behind},
         rollout::percent_in,
@@ -22,8 +24,8 @@ use ursa_model::{
     labels,
     share::Share,
 };
-use ursa_policy::select::has_labels;
-use ursa_state::{Catalog, observed::subscriptions};
+use ursa_policy::{name_of_outbound, select::has_labels};
+use ursa_state::Catalog;
 use ursa_traffic::{Callee, Caller, Edge};
 
 use crate::Active;
@@ -49,28 +51,41 @@ impl Exposure {
 }
 
 /// The proxies and calls that a rollout affects, and which of them have its changes so far.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Scope {
-    /// Workloads whose calls change.
-    callers: BTreeMap<Caller, Exposure>,
+    /// The workloads, with the exposure of their calls.
+    callers: BTreeMap<Caller, Group>,
     /// Names of the services that these calls go to. `None`: all.
     called: Option<BTreeSet<String>>,
     /// Services whose inbound handling changes. The keys have no port.
-    services: BTreeMap<Callee, Exposure>,
+    services: BTreeMap<Callee, Group>,
     /// Zones whose ingress or egress changes, each with the label of that listener.
-    zone_proxies: BTreeMap<(String, &'static str), Exposure>,
-    /// The proxies that have the changes.
-    proxies: Vec<Arc<Resource>>,
+    zone_proxies: BTreeMap<(String, &'static str), Group>,
+    /// The proxies that the changes apply to, now or later.
+    pub(crate) proxies: Vec<(Arc<Resource>, Exposure)>,
+    /// Whether this wave changes the configuration of any proxy.
+    pub(crate) changes_a_proxy: bool,
 }
 
-/// What the zones report of the proxies that have the changes.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Proxies {
-    pub(crate) connected: u64,
-    /// Configurations that their Envoys have refused.
-    pub(crate) rejections: u64,
-    /// The proxies whose Envoy has refused a configuration, each as `NAME in ZONE`.
-    pub(crate) refusing: Vec<String>,
+/// The proxies of one workload or service.
+#[derive(Clone, Copy, Debug, Default)]
+struct Group {
+    /// The highest exposure among them.
+    exposure: Exposure,
+    with_changes: u32,
+    all: u32,
+}
+
+impl Group {
+    fn add(&mut self, exposure: Exposure) {
+        self.exposure = self.exposure.max(exposure);
+        self.with_changes += u32::from(exposure.has_changes());
+        self.all += 1;
+    }
+
+    fn share(self) -> f64 {
+        f64::from(self.with_changes) / f64::from(self.all.max(1))
+    }
 }
 
 /// The proxies that the changes select, as sets of labels. An empty set selects all.
@@ -122,15 +137,29 @@ impl Targets {
     }
 }
 
-/// A proxy whose inbound handling changes.
+/// A proxy, with the exposure of its inbounds.
 type Serving = (Arc<Resource>, Exposure);
 
-fn raise<K: Ord>(map: &mut BTreeMap<K, Exposure>, key: K, exposure: Exposure) {
-    let known = map.entry(key).or_default();
-    *known = exposure.max(*known);
+/// Whether a proxy can make calls to the `called` services; `None` stands for all. `has_routes`: a route may lead an outbound to any service.
+fn can_call(dataplane: &Resource, called: Option<&BTreeSet<String>>, has_routes: bool, catalog: &Catalog) -> bool {
+    let Ok(spec) = dataplane.spec::<Dataplane>() else { return true };
+    let networking = &spec.networking;
+    let is_called = |outbound: &Outbound| {
+        let name = outbound.backend_ref.as_ref().and_then(name_of_outbound);
+        has_routes
+            || called
+                .zip(name)
+                .is_none_or(|(called, name)| called.iter().any(|called| name.starts_with(called.as_str())))
+    };
+    let binds_outbounds = || {
+        let insight = insight(catalog, dataplane).and_then(|insight| insight.spec::<DataplaneInsight>().ok());
+        insight.is_some_and(|insight| insight.binds_outbounds())
+    };
+    let calls_by_name = networking.transparent_proxying.is_some() || networking.gateway.is_some() || spec.zone_listeners().1;
+    calls_by_name || networking.outbound.iter().any(is_called) || binds_outbounds()
 }
 
-fn callee(service: &Resource) -> Callee {
+pub(crate) fn callee(service: &Resource) -> Callee {
     Callee {
         kind: service.kind().name().to_owned(),
         zone: service.zone().unwrap_or_default().to_owned(),
@@ -163,6 +192,9 @@ impl Scope {
             ..Self::default()
         };
         let mut serving = Vec::new();
+        let has_routes = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute]
+            .iter()
+            .any(|kind| !catalog.list_in(*kind, mesh).is_empty());
         for dataplane in catalog.list_in(Kind::Dataplane, mesh) {
             let zone = dataplane.zone().unwrap_or_default();
             let has = |wave| Share::In(percent_in(rollout.spec.first_waves(wave), zone)).contains(&dataplane);
@@ -172,24 +204,24 @@ impl Scope {
                 _ => Exposure::Later,
             };
             let [calls, serves] = [&targets.outbound, &targets.inbound].map(|all| all.iter().any(|labels| has_labels(&dataplane, labels)));
-            if calls {
-                let caller = Caller {
-                    zone: zone.to_owned(),
-                    namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
-                    workload: dataplane.workload().to_owned(),
-                };
-                raise(&mut scope.callers, caller, exposure);
+            let caller = Caller {
+                zone: zone.to_owned(),
+                namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
+                workload: dataplane.workload().to_owned(),
+            };
+            let [outbound, inbound] = [calls, serves].map(|is_touched| if is_touched { exposure } else { Exposure::Never });
+            scope.callers.entry(caller).or_default().add(outbound);
+            let listeners = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS];
+            for listener in listeners.into_iter().filter(|label| dataplane.label(label).is_some()) {
+                scope.zone_proxies.entry((zone.to_owned(), listener)).or_default().add(inbound);
             }
-            if serves {
-                let listeners = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS];
-                for listener in listeners.into_iter().filter(|label| dataplane.label(label).is_some()) {
-                    raise(&mut scope.zone_proxies, (zone.to_owned(), listener), exposure);
-                }
-                serving.push((dataplane.clone(), exposure));
+            if exposure == Exposure::Now && !scope.changes_a_proxy {
+                scope.changes_a_proxy = serves || (calls && can_call(&dataplane, scope.called.as_ref(), has_routes, catalog));
             }
-            if (calls || serves) && exposure.has_changes() {
-                scope.proxies.push(dataplane);
+            if calls || serves {
+                scope.proxies.push((dataplane.clone(), exposure));
             }
+            serving.push((dataplane, inbound));
         }
         scope.add_services(mesh, &serving, catalog);
         scope
@@ -197,7 +229,7 @@ impl Scope {
 
     /// Adds the services in front of these proxies.
     fn add_services(&mut self, mesh: &str, serving: &[Serving], catalog: &Catalog) {
-        if serving.is_empty() {
+        if serving.iter().all(|(_, exposure)| *exposure == Exposure::Never) {
             return;
         }
         let mut by_label: HashMap<(&str, &str), Vec<&Serving>> = HashMap::new();
@@ -211,11 +243,17 @@ impl Scope {
             let Ok(MeshService { selector, .. }) = service.spec() else {
                 continue;
             };
-            let near = selector.first_label().and_then(|label| by_label.get(&label)).into_iter().flatten();
+            let near = selector
+                .first_label(&service)
+                .and_then(|label| by_label.get(&label))
+                .into_iter()
+                .flatten();
             let behind = near.filter(|(dataplane, _)| is_behind(&service, &selector, dataplane));
-            if let Some(exposure) = behind.map(|(_, exposure)| *exposure).max() {
-                raise(&mut self.services, callee(&service), exposure);
-                touched.push((service, exposure));
+            let mut group = Group::default();
+            behind.for_each(|(_, exposure)| group.add(*exposure));
+            if group.exposure > Exposure::Never {
+                self.services.insert(callee(&service), group);
+                touched.push((service, group));
             }
         }
         for service in catalog.list_in(Kind::MeshMultiZoneService, mesh) {
@@ -225,51 +263,50 @@ impl Scope {
             let members = touched
                 .iter()
                 .filter(|(member, _)| member.matches_labels(&selector.mesh_service.match_labels));
-            self.services.extend(
-                members
-                    .map(|(_, exposure)| *exposure)
-                    .max()
-                    .map(|exposure| (callee(&service), exposure)),
-            );
+            let most_exposed = members.map(|(_, group)| *group).max_by_key(|group| group.exposure);
+            self.services.extend(most_exposed.map(|group| (callee(&service), group)));
         }
     }
 
-    /// The exposure of the caller alone.
-    pub(crate) fn of_caller(&self, edge: &Edge) -> Exposure {
+    fn caller_of(&self, edge: &Edge) -> Option<&Group> {
         let is_called = self.called.as_ref().is_none_or(|called| called.contains(&edge.to.name));
-        self.callers.get(&edge.from).copied().filter(|_| is_called).unwrap_or_default()
+        self.callers.get(&edge.from).filter(|_| is_called)
     }
 
-    /// The highest exposure of the proxies that the calls of an edge pass.
-    pub(crate) fn of_edge(&self, edge: &Edge) -> Exposure {
+    /// The groups of proxies that the calls of an edge pass.
+    fn groups(&self, edge: &Edge) -> impl Iterator<Item = &Group> {
         let Edge { from, to, .. } = edge;
-        let service = Callee {
-            port: String::new(),
-            ..to.clone()
-        };
         let between = match to.kind == Kind::MeshExternalService.name() {
             true => Some((from.zone.clone(), labels::LISTENER_ZONE_EGRESS)),
             false => (from.zone != to.zone).then(|| (to.zone.clone(), labels::LISTENER_ZONE_INGRESS)),
         };
-        let others = [self.services.get(&service), between.and_then(|proxy| self.zone_proxies.get(&proxy))];
-        others.into_iter().flatten().copied().fold(self.of_caller(edge), Exposure::max)
+        let between = between.and_then(|proxy| self.zone_proxies.get(&proxy));
+        [self.caller_of(edge), self.services.get(&to.without_port()), between]
+            .into_iter()
+            .flatten()
     }
 
-    pub(crate) fn proxies(&self, catalog: &Catalog) -> Proxies {
-        let mut all = Proxies::default();
-        for dataplane in &self.proxies {
-            let key = ResourceKey::new(Kind::DataplaneInsight, dataplane.mesh(), dataplane.name()).ok();
-            let insight = key.and_then(|key| catalog.get(&key));
-            let Some(stream) = insight.and_then(|insight| subscriptions(insight).pop()) else {
-                continue;
-            };
-            all.connected += u64::from(stream.disconnect_time.is_none());
-            if let Some(rejected @ 1..) = stream.rejected().and_then(|text| text.parse::<u64>().ok()) {
-                all.rejections = all.rejections.saturating_add(rejected);
-                all.refusing
-                    .push(format!("{} in {}", dataplane.display_name(), dataplane.zone().unwrap_or_default()));
-            }
-        }
-        all
+    /// The exposure of the caller alone.
+    pub(crate) fn of_caller(&self, edge: &Edge) -> Exposure {
+        self.caller_of(edge).map(|group| group.exposure).unwrap_or_default()
     }
+
+    /// The highest exposure of the proxies that the calls of an edge pass.
+    pub(crate) fn of_edge(&self, edge: &Edge) -> Exposure {
+        self.groups(edge).map(|group| group.exposure).max().unwrap_or_default()
+    }
+
+    /// Whether the calls of an edge pass a proxy that has the changes.
+    pub fn has_changes(&self, edge: &Edge) -> bool {
+        self.of_edge(edge).has_changes()
+    }
+
+    /// The share of an edge's calls that pass a proxy with the changes, if all proxies of a workload have the same load.
+    pub(crate) fn share(&self, edge: &Edge) -> f64 {
+        self.groups(edge).map(|group| group.share()).fold(0.0, f64::max)
+    }
+}
+
+pub(crate) fn insight<'a>(catalog: &'a Catalog, dataplane: &Resource) -> Option<&'a Arc<Resource>> {
+    catalog.get(&ResourceKey::new(Kind::DataplaneInsight, dataplane.mesh(), dataplane.name()).ok()?)
 }

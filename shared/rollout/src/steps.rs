@@ -14,7 +14,11 @@ use ursa_model::{
 };
 use ursa_state::{Catalog, Expect, Op, Put, View};
 
-use crate::{Scope, waves};
+use crate::{
+    Scope,
+    proxies::{MAX_REFUSING, Proxies},
+    waves,
+};
 
 /// A running or paused rollout.
 #[derive(Clone, Debug)]
@@ -71,6 +75,12 @@ impl Active {
     /// The newest wave that has begun.
     pub fn wave(&self) -> Option<&Wave> {
         self.spec.first_waves(self.status.wave).last()
+    }
+
+    /// Whether a wave that has begun gives the changes to this proxy.
+    pub fn has_reached(&self, dataplane: &Resource) -> bool {
+        let waves = self.spec.first_waves(self.status.wave);
+        ursa_model::share::Share::In(percent_in(waves, dataplane.zone().unwrap_or_default())).contains(dataplane)
     }
 
     /// Whether wave number `wave` gives the changes to more proxies of a zone.
@@ -157,7 +167,8 @@ impl Active {
     }
 
     pub(crate) fn begin_wave(&self, wave: usize, why: &str, catalog: &Catalog, now: Timestamp) -> RolloutStatus {
-        let proxies = Scope::in_wave(self, wave, catalog).proxies(catalog);
+        let proxies = Proxies::of(&Scope::in_wave(self, wave, catalog), catalog);
+        let refusing = proxies.refusing.iter().take(MAX_REFUSING);
         let zones = self.spec.first_waves(wave).last().map(waves::describe).unwrap_or_default();
         let why = if why.is_empty() { String::new() } else { format!(": {why}") };
         RolloutStatus {
@@ -167,7 +178,8 @@ impl Active {
             wave_started: now.rfc3339(),
             watched_since: None,
             proxies: proxies.connected,
-            rejections: proxies.rejections,
+            rejections: proxies.rejections(),
+            refusing: refusing.map(|one| (one.proxy.name().to_owned(), one.refusals.clone())).collect(),
         }
     }
 

@@ -1,7 +1,8 @@
 //! Decides the next step of one rollout. Only the leader has a supervisor.
 //!
 //! In: the stored rollout, the catalog, the zones' traffic, the time. Out: a [`Step`], or none.
-//! Invariants: a wave passes only after one supervisor has watched it for the whole bake time, with enough calls. Missing numbers pause a rollout.
+//! Invariants: a wave passes only after one supervisor has watched it for the whole bake time, with enough calls. Missing numbers and blind spots
+//! pause a rollout. A wave that changes no proxy is skipped.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,9 @@ use ursa_state::{Catalog, question::Respondent};
 use ursa_traffic::ledger::RECENT;
 
 use crate::{
-    Active, Sample, Scope, Step,
-    gates::{Comparison, Finding},
+    Active, Baseline, Sample, Scope, Step, blind_spots,
+    gates::{Comparison, Finding, float},
+    proxies::Proxies,
     sample::seconds,
     scope::Exposure,
     waves::some_of,
@@ -22,6 +24,8 @@ use crate::{
 
 /// Seconds for which a rollout waits for the zones of a wave.
 const DELIVERY: u64 = 60;
+/// Seconds that a wave without proxies lasts. The proxies of a zone that has just connected may still be unknown.
+const PROXIES_KNOWN: u64 = 2;
 /// Seconds after which zones without a baseline are asked again.
 const BASELINE_AGAIN: u64 = 30;
 /// Maximum pause in seconds between two checks, and between a first finding and the calls that must confirm it.
@@ -57,7 +61,7 @@ pub struct Supervisor {
     wave: (u64, usize),
     first_look: Timestamp,
     last_look: Timestamp,
-    baseline: Sample,
+    baseline: Baseline,
     baseline_asked: Option<Timestamp>,
     /// The start of the bake time, if this supervisor has set it.
     watched_since: Option<Timestamp>,
@@ -70,8 +74,10 @@ impl Supervisor {
     pub async fn look(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
         let wave = (rollout.resource.create_revision, rollout.status.wave);
         if self.wave != wave {
+            let baseline = Some(std::mem::take(&mut self.baseline)).filter(|_| self.wave.0 == wave.0);
             *self = Self {
                 wave,
+                baseline: baseline.map(Baseline::next_wave).unwrap_or_default(),
                 first_look: now,
                 ..Self::default()
             };
@@ -112,25 +118,26 @@ impl Supervisor {
 
     async fn judge(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp, is_baked: bool) -> Option<Step> {
         let scope = Scope::of(rollout, catalog);
-        let proxies = scope.proxies(catalog);
+        let proxies = Proxies::of(&scope, catalog);
         let applies = |gate| !rollout.spec.ignore.contains(&gate);
-        if applies(Gate::Config) && proxies.rejections > rollout.status.rejections {
-            let refusing = some_of(proxies.refusing.iter().map(String::as_str));
-            return Some(Step::TakeBack(format!(
-                "Envoy refused the configuration of {refusing}; see `ursactl events --reason ConfigRefused`"
-            )));
+        if let Some(step) = proxies.step_for_refusals(&rollout.status).filter(|_| applies(Gate::Config)) {
+            return Some(step);
         }
         if self
             .baseline_asked
-            .is_none_or(|asked| !self.baseline.missing.is_empty() && seconds(asked, now) >= BASELINE_AGAIN)
+            .is_none_or(|asked| !self.baseline.wave.missing.is_empty() && seconds(asked, now) >= BASELINE_AGAIN)
         {
             self.baseline_asked = Some(now);
-            self.baseline.add_baseline(rollout, zones, now).await;
+            self.baseline.complete(rollout, catalog, zones, now).await;
         }
         let mut sample = Sample::of_wave(rollout, zones, now).await;
         let mut findings = self.findings(&scope, &sample, &gates(rollout, &sample, now));
         if let Some(finding) = self.confirm(rollout, &scope, &findings, zones, now).await {
             return Some(Step::TakeBack(finding.text.clone()));
+        }
+        let watched_since = rollout.status.watched_since().filter(|_| rollout.status.phase == Phase::Running);
+        if !scope.changes_a_proxy && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {
+            return Some(Step::Advance(format!("wave {} changes no proxy", rollout.status.wave)));
         }
         if !is_baked {
             return None;
@@ -145,6 +152,7 @@ impl Supervisor {
             .first()
             .map(|finding| finding.text.clone())
             .or_else(|| lacks_numbers(rollout, &scope, &sample))
+            .or_else(|| blind_spots::find(rollout, &scope, &sample, catalog).filter(|_| rollout.spec.min_calls > 0))
         {
             return Some(Step::Pause(why));
         }
@@ -213,6 +221,9 @@ fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<Str
     if let Some(missing) = sample.missing.iter().find(|missing| needed > 0 && is_named(&missing.zone)) {
         return Some(format!("there are no numbers of zone {}: {}", missing.zone, missing.reason));
     }
-    let calls = sample.sum(|edge| scope.of_edge(edge) == Exposure::Now).calls();
-    (calls < needed).then(|| format!("only {calls} calls went through the proxies that got the changes in this wave; {needed} are needed"))
+    let edges = sample.edges.iter().filter(|(edge, _)| scope.of_edge(edge) == Exposure::Now);
+    let calls: f64 = edges.map(|(edge, counts)| float(counts.calls()) * scope.share(edge)).sum();
+    let calls = calls.floor().abs();
+    (calls < float(needed))
+        .then(|| format!("only {calls} calls went through the proxies that got the changes in this wave; {needed} are needed"))
 }

@@ -7,7 +7,7 @@ use ursa_model::{
     kind::rollout::{Gate, Phase},
 };
 
-use super::mesh::{Calls, Mesh, USUAL, put, request, timeout};
+use super::mesh::{Calls, Mesh, USUAL, ZONES, put, request, timeout};
 use crate::Progress;
 
 fn started(seed: u64, usual: Calls, changed: Calls) -> Mesh {
@@ -94,7 +94,7 @@ fn the_reason_names_the_calls_and_the_numbers() {
     let message = mesh.finish().message;
     assert!(message.starts_with("rolled back after "), "{message}");
     assert!(
-        message.contains("calls from web in east to payments in east failed (") && message.ends_with("against 0.0 % before"),
+        message.contains("calls from web in east to payments:main in east failed (") && message.ends_with("against 0.0 % before"),
         "{message}"
     );
 }
@@ -146,7 +146,6 @@ fn only_a_new_refusal_of_an_envoy_with_the_changes_takes_it_back() {
     let mut mesh = Mesh::new(5, USUAL);
     mesh.connect("east", "web", rejected("3"));
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
-    mesh.connect("west", "web", rejected("1"));
     mesh.pass(20);
     assert_eq!(mesh.status().phase, Phase::Running);
     mesh.connect("east", "web", rejected("4"));
@@ -168,4 +167,103 @@ fn proxies_that_leave_pause_it() {
         status.phase == Phase::Paused && status.message.contains("only 1 of 3 proxies"),
         "{status:?}"
     );
+}
+
+#[test]
+fn a_proxy_that_reconnects_hides_no_refusal_and_one_without_the_changes_shares_the_blame() {
+    let stream = |time: &str, rejected: &str| json!({"connectTime": time, "status": {"total": {"responsesRejected": rejected}}});
+    for (also_in_west, phase) in [("0", Phase::TakenBack), ("1", Phase::Paused)] {
+        let mut mesh = Mesh::new(5, USUAL);
+        mesh.connect("east", "web", stream("2027-01-01T00:00:00Z", "3"));
+        mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
+        mesh.connect("east", "web", stream("2027-01-02T00:00:00Z", "0"));
+        mesh.connect("east", "search", stream("2027-01-01T00:00:00Z", "1"));
+        mesh.connect("west", "search", stream("2027-01-01T00:00:00Z", also_in_west));
+        assert_eq!(mesh.finish().phase, phase);
+    }
+}
+
+#[test]
+fn a_change_that_makes_all_calls_slow_is_rolled_back_after_a_small_first_wave_too() {
+    for waves in ["east 9%; east,west", "rest 1%; rest 3%; rest 6%; rest 9%"] {
+        let mut mesh = Mesh::new(7, USUAL);
+        (0..200).for_each(|number| mesh.add_proxy(ZONES[number % 3], &format!("web-{number}"), "web"));
+        mesh.changed.latency = 400.0;
+        let mut asked = request(waves);
+        asked.min_calls = 0;
+        mesh.start(&asked, &[timeout("t", 1)]).unwrap();
+        assert_eq!(mesh.finish().phase, Phase::TakenBack, "{waves}");
+    }
+}
+
+#[test]
+fn a_wave_that_changes_no_proxy_is_skipped() {
+    let mut mesh = Mesh::new(8, USUAL);
+    let target = json!({"kind": "Dataplane", "labels": {"kuma.io/zone": "west"}});
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}}]);
+    let change = put(Kind::MeshTimeout, "t", json!({"targetRef": target, "to": to}));
+    mesh.start(&request("east; west; rest"), &[change]).unwrap();
+    mesh.pass(10);
+    assert_eq!(mesh.status().wave, 2);
+    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+}
+
+#[test]
+fn a_caller_that_has_ended_its_work_stops_no_rollout() {
+    let mut mesh = Mesh::new(9, USUAL);
+    mesh.usual.rate = 0.0;
+    mesh.changed.rate = 0.0;
+    mesh.pass(15);
+    let mut asked = request("rest");
+    asked.min_calls = 0;
+    mesh.start(&asked, &[timeout("t", 1)]).unwrap();
+    mesh.usual.rate = USUAL.rate;
+    let status = mesh.finish();
+    assert_eq!(status.phase, Phase::Succeeded, "{status:?}");
+}
+
+#[test]
+fn a_rollout_pauses_if_its_harm_could_not_be_seen() {
+    let end = |prepare: fn(&mut Mesh), kind, spec| {
+        let mut mesh = Mesh::new(10, USUAL);
+        prepare(&mut mesh);
+        mesh.pass(100);
+        mesh.start(&request("east"), &[put(kind, "t", spec)]).unwrap();
+        let status = mesh.finish();
+        assert!(
+            status.phase == Phase::Paused && status.message.contains("Ursa cannot see"),
+            "{status:?}"
+        );
+        status.message
+    };
+    let rules = || json!({"rules": [{"default": {}}]});
+    assert!(end(|mesh| mesh.has_outcomes = false, Kind::MeshTimeout, rules()).contains("kuma-dp"));
+    assert!(end(|mesh| mesh.changed.rate = 0.0, Kind::MeshTrafficPermission, rules()).contains("new connections"));
+    assert!(end(|_| (), Kind::MeshPassthrough, json!({"default": {"passthroughMode": "None"}})).contains("outside of the mesh"));
+}
+
+#[test]
+fn a_busy_machine_that_slows_all_calls_a_little_stops_no_rollout() {
+    let mut mesh = Mesh::new(11, USUAL);
+    mesh.start(&request("rest"), &[timeout("t", 1)]).unwrap();
+    (mesh.usual.latency, mesh.changed.latency) = (50.0, 50.0);
+    assert_eq!(mesh.finish().phase, Phase::Succeeded);
+}
+
+#[test]
+fn long_downloads_do_not_hide_that_all_quick_calls_became_slow() {
+    let usual = Calls { downloads: 0.1, ..USUAL };
+    let status = started(12, usual, Calls { latency: 400.0, ..usual }).finish();
+    assert_eq!((status.phase, status.wave), (Phase::TakenBack, 1), "{status:?}");
+}
+
+#[test]
+fn a_repair_is_not_slow_because_the_errors_before_it_were_quick() {
+    let broken = Calls {
+        failed: 1.0,
+        refused: 0.0,
+        latency: 2.0,
+        ..USUAL
+    };
+    assert_eq!(started(13, broken, USUAL).finish().phase, Phase::Succeeded);
 }

@@ -21,6 +21,7 @@ use crate::{Active, Step, Supervisor, start};
 
 pub(super) const ZONES: [&str; 3] = ["east", "west", "north"];
 const SERVICES: [&str; 2] = ["payments", "search"];
+const PORT: &str = "main";
 const BEGIN: u64 = 1_800_000_000;
 
 /// How the calls of an edge go: calls a second, shares that fail and that are refused, usual milliseconds.
@@ -30,6 +31,8 @@ pub(super) struct Calls {
     pub(super) failed: f64,
     pub(super) refused: f64,
     pub(super) latency: f64,
+    /// The share of calls that take five seconds longer.
+    pub(super) downloads: f64,
 }
 
 pub(super) const USUAL: Calls = Calls {
@@ -37,6 +40,7 @@ pub(super) const USUAL: Calls = Calls {
     failed: 0.002,
     refused: 0.01,
     latency: 20.0,
+    downloads: 0.0,
 };
 
 pub(super) struct Mesh {
@@ -49,6 +53,8 @@ pub(super) struct Mesh {
     /// The behaviour of calls without the changes. `changed` is that of calls to `payments` with them.
     pub(super) usual: Calls,
     pub(super) changed: Calls,
+    /// The sidecars count outcomes.
+    pub(super) has_outcomes: bool,
     pub(super) offline: BTreeSet<&'static str>,
     /// Calls with the changes that went worse than usual, and all calls since the rollout began.
     pub(super) hurt: f64,
@@ -126,6 +132,7 @@ impl Mesh {
             supervisor: Supervisor::default(),
             usual,
             changed: usual,
+            has_outcomes: true,
             offline: BTreeSet::new(),
             hurt: 0.0,
             all: 0.0,
@@ -134,10 +141,11 @@ impl Mesh {
         for zone in ZONES {
             mesh.apply(vec![put(Kind::Zone, zone, json!({}))]);
             for workload in SERVICES.into_iter().chain(["web"]) {
-                mesh.observe(of_zone(zone, Kind::Dataplane, workload, workload), json!({}));
+                mesh.add_proxy(zone, workload, workload);
                 mesh.connect(zone, workload, json!({}));
                 let (key, labels) = of_zone(zone, Kind::MeshService, workload, workload);
-                let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": workload}}}});
+                let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": workload}}},
+                    "ports": [{"port": 80, "name": PORT, "appProtocol": "tcp"}]});
                 let Op::Put(service) = put(Kind::MeshService, workload, spec) else {
                     unreachable!()
                 };
@@ -160,6 +168,11 @@ impl Mesh {
                 owner,
             }],
         );
+    }
+
+    pub(super) fn add_proxy(&self, zone: &str, name: &str, workload: &str) {
+        let networking = json!({"address": "192.0.2.1", "transparentProxying": {"redirectPortOutbound": 15001}});
+        self.observe(of_zone(zone, Kind::Dataplane, name, workload), json!({"networking": networking}));
     }
 
     /// Sets the newest stream of a proxy.
@@ -218,16 +231,23 @@ impl Mesh {
         let rollout = self.rollout();
         let mut second = Vec::new();
         for (zone, service) in ZONES.into_iter().flat_map(|zone| SERVICES.map(|service| (zone, service))) {
-            let reaches = |rollout: &Active| percent_in(rollout.spec.first_waves(rollout.status.wave), zone) > 0;
-            let is_changed = service == "payments" && rollout.as_ref().is_some_and(reaches);
+            let percent = rollout
+                .as_ref()
+                .map_or(0, |rollout| percent_in(rollout.spec.first_waves(rollout.status.wave), zone));
+            // A share gets the calls of that part of the seconds.
+            let is_changed = service == "payments" && self.seconds.len() * 37 % 100 < percent.into();
             let calls = if is_changed { self.changed } else { self.usual };
             let mut counts = Counts::default();
             for _ in 0..(calls.rate * self.random.random_range(0.5..1.5) + self.random.random::<f64>()) as u64 {
                 let (luck, time): (f64, f64) = (self.random.random(), self.random.random());
                 counts.requests += 1;
+                counts.classified += u64::from(self.has_outcomes);
                 counts.status_5xx += u64::from(luck < calls.failed);
                 counts.status_4xx += u64::from(luck > 1.0 - calls.refused);
-                counts.latency.count((calls.latency * (0.5 - (1.0 - time).ln() / 2.0)).floor(), 1);
+                let download = if time > 1.0 - calls.downloads { 5000.0 } else { 0.0 };
+                counts
+                    .latency
+                    .count((calls.latency * (0.5 - (1.0 - time).ln() / 2.0) + download).floor(), 1);
             }
             let usual = self.usual;
             let worse = (calls.failed - usual.failed) + (calls.refused - usual.refused) + f64::from(calls.latency > 2.0 * usual.latency);
@@ -243,6 +263,7 @@ impl Mesh {
                 kind: "MeshService".to_owned(),
                 zone,
                 name,
+                port: PORT.to_owned(),
                 ..Callee::default()
             };
             second.push((
@@ -306,12 +327,13 @@ impl Respondent for Mesh {
             let flows = edges.map(|(at, (edge, _))| {
                 let mut flow = Flow {
                     edge: edge.clone(),
+                    open: 1,
                     ..Flow::default()
                 };
                 seconds.iter().for_each(|second| flow.counts.add(&second[at].1));
                 flow
             });
-            let flows = flows.filter(|flow| !flow.counts.is_empty()).collect();
+            let flows = flows.collect();
             Ok(Window {
                 zone,
                 seconds: seconds.len() as u64,

@@ -1,0 +1,68 @@
+//! Finds calls that a rollout may break without any sign in the numbers. Such a rollout pauses, and says what Ursa cannot see.
+
+use std::collections::BTreeMap;
+
+use ursa_model::{Kind, Resource, kind::mesh_service::Port};
+use ursa_state::Catalog;
+use ursa_traffic::{Callee, Edge};
+
+use crate::{
+    Active, Sample, Scope,
+    scope::{Exposure, callee},
+};
+
+/// The policies that decide about a TCP connection only when it is opened.
+const ON_CONNECT: [Kind; 5] = [
+    Kind::MeshTrafficPermission,
+    Kind::MeshTLS,
+    Kind::MeshTCPRoute,
+    Kind::MeshRateLimit,
+    Kind::MeshProxyPatch,
+];
+
+/// The protocol of each port of the mesh's services.
+fn protocols(catalog: &Catalog, mesh: &str) -> BTreeMap<Callee, String> {
+    let mut protocols = BTreeMap::new();
+    let mut add = |service: &Resource| {
+        let spec = service.spec.value();
+        let ports: Vec<Port> = serde_json::from_value(spec["ports"].clone()).unwrap_or_default();
+        for port in ports {
+            let callee = Callee {
+                port: port.section(),
+                ..callee(service)
+            };
+            protocols.insert(callee, port.app_protocol);
+        }
+    };
+    for kind in [Kind::MeshService, Kind::MeshMultiZoneService] {
+        catalog.list_in(kind, mesh).iter().for_each(|service| add(service));
+    }
+    protocols
+}
+
+/// Returns the first blind spot of the current wave, as a sentence for the user.
+pub(crate) fn find(rollout: &Active, scope: &Scope, sample: &Sample, catalog: &Catalog) -> Option<String> {
+    let changes = |kinds: &[Kind]| rollout.spec.changes.iter().any(|change| kinds.contains(&change.kind));
+    let edges = || sample.edges.iter().filter(|(edge, _)| scope.of_edge(edge) == Exposure::Now);
+    if changes(&[Kind::MeshPassthrough]) && !edges().any(|(edge, counts)| edge.to.is_passthrough() && counts.calls() > 0) {
+        return Some(
+            "Ursa cannot see what the MeshPassthrough does: no call to an address outside of the mesh has ended in this wave".to_owned(),
+        );
+    }
+    let protocols = protocols(catalog, rollout.resource.mesh());
+    let title = |edge: &Edge| format!("from {} in {} to {}", edge.from, edge.from.zone, edge.to);
+    edges().find_map(|(edge, counts)| match protocols.get(&edge.to)?.as_str() {
+        "http" => None,
+        protocol if counts.classified * 2 < counts.calls() => Some(format!(
+            "Ursa cannot see whether {protocol} calls {} fail: their sidecar is kuma-dp or an earlier release",
+            title(edge)
+        )),
+        "http2" | "grpc" => None,
+        _ => (counts.calls() == 0 && sample.open.contains(edge) && changes(&ON_CONNECT)).then(|| {
+            format!(
+                "Ursa cannot see whether new connections {} work: only earlier ones are open; restart one caller",
+                title(edge)
+            )
+        }),
+    })
+}
