@@ -16,6 +16,7 @@ pub(crate) mod history;
 pub(crate) mod inspect;
 pub(crate) mod rollout;
 pub(crate) mod suggest;
+pub(crate) mod support_bundle;
 pub(crate) mod token;
 pub(crate) mod traffic;
 pub(crate) mod watch;

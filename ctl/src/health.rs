@@ -1,120 +1,155 @@
-//! Computes the health of a proxy, a zone or another resource from API responses. Does no I/O.
-use serde_json::Value;
-use time::OffsetDateTime;
+//! Reads and shows the health that the control plane gives. For Kuma and earlier releases, which give none, it applies the same rules itself.
+use serde::Deserialize;
+use serde_json::{Value, json};
+use ursa_ctl_client::client::{Client, typed};
+use ursa_ctl_client::error::Result;
+use ursa_diagnosis::check::Report;
+use ursa_diagnosis::health::{self, Health, State};
+use ursa_diagnosis::services::{self, Proxies, Services};
+use ursa_model::Timestamp;
+use ursa_model::kind::{dataplane::Dataplane, dataplane_insight::DataplaneInsight, zone_insight::ZoneInsight};
 
-use crate::moment::{age, parse};
+use crate::kinds::part;
+use crate::moment::age;
 use crate::resource::{items, text};
 use crate::table::Cell;
 use crate::terminal::Colour;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
-    Online,
-    /// It is connected, and part of it does not work.
-    Degraded,
-    Offline,
-    /// This control plane does not know.
-    Unknown,
+/// The parts of an overview, or of a service, that tell its health. [`judge`] adds `health` and `proxies` to a service.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Overview {
+    health: Option<Health>,
+    pub proxies: Option<Proxies>,
+    pub dataplane: Option<Dataplane>,
+    pub dataplane_insight: Option<DataplaneInsight>,
+    zone: Option<ZoneSpec>,
+    pub zone_insight: Option<ZoneInsight>,
+    spec: Option<ServiceSpec>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Health {
-    pub state: State,
-    /// Why it does not work; empty if it does.
-    pub reason: String,
+#[derive(Debug, Deserialize)]
+struct ZoneSpec {
+    enabled: Option<bool>,
 }
 
-impl State {
-    pub(crate) fn cell(self) -> Cell {
+#[derive(Debug, Deserialize)]
+struct ServiceSpec {
+    #[serde(default)]
+    state: ursa_model::kind::mesh_service::ServiceState,
+}
+
+/// What a proxy's or zone's newest connection says. The texts are empty if it does not say.
+#[derive(Debug, Default)]
+pub(crate) struct Connection {
+    /// When it began, if it is open.
+    pub open_since: Option<String>,
+    /// The version of the sidecar, or of the zone's control plane.
+    pub version: String,
+    pub envoy_version: String,
+    /// The configurations that were refused on it.
+    pub refused: u64,
+}
+
+impl Overview {
+    /// Reads an overview. One in an unknown form has the state `unknown`, with that reason.
+    pub(crate) fn of(resource: &Value) -> Self {
+        typed(resource).unwrap_or_else(|error| Self {
+            health: Some(Health::new(State::Unknown, error.to_string())),
+            ..Self::default()
+        })
+    }
+
+    pub(crate) fn health(&self) -> Health {
         match self {
-            Self::Online => Cell::from("online").colour(Colour::Green),
-            Self::Degraded => Cell::from("degraded").colour(Colour::Yellow),
-            Self::Offline => Cell::from("offline").colour(Colour::Red),
-            Self::Unknown => Cell::from("unknown"),
+            Self { health: Some(health), .. } => health.clone(),
+            Self { spec: Some(spec), .. } => services::by_published_state(spec.state),
+            Self { zone: Some(zone), .. } => health::of_zone_connection(zone.enabled != Some(false), self.zone_insight.as_ref()),
+            _ => health::of_connection(
+                &self.dataplane.clone().unwrap_or_default(),
+                self.dataplane_insight.as_ref(),
+                Timestamp::now(),
+            ),
         }
     }
+
+    pub(crate) fn connection(&self) -> Connection {
+        let open_since = |began: &Option<String>, ended: &Option<String>| began.clone().filter(|_| ended.is_none());
+        let of_proxy = self.dataplane_insight.as_ref().and_then(|insight| {
+            let stream = insight.subscriptions.iter().max_by_key(|stream| stream.disconnect_time.is_none())?;
+            let version = stream.version.clone().unwrap_or_default();
+            Some(Connection {
+                open_since: open_since(&stream.connect_time, &stream.disconnect_time),
+                version: version.kuma_dp.map(|own| own.version).unwrap_or_default(),
+                envoy_version: version.envoy.map(|envoy| envoy.version).unwrap_or_default(),
+                refused: stream.status.total.responses_rejected.parse().unwrap_or(0),
+            })
+        });
+        let of_zone = self.zone_insight.as_ref().and_then(|insight| {
+            let stream = insight.subscriptions.iter().max_by_key(|stream| stream.disconnect_time.is_none())?;
+            let version = stream.version.clone().unwrap_or_default();
+            Some(Connection {
+                open_since: open_since(&stream.connect_time, &stream.disconnect_time),
+                version: version.kuma_cp.map(|own| own.version).unwrap_or_default(),
+                refused: stream.status.total.responses_rejected.parse().unwrap_or(0),
+                ..Connection::default()
+            })
+        });
+        of_proxy.or(of_zone).unwrap_or_default()
+    }
+
+    /// Like [`Overview::connection`], and empty unless the connection is open.
+    pub(crate) fn open_connection(&self) -> Connection {
+        Some(self.connection())
+            .filter(|connection| connection.open_since.is_some())
+            .unwrap_or_default()
+    }
 }
 
-/// The newest connection in an insight, and whether it is open.
-pub(crate) fn connection(insight: &Value) -> Option<(&Value, bool)> {
-    let all = items(insight, "/subscriptions");
-    let is_open = |s: &&Value| !text(s, "/connectTime").is_empty() && text(s, "/disconnectTime").is_empty();
-    all.iter()
-        .rfind(is_open)
-        .map(|s| (s, true))
-        .or_else(|| all.last().map(|s| (s, false)))
+/// The colour of a state.
+pub(crate) fn colour(state: State) -> Colour {
+    match state {
+        State::Online => Colour::Green,
+        State::Degraded => Colour::Yellow,
+        State::Failing | State::Offline => Colour::Red,
+        State::Idle | State::Unknown => Colour::Faint,
+    }
 }
 
-fn offline(insight: &Value, never: &str) -> Option<Health> {
-    let reason = match connection(insight) {
-        Some((_, true)) => return None,
-        Some((last, false)) => format!("it disconnected {} ago", age(text(last, "/disconnectTime"))),
-        None => never.to_owned(),
+pub(crate) fn cell(state: State) -> Cell {
+    Cell::from(state.name()).colour(colour(state))
+}
+
+/// The reason of a state, with the time since it came about.
+pub(crate) fn reason(health: &Health) -> String {
+    match &health.since {
+        Some(since) => format!("{} {} ago", health.reason, age(since)),
+        None => health.reason.clone(),
+    }
+}
+
+/// Adds to zones or MeshServices the health that takes their calls into account. Other kinds, and other control planes, change nothing.
+pub(crate) fn judge(client: &mut Client, kind: &str, mesh: &str, resources: &mut [Value]) -> Result<()> {
+    let path = match kind {
+        "Zone" => "/_health".to_owned(),
+        "MeshService" => format!("/_health/services?mesh={}", part(mesh)),
+        _ => return Ok(()),
     };
-    Some(Health {
-        state: State::Offline,
-        reason,
-    })
-}
-
-/// Computes a Dataplane's health from its overview. A Dataplane that was removed because its proxy died has only the field `lost`.
-pub(crate) fn of_proxy(overview: &Value) -> Health {
-    if let Some(lost) = overview.get("lost") {
-        return Health {
-            state: State::Offline,
-            reason: format!("lost {} ago: {}", age(text(lost, "/time")), text(lost, "/message")),
-        };
+    let Some(answer) = client.find(&path)? else { return Ok(()) };
+    let mut verdicts = std::collections::BTreeMap::new();
+    if kind == "Zone" {
+        let zones = typed::<Report>(&answer)?.zones.into_iter();
+        verdicts.extend(zones.map(|zone| ((String::new(), zone.name), (zone.health, None))));
+    } else {
+        let own = typed::<Services>(&answer)?.items.into_iter().filter(|one| one.service.kind == kind);
+        verdicts.extend(own.map(|one| ((one.mesh, one.name), (one.health, one.proxies))));
     }
-    let insight = &overview["dataplaneInsight"];
-    if let Some(offline) = offline(insight, "it was never connected") {
-        return offline;
-    }
-    let mut reasons = Vec::new();
-    let (mut all, mut closed) = (0, 0);
-    for (list, what) in [("inbound", "inbound"), ("listeners", "listener")] {
-        for place in items(overview, &format!("/dataplane/networking/{list}")) {
-            all += 1;
-            let unready = text(place, "/state") == "NotReady" || place.pointer("/health/ready") == Some(&Value::Bool(false));
-            if unready {
-                closed += 1;
-                reasons.push(format!("{what} {} is not ready", place["port"]));
-            }
+    for resource in resources {
+        if let Some((health, proxies)) = verdicts.get(&(text(resource, "/mesh").to_owned(), text(resource, "/name").to_owned())) {
+            (resource["health"], resource["proxies"]) = (json!(health), json!(proxies));
         }
     }
-    let ends = parse(text(insight, "/mTLS/certificateExpirationTime"));
-    if ends.is_some_and(|ends| ends < OffsetDateTime::now_utc()) {
-        reasons.push("its certificate has expired".to_owned());
-    }
-    let state = match reasons.is_empty() {
-        true => State::Online,
-        false if all > 0 && closed == all => State::Offline,
-        false => State::Degraded,
-    };
-    Health {
-        state,
-        reason: reasons.join("; "),
-    }
-}
-
-/// Computes a Zone's health from its overview.
-pub(crate) fn of_zone(overview: &Value) -> Health {
-    if overview.pointer("/zone/enabled") == Some(&Value::Bool(false)) {
-        return Health {
-            state: State::Offline,
-            reason: "it is disabled".to_owned(),
-        };
-    }
-    // A zone control plane does not know other zones, and a global one has no data on a zone that never connected.
-    if connection(&overview["zoneInsight"]).is_none() {
-        return Health {
-            state: State::Unknown,
-            reason: "it was never connected, or this is not the global control plane".to_owned(),
-        };
-    }
-    offline(&overview["zoneInsight"], "").unwrap_or(Health {
-        state: State::Online,
-        reason: String::new(),
-    })
+    Ok(())
 }
 
 /// Returns a message for each status condition that is `False`.
@@ -132,31 +167,21 @@ pub(crate) fn of_conditions(resource: &Value) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
-    fn proxy(subscriptions: Value, inbound: Value) -> Health {
-        of_proxy(&json!({"dataplane": {"networking": {"inbound": inbound}}, "dataplaneInsight": {"subscriptions": subscriptions}}))
-    }
-
     #[test]
-    fn a_proxy_works_if_it_is_connected_and_its_inbounds_are_ready() {
-        let open = json!([{"connectTime": "2026-01-01T00:00:00Z"}]);
-        let (good, bad) = (json!({"port": 80}), json!({"port": 81, "state": "NotReady"}));
-        assert_eq!(proxy(open.clone(), json!([good])).state, State::Online);
-        let part = proxy(open.clone(), json!([good, bad]));
-        assert_eq!((part.state, part.reason.as_str()), (State::Degraded, "inbound 81 is not ready"));
-        assert_eq!(proxy(open, json!([bad])).state, State::Offline);
-        let gone = proxy(
-            json!([{"connectTime": "2026-01-01T00:00:00Z", "disconnectTime": "2026-01-02T00:00:00Z"}]),
-            json!([good]),
+    fn the_verdict_of_the_control_plane_counts_and_an_overview_without_one_is_judged_here() {
+        let inbound = json!([{"port": 80}, {"port": 81, "state": "NotReady"}]);
+        let open = json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}]});
+        let mut proxy = json!({"dataplane": {"networking": {"inbound": inbound}}, "dataplaneInsight": open});
+        assert_eq!(
+            Overview::of(&proxy).health(),
+            Health::new(State::Degraded, "inbound 81 is not ready")
         );
-        assert!(
-            gone.state == State::Offline && gone.reason.starts_with("it disconnected"),
-            "{gone:?}"
-        );
-        assert_eq!(of_proxy(&json!({})).reason, "it was never connected");
+        proxy["health"] = json!({"state": "unknown", "reason": "zone west is not connected"});
+        assert_eq!(Overview::of(&proxy).health().state, State::Unknown);
+        assert_eq!(Overview::of(&json!({"zone": {"enabled": false}})).health().reason, "it is disabled");
+        assert!(Overview::of(&json!({"dataplane": 7})).health().reason.contains("does not know"));
     }
 
     #[test]
@@ -164,6 +189,5 @@ mod tests {
         let resource = json!({"status": {"conditions": [
             {"type": "Ready", "status": "False", "reason": "X", "message": "no key"}, {"type": "Other", "status": "True"}]}});
         assert_eq!(of_conditions(&resource), ["Ready: no key"]);
-        assert_eq!(of_zone(&json!({"zone": {"enabled": false}})).reason, "it is disabled");
     }
 }

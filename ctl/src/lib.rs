@@ -21,7 +21,6 @@ mod moment;
 mod plan;
 mod report;
 mod resource;
-mod services;
 mod table;
 mod terminal;
 mod text;
@@ -30,8 +29,8 @@ mod wait;
 
 use access::{Access, InMesh};
 use commands::{
-    apply, auth, ca, check, cluster, context, delete, describe, edit, events, get, gui, history, inspect, rollout, suggest, token, traffic,
-    why, zones,
+    apply, auth, ca, check, cluster, context, delete, describe, edit, events, get, gui, history, inspect, rollout, suggest, support_bundle,
+    token, traffic, why, zones,
 };
 use terminal::{Colour, Paint, print, safe};
 use ursa_ctl_client::error::{Error, Exit, Result};
@@ -106,6 +105,8 @@ pub enum Command {
     /// Check the control plane, its zones and its proxies, and suggest fixes
     #[command(alias = "analyze")]
     Check(check::Check),
+    /// Write one file with checks, events, versions, settings and proxies' configuration, without secrets
+    SupportBundle(support_bundle::SupportBundle),
     /// Show who may call whom, and which policy decides it
     Inspect(inspect::Inspect),
     /// Show who changed what
@@ -178,6 +179,7 @@ impl Command {
             | Self::Proxies(get::Proxies { place, .. })
             | Self::Inspect(inspect::Inspect { place, .. })
             | Self::Why(why::Why { place, .. })
+            | Self::SupportBundle(support_bundle::SupportBundle { place, .. })
             | Self::History(history::History { place, .. })
             | Self::Rollback(history::Rollback { place, .. })
             | Self::Auth(auth::Auth::CanI(auth::CanI { place, .. }))
@@ -264,6 +266,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Inspect(inspect) => inspect.run(),
         Command::Why(why) => why.run(),
         Command::Check(check) => check.run(),
+        Command::SupportBundle(bundle) => bundle.run(),
         Command::History(history) => history.run(),
         Command::Rollback(rollback) => rollback.run(),
         Command::Token(token) => token.run(),

@@ -1,59 +1,47 @@
 //! A plan as text: for each zone, which proxies would change, and how their Envoy configuration would differ. Pure.
-use serde_json::Value;
+use ursa_state::survey::{ProxyGroup, Survey, ZonePlan};
 
-use crate::resource::{items, text};
 use crate::terminal::{Colour, Paint, safe};
 
 /// Formats the field `plan` of the answer to `POST /changesets?plan=true`.
-pub(crate) fn lines(plan: &Value, paint: Paint) -> String {
+pub(crate) fn lines(plan: &Survey<ZonePlan>, paint: Paint) -> String {
     let mut out = String::new();
-    for zone in items(plan, "/zones") {
-        let title = format!(
-            "Zone {}: {} of {} proxies change",
-            text(zone, "/zone"),
-            zone["changed"],
-            zone["proxies"]
-        );
+    for zone in &plan.zones {
+        let title = format!("Zone {}: {} of {} proxies change", zone.zone, zone.changed, zone.proxies);
         out += &format!("\n{}\n", paint.paint(Colour::Bold, &safe(&title)));
-        items(zone, "/groups").iter().for_each(|group| out += &of_group(group, paint));
-        out += &more(zone, "/groups", "groupCount", "  ", "groups of proxies");
+        zone.groups.iter().for_each(|group| out += &of_group(group, paint));
+        out += &more(&zone.groups, zone.group_count, "  ", "groups of proxies");
     }
-    for missing in items(plan, "/missing") {
-        let title = format!("Zone {}: not known, {}", text(missing, "/zone"), text(missing, "/reason"));
+    for missing in &plan.missing {
+        let title = format!("Zone {}: not known, {}", missing.zone, missing.reason);
         out += &format!("\n{}\n", paint.paint(Colour::Yellow, &safe(&title)));
     }
     out
 }
 
-fn of_group(group: &Value, paint: Paint) -> String {
-    let names: Vec<&str> = items(group, "/proxies").iter().filter_map(Value::as_str).collect();
-    let mut out = safe(&format!("  {}\n", names.join(", "))) + &more(group, "/proxies", "proxyCount", "  ", "proxies");
-    for warning in items(group, "/warnings").iter().filter_map(Value::as_str) {
+fn of_group(group: &ProxyGroup, paint: Paint) -> String {
+    let mut out = safe(&format!("  {}\n", group.proxies.join(", "))) + &more(&group.proxies, group.proxy_count, "  ", "proxies");
+    for warning in &group.warnings {
         out += &format!("    {}\n", paint.paint(Colour::Yellow, &safe(&format!("warning: {warning}"))));
     }
-    for resource in items(group, "/resources") {
-        out += &safe(&format!(
-            "    {} {} {}\n",
-            text(resource, "/operation"),
-            text(resource, "/type"),
-            text(resource, "/name")
-        ));
-        for field in items(resource, "/fields") {
-            out += &safe(&format!("      {}\n", text(field, "/path")));
-            for (side, sign, colour) in [("before", '-', Colour::Red), ("after", '+', Colour::Green)] {
-                if let Some(value) = field[side].as_str() {
+    for resource in &group.resources {
+        out += &safe(&format!("    {} {} {}\n", resource.operation, resource.kind, resource.name));
+        for field in &resource.fields {
+            out += &safe(&format!("      {}\n", field.path));
+            for (side, sign, colour) in [(&field.before, '-', Colour::Red), (&field.after, '+', Colour::Green)] {
+                if let Some(value) = side {
                     out += &format!("      {}\n", paint.paint(colour, &safe(&format!("{sign} {value}"))));
                 }
             }
         }
-        out += &more(resource, "/fields", "fieldCount", "      ", "fields");
+        out += &more(&resource.fields, resource.field_count, "      ", "fields");
     }
-    out + &more(group, "/resources", "resourceCount", "    ", "resources")
+    out + &more(&group.resources, group.resource_count, "    ", "resources")
 }
 
-/// The "and N more" line for a truncated list.
-fn more(owner: &Value, list: &str, count: &str, indent: &str, what: &str) -> String {
-    match owner[count].as_u64().unwrap_or(0).saturating_sub(items(owner, list).len() as u64) {
+/// The "and N more" line for a list that is truncated from `count` items.
+fn more<T>(list: &[T], count: usize, indent: &str, what: &str) -> String {
+    match count.saturating_sub(list.len()) {
         0 => String::new(),
         more => format!("{indent}… and {more} more {what}\n"),
     }
@@ -74,6 +62,6 @@ mod tests {
         let plan = json!({"zones": [east], "missing": [{"zone": "west", "reason": "it is offline"}]});
         let wanted = "\nZone east: 30 of 40 proxies change\n  web-1\n  … and 29 more proxies\n    update RouteConfiguration backend\n      /timeout\n      \
                       - \"15s\"\n      + \"1s\"\n\nZone west: not known, it is offline\n";
-        assert_eq!(lines(&plan, Paint(false)), wanted);
+        assert_eq!(lines(&serde_json::from_value(plan).unwrap(), Paint(false)), wanted);
     }
 }

@@ -1,5 +1,5 @@
 //! Formats findings: a verdict, a message and advice. Does no I/O.
-use serde::{Deserialize, Serialize};
+use ursa_diagnosis::{Finding, Verdict};
 
 use crate::terminal::{Colour, Paint, line};
 use crate::text::wrap;
@@ -9,60 +9,27 @@ const INDENT: usize = 9;
 /// Minimum width for wrapping, even on a narrower terminal.
 const LEAST: usize = 40;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum Verdict {
-    Ok,
-    Warning,
-    Failed,
-    /// The result is not known, or the user may not see it.
-    Unknown,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Finding {
-    pub verdict: Verdict,
-    pub message: String,
-    /// Empty if nothing has to be done.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub advice: String,
-}
-
-impl Finding {
-    pub(crate) fn new(verdict: Verdict, message: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self {
-            verdict,
-            message: message.into(),
-            advice: advice.into(),
-        }
+/// Formats a finding. `width` is the terminal's width, if the text must fit.
+pub(crate) fn render(finding: &Finding, width: Option<usize>, paint: Paint) -> String {
+    let (word, colour) = match finding.verdict {
+        Verdict::Ok => ("ok", Colour::Green),
+        Verdict::Warning => ("warning", Colour::Yellow),
+        Verdict::Failed => ("failed", Colour::Red),
+        Verdict::Unknown => ("unknown", Colour::Faint),
+    };
+    let room = width.map_or(usize::MAX, |width| width.saturating_sub(INDENT).max(LEAST));
+    let mut text = paint.paint(colour, word) + &" ".repeat(INDENT - word.len());
+    text += &wrap(&line(&finding.message), room).join(&format!("\n{}", " ".repeat(INDENT)));
+    text.push('\n');
+    if !finding.advice.is_empty() {
+        let advice = wrap(&line(&finding.advice), room.saturating_sub(3));
+        text += &format!(
+            "{}-> {}\n",
+            " ".repeat(INDENT),
+            advice.join(&format!("\n{}", " ".repeat(INDENT + 3)))
+        );
     }
-
-    pub(crate) fn ok(message: impl Into<String>) -> Self {
-        Self::new(Verdict::Ok, message, "")
-    }
-
-    /// Formats the finding. `width` is the terminal's width, if the text must fit.
-    pub(crate) fn render(&self, width: Option<usize>, paint: Paint) -> String {
-        let (word, colour) = match self.verdict {
-            Verdict::Ok => ("ok", Colour::Green),
-            Verdict::Warning => ("warning", Colour::Yellow),
-            Verdict::Failed => ("failed", Colour::Red),
-            Verdict::Unknown => ("unknown", Colour::Faint),
-        };
-        let room = width.map_or(usize::MAX, |width| width.saturating_sub(INDENT).max(LEAST));
-        let mut text = paint.paint(colour, word) + &" ".repeat(INDENT - word.len());
-        text += &wrap(&line(&self.message), room).join(&format!("\n{}", " ".repeat(INDENT)));
-        text.push('\n');
-        if !self.advice.is_empty() {
-            let advice = wrap(&line(&self.advice), room.saturating_sub(3));
-            text += &format!(
-                "{}-> {}\n",
-                " ".repeat(INDENT),
-                advice.join(&format!("\n{}", " ".repeat(INDENT + 3)))
-            );
-        }
-        text
-    }
+    text
 }
 
 #[cfg(test)]
@@ -73,10 +40,10 @@ mod tests {
     fn a_finding_says_what_to_do_below_itself() {
         let finding = Finding::new(Verdict::Failed, "web-1 is away\u{1b}[2J", "Start it");
         assert_eq!(
-            finding.render(None, Paint(false)),
+            render(&finding, None, Paint(false)),
             "failed   web-1 is away\\u{1b}[2J\n         -> Start it\n"
         );
-        let long = Finding::ok("a ".repeat(40).trim_end()).render(Some(60), Paint(false));
+        let long = render(&Finding::ok("a ".repeat(40).trim_end()), Some(60), Paint(false));
         assert!(long.lines().count() == 2 && long.lines().all(|line| line.len() <= 60), "{long}");
     }
 }

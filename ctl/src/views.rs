@@ -1,11 +1,10 @@
 //! Tables of resources: which columns each type has. Pure.
 use serde_json::Value;
 
-use crate::health::{connection, of_conditions, of_proxy, of_zone};
+use crate::health::{self, Overview, of_conditions};
 use crate::kinds::Kind;
 use crate::moment::age;
 use crate::resource::{items, label, text};
-use crate::services;
 use crate::table::{Cell, Table};
 use crate::terminal::Colour;
 
@@ -27,7 +26,12 @@ pub(crate) fn table(kind: &Kind, resources: &[Value], meshes: bool, wide: bool) 
 
 /// The fields of a resource below the headings that [`head`] gives.
 pub(crate) fn row<'a>(kind: &'a Kind, resource: &'a Value, head: &'a [&'static str]) -> impl Iterator<Item = Cell> + 'a {
-    head.iter().map(move |column| field(kind, resource, column))
+    let has_health = matches!(kind.name.as_str(), "Dataplane" | "Zone" | "MeshService");
+    let overview = has_health.then(|| Overview::of(resource));
+    head.iter().map(move |column| {
+        let of_health = overview.as_ref().and_then(|overview| health_field(overview, column));
+        of_health.unwrap_or_else(|| field(kind, resource, column))
+    })
 }
 
 /// The columns of a type.
@@ -54,6 +58,28 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     head
 }
 
+/// Computes a cell that comes from the health of a proxy, a zone or a service. `None` for other columns.
+fn health_field(overview: &Overview, column: &str) -> Option<Cell> {
+    let networking = || overview.dataplane.as_ref().map(|dataplane| &dataplane.networking);
+    Some(match column {
+        "STATUS" => health::cell(overview.health().state),
+        "WHY" => health::reason(&overview.health()).into(),
+        "VERSION" => overview.open_connection().version.into(),
+        "CONNECTED" => age(&overview.connection().open_since.unwrap_or_default()).into(),
+        "PROXIES" => overview
+            .proxies
+            .map(|proxies| format!("{}/{}", proxies.ready, proxies.total))?
+            .into(),
+        "ADDRESS" => networking()?.address.as_str().into(),
+        "PORTS" => {
+            let inbounds = networking()?.inbound.iter().map(|inbound| inbound.port);
+            let ports = inbounds.chain(networking()?.listeners.iter().map(|listener| listener.port));
+            ports.map(|port| port.to_string()).collect::<Vec<_>>().join(",").into()
+        }
+        _ => return None,
+    })
+}
+
 /// Computes one cell. A type-specific column is requested only for its type.
 fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
     match (kind.name.as_str(), column) {
@@ -65,25 +91,9 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "KRI") => text(resource, "/kri").into(),
         (_, "LABELS") => labels(resource).into(),
         (_, "WORKLOAD") => label(resource, WORKLOAD).into(),
-        (_, "ADDRESS") => text(resource, "/dataplane/networking/address").into(),
         (_, "TARGET") => target(resource.pointer("/spec/targetRef")).into(),
-        ("Dataplane", "STATUS") => of_proxy(resource).state.cell(),
-        ("Dataplane", "WHY") => of_proxy(resource).reason.into(),
-        ("Dataplane", "PORTS") => ports(
-            &[
-                items(resource, "/dataplane/networking/inbound"),
-                items(resource, "/dataplane/networking/listeners"),
-            ]
-            .concat(),
-        ),
         ("Rollout", "STATUS") => phase(text(resource, "/status/phase")),
         ("Rollout", "WHY") => text(resource, "/status/message").into(),
-        ("Zone", "STATUS") => of_zone(resource).state.cell(),
-        ("Zone", "WHY") => of_zone(resource).reason.into(),
-        ("Zone", "VERSION") => newest(resource, "/version/kumaCp/version").into(),
-        ("Zone", "CONNECTED") => age(newest(resource, "/connectTime")).into(),
-        ("MeshService", "STATUS") => services::health(resource).state.cell(),
-        ("MeshService", "WHY") => services::health(resource).reason.into(),
         (_, "PORTS") => ports(items(resource, "/spec/ports")),
         ("MeshInsight", "PROXIES") => {
             let count = |field: &str| resource["dataplanes"][field].as_u64().unwrap_or(0);
@@ -94,12 +104,6 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "WHY") => of_conditions(resource).join("; ").into(),
         _ => Cell::default(),
     }
-}
-
-fn newest<'a>(overview: &'a Value, pointer: &str) -> &'a str {
-    connection(&overview["zoneInsight"])
-        .filter(|(_, open)| *open)
-        .map_or("", |(connection, _)| text(connection, pointer))
 }
 
 fn labels(resource: &Value) -> String {

@@ -1,13 +1,12 @@
 //! Waits until a change has reached the zones, and shows how far it is. The waiting is done by the control plane.
 use std::time::Duration;
 
-use serde_json::Value;
+use ursa_api::applied::{Applied, ZoneState};
 use ursa_ctl_client::client::{Answer, Client};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_runtime::lease::Deadline;
 
 use crate::kinds::part;
-use crate::resource::{items, text};
 use crate::terminal::{Progress, note};
 
 /// Duration of one long poll, and so the interval of progress updates.
@@ -55,11 +54,11 @@ impl Wait {
                 change.revision,
                 part(&change.history)
             );
-            let zones = client
-                .get(&path)
+            let Applied { zones, .. } = client
+                .read_as(&path)
                 .map_err(|error| error.about("the change is made, but its delivery to the zones cannot be checked"))?;
-            let zones = items(&zones, "/zones");
-            let behind = names(zones, |zone| is(zone, "online") && is(zone, "reports") && !is(zone, "applied"));
+            let zones = &zones;
+            let behind = names(zones, ZoneState::is_pending);
             if behind.is_empty() {
                 drop(progress);
                 told(zones, change.revision);
@@ -79,29 +78,25 @@ impl Wait {
     }
 }
 
-fn is(zone: &Value, field: &str) -> bool {
-    zone[field] == Value::Bool(true)
-}
-
-fn names(zones: &[Value], which: impl Fn(&Value) -> bool) -> Vec<&str> {
-    zones.iter().filter(|zone| which(zone)).map(|zone| text(zone, "/name")).collect()
+fn names(zones: &[ZoneState], which: impl Fn(&ZoneState) -> bool) -> Vec<&str> {
+    zones.iter().filter(|zone| which(zone)).map(|zone| zone.name.as_str()).collect()
 }
 
 /// Prints which zones have the change, and which could not be waited for.
-fn told(zones: &[Value], revision: u64) {
-    let applied = names(zones, |zone| is(zone, "applied"));
+fn told(zones: &[ZoneState], revision: u64) {
+    let applied = names(zones, |zone| zone.applied);
     note(&match applied.as_slice() {
         [] => format!("Revision {revision} is in no zone: none is connected."),
         zones => format!("Revision {revision} is in {}.", zones.join(", ")),
     });
-    let offline = names(zones, |zone| !is(zone, "online") && !is(zone, "applied"));
+    let offline = names(zones, |zone| !zone.online && !zone.applied);
     if !offline.is_empty() {
         note(&format!(
             "These zones are offline, and get the change when they reconnect: {}.",
             offline.join(", ")
         ));
     }
-    let silent = names(zones, |zone| is(zone, "online") && !is(zone, "reports"));
+    let silent = names(zones, |zone| zone.online && !zone.reports);
     if !silent.is_empty() {
         note(&format!("These zones do not report their revision: {}.", silent.join(", ")));
     }

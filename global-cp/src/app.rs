@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use tracing::info;
+use ursa_backend::Site;
 use ursa_plane::{Host, HostConfig};
-use ursa_rest::{GuiFiles, Info, Site};
+use ursa_rest::{GuiFiles, Info};
 use ursa_runtime::{
     ReadinessGuard,
     config::log_effective,

@@ -5,8 +5,8 @@ use anyhow::Result;
 use clap::Subcommand;
 use futures::future::BoxFuture;
 use hyper::Method;
-use serde_json::Value;
-use ursa_client::{Change, role};
+use ursa_api::cluster::{ClusterView, MemberView};
+use ursa_client::Change;
 use ursa_runtime::address;
 
 use crate::admin::Access;
@@ -83,7 +83,7 @@ pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
         let (access, change) = match command {
             Command::List { access } => {
                 let cluster = access.open()?.call(Method::GET, "/cluster", None).await?;
-                print!("{}", shown(&cluster));
+                print!("{}", shown(&serde_json::from_value(cluster)?));
                 return Ok(());
             }
             Command::Add { id, at, valid_for, access } => (access, Change::AddNode(id, at, valid_for)),
@@ -104,20 +104,18 @@ pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
     })
 }
 
-fn shown(cluster: &Value) -> String {
-    let line = |member: &Value| {
-        let text = |field: &str| member[field].as_str();
-        let health = match (&member["healthy"], text("problem"), text("unreachable")) {
-            (_, Some(problem), _) => problem.to_owned(),
-            (Value::Bool(true), None, _) => "healthy".to_owned(),
+fn shown(cluster: &ClusterView) -> String {
+    let line = |member: &MemberView| {
+        let health = match (member.healthy, &member.problem, &member.unreachable) {
+            (_, Some(problem), _) => problem.clone(),
+            (true, None, _) => "healthy".to_owned(),
             (_, None, Some(why)) => format!("cannot be reached there ({why})"),
             _ => "does not answer".to_owned(),
         };
-        let (address, role) = (text("address").unwrap_or("-"), role(cluster, member));
-        let role = if role.is_empty() { "-" } else { role };
-        format!("{} {address} {role}: {health}\n", member["id"])
+        let role = Some(cluster.role_of(member)).filter(|role| !role.is_empty());
+        format!("{} {} {}: {health}\n", member.id, member.address, role.unwrap_or("-"))
     };
-    cluster["members"].as_array().into_iter().flatten().map(line).collect()
+    cluster.members.iter().map(line).collect()
 }
 
 #[cfg(test)]
@@ -135,6 +133,6 @@ mod tests {
         ]});
         let expected = "1 a:1 leader: healthy\n2 b:1 learner: does not answer\n3 c:1 -: it runs twice\n\
                         4 d:1 follower: cannot be reached there (refused)\n";
-        assert_eq!(shown(&cluster), expected);
+        assert_eq!(shown(&serde_json::from_value(cluster).unwrap()), expected);
     }
 }

@@ -138,6 +138,11 @@ impl Client {
         self.call(Method::GET, path, None).map(|answer| answer.body)
     }
 
+    /// Like [`Client::get`], for an answer of a known type. An answer in another form is an error.
+    pub fn read_as<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> Result<T> {
+        typed(&self.get(path)?)
+    }
+
     /// Like [`Client::get`], but returns `None` for 404.
     pub fn find(&mut self, path: &str) -> Result<Option<Value>> {
         match self.get(path) {
@@ -263,6 +268,12 @@ impl Client {
         let opening = Connection::open(self.address(), self.tls.clone(), limit.min(self.patience));
         Ok(self.runtime.block_on(opening)?)
     }
+}
+
+/// Reads an answer of the control plane into its type.
+pub fn typed<T: serde::de::DeserializeOwned>(answer: &Value) -> Result<T> {
+    let unknown = |error| format!("the control plane answers in a form that this version does not know ({error}): use its own ursactl");
+    T::deserialize(answer).map_err(|error| Error::failed(unknown(error)))
 }
 
 pub fn runtime() -> Result<Runtime> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::{Answer, Client};
+use ursa_ctl_client::client::{Answer, Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 
 use super::rollout::{self, InWaves};
@@ -261,7 +261,10 @@ fn show_plan(client: &mut Client, new: &[&Document], force: bool) -> Result<()> 
     let path = format!("/changesets?plan=true{}", and_force(force));
     let answer = client.call(Method::POST, &path, Some(&values(new)))?.body;
     let hash = safe(text(&answer, "/plan/hash"));
-    print(&format!("{}\nPlan: {hash}\n", plan::lines(&answer["plan"], Paint::stdout())))?;
+    print(&format!(
+        "{}\nPlan: {hash}\n",
+        plan::lines(&typed(&answer["plan"])?, Paint::stdout())
+    ))?;
     note(&format!(
         "Nothing was changed. To apply exactly this, run the same command with `--plan {hash}`."
     ));

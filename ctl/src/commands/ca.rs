@@ -4,13 +4,16 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_api::authorities::{Authorities, Obstacles, Rotation};
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Result};
+use ursa_model::kind::ca_rotation::Step;
+use ursa_state::survey::IdentityAuthority;
 
 use super::apply::warnings;
 use crate::access::InMesh;
 use crate::kinds::part;
-use crate::resource::{self, items, text};
+use crate::resource;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, print_data, safe, width};
 
@@ -74,13 +77,17 @@ fn authorities(client: &mut Client, mesh: &str) -> Result<Value> {
     client.get(&format!("/meshes/{}/_authorities", part(mesh)))
 }
 
-/// The step of a rotation, and what it waits for.
-fn lines(identity: &str, rotation: &Value) -> String {
-    let waits = rotation["waitsFor"]
-        .as_str()
-        .map(|why| format!("  waiting: {why}\n"))
-        .unwrap_or_default();
-    safe(&format!("Rotation of {identity}: {}\n{waits}", text(rotation, "/message")))
+/// The step of a rotation, in a line.
+fn step(identity: &str, rotation: &Rotation) -> String {
+    safe(&format!("Rotation of {identity}: {}\n", rotation.message))
+}
+
+/// What a rotation waits for, in a line. Empty if it waits for nothing.
+fn obstacle(rotation: &Rotation) -> String {
+    rotation
+        .waits_for
+        .as_ref()
+        .map_or_else(String::new, |why| safe(&format!("  waiting: {why}\n")))
 }
 
 impl Ca {
@@ -96,10 +103,8 @@ impl Ca {
             Self::Rotate(rotate) => rotate.run(),
             Self::Abort(Abort { identity, place }) => {
                 let (mut client, mesh) = place.open()?;
-                print(&lines(
-                    identity,
-                    &client.call(Method::DELETE, &rotation_path(&mesh, identity), None)?.body,
-                ))
+                let answer = client.call(Method::DELETE, &rotation_path(&mesh, identity), None)?;
+                print(&step(identity, &typed(&answer.body)?))
             }
         }
     }
@@ -113,45 +118,43 @@ impl Status {
             return print_data(&resource::json(&answer)?);
         }
         let mut table = Table::new(["IDENTITY", "ZONE", "CA", "EXPIRES", "PROXIES", "DETAILS"]).with_text();
-        for zone in items(&answer, "/zones") {
-            for facts in items(zone, "/identities") {
-                let first = |pointer: &str, length| Cell::from(text(facts, pointer).chars().take(length).collect::<String>());
-                let names = [text(facts, "/identity"), text(zone, "/zone")].map(Cell::from);
-                let ca = [first("/ca/fingerprint", DIGITS), first("/ca/notAfter", "2030-01-31".len())];
-                table.row(
-                    names
-                        .into_iter()
-                        .chain(ca)
-                        .chain([facts["certificates"].to_string().into(), details(facts).into()]),
-                );
+        let authorities: Authorities = typed(&answer)?;
+        for zone in &authorities.zones {
+            for facts in &zone.identities {
+                let first = |text: &str, length| text.chars().take(length).collect::<String>();
+                let ca = facts.ca.clone().unwrap_or_default();
+                table.row([
+                    Cell::from(&facts.identity),
+                    Cell::from(&zone.zone),
+                    first(&ca.fingerprint, DIGITS).into(),
+                    first(&ca.not_after, "2030-01-31".len()).into(),
+                    facts.certificates.to_string().into(),
+                    details(facts).into(),
+                ]);
             }
         }
         match table.is_empty() {
             true => note(&format!("No zone has a MeshIdentity in mesh {mesh}.")),
             false => print(&table.without_empty().render(width(), Paint::stdout()))?,
         }
-        for rotation in items(&answer, "/rotations") {
-            print(&format!("\n{}", lines(text(rotation, "/identity"), rotation)))?;
+        for rotation in &authorities.rotations {
+            print(&format!("\n{}{}", step(&rotation.identity, rotation), obstacle(rotation)))?;
         }
-        for missing in items(&answer, "/missing") {
-            note(&format!(
-                "Zone {} is missing here: {}",
-                text(missing, "/zone"),
-                text(missing, "/reason")
-            ));
+        for missing in &authorities.missing {
+            note(&format!("Zone {} is missing here: {}", missing.zone, missing.reason));
         }
         warnings(&answer);
         Ok(())
     }
 }
 
-fn details(facts: &Value) -> String {
-    let old = facts["oldCertificates"].as_u64().filter(|old| *old > 0);
+fn details(facts: &IdentityAuthority) -> String {
+    let old = Some(facts.old_certificates).filter(|old| *old > 0);
     let parts = [
-        facts["problem"].as_str().map(str::to_owned),
-        facts["next"].is_object().then(|| "a new CA is ready".to_owned()),
+        facts.problem.clone(),
+        facts.next.is_some().then(|| "a new CA is ready".to_owned()),
         old.map(|old| format!("{old} proxies have a certificate of an older CA")),
-        (facts["hasOldRoots"] == true).then(|| "the old root is still trusted".to_owned()),
+        facts.has_old_roots.then(|| "the old root is still trusted".to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
@@ -163,7 +166,7 @@ impl Rotate {
         let body = json!({"without": without, "ignoreOfflineProxies": self.ignore_offline_proxies, "dryRun": self.dry_run});
         let answer = client.call(Method::POST, &rotation_path(&mesh, &self.identity), Some(&body))?.body;
         if self.dry_run {
-            let waits: Vec<&str> = items(&answer, "/waitsFor").iter().filter_map(Value::as_str).collect();
+            let waits = typed::<Obstacles>(&answer)?.waits_for;
             return print(&match waits.is_empty() {
                 true => "Nothing blocks a rotation.\n".to_owned(),
                 false => safe(&format!("A rotation would wait:\n  {}\n", waits.join("\n  "))),
@@ -172,7 +175,7 @@ impl Rotate {
         if self.follow {
             return self.follow(&mut client, &mesh);
         }
-        print(&lines(&self.identity, &answer))?;
+        print(&step(&self.identity, &typed(&answer)?))?;
         note(&format!(
             "The rotation continues in the background. Watch it with `ursactl ca status --mesh {mesh}`."
         ));
@@ -180,21 +183,23 @@ impl Rotate {
     }
 
     fn follow(&self, client: &mut Client, mesh: &str) -> Result<()> {
-        let mut printed = String::new();
+        let (mut last_step, mut last_obstacle) = (String::new(), String::new());
         loop {
-            let answer = authorities(client, mesh)?;
-            let rotation = items(&answer, "/rotations")
-                .iter()
-                .find(|rotation| text(rotation, "/identity") == self.identity);
+            let Authorities { rotations, .. } = typed(&authorities(client, mesh)?)?;
+            let rotation = rotations.iter().find(|rotation| rotation.identity == self.identity);
             let rotation = rotation.ok_or_else(|| Error::failed("the rotation is gone"))?;
-            let now = lines(&self.identity, rotation);
-            if now != printed {
-                print(&now)?;
-                printed = now;
+            for (now, last) in [
+                (step(&self.identity, rotation), &mut last_step),
+                (obstacle(rotation), &mut last_obstacle),
+            ] {
+                if now != *last {
+                    print(&now)?;
+                    *last = now;
+                }
             }
-            match text(rotation, "/step") {
-                "Done" => return Ok(()),
-                "Aborted" => return Err(Error::failed("somebody has aborted the rotation")),
+            match rotation.step {
+                Step::Done => return Ok(()),
+                Step::Aborted => return Err(Error::failed("somebody has aborted the rotation")),
                 _ => std::thread::sleep(PAUSE),
             }
         }

@@ -6,14 +6,19 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use ursa_ctl_client::client::Client;
+use ursa_api::{applied::Applied, cluster::ClusterView, deletions::DeletionList, events::EventBody};
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_diagnosis::check::{self, Report};
+use ursa_diagnosis::health::Named;
+use ursa_diagnosis::{Finding, Verdict};
 use ursa_runtime::clock::{ClockError, now_ms};
 
 use super::why::Form;
 use crate::access::Access;
-use crate::report::{Finding, Verdict};
+use crate::health::Overview;
+use crate::report::render;
 use crate::resource::json as as_json;
 use crate::terminal::{Colour, Paint, print, print_data, width};
 
@@ -23,9 +28,6 @@ mod mesh;
 mod planes;
 mod retries;
 mod webhooks;
-
-/// Maximum number of names in one finding.
-const NAMES: usize = 5;
 
 #[derive(Args, Clone, Debug)]
 pub struct Check {
@@ -39,7 +41,7 @@ pub struct Check {
 /// One check: its name and its function. The function returns no findings if the check does not apply.
 type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
 
-const CHECKS: [Row; 19] = [
+const CHECKS: [Row; 22] = [
     ("nodes", planes::nodes),
     ("leader", planes::leader),
     ("members", planes::members),
@@ -49,21 +51,26 @@ const CHECKS: [Row; 19] = [
     ("token", credentials::token),
     ("certificate", credentials::of_node),
     ("authorities", credentials::authorities),
-    ("zones", planes::zones),
+    ("zones", |facts| facts.of_control_plane("zones", planes::zones)),
     ("zone-round-trips", planes::zone_round_trips),
     ("changes", planes::changes),
     ("deletions", planes::deletions),
     ("identities", mesh::identities),
-    ("connections", mesh::connections),
+    ("connections", |facts| facts.of_control_plane("connections", mesh::connections)),
+    ("lost-proxies", |facts| facts.of_control_plane("lost-proxies", |_| Vec::new())),
     ("configuration", mesh::configuration),
     ("versions", mesh::versions),
     ("webhooks", webhooks::problems),
     (retries::NAME, retries::old_defaults),
+    ("rollouts", |facts| facts.of_control_plane("rollouts", |_| Vec::new())),
+    ("calls", |facts| facts.of_control_plane("calls", mesh::unchecked_calls)),
 ];
 
+const HEALTH: &str = "/_health";
 /// The API paths to fetch, once each. Lists are read completely.
-const PATHS: [&str; 14] = [
+const PATHS: [&str; 15] = [
     "/",
+    HEALTH,
     "/cluster",
     "/zones/_overview",
     "/zones/_applied",
@@ -84,6 +91,13 @@ const PATHS: [&str; 14] = [
 struct Facts {
     /// Responses by path. A path is missing if the control plane does not serve it or the user may not read it.
     answers: BTreeMap<&'static str, Value>,
+    /// The control plane's own checks. Kuma and earlier releases have none.
+    health: Option<Report>,
+    cluster: Option<ClusterView>,
+    applied: Option<Applied>,
+    deletions: Option<DeletionList>,
+    /// The events of each path that lists some.
+    events: BTreeMap<&'static str, Vec<EventBody>>,
     /// Each node's address, with the error if it does not respond.
     nodes: Vec<(String, Option<String>)>,
     context: Context,
@@ -104,7 +118,7 @@ impl Facts {
             .collect();
         let (mut answers, began) = (BTreeMap::new(), now_ms());
         for path in PATHS {
-            let is_list = path != "/" && !matches!(path, "/cluster" | "/zones/_applied" | "/held-removals");
+            let is_list = path != "/" && !matches!(path, HEALTH | "/cluster" | "/zones/_applied" | "/held-removals");
             let answer = match is_list {
                 true => client.list(path, usize::MAX).map(|items| json!({"items": items})),
                 false => client.get(path),
@@ -115,16 +129,36 @@ impl Facts {
                 Err(error) => return Err(error),
             }
         }
-        let theirs = answers.get("/cluster").and_then(|cluster| cluster["clockMs"].as_u64());
+        let facts = Self::of(answers)?;
+        let theirs = facts.cluster.as_ref().map(|cluster| cluster.clock_ms).filter(|clock| *clock > 0);
         let their_clock = theirs.and_then(|theirs| ClockError::of_peer(theirs, began, now_ms()));
         Ok(Self {
             own_clock: their_clock.map(ClockError::reversed),
-            answers,
             nodes,
             context,
             access,
             now: Some(OffsetDateTime::now_utc()),
+            ..facts
         })
+    }
+
+    /// Reads the answers of Ursa's own routes into their types.
+    fn of(answers: BTreeMap<&'static str, Value>) -> Result<Self> {
+        let lists = answers.iter().filter(|(path, _)| path.starts_with("/events?"));
+        let events = lists.map(|(path, list)| Ok((*path, typed(&list["items"])?)));
+        Ok(Self {
+            health: answers.get(HEALTH).map(typed).transpose()?,
+            cluster: answers.get("/cluster").map(typed).transpose()?,
+            applied: answers.get("/zones/_applied").map(typed).transpose()?,
+            deletions: answers.get("/held-removals").map(typed).transpose()?,
+            events: events.collect::<Result<_>>()?,
+            answers,
+            ..Self::default()
+        })
+    }
+
+    fn events(&self, path: &str) -> impl Iterator<Item = &EventBody> {
+        self.events.get(path).into_iter().flatten()
     }
 
     fn get(&self, path: &str) -> Option<&Value> {
@@ -133,6 +167,29 @@ impl Facts {
 
     fn items(&self, path: &str) -> &[Value] {
         self.get(path).map_or(&[], |answer| crate::resource::items(answer, "/items"))
+    }
+
+    /// The findings of one of the control plane's own checks, or those of `fallback` if it has none.
+    fn of_control_plane(&self, name: &str, fallback: fn(&Self) -> Vec<Finding>) -> Vec<Finding> {
+        let Some(report) = &self.health else { return fallback(self) };
+        let own = report.checks.iter().filter(|check| check.check == name);
+        own.map(|check| check.finding.clone()).collect()
+    }
+
+    /// The overviews of a list, each with the display name of its resource.
+    fn overviews(&self, path: &str) -> impl Iterator<Item = (&str, Overview)> {
+        self.items(path)
+            .iter()
+            .map(|resource| (mesh::name(resource), Overview::of(resource)))
+    }
+
+    /// The health of the resources of a list of overviews.
+    fn healths(&self, path: &str) -> Vec<Named> {
+        let named = |(name, overview): (&str, Overview)| Named {
+            name: name.to_owned(),
+            health: overview.health(),
+        };
+        self.overviews(path).map(named).collect()
     }
 
     fn now(&self) -> OffsetDateTime {
@@ -150,10 +207,20 @@ fn look(context: Context, access: Access) -> Result<Vec<(&'static str, Finding)>
     Ok(CHECKS.iter().flat_map(of_row).collect())
 }
 
+fn named(found: Vec<(&str, Finding)>) -> Vec<check::Check> {
+    let checks = found.into_iter().flat_map(|(name, finding)| check::Check::all(name, vec![finding]));
+    checks.collect()
+}
+
+/// Runs all checks, for a support bundle.
+pub(super) fn all(access: &Access) -> Result<Vec<check::Check>> {
+    look(access.resolve()?, access.clone()).map(named)
+}
+
 /// The warnings and failures as text, printed at the end of an installation.
 pub(crate) fn problems(context: Context) -> Result<String> {
     let mut found = look(context, Access::default())?;
-    found.retain(|(_, finding)| finding.verdict != Verdict::Ok);
+    found.retain(|(_, finding)| finding.verdict > Verdict::Ok);
     Ok(text(&found))
 }
 
@@ -163,13 +230,7 @@ impl Check {
         let has_failed = found.iter().any(|(_, finding)| finding.verdict == Verdict::Failed);
         match self.output {
             Form::Json => {
-                let shown = |(name, finding): &(&str, Finding)| {
-                    let mut shown = json!(finding);
-                    shown["check"] = json!(name);
-                    shown
-                };
-                let all: Vec<Value> = found.iter().map(shown).collect();
-                print_data(&as_json(&json!({"ok": !has_failed, "checks": all}))?)?;
+                print_data(&as_json(&json!({"ok": !has_failed, "checks": named(found)}))?)?;
             }
             Form::Text => print(&text(&found))?,
         }
@@ -183,25 +244,17 @@ impl Check {
 fn text(found: &[(&str, Finding)]) -> String {
     let (width, paint) = (width(), Paint::stdout());
     // A line break would cut a command in two.
-    let render = |(name, finding): &(&str, Finding)| finding.render(width.filter(|_| *name != retries::NAME), paint);
-    let lines: String = found.iter().map(render).collect();
+    let line = |(name, finding): &(&str, Finding)| render(finding, width.filter(|_| *name != retries::NAME), paint);
+    let lines: String = found.iter().map(line).collect();
     let count = |verdict: Verdict| found.iter().filter(|(_, finding)| finding.verdict == verdict).count();
     let (failed, warnings) = (count(Verdict::Failed), count(Verdict::Warning));
     let result = match (failed, warnings) {
+        (0, 0) if count(Verdict::Unknown) > 0 => "Nothing is known to be wrong, but not everything is known.".to_owned(),
         (0, 0) => paint.paint(Colour::Green, "All is well."),
         (0, warnings) => paint.paint(Colour::Yellow, &format!("Warnings: {warnings}.")),
         (failed, warnings) => paint.paint(Colour::Red, &format!("Failed: {failed}, warnings: {warnings}.")),
     };
     format!("{lines}\n{result}\n")
-}
-
-/// Joins the first few names and counts the rest.
-fn listed<S: AsRef<str>>(names: &[S]) -> String {
-    let shown: Vec<&str> = names.iter().take(NAMES).map(AsRef::as_ref).collect();
-    match names.len().saturating_sub(NAMES) {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
-    }
 }
 
 #[cfg(test)]

@@ -2,17 +2,20 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde_json::Value;
 use time::OffsetDateTime;
-use ursa_client::{Change, role};
+use ursa_api::cluster::ClusterView;
+use ursa_client::Change;
+use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::Result;
 
 use crate::access::Access;
 use crate::moment::short;
-use crate::resource::{items, json as as_json, text};
+use crate::resource::json as as_json;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, confirm, line, note, print, print_data, width};
 use crate::wait::duration;
+
+const MIB: u64 = 1024 * 1024;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Cluster {
@@ -97,7 +100,7 @@ impl Cluster {
                 let cluster = access.open()?.get("/cluster")?;
                 return match json {
                     true => print_data(&as_json(&cluster)?),
-                    false => print(&status(&cluster)),
+                    false => print(&status(&typed(&cluster)?)),
                 };
             }
             Self::Add { id, at, valid_for, access } => {
@@ -124,74 +127,56 @@ impl Cluster {
     }
 }
 
-/// Describes a leader that has committed none of its entries for five seconds, if there is one.
-pub(super) fn stalled_leader(cluster: &Value) -> Option<String> {
-    let seconds = cluster["commitWaitMs"].as_u64()? / 1000;
-    (seconds >= 5).then(|| format!("node {} leads, but has committed nothing for {seconds} s", cluster["leader"]))
-}
-
-fn status(cluster: &Value) -> String {
+fn status(cluster: &ClusterView) -> String {
     let paint = Paint::stdout();
     let mut table = Table::new(["NODE", "STATUS", "ROLE", "ADDRESS", "REVISION", "ROUND TRIP", "WHY"]).with_text();
-    for member in items(cluster, "/members") {
-        let why = match [text(member, "/problem"), text(member, "/unreachable")]
-            .into_iter()
-            .find(|why| !why.is_empty())
-        {
-            Some(why) => why,
-            None if member["healthy"] != true => "it does not answer",
-            None if member["ready"] == false => "it is not ready yet",
-            None => "",
-        };
-        let state = match (member["healthy"] == true, why) {
+    for member in &cluster.members {
+        let why = member.fault().or((member.ready == Some(false)).then_some("it is not ready yet"));
+        let state = match (member.healthy, why) {
             (false, _) => Cell::from("unreachable").colour(Colour::Red),
-            (true, "") => Cell::from("healthy").colour(Colour::Green),
+            (true, None) => Cell::from("healthy").colour(Colour::Green),
             (true, _) => Cell::from("degraded").colour(Colour::Yellow),
         };
-        let id = format!("{}{}", member["id"], if member["thisNode"] == true { "*" } else { "" });
-        let revision = member["revision"]
-            .as_u64()
-            .map_or_else(String::new, |revision| revision.to_string());
         table.row([
-            id.into(),
+            format!("{}{}", member.id, if member.this_node { "*" } else { "" }).into(),
             state,
-            role(cluster, member).into(),
-            text(member, "/address").into(),
-            revision.into(),
-            member["roundTripMs"]
-                .as_u64()
+            cluster.role_of(member).into(),
+            Cell::from(&member.address),
+            member.revision.map_or_else(String::new, |revision| revision.to_string()).into(),
+            member
+                .round_trip_ms
                 .map_or_else(String::new, |millis| format!("{millis} ms"))
                 .into(),
-            why.into(),
+            why.unwrap_or_default().into(),
         ]);
     }
     let mut out = table.without_empty().render(width(), paint) + "\n";
     let mut field = |name: &str, value: &str| out += &format!("{:<13} {}\n", format!("{name}:"), line(value));
-    let has_quorum = cluster["quorum"] == true;
-    field("Majority", if has_quorum { "yes" } else { "no: nothing can be changed" });
-    if let Some(problem) = stalled_leader(cluster) {
+    field("Majority", if cluster.quorum { "yes" } else { "no: nothing can be changed" });
+    if let Some(problem) = cluster.stalled_leader() {
         field("Stalled", &problem);
     }
-    if !text(cluster, "/timingsProblem").is_empty() {
-        field("Timings", text(cluster, "/timingsProblem"));
+    if let Some(problem) = &cluster.timings_problem {
+        field("Timings", problem);
     }
-    for reason in items(cluster, "/notReady") {
-        field("Not ready", reason.as_str().unwrap_or_default());
+    for reason in &cluster.not_ready {
+        field("Not ready", reason);
     }
-    if !text(cluster, "/diskRefuses").is_empty() {
-        field("Disk", text(cluster, "/diskRefuses"));
+    if let Some(reason) = &cluster.disk_refuses {
+        field("Disk", reason);
     }
-    let history = text(cluster, "/history");
-    field("Revision", &format!("{} of history {history}", cluster["revision"]));
-    let mib = |name: &str| cluster[name].as_u64().map(|bytes| bytes / (1024 * 1024));
-    if let (Some(used), Some(most)) = (mib("storeBytes"), mib("storeMaxBytes")) {
-        field("Store", &format!("{used} of {most} MiB"));
+    field("Revision", &format!("{} of history {}", cluster.revision, cluster.history));
+    if cluster.store_max_bytes > 0 {
+        field(
+            "Store",
+            &format!("{} of {} MiB", cluster.store_bytes / MIB, cluster.store_max_bytes / MIB),
+        );
     }
-    if let Some(free) = mib("diskFreeBytes") {
-        field("Disk free", &format!("{free} MiB"));
+    if let Some(free) = cluster.disk_free_bytes {
+        field("Disk free", &format!("{} MiB", free / MIB));
     }
-    if let Some(ends) = cluster["certificateEnds"]
-        .as_i64()
+    if let Some(ends) = cluster
+        .certificate_ends
         .and_then(|ends| OffsetDateTime::from_unix_timestamp(ends).ok())
     {
         field("Certificate", &format!("expires in {}", short(ends - OffsetDateTime::now_utc())));
@@ -210,7 +195,7 @@ mod tests {
         let cluster = json!({"leader": 1, "quorum": true, "revision": 7, "history": "h", "members": [
             {"id": 1, "address": "a:1", "thisNode": true, "leader": true, "healthy": true, "role": "leader", "revision": 7},
             {"id": 2, "address": "b:1", "healthy": false, "unreachable": "refused"}]});
-        let shown = status(&cluster);
+        let shown = status(&typed(&cluster).unwrap());
         let rows: Vec<Vec<&str>> = shown.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(rows[1], ["1*", "healthy", "leader", "a:1", "7"]);
         assert_eq!(rows[2], ["2", "unreachable", "b:1", "refused"]);

@@ -1,14 +1,13 @@
 //! `ursactl zone deletions`: shows resources that were missing when a zone reconnected. Their deletion is pending, and an administrator confirms or
 //! cancels it.
 use clap::Args;
-use serde_json::Value;
+use ursa_api::deletions::{DeletionList, DeletionsView};
 use ursa_client::Change;
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::Result;
 
 use crate::access::Access;
 use crate::moment::age;
-use crate::resource::{items, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, width};
 
@@ -45,21 +44,20 @@ impl Deletions {
     }
 
     fn list(&self, client: &mut Client) -> Result<()> {
-        let answer = client.get("/held-removals")?;
+        let answer: DeletionList = client.read_as("/held-removals")?;
         let mut table = Table::new(["ZONE", "TYPE", "COUNT", "MISSING FOR", "DELETED", "NAMES"]).with_text();
-        let is_wanted = |item: &&Value| self.zone.as_ref().is_none_or(|zone| text(item, "/peer") == zone);
-        for item in items(&answer, "/items").iter().filter(is_wanted) {
-            let names: Vec<&str> = items(item, "/names").iter().filter_map(Value::as_str).collect();
+        let is_wanted = |item: &&DeletionsView| self.zone.as_ref().is_none_or(|zone| item.peer == *zone);
+        for item in answer.items.iter().filter(is_wanted) {
             table.row([
-                Cell::from(text(item, "/peer")),
-                Cell::from(text(item, "/kind")),
-                Cell::from(item["count"].to_string()),
-                Cell::from(age(text(item, "/since"))),
+                Cell::from(&item.peer),
+                Cell::from(&item.kind),
+                Cell::from(item.count.to_string()),
+                Cell::from(age(&item.since)),
                 Cell::from(when(item)),
-                Cell::from(names.join(", ")),
+                Cell::from(item.names.join(", ")),
             ]);
         }
-        for node in items(&answer, "/unreachableNodes") {
+        for node in answer.unreachable_nodes {
             note(&format!("Node {node} did not respond: its pending deletions are not listed."));
         }
         if table.is_empty() {
@@ -71,12 +69,12 @@ impl Deletions {
 }
 
 /// When the resources are deleted.
-fn when(item: &Value) -> String {
-    match (item["kept"] == true, text(item, "/ends"), item["connected"] == true) {
+fn when(item: &DeletionsView) -> String {
+    match (item.kept, &item.ends, item.connected) {
         (true, ..) => "never: kept".to_owned(),
-        (_, "", false) => "not while the zone is offline".to_owned(),
-        (_, "", true) => "when confirmed".to_owned(),
-        (_, ends, _) => format!("at {ends}"),
+        (_, None, false) => "not while the zone is offline".to_owned(),
+        (_, None, true) => "when confirmed".to_owned(),
+        (_, Some(ends), _) => format!("at {ends}"),
     }
 }
 
@@ -94,7 +92,7 @@ mod tests {
             (json!({"connected": false}), "not while the zone is offline"),
             (json!({"connected": true, "ends": "t"}), "at t"),
         ] {
-            assert_eq!(when(&item), wanted);
+            assert_eq!(when(&serde_json::from_value(item).unwrap()), wanted);
         }
     }
 }

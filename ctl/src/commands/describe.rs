@@ -1,17 +1,18 @@
 //! `ursactl describe`: shows the details of a resource, starting with its health.
 use clap::Args;
 use serde_json::{Value, json};
+use ursa_api::events::EventBody;
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::Result;
+use ursa_diagnosis::health::{Health, State};
+use ursa_state::events::Severity;
 
-use super::events;
-use super::get::judge_services;
+use super::{events, rollout};
 use crate::access::InMesh;
-use crate::health::{Health, State, connection, of_conditions, of_proxy, of_zone};
+use crate::health::{self, Overview, of_conditions};
 use crate::kinds::{Kinds, Target};
 use crate::moment::age;
 use crate::resource::{text, written, yaml};
-use crate::services;
 use crate::terminal::{Colour, Paint, line, print, safe, width};
 use crate::text::wrap;
 
@@ -94,7 +95,7 @@ impl Page {
 fn describe(client: &mut Client, target: &Target, name: &str) -> Result<String> {
     let Target { kind, mesh, .. } = target;
     let path = kind.item(mesh, name);
-    let mut resource = client.get(&path).map_err(|error| error.about(kind.title(mesh, name)))?;
+    let resource = client.get(&path).map_err(|error| error.about(kind.title(mesh, name)))?;
     let events = events::newest(client, target, EVENTS);
     let paint = Paint::stdout();
     let mut page = Page {
@@ -102,22 +103,22 @@ fn describe(client: &mut Client, target: &Target, name: &str) -> Result<String> 
         paint,
         width: width().unwrap_or(usize::MAX),
     };
-    if kind.has_overview() {
-        let overview = client.get(&format!("{path}/_overview"))?;
-        let health = if kind.name == "Zone" {
-            of_zone(&overview)
+    if kind.has_overview() || kind.name == "MeshService" {
+        let mut judged = [if kind.has_overview() {
+            client.get(&format!("{path}/_overview"))?
         } else {
-            of_proxy(&overview)
-        };
-        state(&mut page, &health, &events);
-        let insight = &overview[if kind.name == "Zone" { "zoneInsight" } else { "dataplaneInsight" }];
-        connected(&mut page, insight);
+            resource.clone()
+        }];
+        health::judge(client, &kind.name, mesh, &mut judged)?;
+        let overview = Overview::of(&judged[0]);
+        state(&mut page, &overview.health(), &events);
+        connected(&mut page, &overview);
     }
-    if kind.name == "MeshService" {
-        let mut judged = [resource.clone()];
-        judge_services(client, mesh, &mut judged)?;
-        state(&mut page, &services::health(&judged[0]), &events);
-        resource["status"] = judged[0]["status"].take();
+    if kind.is_in_mesh()
+        && let Some(rollout) = rollout::changing(&rollout::active(client, mesh).unwrap_or_default(), &kind.name, name)
+    {
+        let text = format!("{rollout} is changing it, so some proxies have another version: `ursactl rollout status {rollout}`");
+        page.field("Rollout", &text);
     }
     for reason in of_conditions(&resource) {
         page.field("Not ready", &reason);
@@ -145,7 +146,7 @@ fn describe(client: &mut Client, target: &Target, name: &str) -> Result<String> 
         page.section("Status", &indented(&safe(&yaml(status)?)));
     }
     if !events.is_empty() {
-        let oldest_first: Vec<Value> = events.into_iter().rev().collect();
+        let oldest_first: Vec<EventBody> = events.into_iter().rev().collect();
         page.section("Events", &events::table(&oldest_first, false).render(width(), paint));
     }
     Ok(page.text)
@@ -155,54 +156,37 @@ fn ago(age: &str) -> String {
     if age.is_empty() { String::new() } else { format!("{age} ago") }
 }
 
-fn state(page: &mut Page, health: &Health, events: &[Value]) {
-    let (word, colour) = match health.state {
-        State::Online => ("online", Colour::Green),
-        State::Degraded => ("degraded", Colour::Yellow),
-        State::Offline => ("offline", Colour::Red),
-        State::Unknown => ("unknown", Colour::Faint),
-    };
+fn state(page: &mut Page, health: &Health, events: &[EventBody]) {
+    let (word, colour) = (health.state.name(), health::colour(health.state));
     page.text += &format!("{:<13} {}\n", "Status:", page.paint.paint(colour, word));
-    page.field("Why", &health.reason);
+    page.field("Why", &health::reason(health));
     // The latest warning usually explains the problem.
-    let warning = events.iter().find(|event| text(event, "/type") == "Warning");
+    let warning = events.iter().find(|event| event.severity == Severity::Warning);
     if let Some(warning) = warning.filter(|_| health.state != State::Online) {
-        page.field(
-            "Last warning",
-            &format!("{} ({} ago)", text(warning, "/message"), age(text(warning, "/time"))),
-        );
+        page.field("Last warning", &format!("{} ({} ago)", &warning.message, age(&warning.time)));
     }
 }
 
 /// The connection, its versions and the certificate of a proxy or zone.
-fn connected(page: &mut Page, insight: &Value) {
-    let Some((connection, open)) = connection(insight) else { return };
-    if open {
-        page.field("Connected", &format!("for {}", age(text(connection, "/connectTime"))));
+fn connected(page: &mut Page, overview: &Overview) {
+    let connection = overview.connection();
+    if let Some(since) = &connection.open_since {
+        page.field("Connected", &format!("for {}", age(since)));
     }
-    let versions = [
-        ("", "/version/kumaDp/version"),
-        ("", "/version/kumaCp/version"),
-        ("Envoy ", "/version/envoy/version"),
-    ];
-    let versions = versions.map(|(name, pointer)| (name, text(connection, pointer)));
-    let versions: Vec<String> = versions
-        .iter()
-        .filter(|(_, v)| !v.is_empty())
-        .map(|(name, v)| format!("{name}{v}"))
-        .collect();
-    page.field("Version", &versions.join(", "));
-    let rejected = text(connection, "/status/total/responsesRejected");
-    if !matches!(rejected, "" | "0") {
-        page.field("Refused", &format!("{rejected} configurations since it connected: see the events"));
+    let envoy = Some(&connection.envoy_version).filter(|version| !version.is_empty());
+    let envoy = envoy.map(|version| format!(", Envoy {version}")).unwrap_or_default();
+    page.field("Version", format!("{}{envoy}", connection.version).trim_start_matches(", "));
+    if connection.refused > 0 {
+        page.field(
+            "Refused",
+            &format!("{} configurations since it connected: see the events", connection.refused),
+        );
     }
-    page.field(
-        "Certificate",
-        &match text(insight, "/mTLS/certificateExpirationTime") {
-            "" => String::new(),
-            ends => format!("until {ends}, by {}", text(insight, "/mTLS/issuedBackend")),
-        },
-    );
+    if let Some(certificate) = overview.dataplane_insight.as_ref().and_then(|insight| insight.mtls.as_ref())
+        && let Some(end) = &certificate.certificate_expiration_time
+    {
+        page.field("Certificate", &format!("until {end}, by {}", certificate.issued_backend));
+    }
 }
 
 fn proxies(selected: &[Value]) -> String {

@@ -1,13 +1,14 @@
 //! `ursactl events`: lists events, newest last, or follows new ones with `-f`.
 use clap::Args;
 use serde_json::Value;
-use ursa_ctl_client::client::Client;
+use ursa_api::events::EventBody;
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::Result;
+use ursa_state::events::Severity;
 
 use crate::access::InMesh;
 use crate::kinds::{Kinds, Target, part};
 use crate::moment::age;
-use crate::resource::text;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
 
@@ -78,6 +79,7 @@ impl Events {
             note("There are no events.");
             return Ok(());
         }
+        let events: Vec<EventBody> = typed(&events.into())?;
         print(&table(&events, !self.is_about_one()).render(width(), Paint::stdout()))
     }
 
@@ -105,9 +107,9 @@ impl Events {
         if self.json {
             return print_data(&format!("{event}\n"));
         }
-        let paint = Paint::stdout();
+        let (paint, event): (_, &EventBody) = (Paint::stdout(), &typed(event)?);
         let severity = colour(event).map_or_else(String::new, |colour| paint.paint(colour, "!") + " ");
-        let [time, reason, message] = ["/time", "/reason", "/message"].map(|field| line(text(event, field)));
+        let [time, reason, message] = [&event.time, &event.reason, &event.message].map(|text| line(text));
         let time = time.get(..19).unwrap_or(&time).replace('T', " ");
         print(&format!(
             "{time}  {severity}{}  {}: {message}\n",
@@ -147,41 +149,40 @@ pub(crate) fn subject(target: &Target) -> String {
     }
 }
 
-fn about(event: &Value) -> String {
-    let parts = ["/subject/kind", "/subject/mesh", "/subject/name"].map(|field| text(event, field));
+fn about(event: &EventBody) -> String {
+    let parts = [&event.subject.kind, &event.subject.mesh, &event.subject.name].map(String::as_str);
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/")
 }
 
-fn colour(event: &Value) -> Option<Colour> {
-    (text(event, "/type") == "Warning").then_some(Colour::Yellow)
+fn colour(event: &EventBody) -> Option<Colour> {
+    (event.severity == Severity::Warning).then_some(Colour::Yellow)
 }
 
 /// Builds a table of events in the given order. `named` adds a column with each event's subject.
-pub(crate) fn table(events: &[Value], named: bool) -> Table {
+pub(crate) fn table(events: &[EventBody], named: bool) -> Table {
     let mut table = Table::new(["LAST", "TIMES", "REASON", "ABOUT", "ZONE", "MESSAGE"]).with_text();
     for event in events {
-        let reason = Cell::from(text(event, "/reason"));
-        let times = event["count"].as_u64().filter(|count| *count > 1);
+        let reason = Cell::from(&event.reason);
+        let times = Some(event.count).filter(|count| *count > 1);
         table.row([
-            Cell::from(age(text(event, "/time"))),
+            Cell::from(age(&event.time)),
             Cell::from(times.map_or_else(String::new, |count| count.to_string())),
             match colour(event) {
                 Some(colour) => reason.colour(colour),
                 None => reason,
             },
             Cell::from(if named { about(event) } else { String::new() }),
-            Cell::from(text(event, "/zone")),
-            Cell::from(text(event, "/message")),
+            Cell::from(&event.zone),
+            Cell::from(&event.message),
         ]);
     }
     table.without_empty()
 }
 
 /// The newest events about a resource. Empty if the control plane keeps no events.
-pub(crate) fn newest(client: &mut Client, target: &Target, limit: usize) -> Vec<Value> {
-    client
-        .list(&format!("/events?subject={}", part(&subject(target))), limit)
-        .unwrap_or_default()
+pub(crate) fn newest(client: &mut Client, target: &Target, limit: usize) -> Vec<EventBody> {
+    let events = client.list(&format!("/events?subject={}", part(&subject(target))), limit);
+    events.and_then(|events| typed(&events.into())).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -194,7 +195,7 @@ mod tests {
     fn an_event_is_shown_with_how_often_it_was() {
         let event = json!({"time": "x", "count": 7, "type": "Warning", "reason": "ProxyRefused", "message": "no\ntoken",
             "subject": {"kind": "Dataplane", "mesh": "default", "name": "web-1"}});
-        let shown = table(&[event], true).render(None, Paint(false));
+        let shown = table(&[typed(&event).unwrap()], true).render(None, Paint(false));
         let row = shown.lines().nth(1).unwrap_or_default();
         assert_eq!(
             row.split_whitespace().collect::<Vec<_>>(),

@@ -1,14 +1,16 @@
 //! `ursactl get`, `proxies` and `types`: lists resources, or shows single ones.
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Result};
+use ursa_diagnosis::LostProxy;
+use ursa_diagnosis::health::{Health, State};
 
 use super::watch::watch;
 use crate::access::{Access, InMesh};
+use crate::health;
 use crate::kinds::{Kinds, Target, part};
 use crate::resource;
-use crate::services;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, print_data, width};
 use crate::views;
@@ -174,10 +176,9 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
         let mesh = if shown.all_meshes { "" } else { target.mesh.as_str() };
         match target.kind.name.as_str() {
             _ if !is_table || revision.is_some() => {}
-            "MeshService" => judge_services(client, mesh, &mut found)?,
             // A lost proxy's labels are no longer known, so it cannot match a selector.
             "Dataplane" if target.name.is_none() && query.is_empty() => found.extend(lost_proxies(client, &target.kind.list(mesh))),
-            _ => {}
+            kind => health::judge(client, kind, mesh, &mut found)?,
         }
         // Resources of the same type share one table.
         match groups
@@ -215,26 +216,18 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
 /// The proxies that died in the last day, as extra rows for the Dataplanes of `list`. Only Ursa's control planes report them.
 fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
     let lost = client.get(&format!("{list}/_lost")).unwrap_or_default();
-    let row = |lost: &Value| json!({"mesh": lost["mesh"], "name": lost["name"], "labels": {"kuma.io/zone": lost["zone"]}, "lost": lost});
-    resource::items(&lost, "/items").iter().map(row).collect()
-}
-
-/// Adds health data to services: their connected proxies and their calls.
-pub(super) fn judge_services(client: &mut Client, mesh: &str, services: &mut [Value]) -> Result<()> {
-    let index = client.get("/")?;
-    let path = match mesh {
-        "" => "/dataplanes/_overview".to_owned(),
-        mesh => format!("/meshes/{}/dataplanes/_overview", part(mesh)),
+    let row = |lost: LostProxy| {
+        let health = Health::new(
+            State::Offline,
+            format!("lost {} ago: {}", crate::moment::age(&lost.time), lost.message),
+        );
+        json!({"mesh": lost.mesh, "name": lost.name, "labels": {"kuma.io/zone": lost.zone}, "health": health})
     };
-    // Other control planes may have no overviews. Then the services keep their own counts.
-    if let Ok(proxies) = client.list(&path, usize::MAX) {
-        services::count(services, &proxies, resource::text(&index, "/zone"));
-    }
-    // Traffic data may be unavailable too. The API lists the worst services first.
-    let [traffic, alarms] =
-        ["/traffic?size=1000&", "/traffic/alarms?"].map(|path| client.get(&format!("{path}mesh={}", part(mesh))).unwrap_or_default());
-    services::note_calls(services, &traffic, &alarms);
-    Ok(())
+    typed::<Vec<LostProxy>>(&lost["items"])
+        .unwrap_or_default()
+        .into_iter()
+        .map(row)
+        .collect()
 }
 
 fn tables(groups: &[(Target, Vec<Value>)], shown: &ListOptions) -> Result<()> {

@@ -1,7 +1,9 @@
 //! `ursactl history` and `rollback`: show who changed what, and restore an earlier revision.
 use clap::Args;
 use hyper::Method;
-use serde_json::{Value, json};
+use serde_json::json;
+use ursa_api::history::{Entry, RolledBack, Valued};
+use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, Result};
 
 use super::apply::{selection, warnings};
@@ -9,7 +11,7 @@ use crate::access::InMesh;
 use crate::difference;
 use crate::kinds::{Kinds, part};
 use crate::moment::age;
-use crate::resource::{items, text, written};
+use crate::resource::written;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, confirm, note, print, print_step, safe, width};
 use crate::wait::Wait;
@@ -58,12 +60,6 @@ pub struct Rollback {
     pub place: InMesh,
 }
 
-fn identity(value: &Value) -> String {
-    let place = [text(value, "/mesh"), text(value, "/name")];
-    let place: Vec<&str> = place.into_iter().filter(|part| !part.is_empty()).collect();
-    format!("{} {}", text(value, "/type"), place.join("/"))
-}
-
 impl History {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
@@ -73,7 +69,7 @@ impl History {
         }
         let selected = selection(&mut client, &self.words, &mesh, self.place.mesh.is_some())?;
         let path = format!("/_history?{}{selected}", query.join("&"));
-        let mut changes = client.list(&path.replace("?&", "?"), self.limit as usize)?;
+        let mut changes: Vec<Entry> = typed(&client.list(&path.replace("?&", "?"), self.limit as usize)?.into())?;
         changes.reverse();
         if changes.is_empty() {
             note("The history has no matching changes.");
@@ -81,19 +77,19 @@ impl History {
         }
         let mut table = Table::new(["REVISION", "AGO", "BY", "CHANGES"]).with_text();
         for change in &changes {
-            let all = items(change, "/changes");
+            let all = &change.changes;
             let mut shown: Vec<String> = all
                 .iter()
                 .take(NAMES)
-                .map(|one| format!("{} {}", text(one, "/operation"), identity(one)))
+                .map(|one| format!("{} {}", one.operation, one.resource))
                 .collect();
             if all.len() > NAMES {
                 shown.push(format!("and {} more", all.len() - NAMES));
             }
             table.row([
-                Cell::from(change["revision"].to_string()),
-                Cell::from(age(text(change, "/time"))),
-                Cell::from(text(change, "/actor")),
+                Cell::from(change.revision.to_string()),
+                Cell::from(age(&change.time)),
+                Cell::from(&change.actor),
                 Cell::from(shown.join(", ")),
             ]);
         }
@@ -122,22 +118,22 @@ impl Rollback {
             }
         }
         let path = if self.force { "/_rollback?force=true" } else { "/_rollback" };
-        let plan = client.call(Method::POST, path, Some(&body))?.body;
+        let answer = client.call(Method::POST, path, Some(&body))?.body;
+        let plan: RolledBack<Valued> = typed(&answer)?;
         let paint = Paint::stdout();
-        let changes = items(&plan, "/changes");
+        let changes = &plan.changes;
         let mut shown = String::new();
-        for change in changes {
-            let side = |field: &str| change.get(field).map(|value| written(value, None));
-            let (before, after) = (side("before"), side("after"));
-            shown += &format!("{} would be {}d\n", safe(&identity(change)), text(change, "/operation"));
+        for Valued { named, before, after } in changes {
+            let [before, after] = [before, after].map(|side| side.as_ref().map(|value| written(value, None)));
+            shown += &format!("{} would be {}d\n", safe(&named.resource.to_string()), named.operation);
             shown += &difference::lines(before.as_ref(), after.as_ref(), paint)?;
         }
         print_step(&shown)?;
-        for skipped in items(&plan, "/skipped") {
-            note(&format!("{} stays as it is: {}", identity(skipped), text(skipped, "/reason")));
+        for skipped in &plan.skipped {
+            note(&format!("{} stays as it is: {}", skipped.resource, skipped.reason));
         }
-        warnings(&plan);
-        let aborts = !items(&plan, "/abortsRollouts").is_empty();
+        warnings(&answer);
+        let aborts = !plan.aborts_rollouts.is_empty();
         if changes.is_empty() && !aborts {
             note("There is nothing to change.");
             return Ok(());
@@ -154,15 +150,12 @@ impl Rollback {
             return Ok(());
         }
         // Use the exact revision and history of the preview: a time could resolve to another revision by now.
-        body["to"] = plan["to"].clone();
-        body["history"] = plan["history"].clone();
+        body["to"] = json!(plan.to);
+        body["history"] = json!(plan.history);
         body["dryRun"] = json!(false);
         let done = client.call(Method::POST, path, Some(&body))?;
         warnings(&done.body);
-        note(&format!(
-            "Rolled back to revision {}, as revision {}.",
-            plan["to"], done.body["revision"]
-        ));
+        note(&format!("Rolled back to revision {}, as revision {}.", plan.to, done.revision));
         self.wait.after(&mut client, &done)
     }
 }

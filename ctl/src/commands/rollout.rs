@@ -8,11 +8,13 @@ use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::{Error, Exit, Result};
 
 use super::apply::warnings;
+use ursa_model::kind::rollout::Phase;
+
 use crate::access::InMesh;
 use crate::kinds::part;
 use crate::moment::age;
 use crate::resource::{self, items, text};
-use crate::table::Table;
+use crate::table::{Cell, Table};
 use crate::terminal::{Paint, Progress, note, print, print_data, safe, warn, width};
 use crate::views::phase;
 use crate::wait::duration;
@@ -122,8 +124,8 @@ fn collection(mesh: &str) -> String {
     format!("/meshes/{}/rollouts", part(mesh))
 }
 
-fn progress(client: &mut Client, mesh: &str, name: &str) -> Result<Value> {
-    let answer = client.get(&format!("{}/{}/_progress", collection(mesh), part(name)));
+fn progress(client: &mut Client, mesh: &str, name: &str) -> Result<ursa_rollout::Progress> {
+    let answer = client.read_as(&format!("{}/{}/_progress", collection(mesh), part(name)));
     answer.map_err(|error| error.about(format!("rollout {name} in mesh {mesh}")))
 }
 
@@ -178,16 +180,16 @@ fn follow(client: &mut Client, mesh: &str, name: &str) -> Result<()> {
     let (mut printed, mut shown) = (String::new(), Progress::default());
     loop {
         let now = progress(client, mesh, name)?;
-        let message = text(&now, "/message");
+        let message = now.message.as_str();
         if message != printed {
             shown = Progress::default();
             print(&line(name, message))?;
             message.clone_into(&mut printed);
         }
-        match text(&now, "/phase") {
-            "Running" => shown.show(text(&now, "/summary")),
-            "Succeeded" => return Ok(()),
-            "Paused" => return Err(Error::new(Exit::Late, format!("the rollout is paused. {}", ways_on(name, mesh)))),
+        match now.phase {
+            Phase::Running => shown.show(&now.summary),
+            Phase::Succeeded => return Ok(()),
+            Phase::Paused => return Err(Error::new(Exit::Late, format!("the rollout is paused. {}", ways_on(name, mesh)))),
             _ => return Err(Error::failed("the rollout has ended, and no zone has its changes")),
         }
         std::thread::sleep(PAUSE);
@@ -233,25 +235,21 @@ impl Status {
         };
         let now = progress(&mut client, &mesh, name)?;
         if self.json {
-            return print_data(&resource::json(&now)?);
+            return print_data(&resource::json(&json!(now))?);
         }
         print(&format!(
             "{}\n{}",
-            line(name, text(&now, "/summary")),
+            line(name, &now.summary),
             waves(&now).render(width(), Paint::stdout())
         ))?;
-        if let Some(numbers) = now.get("calls") {
+        if let Some(numbers) = &now.calls {
             print(&format!("\n{}", calls(numbers).render(width(), Paint::stdout())))?;
-            items(numbers, "/findings").iter().filter_map(Value::as_str).for_each(warn);
-            for missing in items(numbers, "/missing") {
-                note(&format!(
-                    "Zone {} is missing here: {}",
-                    text(missing, "/zone"),
-                    text(missing, "/reason")
-                ));
+            numbers.findings.iter().for_each(|finding| warn(finding));
+            for missing in &numbers.missing {
+                note(&format!("Zone {} is missing here: {}", missing.zone, missing.reason));
             }
         }
-        if now["phase"] == "Paused" {
+        if now.phase == Phase::Paused {
             note(&ways_on(name, &mesh));
         }
         Ok(())
@@ -276,51 +274,40 @@ impl Status {
         }
         let mut table = Table::new(["NAME", "STATUS", "SINCE", "DETAILS"]).with_text();
         for now in &all {
-            let since = age(text(now, "/since"));
             table.row([
-                text(now, "/name").into(),
-                phase(text(now, "/phase")),
-                since.into(),
-                text(now, "/summary").into(),
+                Cell::from(&now.name),
+                phase(&format!("{:?}", now.phase)),
+                age(&now.since).into(),
+                Cell::from(&now.summary),
             ]);
         }
         print(&table.render(width(), Paint::stdout()))
     }
 }
 
-fn waves(now: &Value) -> Table {
+fn waves(now: &ursa_rollout::Progress) -> Table {
     let mut table = Table::new(["WAVE", "ZONES", "HAS THE CHANGES"]);
-    for (number, zones) in (1..).zip(items(now, "/waves")) {
-        let has = match (text(now, "/phase"), Some(number) <= now["wave"].as_u64()) {
-            ("Succeeded", _) | ("Running" | "Paused", true) => "yes",
+    for (number, zones) in (1..).zip(&now.waves) {
+        let has = match (now.phase, number <= now.wave) {
+            (Phase::Succeeded, _) | (Phase::Running | Phase::Paused, true) => "yes",
             (_, true) => "not any more",
             (_, false) => "no",
         };
-        table.row([number.to_string().into(), zones.as_str().unwrap_or_default().into(), has.into()]);
+        table.row([number.to_string().into(), Cell::from(zones), has.into()]);
     }
     table
 }
 
-fn calls(numbers: &Value) -> Table {
+fn calls(numbers: &ursa_rollout::Calls) -> Table {
     let mut table = Table::new(["CALLS", "COUNT", "FAILED", "REFUSED", "P99"]);
-    for (title, field) in [
-        ("with the changes", "with"),
-        ("the same, before the wave", "before"),
-        ("without the changes", "without"),
+    for (title, figures) in [
+        ("with the changes", &numbers.with),
+        ("the same, before the wave", &numbers.before),
+        ("without the changes", &numbers.without),
     ] {
-        let figures = &numbers[field];
-        let percent = |field: &str| format!("{:.1} %", figures[field].as_f64().unwrap_or(0.0) * 100.0);
-        let p99 = figures["latency"]["p99"]
-            .as_f64()
-            .map(|p99| format!("{p99} ms"))
-            .unwrap_or_default();
-        table.row([
-            title.into(),
-            figures["calls"].to_string().into(),
-            percent("failedShare").into(),
-            percent("refusedShare").into(),
-            p99.into(),
-        ]);
+        let [failed, refused] = [figures.failed_share, figures.refused_share].map(|share| format!("{:.1} %", share * 100.0));
+        let p99 = figures.latency.map(|latency| format!("{} ms", latency.p99)).unwrap_or_default();
+        table.row([title.to_owned(), figures.calls.to_string(), failed, refused, p99].map(Cell::from));
     }
     table
 }

@@ -2,13 +2,13 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use serde_json::Value;
 use ursa_ctl_client::error::{Exit, Result};
+use ursa_diagnosis::suggest::{Suggestions, SuggestionsBody};
 
 use crate::access::InMesh;
 use crate::kinds::part;
 use crate::moment::in_words;
-use crate::resource::{items, text, yaml};
+use crate::resource::{text, yaml};
 use crate::terminal::{line, print_data, warn};
 use crate::wait::duration;
 
@@ -40,7 +40,7 @@ impl Suggest {
             What::Timeouts => "timeouts",
         };
         let window = self.window.as_secs();
-        let answer = client.get(&format!("/meshes/{}/_suggestions/{what}?window={window}s", part(&mesh)));
+        let answer = client.read_as(&format!("/meshes/{}/_suggestions/{what}?window={window}s", part(&mesh)));
         let answer = answer.map_err(|error| match error.exit() {
             Exit::NotFound => error.about(format!("suggestions for mesh {mesh}")),
             _ => error,
@@ -53,11 +53,11 @@ impl Suggest {
 }
 
 /// Returns the reasons why calls may be missing. `zone` is the control plane's zone, or empty at a global one.
-fn doubts(answer: &Value, window: u64, zone: &str) -> Vec<String> {
-    let missing = items(answer, "/missing").iter();
-    let missing = missing.map(|zone| format!("the calls from zone {} are missing: {}", text(zone, "/zone"), text(zone, "/reason")));
+fn doubts(answer: &SuggestionsBody, window: u64, zone: &str) -> Vec<String> {
+    let missing = answer.missing.iter();
+    let missing = missing.map(|zone| format!("the calls from zone {} are missing: {}", zone.zone, zone.reason));
     let mut doubts: Vec<String> = missing.collect();
-    let seconds = answer["seconds"].as_u64().unwrap_or(0);
+    let seconds = answer.seconds;
     if seconds < window {
         doubts.push(format!(
             "a zone has the calls of only {}: rare callers may be missing",
@@ -72,7 +72,7 @@ fn doubts(answer: &Value, window: u64, zone: &str) -> Vec<String> {
     doubts
 }
 
-fn document(answer: &Value, doubts: &[String]) -> Result<String> {
+fn document(answer: &SuggestionsBody, doubts: &[String]) -> Result<String> {
     // A line break in a name must not end the comment.
     let comment = |text: &str| format!("# {}\n", line(text));
     let list = |title: &str, all: Vec<String>| match all.is_empty() {
@@ -82,31 +82,33 @@ fn document(answer: &Value, doubts: &[String]) -> Result<String> {
             all.iter().map(|one| comment(&format!("  {one}"))).collect::<String>()
         ),
     };
-    let texts = |value: &Value, pointer: &str| items(value, pointer).iter().map(|one| text(one, "").to_owned()).collect::<Vec<_>>();
-    let suggested = items(answer, "/items");
-    let seconds = in_words(answer["seconds"].as_u64().unwrap_or(0));
+    let Suggestions {
+        items: suggested,
+        skipped,
+        unused,
+    } = &answer.suggestions;
+    let seconds = in_words(answer.seconds);
     let mut out = comment(&match suggested.len() {
         0 => format!("The calls of the last {seconds} give no policy."),
         _ => format!("These policies fit the calls of the last {seconds}. Read them, then try: ursactl diff -f FILE"),
     });
     out += &list("Warnings", doubts.to_vec());
-    out += &list("Left out", texts(answer, "/skipped"));
-    let unused = items(answer, "/unused").iter().map(|rule| {
-        let [policy, field, caller] = ["/policy", "/field", "/caller"].map(|pointer| text(rule, pointer));
-        format!("MeshTrafficPermission {policy}, {field}: {caller}")
-    });
+    out += &list("Left out", skipped.clone());
+    let unused = unused
+        .iter()
+        .map(|rule| format!("MeshTrafficPermission {}, {}: {}", rule.policy, rule.field, rule.caller));
     out += &list("Rules that no call used", unused.collect());
     for item in suggested {
         out += "---\n";
-        out.extend(texts(item, "/notes").iter().map(|note| comment(note)));
-        out += &yaml(&item["resource"])?;
+        out.extend(item.notes.iter().map(|note| comment(note)));
+        out += &yaml(&item.resource)?;
     }
     Ok(out)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -116,6 +118,7 @@ mod tests {
         let answer = json!({"seconds": 7200, "items": [{"resource": resource, "notes": ["7 calls from a\nname: evil"]}],
             "skipped": ["b\r\n---\u{85}type: Mesh\u{2028}name: x"], "unused": [{"policy": "old", "field": "spec.rules[0]", "caller": "spiffe://x"}],
             "missing": [{"zone": "west", "reason": "it is offline"}]});
+        let answer = serde_json::from_value(answer).unwrap();
         let doubts = doubts(&answer, 7 * 86_400, "");
         assert_eq!(doubts.len(), 2);
         let printed = document(&answer, &doubts).unwrap();

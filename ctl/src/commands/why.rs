@@ -1,14 +1,15 @@
 //! `ursactl why`: asks the control plane whether a proxy can call a service, and where the call fails if not.
 use clap::{Args, ValueEnum};
-use serde::Deserialize;
 use serde_json::Value;
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
+use ursa_diagnosis::why::{Answer, Step};
+use ursa_diagnosis::{Finding, Verdict};
 
 use crate::access::InMesh;
 use crate::kinds::part;
-use crate::report::{Finding, Verdict};
-use crate::resource::{items, json, yaml};
+use crate::report::render;
+use crate::resource::{json, yaml};
 use crate::terminal::{Colour, Paint, line, print, print_data, width};
 
 /// Output format of a report.
@@ -32,32 +33,20 @@ pub struct Why {
     pub place: InMesh,
 }
 
-/// A step as the control plane answers it.
-#[derive(Deserialize)]
-struct Step {
-    #[serde(flatten)]
-    finding: Finding,
-    /// A resource that would help.
-    example: Option<Value>,
-}
-
 impl Why {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
-        let answer = explain(&mut client, &mesh, &self.caller, &self.service)?;
+        let body = explain(&mut client, &mesh, &self.caller, &self.service)?;
+        let answer: Answer = typed(&body)?;
         match self.output {
-            Form::Json => print_data(&json(&answer)?)?,
+            Form::Json => print_data(&json(&body)?)?,
             Form::Text => print(&text(&answer)?)?,
         }
-        match works(&answer) {
+        match answer.works {
             true => Ok(()),
             false => Err(Error::new(Exit::No, "the call does not work")),
         }
     }
-}
-
-fn works(answer: &Value) -> bool {
-    answer["works"] == true
 }
 
 fn path(mesh: &str, caller: &str, service: &str) -> String {
@@ -75,26 +64,20 @@ fn explain(client: &mut Client, mesh: &str, caller: &str, service: &str) -> Resu
     }
 }
 
-fn text(answer: &Value) -> Result<String> {
+fn text(answer: &Answer) -> Result<String> {
     let (width, paint) = (width(), Paint::stdout());
     let mut out = String::new();
-    let mut examples = Vec::new();
-    let (mut is_sure, mut has_warnings, mut last) = (true, false, String::new());
-    for step in items(answer, "/steps") {
-        let Ok(Step { finding, example }) = serde_json::from_value(step.clone()) else {
-            return Err(Error::failed(
-                "the control plane answers with steps that this version does not know: update ursactl",
-            ));
-        };
-        out += &finding.render(width, paint);
-        is_sure &= finding.verdict != Verdict::Unknown;
-        has_warnings |= finding.verdict == Verdict::Warning;
-        if finding.verdict == Verdict::Failed && last.is_empty() {
-            last = finding.message;
-        }
-        examples.extend(example);
+    for step in &answer.steps {
+        out += &render(&Finding::new(step.verdict, &step.message, &step.advice), width, paint);
     }
-    out += &match (works(answer), is_sure) {
+    let has = |verdict| answer.steps.iter().any(|step| step.verdict == verdict);
+    let (is_sure, has_warnings) = (!has(Verdict::Unknown), has(Verdict::Warning));
+    // The first failed step says what to mend, and the alarm what has caused it.
+    let failed = answer.steps.iter().filter(|step| step.verdict == Verdict::Failed).enumerate();
+    let failed = failed.filter(|(index, step)| *index == 0 || step.step == Step::Alarm);
+    let last = failed.map(|(_, step)| step.message.as_str()).collect::<Vec<_>>().join(". ");
+    let examples = answer.steps.iter().filter_map(|step| step.example.as_ref());
+    out += &match (answer.works, is_sure) {
         (true, true) if has_warnings => "\nThe call should work; if it does not, see the warnings.\n".to_owned(),
         (true, true) => paint.paint(Colour::Green, "\nThe call should work.\n"),
         (true, false) => "\nThe call should work, as far as this control plane knows.\n".to_owned(),
@@ -104,7 +87,7 @@ fn text(answer: &Value) -> Result<String> {
         out += &format!(
             "\n{}\n{}",
             paint.paint(Colour::Faint, "# This would help: `ursactl apply -f -`"),
-            yaml(&example)?
+            yaml(example)?
         );
     }
     Ok(out)
@@ -114,12 +97,9 @@ fn text(answer: &Value) -> Result<String> {
 /// gives no verdicts.
 pub(crate) fn verdicts(client: &mut Client, mesh: &str, caller: &str, services: &[&str]) -> Option<Vec<String>> {
     let mut verdict = |service: &&str| {
-        let answer = client.get(&(path(mesh, caller, service) + "?statistics=false")).ok()?;
-        let failed = items(&answer, "/steps").iter().find(|step| step["verdict"] == "failed");
-        Some(failed.map_or_else(
-            || "yes".to_owned(),
-            |step| format!("no: {}", crate::resource::text(step, "/message")),
-        ))
+        let answer: Answer = client.read_as(&(path(mesh, caller, service) + "?statistics=false")).ok()?;
+        let failed = answer.steps.iter().find(|step| step.verdict == Verdict::Failed);
+        Some(failed.map_or_else(|| "yes".to_owned(), |step| format!("no: {}", step.message)))
     };
     services.iter().map(&mut verdict).collect()
 }
@@ -132,6 +112,7 @@ mod tests {
 
     #[test]
     fn an_explanation_ends_with_its_result_and_what_would_help() {
+        let text = |answer: &Value| text(&typed(answer).unwrap());
         let step = |verdict: &str, message: &str| json!({"step": "name", "verdict": verdict, "message": message});
         let mut refused = step("failed", "nobody lets it in");
         refused["example"] = json!({"type": "MeshTrafficPermission", "name": "a"});

@@ -4,15 +4,16 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
+use ursa_api::applied::{Applied, ZoneState};
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::{Exit, Result};
 
 use super::deletions::Deletions;
 use crate::access::Access;
-use crate::health::{State, connection, of_zone};
+use crate::health::{self, Overview};
 use crate::kinds::part;
 use crate::moment::age;
-use crate::resource::{items, text};
+use crate::resource::text;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, width};
 use crate::wait::duration;
@@ -88,7 +89,7 @@ impl Zone {
 impl Zones {
     pub fn run(&self) -> Result<()> {
         let mut client = self.access.open()?;
-        let zones = match self.names.as_slice() {
+        let mut zones = match self.names.as_slice() {
             [] => client.list("/zones/_overview", usize::MAX)?,
             names => {
                 let get = |name: &String| {
@@ -103,50 +104,43 @@ impl Zones {
             note("There are no zones.");
             return Ok(());
         }
+        health::judge(&mut client, "Zone", "", &mut zones)?;
         // Only Ursa's global control plane has this route.
-        let applied = match client.get("/zones/_applied") {
+        let applied = match client.read_as("/zones/_applied") {
             Ok(applied) => applied,
-            Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Value::Null,
+            Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Applied::default(),
             Err(error) => return Err(error),
         };
         print(&table(&zones, &applied).render(width(), Paint::stdout()))
     }
 }
 
-fn table(zones: &[Value], applied: &Value) -> Table {
+fn table(zones: &[Value], applied: &Applied) -> Table {
     let mut table = Table::new(["NAME", "STATUS", "CHANGES", "CONNECTED", "VERSION", "WHY"]).with_text();
     for zone in zones {
-        let mut health = of_zone(zone);
-        let open = connection(&zone["zoneInsight"])
-            .filter(|(_, open)| *open)
-            .map(|(connection, _)| connection);
-        let of_open = |pointer: &str| open.map_or("", |open| text(open, pointer));
-        let progress = items(applied, "/zones").iter().find(|other| other["name"] == zone["name"]);
-        // Only the global control plane reports progress, so this zone has never connected.
-        if progress.is_some() && health.state == State::Unknown {
-            health.state = State::Offline;
-            "it was never connected".clone_into(&mut health.reason);
-        }
+        let overview = Overview::of(zone);
+        let (health, connection) = (overview.health(), overview.open_connection());
+        let progress = applied.zones.iter().find(|other| other.name == text(zone, "/name"));
         table.row([
             Cell::from(text(zone, "/name")),
-            health.state.cell(),
-            progress.map_or_else(Cell::default, |progress| behind(progress, applied["revision"].as_u64())),
-            Cell::from(age(of_open("/connectTime"))),
-            Cell::from(of_open("/version/kumaCp/version")),
-            Cell::from(&health.reason),
+            health::cell(health.state),
+            progress.map_or_else(Cell::default, |progress| behind(progress, applied.revision)),
+            Cell::from(age(&connection.open_since.unwrap_or_default())),
+            Cell::from(connection.version),
+            Cell::from(health::reason(&health)),
         ]);
     }
     table.without_empty()
 }
 
 /// Whether the zone has stored everything, and if not, up to where.
-fn behind(zone: &Value, newest: Option<u64>) -> Cell {
-    if zone["applied"] == Value::Bool(true) {
+fn behind(zone: &ZoneState, newest: u64) -> Cell {
+    if zone.applied {
         return Cell::from("all");
     }
-    match (zone["stored"].as_u64(), newest) {
-        (Some(stored), Some(newest)) => Cell::from(format!("up to {stored} of {newest}")).colour(Colour::Yellow),
-        _ => Cell::default(),
+    match zone.stored {
+        Some(stored) => Cell::from(format!("up to {stored} of {newest}")).colour(Colour::Yellow),
+        None => Cell::default(),
     }
 }
 
@@ -156,17 +150,18 @@ mod tests {
 
     #[test]
     fn a_zone_that_is_behind_is_seen() {
-        let zone = |name: &str| json!({"name": name, "zoneInsight": {"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}]}});
+        let zone =
+            |name: &str| json!({"name": name, "zone": {}, "zoneInsight": {"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}]}});
         let applied = json!({"revision": 9, "zones": [{"name": "a", "applied": true, "stored": 9}, {"name": "b", "applied": false, "stored": 7},
             {"name": "d", "applied": false}]});
-        let shown = table(&[zone("a"), zone("b"), json!({"name": "c"}), json!({"name": "d"})], &applied).render(None, Paint(false));
+        let applied = serde_json::from_value(applied).unwrap();
+        let shown = table(&[zone("a"), zone("b"), json!({"name": "d", "zone": {}})], &applied).render(None, Paint(false));
         let rows: Vec<String> = shown
             .lines()
             .map(|line| line.split_whitespace().take(6).collect::<Vec<_>>().join(" "))
             .collect();
         assert!(rows[1].starts_with("a online all"), "{shown}");
         assert!(rows[2].starts_with("b online up to 7 of"), "{shown}");
-        assert!(rows[4].starts_with("d offline it was never"), "{shown}");
-        assert!(rows[3].starts_with("c unknown it was never"), "{shown}");
+        assert!(rows[3].starts_with("d offline it was never"), "{shown}");
     }
 }

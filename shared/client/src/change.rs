@@ -66,16 +66,6 @@ impl Change {
     }
 }
 
-/// The role of a member in the response of `GET /cluster`, or an empty string if it is unknown. The role that a member reports may be a second old,
-/// so the response's exact leader takes precedence.
-pub fn role<'a>(cluster: &Value, member: &'a Value) -> &'a str {
-    match member["role"].as_str().unwrap_or_default() {
-        _ if member["leader"] == true => "leader",
-        "leader" if cluster["leader"].is_u64() => "follower",
-        role => role,
-    }
-}
-
 /// Percent-encodes `text` for use as one path segment or query value.
 pub fn part(text: &str) -> String {
     utf8_percent_encode(text, PLAIN).to_string()

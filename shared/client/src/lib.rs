@@ -5,5 +5,5 @@
 mod change;
 mod connection;
 
-pub use change::{Change, part, role};
+pub use change::{Change, part};
 pub use connection::{CONNECT, Connection, Error, PATIENCE, Request, request, server_name};

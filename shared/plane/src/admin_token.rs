@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use tokio::sync::watch;
 use tracing::{error, info};
-use ursa_rest::bootstrap;
+use ursa_backend::bootstrap;
 use ursa_runtime::{CancellationToken, error::Chain, fs};
 use ursa_state::View;
 

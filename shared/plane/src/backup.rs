@@ -88,7 +88,7 @@ async fn backup(State(parts): State<Parts>, Extension(caller): Extension<Caller>
         .await
         .map_err(|error| {
             warn!(%error, "no backup can be made");
-            Error::unavailable(&ursa_rest::Unavailable {
+            Error::unavailable(&ursa_backend::Unavailable {
                 reason: "the store has stopped",
                 leader: None,
             })

@@ -10,8 +10,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tracing::info;
+use ursa_api::cluster::EncryptionView;
 use ursa_rest::{Access, Caller, Error};
 use ursa_runtime::{lease::within, serve::Ending};
 use ursa_store::{EncryptionStatus, Store, seal};
@@ -20,39 +21,16 @@ const ACCESS: &str = "the encryption of the control plane's data";
 /// Longest wait of a request. The client can repeat the request after that.
 const PATIENCE: Duration = Duration::from_secs(50);
 
-/// The response of `GET /encryption`.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct EncryptionView {
-    enabled: bool,
-    /// Everything is encrypted with `key`.
-    settled: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<String>,
-    /// Earlier keys that are still used for some of the data.
-    old_keys: Vec<String>,
-    /// Id of the key-encryption key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_encryption_key: Option<String>,
-    /// Log files that are still to be encrypted with the new key.
-    log_files_left: u64,
-    snapshots_left: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    problem: Option<String>,
-}
-
-impl From<EncryptionStatus> for EncryptionView {
-    fn from(status: EncryptionStatus) -> Self {
-        Self {
-            enabled: status.key.is_some(),
-            settled: status.settled,
-            key: status.key.map(|key| key.to_string()),
-            old_keys: status.old_keys.iter().map(ToString::to_string).collect(),
-            key_encryption_key: status.kek,
-            log_files_left: status.log_files,
-            snapshots_left: status.snapshots,
-            problem: status.problem,
-        }
+pub(crate) fn view(status: EncryptionStatus) -> EncryptionView {
+    EncryptionView {
+        enabled: status.key.is_some(),
+        settled: status.settled,
+        key: status.key.map(|key| key.to_string()),
+        old_keys: status.old_keys.iter().map(ToString::to_string).collect(),
+        key_encryption_key: status.kek,
+        log_files_left: status.log_files,
+        snapshots_left: status.snapshots,
+        problem: status.problem,
     }
 }
 
@@ -90,7 +68,7 @@ async fn show(
     // The answer says whether the rotation is complete, also after a timeout.
     let settled = status.wait_for(|status| status.settled);
     let _ = ending.run_until_cancelled(within(wanted.wait.min(PATIENCE), settled)).await;
-    Ok(Json(store.encryption().into()))
+    Ok(Json(view(store.encryption())))
 }
 
 async fn rotate(State(store): State<Store>, Extension(caller): Extension<Caller>) -> Result<Response, Error> {
@@ -99,11 +77,11 @@ async fn rotate(State(store): State<Store>, Extension(caller): Extension<Caller>
     let refused = made.as_ref().err().map(ToString::to_string).unwrap_or_default();
     info!(target: "audit", event = "data_key_rotated", user = %caller.user.name, refused);
     match made {
-        Ok(_) => Ok((StatusCode::ACCEPTED, Json(EncryptionView::from(store.encryption()))).into_response()),
+        Ok(_) => Ok((StatusCode::ACCEPTED, Json(view(store.encryption()))).into_response()),
         Err(error @ (seal::Error::Off | seal::Error::Busy { .. })) => Err(Error::conflict(error)),
         Err(error) => {
             tracing::error!(error = %ursa_runtime::error::Chain(&error), "no new data key could be made");
-            Err(Error::unavailable(&ursa_rest::Unavailable {
+            Err(Error::unavailable(&ursa_backend::Unavailable {
                 reason: "the new key could not be stored; nothing was changed, see the log of this node",
                 leader: None,
             }))

@@ -10,8 +10,9 @@ use axum::Router;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
+use ursa_backend::{Backend, Site, bootstrap};
 use ursa_model::Kind;
-use ursa_rest::{Api, Backend, Entrance, GuiFiles, Info, Site, bootstrap, oidc::Provider};
+use ursa_rest::{Api, Entrance, GuiFiles, Info, oidc::Provider};
 use ursa_runtime::{
     Backoff, CancellationToken, Readiness, ReadinessGuard, SharedRegistry, Stages, descriptors,
     diagnostics::{self, new_registry_of},
@@ -259,7 +260,7 @@ impl Host {
             failing.0 = None;
             starting.ready();
             info!(revision = store.view().revision(), resources = store.view().len(), "store is open");
-            let kept = kept.map(|kept| kept as Arc<dyn ursa_rest::Events>);
+            let kept = kept.map(|kept| kept as Arc<dyn ursa_backend::Events>);
             let plane = Plane::new(config.role, store, observed).with_events(kept).with_clients(&tasks);
             follow_observed(&plane, &events, &tasks);
             let pending_deletions = PendingDeletions::new(plane.clone(), config.node_id);

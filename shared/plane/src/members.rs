@@ -99,7 +99,7 @@ fn refused(error: &MemberError) -> Error {
         },
         MemberError::Store(error) => {
             tracing::warn!(%error, "the members cannot be changed now");
-            Error::unavailable(&ursa_rest::Unavailable {
+            Error::unavailable(&ursa_backend::Unavailable {
                 reason: "the store has no quorum or did not answer in time; ask again, a repeat does no harm",
                 leader: None,
             })

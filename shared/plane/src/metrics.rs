@@ -9,8 +9,9 @@ use prometheus_client::{
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
     registry::Unit,
 };
+use ursa_api::cluster::ClusterView;
 
-use crate::status::{ClusterView, StatusSource};
+use crate::status::StatusSource;
 
 const ROLES: [&str; 5] = ["leader", "follower", "candidate", "learner", "stopped"];
 

@@ -20,6 +20,7 @@ use axum::{
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tracing::info;
+use ursa_api::deletions::{DeletionList, DeletionsView};
 use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_proto::peer::{HeldAnswer, HeldRequest, observed_client::ObservedClient};
 use ursa_rest::{Access, Caller, Error};
@@ -41,54 +42,27 @@ const MAX_NAMES: usize = 100;
 const RACES: usize = 5;
 const ACCESS: &str = "the removals that are held";
 
-/// The pending deletions of one zone and kind, as they are shown.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct DeletionsView {
-    /// The peer whose first full set lacked them: a zone, or `global` in a zone.
-    peer: String,
-    kind: String,
-    count: usize,
-    /// At most 100 of them, as `mesh/name`.
-    names: Vec<String>,
-    /// Since when the first of them has been missing.
-    since: String,
-    /// `time`: they are deleted at `ends`; `operator`: only when an administrator confirms it.
-    waits_for: String,
-    /// When the first of them is deleted, unless it returns. Missing: an administrator must decide, the deletion was cancelled, or the peer
-    /// is not connected.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    ends: Option<String>,
-    /// Whether the peer has a stream. Only then does the time run, and only then can the deletions be confirmed.
-    connected: bool,
-    kept: bool,
-    /// The node to which the peer is connected.
-    node: u64,
-}
-
-impl DeletionsView {
-    fn of(listed: Listed, node: u64, kept: bool) -> Self {
-        let kept = kept || listed.kept;
-        let name = |key: &ResourceKey| match key.mesh() {
-            "" => key.name().to_owned(),
-            mesh => format!("{mesh}/{}", key.name()),
-        };
-        Self {
-            peer: listed.peer.to_string(),
-            kind: listed.kind.name().to_owned(),
-            count: listed.keys.len(),
-            names: listed.keys.iter().take(MAX_NAMES).map(name).collect(),
-            since: listed.since.rfc3339(),
-            waits_for: match listed.wait {
-                Wait::Grace if !kept => "time",
-                Wait::Grace | Wait::Operator | Wait::OtherHistory => "operator",
-            }
-            .to_owned(),
-            ends: listed.ends.filter(|_| !kept).map(|ends| ends.rfc3339()),
-            connected: listed.connected,
-            kept,
-            node,
+fn view(listed: Listed, node: u64, kept: bool) -> DeletionsView {
+    let kept = kept || listed.kept;
+    let name = |key: &ResourceKey| match key.mesh() {
+        "" => key.name().to_owned(),
+        mesh => format!("{mesh}/{}", key.name()),
+    };
+    DeletionsView {
+        peer: listed.peer.to_string(),
+        kind: listed.kind.name().to_owned(),
+        count: listed.keys.len(),
+        names: listed.keys.iter().take(MAX_NAMES).map(name).collect(),
+        since: listed.since.rfc3339(),
+        waits_for: match listed.wait {
+            Wait::Grace if !kept => "time",
+            Wait::Grace | Wait::Operator | Wait::OtherHistory => "operator",
         }
+        .to_owned(),
+        ends: listed.ends.filter(|_| !kept).map(|ends| ends.rfc3339()),
+        connected: listed.connected,
+        kept,
+        node,
     }
 }
 
@@ -98,16 +72,6 @@ pub(crate) struct PendingDeletions {
     plane: Plane,
     node: u64,
     deletions: Arc<OnceLock<Deletions>>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct List {
-    total: usize,
-    items: Vec<DeletionsView>,
-    /// Nodes that did not answer; their pending deletions are missing here.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    unreachable_nodes: Vec<u64>,
 }
 
 #[derive(Serialize)]
@@ -159,7 +123,7 @@ impl PendingDeletions {
         let is_kept = |peer: &str| self.zone(peer).is_some_and(|zone| deletions::is_kept(&zone));
         let views = deletions.list().into_iter().map(|listed| {
             let kept = self.plane.role == Role::Global && is_kept(&listed.peer);
-            DeletionsView::of(listed, self.node, kept)
+            view(listed, self.node, kept)
         });
         Ok((views.collect(), confirmed as u64))
     }
@@ -212,7 +176,7 @@ impl PendingDeletions {
         }
         for _ in 0..RACES {
             let unavailable = || {
-                Error::unavailable(&ursa_rest::Unavailable {
+                Error::unavailable(&ursa_backend::Unavailable {
                     reason: "the store has no quorum or did not answer in time",
                     leader: None,
                 })
@@ -265,7 +229,7 @@ async fn list(State(pending): State<PendingDeletions>, Extension(caller): Extens
     require_admin(&caller)?;
     let (items, _, unreachable_nodes) = pending.all(HeldRequest::default()).await?;
     let total = items.len();
-    let list = List {
+    let list = DeletionList {
         total,
         items,
         unreachable_nodes,

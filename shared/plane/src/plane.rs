@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
+use ursa_backend::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, Unavailable};
 use ursa_model::{Kind, Resource, ResourceKey, ZoneName};
-use ursa_rest::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, Unavailable};
 use ursa_runtime::{CancellationToken, Tasks};
 use ursa_state::{
     Applied, Catalog, Changeset, Observed, ObservedView, Revision, Role, View,

@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use tracing::{debug, info, warn};
+use ursa_backend::{Backend, NotEarly, ProposeError};
 use ursa_model::{Resource, ResourceKey, Timestamp, kind::ca_rotation::CaRotation};
-use ursa_rest::{Backend, NotEarly, ProposeError};
 use ursa_rollout::{Active, Step, Supervisor, ca};
 use ursa_runtime::{CancellationToken, heartbeat};
 use ursa_state::{Catalog, Changeset, Op, RequestId, View, question::Question, survey::Survey};

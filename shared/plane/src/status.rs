@@ -15,14 +15,13 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use serde::Serialize;
+use ursa_api::cluster::{ClusterView, FeatureLevels, Logs, MemberView};
 use ursa_model::Kind;
 use ursa_runtime::Readiness;
-use ursa_store::{Levels, Peers, Role, Store, StoreStatus};
+use ursa_store::{Peers, Role, Store, StoreStatus};
 
 use crate::{
-    cluster,
-    encryption::EncryptionView,
+    cluster, encryption,
     group::{Group, NodeStatus},
 };
 
@@ -65,133 +64,19 @@ async fn show(State(shown): State<StatusSource>) -> Response {
     }
 }
 
-/// Indexes of the log, as far as they are known.
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Logs {
-    pub(crate) last_log: Option<u64>,
-    pub(crate) applied: Option<u64>,
-    pub(crate) snapshot: Option<u64>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct ClusterView {
-    pub(crate) node_id: u64,
-    pub(crate) role: &'static str,
-    pub(crate) term: u64,
-    pub(crate) leader: Option<u64>,
-    history: String,
-    /// The history that this one continues after a recovery, if it does.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    origin: Option<ursa_state::HistoryOrigin>,
-    pub(crate) revision: u64,
-    #[serde(flatten)]
-    pub(crate) logs: Logs,
-    pub(crate) purged: Option<u64>,
-    /// The feature level that all nodes support and use.
-    pub(crate) feature_level: u32,
-    /// Entries that are stored and not yet applied.
-    pub(crate) lag: u64,
-    pub(crate) quorum: bool,
-    pub(crate) quorum_age_ms: u64,
-    recovered: bool,
-    admitted: bool,
-    /// Why the disk of this node refuses writes, if it does.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) disk_refuses: Option<String>,
-    /// Number of log syncs since the start, and their total duration.
-    pub(crate) log_syncs: u64,
-    pub(crate) log_sync_micros: u64,
-    /// Size of the stored resources without their history, and its limit.
-    pub(crate) store_bytes: u64,
-    pub(crate) store_max_bytes: u64,
-    /// Free bytes of the file system with the data folder, if known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) disk_free_bytes: Option<u64>,
-    /// Reasons why this node is not ready.
-    pub(crate) not_ready: Vec<String>,
-    /// When the certificate of this node expires, in seconds since 1970. Only for a node of a cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) certificate_ends: Option<i64>,
-    /// How long the leader has had entries without committing one, as it reports.
-    pub(crate) commit_wait_ms: u64,
-    /// This node's clock, in milliseconds since 1970.
-    clock_ms: u64,
-    /// The longest round trip between any two members.
-    longest_round_trip_ms: u64,
-    /// A warning with advice, if the configured timings are too short for the longest round trip.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    timings_problem: Option<String>,
-    /// The timings that apply now.
-    heartbeat_ms: u64,
-    election_timeout_min_ms: u64,
-    election_timeout_max_ms: u64,
-    encryption: EncryptionView,
-    pub(crate) members: Vec<MemberView>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct MemberView {
-    pub(crate) id: u64,
-    address: String,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    this_node: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    leader: bool,
-    /// It was heard from within the last seconds, or is this node.
-    pub(crate) healthy: bool,
-    /// As the node itself reports it, like the next four fields.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    role: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    term: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ready: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    revision: Option<u64>,
-    #[serde(flatten)]
-    logs: Option<Logs>,
-    /// Entries between the newest that any member is known to have and the newest that this one has applied.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) lag: Option<u64>,
-    /// The feature levels that its version supports, as it reports them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) feature_levels: Option<Levels>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    answered_ago_ms: Option<u64>,
-    /// The round trip between this node and the member.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) round_trip_ms: Option<u64>,
-    /// How far its clock is ahead of this node's; negative if it is behind.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    clock_ahead_ms: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unreachable: Option<String>,
-    /// The error of the connection to it, or how its configuration differs.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) problem: Option<String>,
-    /// Its stream of observed state is open.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    observed_connected: Option<bool>,
-    /// The member through which it is heard, if there is no direct stream.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    heard_through: Option<u64>,
-}
-
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn role(role: Role) -> &'static str {
-    match role {
+fn role(role: Role) -> String {
+    let name = match role {
         Role::Leader => "leader",
         Role::Follower => "follower",
         Role::Candidate => "candidate",
         Role::Learner => "learner",
         Role::Stopped => "stopped",
-    }
+    };
+    name.to_owned()
 }
 
 fn logs(status: &NodeStatus) -> Logs {
@@ -239,6 +124,11 @@ fn view(parts: &Parts) -> ClusterView {
             true => status.disk_refuses.clone(),
             false => peer.and_then(|p| p.disk_refuses.clone()),
         };
+        let levels = if this_node {
+            Some(status.levels)
+        } else {
+            peer.and_then(|p| p.levels)
+        };
         let word = told(*id);
         MemberView {
             id: *id,
@@ -252,10 +142,10 @@ fn view(parts: &Parts) -> ClusterView {
             revision: word.as_ref().map(|w| w.revision),
             lag: word.as_ref().map(|w| newest.saturating_sub(w.applied.unwrap_or(0))),
             logs: word.as_ref().map(logs),
-            feature_levels: match this_node {
-                true => Some(status.levels),
-                false => peer.and_then(|p| p.levels),
-            },
+            feature_levels: levels.map(|levels| FeatureLevels {
+                min: levels.min,
+                max: levels.max,
+            }),
             answered_ago_ms: answered.map(millis),
             round_trip_ms: peer.and_then(|p| p.round_trip).map(millis),
             clock_ahead_ms: word.as_ref().and_then(|w| w.clock_ahead_ms),
@@ -299,7 +189,7 @@ fn view(parts: &Parts) -> ClusterView {
         heartbeat_ms: millis(status.timings.heartbeat),
         election_timeout_min_ms: millis(status.timings.election_min),
         election_timeout_max_ms: millis(status.timings.election_max),
-        encryption: store.encryption().into(),
+        encryption: encryption::view(store.encryption()),
         members: members.collect(),
     }
 }

@@ -75,12 +75,13 @@ pub(crate) fn token_issued(
     kind: &dyn fmt::Display,
     subject: &str,
     jti: &str,
-    expires: &dyn fmt::Display,
+    expires: time::OffsetDateTime,
     revision: Revision,
     events: &Recorder,
 ) {
+    let end = ursa_model::Timestamp(u64::try_from(expires.unix_timestamp()).unwrap_or_default() * 1000).rfc3339();
     let message = format!(
-        "{} created a {kind} token for {subject}, with id {jti}, which expires at {expires}",
+        "{} created a {kind} token for {subject}, with id {jti}, which expires at {end}",
         caller.user.name
     );
     let report = Report::new(Reason::TokenIssued, Subject::user(&caller.user.name), message);

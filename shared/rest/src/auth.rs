@@ -14,10 +14,8 @@ use tracing::warn;
 use ursa_pki::token::{self, Family, UserClaims, Verifier, Verifiers, Version};
 use ursa_state::Catalog;
 
-use crate::keys;
+use ursa_backend::{ADMIN, keys};
 
-/// Name and group of the administrator that is created at the first start.
-pub const ADMIN: &str = "mesh-system:admin";
 /// Prefix of the user and group names that only this control plane may assign.
 pub(crate) const OWN: &str = "mesh-system:";
 pub(crate) const AUTHENTICATED: &str = "mesh-system:authenticated";

@@ -27,7 +27,6 @@ use ursa_state::{Catalog, RequestId, Revision};
 use crate::{
     Api, audit,
     auth::Caller,
-    backend::Freshness,
     envelope::Envelope,
     error::Error,
     follow::Permission,
@@ -36,6 +35,7 @@ use crate::{
     roles::Roles,
     shared::Shared,
 };
+use ursa_backend::Freshness;
 
 /// On every answer: revision of the store that a read was answered at, or that a write made.
 pub const REVISION_HEADER: &str = "ursa-revision";

@@ -4,10 +4,8 @@
 use ursa_model::{Kind, Labels, Resource, ResourceKey, Violations, ZoneName, kind::zone_insight::ZoneInsight};
 use ursa_state::Catalog;
 
-use crate::{
-    Site,
-    rules::{self, Document},
-};
+use crate::rules::{self, Document};
+use ursa_backend::Site;
 
 /// Titles of errors about a new resource and about an existing one.
 pub(crate) const CREATE: &str = "Failed to create a resource";

@@ -5,11 +5,13 @@ use std::borrow::Cow;
 
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Value, json};
+use ursa_diagnosis::health::{self, Health};
 use ursa_model::{
-    Kind, Kri, Resource, Scope, Timestamp,
+    Kind, Kri, Resource, ResourceKey, Scope, Timestamp,
     kind::{Encoding, mesh_external_service::MeshExternalService, mesh_service::MeshService},
     sni::sni,
 };
+use ursa_state::Catalog;
 
 /// Serializes a resource in the API's JSON form.
 pub(crate) struct Envelope<'a>(pub(crate) &'a Resource);
@@ -18,6 +20,20 @@ pub(crate) struct Envelope<'a>(pub(crate) &'a Resource);
 pub(crate) struct Overview<'a> {
     pub(crate) resource: &'a Resource,
     pub(crate) insight: Option<&'a Resource>,
+    pub(crate) health: Health,
+}
+
+impl<'a> Overview<'a> {
+    /// Finds the insight of a Dataplane or Zone, and judges its health. `here` is the zone of this control plane.
+    pub(crate) fn of(resource: &'a Resource, catalog: &'a Catalog, here: Option<&str>) -> Self {
+        let key = insight_of(resource.kind()).and_then(|(kind, ..)| ResourceKey::new(kind, resource.mesh(), resource.name()).ok());
+        let health = match resource.kind() {
+            Kind::Zone => health::of_zone(catalog, here, resource),
+            _ => health::of_proxy(catalog, here, resource, Timestamp::now()),
+        };
+        let insight = key.and_then(|key| catalog.get(&key)).map(AsRef::as_ref);
+        Self { resource, insight, health }
+    }
 }
 
 /// Something that is computed when it is read, in the form of a flat resource of global scope.
@@ -96,6 +112,7 @@ impl Serialize for Overview<'_> {
         if let Some(found) = self.insight {
             map.serialize_entry(insight, &found.spec)?;
         }
+        map.serialize_entry("health", &self.health)?;
         map.end()
     }
 }
@@ -225,6 +242,7 @@ mod tests {
         let alone = serde_json::to_value(Overview {
             resource: &dataplane,
             insight: None,
+            health: Health::default(),
         })
         .unwrap();
         serde_json::to_value(Envelope(&dataplane)).unwrap();

@@ -11,7 +11,8 @@ use serde::Serialize;
 use ursa_model::{Violations, validate::Violation};
 use ursa_state::question::NoAnswer;
 
-use crate::{auth::User, backend::Unavailable};
+use crate::auth::User;
+use ursa_backend::Unavailable;
 
 /// Longest text that is quoted from a request.
 const MAX_TEXT: usize = 512;

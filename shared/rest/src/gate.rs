@@ -18,7 +18,6 @@ use ursa_state::Catalog;
 use crate::{
     audit,
     auth::{Caller, User, bearer},
-    backend::Freshness,
     call::{Context, REVISION_HEADER, STALE_HEADER, set_revision},
     error::Error,
     follow::{EVENT_STREAM, accepts, is_watch},
@@ -26,6 +25,7 @@ use crate::{
     query::Query,
     shared::Shared,
 };
+use ursa_backend::Freshness;
 
 pub(crate) async fn gate(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     if let Some(provider) = &shared.api.provider {

@@ -1,56 +1,20 @@
 //! Statistics about one mesh and about all of them. They are computed for each request, so there are no counters that could be wrong.
 //!
-//! Source: Kuma, `api/mesh/v1alpha1/mesh_insight.proto` and `pkg/insights`; the status of a proxy:
-//! `pkg/core/resources/apis/mesh/dataplane_overview_helpers.go`.
+//! Source: Kuma, `api/mesh/v1alpha1/mesh_insight.proto` and `pkg/insights`. Unlike Kuma, a connected proxy without inbounds is online.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use ursa_diagnosis::health::{self, State, insight_of};
 use ursa_model::{
-    Kind, Resource, ResourceKey, Scope, Timestamp,
-    kind::{
-        ALL,
-        dataplane::{Dataplane, InboundState, ListenerState},
-        dataplane_insight::DataplaneInsight,
-        mesh_service::MeshServiceStatus,
-        zone_insight::ZoneInsight,
-    },
+    Kind, Scope, Timestamp,
+    kind::{ALL, dataplane::Dataplane, mesh_service::MeshServiceStatus, zone_insight::ZoneInsight},
     labels,
 };
 use ursa_state::Catalog;
 
-use crate::{Site, connected::Connections};
-
-/// Status of a proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Status {
-    Online,
-    Offline,
-    PartiallyDegraded,
-}
-
-/// Status of a proxy. For a gateway it is that of its connection; for others it depends on whether all, some or none of the inbounds and
-/// listeners are ready.
-pub(crate) fn status(dataplane: &Dataplane, insight: Option<&DataplaneInsight>) -> Status {
-    let online = insight.is_some_and(DataplaneInsight::is_online);
-    let net = &dataplane.networking;
-    if net.gateway.is_some() {
-        return if online { Status::Online } else { Status::Offline };
-    }
-    let total = net.inbound.len() + net.listeners.len();
-    let inbounds = net
-        .inbound
-        .iter()
-        .filter(|i| i.state != InboundState::NotReady && i.health.as_ref().is_none_or(|h| h.ready))
-        .count();
-    let ready = inbounds + net.listeners.iter().filter(|l| l.state == ListenerState::Ready).count();
-    match ready {
-        _ if !online => Status::Offline,
-        0 => Status::Offline,
-        ready if ready < total => Status::PartiallyDegraded,
-        _ => Status::Online,
-    }
-}
+use ursa_backend::Site;
+use ursa_diagnosis::connected::Connections;
 
 /// Counts in protobuf's JSON form, which omits zeros.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -71,12 +35,12 @@ fn is_zero(n: &u32) -> bool {
 }
 
 impl Stat {
-    fn count(&mut self, status: Status) {
+    fn count(&mut self, state: State) {
         self.total += 1;
-        match status {
-            Status::Online => self.online += 1,
-            Status::Offline => self.offline += 1,
-            Status::PartiallyDegraded => self.partially_degraded += 1,
+        match state {
+            State::Online => self.online += 1,
+            State::Degraded => self.partially_degraded += 1,
+            _ => self.offline += 1,
         }
     }
 }
@@ -135,11 +99,6 @@ fn count(n: usize) -> u32 {
     u32::try_from(n).unwrap_or(u32::MAX)
 }
 
-fn insight_of(catalog: &Catalog, dataplane: &Resource) -> Option<DataplaneInsight> {
-    let key = ResourceKey::new(Kind::DataplaneInsight, dataplane.mesh(), dataplane.name()).ok()?;
-    catalog.get(&key)?.spec().ok()
-}
-
 fn or_unknown(version: Option<&str>) -> String {
     version.filter(|v| !v.is_empty()).unwrap_or("unknown").to_owned()
 }
@@ -160,7 +119,7 @@ pub(crate) fn of_mesh(catalog: &Catalog, mesh: &str) -> MeshInsight {
     for resource in catalog.list_in(Kind::Dataplane, mesh) {
         let Ok(dataplane) = resource.spec::<Dataplane>() else { continue };
         let insight = insight_of(catalog, &resource);
-        let status = status(&dataplane, insight.as_ref());
+        let status = health::of_connection(&dataplane, insight.as_ref(), Timestamp::now()).state;
         found.dataplanes.count(status);
         if dataplane.networking.gateway.is_some() {
             found.dataplanes_by_type.gateway_delegated.count(status);
@@ -295,7 +254,7 @@ pub(crate) fn of_all(catalog: &Catalog, site: &Site) -> GlobalInsight {
         }
     }
     let services = catalog.list(Kind::MeshService);
-    let connections = Connections::of(services.iter().map(AsRef::as_ref), catalog, site);
+    let connections = Connections::of(services.iter().map(AsRef::as_ref), catalog, site.zone_name());
     for service in &services {
         let proxies = service.status::<MeshServiceStatus>().unwrap_or_default().dataplane_proxies;
         let healthy = proxies.healthy.unwrap_or(0);
@@ -330,7 +289,7 @@ fn gateway_services(catalog: &Catalog) -> BTreeMap<(String, u8, String), (u32, u
         };
         let counts = services.entry((resource.mesh().to_owned(), rank, name)).or_default();
         counts.1 += 1;
-        let online = status(&dataplane, insight_of(catalog, &resource).as_ref()) == Status::Online;
+        let online = health::of_connection(&dataplane, insight_of(catalog, &resource).as_ref(), Timestamp::now()).state == State::Online;
         counts.0 += u32::from(online);
     }
     services

@@ -17,20 +17,17 @@
 use std::{sync::Arc, time::Duration};
 
 use serde_json::Value;
-use ursa_model::{Kind, ZoneName, labels};
+use ursa_backend::{Backend, Site};
+use ursa_model::Kind;
 use ursa_runtime::Stages;
 use ursa_state::events::Recorder;
 
 mod absent;
 mod audit;
 mod auth;
-mod backend;
 mod body;
-pub mod bootstrap;
 mod call;
 mod check;
-mod connected;
-mod defaults;
 mod depth;
 mod envelope;
 mod error;
@@ -39,8 +36,6 @@ mod follow;
 mod gate;
 mod gui;
 mod insight;
-mod inspect;
-mod keys;
 mod kubernetes;
 pub mod oidc;
 mod openapi;
@@ -55,7 +50,6 @@ mod rollout_guard;
 mod routes;
 mod rules;
 mod shared;
-mod suggest;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -63,62 +57,14 @@ mod tests;
 mod totals;
 mod wait;
 mod warnings;
-mod why;
 mod write;
 
-pub use auth::{ADMIN, Access, Caller, User};
-pub use backend::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, Unavailable};
+pub use auth::{Access, Caller, User};
 pub use call::{HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, STALE_HEADER};
 pub use error::Error;
 pub use gui::GuiFiles;
 pub use routes::{router, router_with};
 pub use wait::{APPLIED_HEADER, WAIT_HEADER};
-
-/// Which control plane serves the API; decides what is read-only and which labels are computed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Site {
-    Global,
-    Zone {
-        name: ZoneName,
-        /// Whether the zone has a global control plane, which then owns the meshes.
-        federated: bool,
-    },
-}
-
-impl Site {
-    pub(crate) fn labels(&self) -> labels::Site<'_> {
-        match self {
-            Self::Global => labels::Site::Global,
-            Self::Zone { name, .. } => labels::Site::Zone(name.as_str()),
-        }
-    }
-
-    pub fn is_global(&self) -> bool {
-        matches!(self, Self::Global)
-    }
-
-    pub fn is_federated(&self) -> bool {
-        matches!(self, Self::Zone { federated: true, .. })
-    }
-
-    pub fn zone(&self) -> Option<&ZoneName> {
-        match self {
-            Self::Global => None,
-            Self::Zone { name, .. } => Some(name),
-        }
-    }
-
-    /// Whether the kind cannot be written over REST here. Source: Kuma, `IsReadOnly` in `pkg/core/resources/model/resource.go`.
-    pub fn is_read_only(&self, kind: Kind) -> bool {
-        let descriptor = kind.descriptor();
-        descriptor.read_only
-            || match self {
-                Self::Global => !descriptor.flags.provided_by_global(),
-                Self::Zone { federated: true, .. } => !descriptor.flags.provided_by_zone(),
-                Self::Zone { federated: false, .. } => false,
-            }
-    }
-}
 
 /// The content of `GET /`.
 #[derive(Clone, Debug)]

@@ -23,7 +23,8 @@ use ursa_runtime::{
     web::{self, Web},
 };
 
-use crate::auth::{ADMIN, AUTHENTICATED, OWN, User, bearer};
+use crate::auth::{AUTHENTICATED, OWN, User, bearer};
+use ursa_backend::ADMIN;
 
 /// How long keys are used before they are fetched again.
 const REFRESH: Duration = Duration::from_secs(10 * 60);

@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 22] = [
+const OWN_ROUTES: [(&str, &[&str]); 24] = [
     (
         "/events",
         &[
@@ -47,6 +47,8 @@ const OWN_ROUTES: [(&str, &[&str]); 22] = [
     ("/meshes/{mesh}/_suggestions/timeouts", &["window", "stale"]),
     ("/dataplanes/_lost", &["stale"]),
     ("/meshes/{mesh}/dataplanes/_lost", &["stale"]),
+    ("/_health", &["mesh", "stale"]),
+    ("/_health/services", &["mesh", "stale"]),
     ("/traffic/alarms", &["mesh", "zone", "service", "stale"]),
     ("/meshes/{mesh}/_why/{caller}/{service}", &["statistics", "stale"]),
 ];

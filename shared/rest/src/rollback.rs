@@ -11,9 +11,9 @@ use ursa_state::{Catalog, Change, Expect, Op, Put};
 
 use crate::{
     Api, check,
-    keys::ADMIN_TOKEN,
     rules::{self, Document},
 };
+use ursa_backend::keys::ADMIN_TOKEN;
 
 /// A resource that differs but is not changed, with the reason.
 pub(crate) struct Skipped {

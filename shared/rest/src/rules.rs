@@ -21,10 +21,10 @@ use ursa_model::{
 use ursa_pki::token::Family;
 
 use crate::{
-    Site,
     error::{Error, MAX_VIOLATIONS},
     kubernetes,
 };
+use ursa_backend::Site;
 
 /// Title of errors in the request itself.
 pub(crate) const PROCESS: &str = "Could not process a resource";

@@ -14,10 +14,7 @@ use ursa_state::{
     question::{Answer, NoAnswer, Question, Respondent},
 };
 
-use crate::{
-    Site,
-    backend::{Backend, BoxFuture, Events, Freshness, ProposeError, Unavailable},
-};
+use ursa_backend::{Backend, BoxFuture, Events, Freshness, ProposeError, Site, Unavailable};
 
 /// [`State`] behind a mutex; every proposal is applied at once. Clones share it.
 #[derive(Clone)]

@@ -6,8 +6,8 @@
 use std::{sync::Arc, time::Duration};
 
 use http::HeaderValue;
-use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
+use ursa_api::applied::ZoneState;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     duration::GoDuration,
@@ -34,32 +34,6 @@ pub(crate) struct Wait {
     time: Duration,
     /// One of [`MAX_WAITERS`] permits, released when the last copy is dropped.
     _place: Arc<OwnedSemaphorePermit>,
-}
-
-/// Progress of one zone.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct ZoneState {
-    pub(crate) name: String,
-    /// Connected and not disabled.
-    online: bool,
-    /// Whether the zone reports what it has stored. Kuma's zones do not.
-    reports: bool,
-    /// Everything up to this revision was sent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    sent: Option<u64>,
-    /// The zone has stored everything up to this revision.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stored: Option<u64>,
-    /// Whether the zone has stored the requested revision.
-    applied: bool,
-}
-
-impl ZoneState {
-    /// Whether a wait for the revision has to wait for this zone.
-    pub(crate) fn is_pending(&self) -> bool {
-        self.online && self.reports && !self.applied
-    }
 }
 
 /// Parses the wait that a request asks for, and takes a permit. Only administrators and users with a role may wait.

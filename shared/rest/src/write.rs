@@ -15,12 +15,12 @@ use uuid::Uuid;
 
 use crate::{
     audit,
-    backend::{Freshness, NotEarly, ProposeError},
     call::{Call, REQUEST_ID_HEADER, json, set_revision},
     error::Error,
     rollout_guard::Aborts,
     wait::{self, APPLIED_HEADER, Wait},
 };
+use ursa_backend::{Freshness, NotEarly, ProposeError};
 
 /// Answer to a write.
 #[derive(Serialize)]

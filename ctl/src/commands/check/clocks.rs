@@ -1,12 +1,10 @@
 //! Names clocks that are wrong: those of this machine, of the control plane's nodes, of zones, and of machines with proxies.
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use ursa_diagnosis::{Finding, Verdict};
 use ursa_runtime::clock::ClockError;
 
 use super::Facts;
-use crate::report::{Finding, Verdict};
-use crate::resource::{items, text};
 
 /// A zone repeats this event every minute or two while the clock is wrong.
 pub(super) const EVENTS: &str = "/events?type=Warning&reason=ClockDiffers&since=5m";
@@ -17,18 +15,19 @@ pub(super) fn differences(facts: &Facts) -> Vec<Finding> {
     let own = facts
         .own_clock
         .map(|error| format!("The clock of this machine is {error} that of the control plane"));
-    let cluster = facts.get("/cluster").unwrap_or(&Value::Null);
-    let nodes = items(cluster, "/members").iter().filter_map(|member| {
-        let error = ClockError::new(member["clockAheadMs"].as_i64()?)?;
-        Some(format!(
-            "The clock of node {} is {error} that of node {}",
-            member["id"], cluster["nodeId"]
-        ))
+    let nodes = facts.cluster.iter().flat_map(|cluster| {
+        cluster.members.iter().filter_map(|member| {
+            let error = ClockError::new(member.clock_ahead_ms?)?;
+            Some(format!(
+                "The clock of node {} is {error} that of node {}",
+                member.id, cluster.node_id
+            ))
+        })
     });
     // A clock that drifts has several events, which differ after " is ".
     let mut reported = BTreeMap::new();
-    for event in facts.items(EVENTS) {
-        let (zone, message) = (text(event, "/subject/name"), text(event, "/message"));
+    for event in facts.events(EVENTS) {
+        let (zone, message) = (&event.subject.name, &event.message);
         let line = format!("Zone {zone}, within the last five minutes: {message}");
         reported.entry((zone, message.split(" is ").next())).or_insert(line);
     }
@@ -47,14 +46,13 @@ mod tests {
         assert!(differences(&Facts::default()).is_empty());
         let members = [(2, -140), (3, -40_000)].map(|(id, ahead)| json!({"id": id, "clockAheadMs": ahead}));
         let event = |error| json!({"subject": {"name": "east"}, "message": format!("the clock of the machine 10.0.0.7 is {error} that")});
+        let answers = [
+            ("/cluster", json!({"nodeId": 1, "members": members})),
+            (EVENTS, json!({"items": [event("20 s behind"), event("15 s behind")]})),
+        ];
         let facts = Facts {
-            answers: [
-                ("/cluster", json!({"nodeId": 1, "members": members})),
-                (EVENTS, json!({"items": [event("20 s behind"), event("15 s behind")]})),
-            ]
-            .into(),
             own_clock: ClockError::new(600_000),
-            ..Facts::default()
+            ..Facts::of(answers.into()).unwrap()
         };
         let found: Vec<String> = differences(&facts).into_iter().map(|finding| finding.message).collect();
         let expected = [

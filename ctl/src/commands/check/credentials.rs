@@ -1,11 +1,11 @@
 //! Checks expiry: the user's token, node certificates and certificate authorities.
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
+use ursa_diagnosis::{Finding, Verdict};
 use ursa_pki::Bundle;
 
 use super::Facts;
 use crate::moment::short;
-use crate::report::{Finding, Verdict};
 use crate::resource::{items, text};
 
 /// Warn this long before a certificate expires, which leaves time to get a new one.
@@ -40,7 +40,7 @@ fn claims(part: &str) -> Option<Value> {
 }
 
 pub(super) fn of_node(facts: &Facts) -> Vec<Finding> {
-    let ends = facts.get("/cluster").and_then(|cluster| cluster["certificateEnds"].as_i64());
+    let ends = facts.cluster.as_ref().and_then(|cluster| cluster.certificate_ends);
     let ends = ends.and_then(|ends| OffsetDateTime::from_unix_timestamp(ends).ok());
     let advice = "Make a new one with `global-cp pki node`, and replace the old one";
     ends.map(|ends| judge("The certificate of the node that answers", ends, facts.now(), SOON, advice))

@@ -2,10 +2,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use ursa_diagnosis::{Finding, Verdict, check, listed};
 
-use super::{Facts, listed};
-use crate::health::{State, connection, of_conditions, of_proxy};
-use crate::report::{Finding, Verdict};
+use super::Facts;
+use crate::health::{Overview, of_conditions};
 use crate::resource::{label, text};
 
 pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
@@ -23,9 +23,9 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
     };
     let mut found: Vec<Finding> = unready.map(finding).collect();
     // A global control plane learns the state of an identity in a zone from that zone's events.
-    let told = facts.items("/events?type=Warning&reason=CertificateNotIssued&since=1h").iter();
-    found.extend(told.filter(|event| !text(event, "/zone").is_empty()).map(|event| {
-        let (identity, zone, why) = (text(event, "/subject/name"), text(event, "/zone"), text(event, "/message"));
+    let told = facts.events("/events?type=Warning&reason=CertificateNotIssued&since=1h");
+    found.extend(told.filter(|event| !event.zone.is_empty()).map(|event| {
+        let (identity, zone, why) = (&event.subject.name, &event.zone, &event.message);
         let message = format!("MeshIdentity {identity} could not issue certificates in zone {zone} within the last hour: {why}");
         Finding::new(
             Verdict::Warning,
@@ -41,7 +41,7 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
 }
 
 /// The display name, or the stored name if there is none.
-fn name(resource: &Value) -> &str {
+pub(super) fn name(resource: &Value) -> &str {
     match label(resource, "kuma.io/display-name") {
         "" => text(resource, "/name"),
         name => name,
@@ -49,45 +49,24 @@ fn name(resource: &Value) -> &str {
 }
 
 pub(super) fn connections(facts: &Facts) -> Vec<Finding> {
-    let all = facts.items("/dataplanes/_overview");
-    if all.is_empty() {
-        return Vec::new();
-    }
-    let healths: Vec<(&Value, State)> = all.iter().map(|proxy| (proxy, of_proxy(proxy).state)).collect();
-    let names = |state: State| -> Vec<&str> {
-        healths
-            .iter()
-            .filter(|(_, is)| *is == state)
-            .map(|(proxy, _)| name(proxy))
-            .collect()
-    };
-    let (offline, degraded) = (names(State::Offline), names(State::Degraded));
-    let mut found = Vec::new();
-    if !offline.is_empty() {
-        let message = format!("{} of {} proxies are offline: {}", offline.len(), all.len(), listed(&offline));
-        found.push(Finding::new(
-            Verdict::Failed,
-            message,
-            "`ursactl proxies` says why, `ursactl describe proxy NAME` what happened",
-        ));
-    }
-    if !degraded.is_empty() {
-        let message = format!("{} proxies are degraded: {}", degraded.len(), listed(&degraded));
-        found.push(Finding::new(Verdict::Warning, message, "`ursactl proxies` says why"));
-    }
-    if found.is_empty() {
-        found.push(Finding::ok(format!("All {} proxies are connected and ready", all.len())));
-    }
-    found
+    check::connections(&facts.healths("/dataplanes/_overview"))
+}
+
+/// Says that the calls were not checked, because the control plane has no checks of its own.
+pub(super) fn unchecked_calls(facts: &Facts) -> Vec<Finding> {
+    let message = "Calls, ingresses and rollouts are not checked: the control plane is Kuma or an earlier release";
+    Vec::from_iter(
+        facts
+            .get("/")
+            .map(|_| Finding::new(Verdict::Unknown, message, "`ursactl traffic` shows its alarms")),
+    )
 }
 
 /// Finds Envoys that rejected a configuration, and proxies that the control plane refused.
 pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
-    let has_refused = |proxy: &&Value| {
-        let open = connection(&proxy["dataplaneInsight"]).filter(|(_, is_open)| *is_open);
-        open.is_some_and(|(open, _)| !matches!(text(open, "/status/total/responsesRejected"), "" | "0"))
-    };
-    let refusing: Vec<&str> = facts.items("/dataplanes/_overview").iter().filter(has_refused).map(name).collect();
+    let proxies = facts.overviews("/dataplanes/_overview");
+    let refusing = proxies.filter(|(_, proxy)| proxy.open_connection().refused > 0);
+    let refusing: Vec<&str> = refusing.map(|(name, _)| name).collect();
     let mut found = Vec::new();
     if !refusing.is_empty() {
         let message = format!(
@@ -101,9 +80,8 @@ pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
         ));
     }
     let mut refused: Vec<&str> = facts
-        .items("/events?type=Warning&reason=ProxyRefused&since=1h")
-        .iter()
-        .map(|event| text(event, "/subject/name"))
+        .events("/events?type=Warning&reason=ProxyRefused&since=1h")
+        .map(|event| event.subject.name.as_str())
         .collect();
     refused.sort_unstable();
     refused.dedup();
@@ -118,12 +96,6 @@ pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// The version of a zone's control plane; empty if it is not connected.
-fn version_of(zone: &Value) -> &str {
-    let open = connection(&zone["zoneInsight"]).filter(|(_, is_open)| *is_open);
-    open.map_or("", |(open, _)| text(open, "/version/kumaCp/version"))
-}
-
 /// Parses a version into numbers. Ursa's version follows the Kuma API version: `3.0.0-preview.ursa.0.1.0`.
 fn numbers(version: &str) -> Vec<u64> {
     let own = version.rsplit_once(".ursa.").map_or(version, |(_, own)| own);
@@ -133,12 +105,11 @@ fn numbers(version: &str) -> Vec<u64> {
 /// Finds proxies that are older than the control plane of their zone.
 pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
     let own = facts.get("/").map_or("", |index| text(index, "/version"));
-    let zones = facts.items("/zones/_overview").iter();
-    let zones: BTreeMap<&str, &str> = zones.map(|zone| (text(zone, "/name"), version_of(zone))).collect();
+    let zones = facts.overviews("/zones/_overview");
+    let zones: BTreeMap<&str, String> = zones.map(|(name, zone)| (name, zone.open_connection().version)).collect();
     let is_older = |proxy: &&Value| {
-        let open = connection(&proxy["dataplaneInsight"]).filter(|(_, is_open)| *is_open);
-        let version = open.map_or("", |(open, _)| text(open, "/version/kumaDp/version"));
-        let of_zone = zones.get(label(proxy, "kuma.io/zone")).copied();
+        let version = &Overview::of(proxy).open_connection().version;
+        let of_zone = zones.get(label(proxy, "kuma.io/zone")).map(String::as_str);
         let wanted = of_zone.filter(|version| !version.is_empty()).unwrap_or(own);
         !version.is_empty() && numbers(version) < numbers(wanted)
     };

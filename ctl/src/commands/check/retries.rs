@@ -2,10 +2,10 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use ursa_diagnosis::{Finding, Verdict};
 
 use super::Facts;
 use crate::access::Access;
-use crate::report::{Finding, Verdict};
 use crate::resource::{label, text, written};
 
 pub(super) const NAME: &str = "retries";

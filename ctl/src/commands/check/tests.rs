@@ -3,9 +3,8 @@ use super::*;
 
 fn facts(answers: &[(&'static str, Value)]) -> Facts {
     Facts {
-        answers: answers.iter().cloned().collect(),
         now: OffsetDateTime::from_unix_timestamp(1_800_000_000).ok(),
-        ..Facts::default()
+        ..Facts::of(answers.iter().cloned().collect()).unwrap()
     }
 }
 

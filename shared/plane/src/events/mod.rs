@@ -14,7 +14,7 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 use tracing::debug;
-use ursa_rest::Unavailable;
+use ursa_backend::Unavailable;
 use ursa_runtime::{
     SharedRegistry,
     error::Chain,
@@ -40,7 +40,7 @@ pub(crate) struct Kept {
     tasks: Tasks,
 }
 
-impl ursa_rest::Events for Kept {
+impl ursa_backend::Events for Kept {
     fn older(&self, filter: Filter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<Event>, Unavailable>> {
         Box::pin(async move { self.log.older(filter, than, limit).await.map_err(|error| unavailable(&error)) })
     }

@@ -16,7 +16,7 @@ use ursa_proto::peer::{
 use ursa_runtime::{CancellationToken, lease::within};
 use ursa_state::{
     View,
-    events::{Filter, Recorder, Severity, Subject},
+    events::{Filter, Recorder, Subject},
 };
 use ursa_store::Store;
 use ursa_sync::{
@@ -29,25 +29,21 @@ use crate::group::NodeOf;
 /// Timeout for forwarding events to another node. After it, that node misses them.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// At a zone: forwards new warnings to the global until cancelled. Earlier ones were sent by the previous process.
+/// At a zone: forwards the new events that zones report to the global until cancelled. Earlier ones were sent by the previous process.
 pub(crate) fn tell(
-    events: Arc<dyn ursa_rest::Events>,
+    events: Arc<dyn ursa_backend::Events>,
     mut global: EventsToGlobal,
     store: Store,
     zone: ZoneName,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let warnings = Filter {
-            severity: Some(Severity::Warning),
-            ..Filter::default()
-        };
         let mut newest = events.newest();
         let mut told = *newest.borrow_and_update();
         let telling = async {
             while newest.changed().await.is_ok() {
                 loop {
-                    let (found, reached) = match events.newer(warnings.clone(), told, MAX_REPORTS).await {
+                    let (found, reached) = match events.newer(Filter::default(), told, MAX_REPORTS).await {
                         Ok(found) => found,
                         Err(error) => {
                             debug!(error = error.reason, "the global is told of no events");
@@ -81,11 +77,12 @@ fn name_at_global(view: &View, zone: &ZoneName, subject: &Subject) -> String {
     };
     let resource = ResourceKey::new(kind, mesh, name).ok().and_then(|key| view.get(&key));
     let made_as = resource.map_or(name.as_str(), |resource| resource.display_name());
-    if resource.is_some_and(|resource| resource.origin() == Some(Origin::Global)) {
+    let other_zone = resource.and_then(|resource| resource.zone()).filter(|own| *own != zone.as_str());
+    if other_zone.is_none() && resource.is_some_and(|resource| resource.origin() == Some(Origin::Global)) {
         return made_as.to_owned();
     }
     let namespace = resource.and_then(|resource| resource.label(labels::K8S_NAMESPACE));
-    let extra: Vec<&str> = [zone.as_str()].into_iter().chain(namespace).collect();
+    let extra: Vec<&str> = [other_zone.unwrap_or(zone.as_str())].into_iter().chain(namespace).collect();
     hashed(mesh, made_as, &extra)
 }
 
@@ -168,6 +165,11 @@ mod tests {
         let from_global = [(labels::ORIGIN, "global"), (labels::DISPLAY_NAME, "identity")];
         let ops = vec![
             put(Kind::MeshIdentity, "identity-fx89fx8cww447z7x", &from_global),
+            put(
+                Kind::MeshService,
+                "pay-x",
+                &[from_global[0], (labels::DISPLAY_NAME, "pay"), (labels::ZONE, "west")],
+            ),
             put(Kind::MeshIdentity, "own", &[(labels::ORIGIN, "zone")]),
         ];
         let mut state = State::default();
@@ -181,6 +183,7 @@ mod tests {
         let name = |kind, name| name_at_global(state.view(), &east, &Subject::named(kind, "default", name));
         assert_eq!(name(Kind::MeshIdentity, "identity-fx89fx8cww447z7x"), "identity");
         assert_eq!(name(Kind::MeshIdentity, "own"), hashed("default", "own", &["east"]));
+        assert_eq!(name(Kind::MeshService, "pay-x"), hashed("default", "pay", &["west"]));
         // One that was refused does not exist.
         assert_eq!(name(Kind::Dataplane, "frontend-1"), "frontend-1-4794zvx24vxdvzb9");
         assert_eq!(name(Kind::Zone, "west"), "west");

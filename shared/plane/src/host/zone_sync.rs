@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use ursa_backend::Backend;
 use ursa_model::ZoneName;
-use ursa_rest::Backend;
 use ursa_runtime::{tasks::OnExit, throttle::Throttle};
 use ursa_sync::{ClientStatus, ZoneAuth, client::EventsToGlobal, events::Listener, quotas::Quotas};
 

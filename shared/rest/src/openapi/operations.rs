@@ -214,6 +214,16 @@ pub(super) const OPERATIONS: &[Operation] = &[
         INSPECT,
         "Calls that got worse, since when, and the change that probably caused it",
     ),
+    get(
+        "/_health",
+        INSPECT,
+        "Checks of zones, proxies, calls and rollouts, and the worst verdict",
+    ),
+    get(
+        "/_health/services",
+        INSPECT,
+        "The state of each service, with its reason and its calls",
+    ),
     get("/traffic/history", INSPECT, "Calls over time, step by step"),
     get(
         "/meshes/{mesh}/_suggestions/permissions",

@@ -2,26 +2,17 @@
 //! only administrators may wait.
 
 use http::StatusCode;
-use serde::Serialize;
+use ursa_api::applied::{Applied, ZoneState};
 use ursa_state::GlobalRevision;
 
 use super::Answer;
 use crate::{
     call::{Call, json},
     error::Error,
-    wait::{self, ZoneState},
+    wait,
 };
 
 const TITLE: &str = "Could not retrieve resources";
-
-#[derive(Serialize)]
-struct Applied {
-    history: String,
-    revision: u64,
-    /// Every zone that is connected and reports its progress has stored the revision.
-    applied: bool,
-    zones: Vec<ZoneState>,
-}
 
 pub(super) async fn get(call: Call) -> Answer {
     let newest = call.catalog.durable.at_global();

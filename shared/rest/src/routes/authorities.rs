@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use axum::{body::Body, response::IntoResponse};
 use http::StatusCode;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
+use ursa_api::authorities::{Authorities, Obstacles, Rotation};
 use ursa_model::{
     Kind, Origin, ResourceKey, Timestamp,
     kind::{
@@ -49,12 +50,16 @@ pub(super) async fn get(call: Call) -> Answer {
         // A zone knows only its own facts.
         let is_decided_here = rotation.step.is_active() && call.api().site.is_global();
         let waits_for = ca::next(stored.name(), &rotation, &survey).err().filter(|_| is_decided_here);
-        Some(json!({
-            "identity": stored.name(), "step": rotation.step, "message": rotation.describe(), "since": stored.modified.rfc3339(),
-            "waitsFor": waits_for, "without": rotation.without,
-        }))
+        Some(Rotation {
+            identity: stored.name().to_owned(),
+            step: rotation.step,
+            message: rotation.describe().to_string(),
+            since: stored.modified.rfc3339(),
+            waits_for,
+            without: rotation.without,
+        })
     });
-    let rotations: Vec<Value> = shown.collect();
+    let rotations = shown.collect();
     let mut warnings = Vec::new();
     for zone in &mut survey.zones {
         // Omit the trusted roots: there is one per zone, and only rotations need them.
@@ -70,7 +75,12 @@ pub(super) async fn get(call: Call) -> Answer {
             }));
         }
     }
-    let answer = json!({"zones": survey.zones, "missing": survey.missing, "rotations": rotations, "warnings": warnings});
+    let answer = Authorities {
+        zones: survey.zones,
+        missing: survey.missing,
+        rotations,
+        warnings,
+    };
     Ok(json(StatusCode::OK, &answer))
 }
 
@@ -148,7 +158,11 @@ pub(super) async fn rotate(call: Call, body: Body) -> Answer {
         let waits_for = ca::obstacles(&rotation, &survey(&call).await?);
         return Ok(json(
             StatusCode::OK,
-            &json!({"dryRun": true, "waitsFor": waits_for, "without": rotation.without}),
+            &Obstacles {
+                dry_run: true,
+                waits_for,
+                without: rotation.without,
+            },
         ));
     }
     commit(&call, id, &key, &rotation).await

@@ -15,13 +15,14 @@ use axum::{
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use ursa_api::history::Named;
 use ursa_model::{Kind, ResourceKey, Scope, Violations};
 use ursa_state::{Applied, Catalog, Change, Expect, Op, Revision};
 
 use super::{
     Answer,
     crud::{may_delete, plan_put},
-    history::{Named, Valued},
+    history::valued,
     rollback::recorded,
     why_read_only,
 };
@@ -325,10 +326,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         };
         let shown = changes.iter().filter(|change| !change.key.kind().descriptor().internal);
         // A caller who may delete a mesh or replace a secret may lack permission to read the secret.
-        let shown = shown.map(|change| match call.may_read(&change.key) {
-            true => Valued::of(change),
-            false => Valued::of(change).without_values(),
-        });
+        let shown = shown.map(|change| valued(change, call.may_read(&change.key)));
         let revision = call.catalog.durable.revision();
         warnings.extend(aborts.warnings(true));
         return Ok(json(

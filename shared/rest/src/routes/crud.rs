@@ -8,12 +8,10 @@ use ursa_state::{Catalog, Expect, Op, Put};
 
 use super::{Answer, watch};
 use crate::{
-    Api, Site, body,
+    Api, body,
     call::{Call, Early, json, set_revision, shown, tag},
     check,
-    connected::Connections,
-    defaults,
-    envelope::{Overview, insight_of},
+    envelope::Overview,
     error::Error,
     past::{self, Point},
     rollout_guard::{is_in_rollout, keep},
@@ -22,6 +20,8 @@ use crate::{
     warnings,
     write::{Decide, Decision, NO_VERSION, Write, WriteId, decide_and_commit, now_ns},
 };
+use ursa_backend::{Site, defaults};
+use ursa_diagnosis::connected::Connections;
 
 const RETRIEVE: &str = "Could not retrieve a resource";
 const DELETE: &str = "Could not delete a resource";
@@ -65,21 +65,15 @@ fn get_now(kind: Kind, overview: bool, call: &Call) -> Answer {
     if !overview {
         return alone(call, &resource);
     }
-    let insight = insight_of(kind)
-        .and_then(|(insight, ..)| key(insight, mesh, resource.name()))
-        .and_then(|k| call.catalog.get(&k).cloned());
     Ok(json(
         StatusCode::OK,
-        &Overview {
-            resource: &resource,
-            insight: insight.as_deref(),
-        },
+        &Overview::of(&resource, &call.catalog, call.api().site.zone_name()),
     ))
 }
 
 /// Responds with one resource of the newest view, including the status fields that are computed on read.
 pub(super) fn alone(call: &Call, resource: &Resource) -> Answer {
-    let connections = Connections::of([resource], &call.catalog, &call.api().site);
+    let connections = Connections::of([resource], &call.catalog, call.api().site.zone_name());
     let resource = connections.added(call.api().with_status(resource));
     shown(call, &warnings::with_condition(resource, &call.catalog))
 }

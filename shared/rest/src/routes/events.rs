@@ -13,16 +13,17 @@ use axum::body::Bytes;
 use http::StatusCode;
 use serde::Serialize;
 use tokio::sync::watch;
+use ursa_api::events::EventBody;
 use ursa_model::{Kind, Timestamp, duration::GoDuration, kind::ALL};
-use ursa_state::events::{Event, Filter, NODE, Reason, Severity, Subject, USER};
+use ursa_state::events::{Filter, NODE, Reason, Severity, Subject, USER};
 
 use super::Answer;
 use crate::{
-    backend::Events,
     call::{Call, json},
     error::Error,
     follow::{EVENT_STREAM, Follower, LAST_EVENT_ID, SLOW, Source, WhyEnded, accepts},
 };
+use ursa_backend::Events;
 
 const TITLE: &str = "Could not read the events";
 /// Maximum number of clients that may follow at the same time.
@@ -30,47 +31,9 @@ pub(crate) const MAX_FOLLOWERS: usize = 64;
 /// Maximum number of events that are read at once for a client that follows.
 const AT_ONCE: usize = 100;
 
-/// The JSON form of an event.
 #[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct EventBody<'a> {
-    id: u64,
-    time: String,
-    first_time: String,
-    count: u64,
-    #[serde(rename = "type")]
-    severity: Severity,
-    reason: &'a str,
-    subject: &'a Subject,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    zone: &'a str,
-    node: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    revision: Option<u64>,
-    message: &'a str,
-}
-
-impl<'a> From<&'a Event> for EventBody<'a> {
-    fn from(event: &'a Event) -> Self {
-        Self {
-            id: event.id,
-            time: event.time.rfc3339(),
-            first_time: event.first.rfc3339(),
-            count: event.count,
-            severity: event.severity,
-            reason: &event.reason,
-            subject: &event.subject,
-            zone: &event.zone,
-            node: event.node,
-            revision: event.revision,
-            message: &event.message,
-        }
-    }
-}
-
-#[derive(Serialize)]
-struct Page<'a> {
-    items: Vec<EventBody<'a>>,
+struct Page {
+    items: Vec<EventBody>,
     next: Option<String>,
 }
 

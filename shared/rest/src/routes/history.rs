@@ -4,8 +4,9 @@
 //! Callers see the changes of what they may read. Only administrators see who made a change.
 
 use http::StatusCode;
-use serde::{Serialize, Serializer};
-use ursa_model::{Resource, ResourceKey};
+use serde::Serialize;
+use ursa_api::history::{Entry, Named, Valued};
+use ursa_model::ResourceKey;
 use ursa_state::{Change, KeyFilter, LogEntry, Operation};
 
 use super::{Answer, list::Page};
@@ -16,71 +17,17 @@ use crate::{
     past::{self, Selection},
 };
 
-/// One resource that changed, without values.
-#[derive(Serialize)]
-pub(super) struct Named<'a> {
-    pub(super) operation: &'static str,
-    #[serde(rename = "type")]
-    pub(super) kind: &'static str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) mesh: &'a str,
-    pub(super) name: &'a str,
-}
-
-impl<'a> Named<'a> {
-    pub(super) fn of(key: &'a ResourceKey, operation: Operation) -> Self {
-        Self {
-            operation: match operation {
-                Operation::Create => "create",
-                Operation::Update => "update",
-                Operation::Delete => "delete",
-            },
-            kind: key.kind().name(),
-            mesh: key.mesh(),
-            name: key.name(),
-        }
-    }
-}
-
-/// One resource that changed, with its values.
-#[derive(Serialize)]
-pub(super) struct Valued<'a> {
-    #[serde(flatten)]
-    named: Named<'a>,
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "enveloped")]
-    before: Option<&'a Resource>,
-    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "enveloped")]
-    after: Option<&'a Resource>,
-}
-
-fn enveloped<S: Serializer>(resource: &Option<&Resource>, s: S) -> Result<S::Ok, S::Error> {
-    match resource {
-        Some(resource) => Envelope(resource).serialize(s),
-        None => s.serialize_none(),
-    }
-}
-
-impl<'a> Valued<'a> {
-    pub(super) fn of(change: &'a Change) -> Self {
-        let operation = match (&change.before, &change.after) {
-            (None, _) => Operation::Create,
-            (_, None) => Operation::Delete,
-            _ => Operation::Update,
-        };
-        Self {
-            named: Named::of(&change.key, operation),
-            before: change.before.as_deref(),
-            after: change.after.as_deref(),
-        }
-    }
-
-    /// Removes the values, for a caller who may see that the resource changes but not its content.
-    pub(super) fn without_values(self) -> Self {
-        Self {
-            before: None,
-            after: None,
-            ..self
-        }
+/// A change with its values. Those are left out for a caller who may see that the resource changes, but not its content.
+pub(super) fn valued(change: &Change, has_values: bool) -> Valued<Envelope<'_>> {
+    let operation = match (&change.before, &change.after) {
+        (None, _) => Operation::Create,
+        (_, None) => Operation::Delete,
+        _ => Operation::Update,
+    };
+    Valued {
+        named: Named::of(&change.key, operation),
+        before: change.before.as_deref().filter(|_| has_values).map(Envelope),
+        after: change.after.as_deref().filter(|_| has_values).map(Envelope),
     }
 }
 
@@ -121,23 +68,14 @@ pub(super) async fn changes(call: Call) -> Answer {
     })
     .await?;
     let page = Page::cut(&call, size, found)?;
-    let rest = page.borrowed(Valued::of);
+    let rest = page.borrowed(|change| valued(change, true));
     Ok(json(StatusCode::OK, &range(&call, from, to, rest)))
 }
 
 #[derive(Serialize)]
-struct Log<'a> {
-    items: Vec<Entry<'a>>,
+struct Log {
+    items: Vec<Entry>,
     next: Option<String>,
-}
-
-#[derive(Serialize)]
-struct Entry<'a> {
-    revision: u64,
-    time: String,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    actor: &'a str,
-    changes: Vec<Named<'a>>,
 }
 
 /// `GET /_history`.
@@ -169,11 +107,11 @@ pub(super) async fn log(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &range(&call, from, to, rest)))
 }
 
-fn shown(entry: &LogEntry, is_admin: bool) -> Entry<'_> {
+fn shown(entry: &LogEntry, is_admin: bool) -> Entry {
     Entry {
         revision: entry.revision,
         time: entry.at.rfc3339(),
-        actor: if is_admin { &entry.actor } else { "" },
+        actor: if is_admin { entry.actor.to_string() } else { String::new() },
         changes: entry.changes.iter().map(|(key, operation)| Named::of(key, *operation)).collect(),
     }
 }

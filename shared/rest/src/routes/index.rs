@@ -11,11 +11,11 @@ use ursa_model::{
 use super::Answer;
 use crate::{
     auth::bearer,
-    bootstrap::cluster_id,
     call::{Call, json},
     error::Error,
     gui, openapi,
 };
+use ursa_backend::bootstrap::cluster_id;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

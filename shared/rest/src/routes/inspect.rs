@@ -24,9 +24,9 @@ use super::{Answer, Routes, list::Page};
 use crate::{
     call::{Call, json as answer},
     error::Error,
-    inspect,
     query::Filter,
 };
+use ursa_diagnosis::inspect;
 
 mod confs;
 mod envoy;

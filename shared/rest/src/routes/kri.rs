@@ -4,7 +4,8 @@
 use ursa_model::{Kri, ResourceKey, hash::hashed, kri::InvalidKri};
 
 use super::{Answer, crud::alone};
-use crate::{Site, call::Call, error::Error};
+use crate::{call::Call, error::Error};
+use ursa_backend::Site;
 
 const TITLE: &str = "Could not retrieve a resource";
 

@@ -11,13 +11,13 @@ use ursa_state::KeyFilter;
 use super::{Answer, watch};
 use crate::{
     call::{Call, json, set_revision},
-    connected::Connections,
     envelope::{Envelope, Overview, insight_of},
     error::Error,
     past::{self, Point},
     query::Filter,
     totals::Listed,
 };
+use ursa_diagnosis::connected::Connections;
 
 const TITLE: &str = "Could not retrieve resources";
 
@@ -119,18 +119,16 @@ fn list(kind: Kind, overview: bool, call: &Call) -> Answer {
         items,
         next,
     };
-    let Some((insight, ..)) = insight_of(kind).filter(|_| overview) else {
-        let connections = Connections::of(page.items.iter().map(|service| &***service), &call.catalog, &call.api().site);
+    let Some(_) = insight_of(kind).filter(|_| overview) else {
+        let connections = Connections::of(
+            page.items.iter().map(|service| &***service),
+            &call.catalog,
+            call.api().site.zone_name(),
+        );
         let whole = page.borrowed(|resource| connections.added(call.api().with_status(resource)));
         return Ok(json(StatusCode::OK, &whole.borrowed(|resource| Envelope(resource))));
     };
-    let with_insight = page.borrowed(|resource| {
-        let key = ResourceKey::new(insight, resource.mesh(), resource.name()).ok();
-        Overview {
-            resource,
-            insight: key.and_then(|k| call.catalog.get(&k)).map(AsRef::as_ref),
-        }
-    });
+    let with_insight = page.borrowed(|resource| Overview::of(resource, &call.catalog, call.api().site.zone_name()));
     Ok(json(StatusCode::OK, &with_insight))
 }
 

@@ -5,15 +5,16 @@ use std::collections::{BTreeSet, HashMap};
 
 use http::StatusCode;
 use serde_json::json;
+use ursa_diagnosis::LostProxy;
 use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_state::events::{Event, Filter, Reason};
 
 use super::Answer;
 use crate::{
-    backend::Events,
     call::{Call, json},
     error::Error,
 };
+use ursa_backend::Events;
 
 /// How long a lost proxy is listed, in milliseconds.
 const LISTED: u64 = 24 * 3600 * 1000;
@@ -23,7 +24,12 @@ const MAX_LOST: usize = 1000;
 const MAX_CONNECTIONS: usize = 100_000;
 
 pub(super) async fn get(call: Call) -> Answer {
-    let mesh = call.mesh()?;
+    let items = find(&call, call.mesh()?).await?;
+    Ok(json(StatusCode::OK, &json!({"total": items.len(), "items": items})))
+}
+
+/// Finds the lost proxies of a mesh, or of all meshes if `mesh` is empty.
+pub(super) async fn find(call: &Call, mesh: &str) -> Result<Vec<LostProxy>, Error> {
     let mut lost = Vec::new();
     if let Some(events) = call.api().backend.events() {
         let day = Timestamp(Timestamp::now().0.saturating_sub(LISTED));
@@ -40,18 +46,18 @@ pub(super) async fn get(call: Call) -> Answer {
             lost.retain(|event| newest.get(&event.subject).is_none_or(|connected| *connected < event.id));
         }
     }
-    let item = |event: &Event| {
-        let Event {
-            subject, zone, message, ..
-        } = event;
-        json!({"mesh": subject.mesh, "name": subject.name, "zone": zone, "time": event.time.rfc3339(), "message": message})
+    let item = |event: Event| LostProxy {
+        mesh: event.subject.mesh,
+        name: event.subject.name,
+        zone: event.zone,
+        time: event.time.rfc3339(),
+        message: event.message,
     };
-    let items: Vec<_> = lost.iter().map(item).collect();
-    Ok(json(StatusCode::OK, &json!({"total": items.len(), "items": items})))
+    Ok(lost.into_iter().map(item).collect())
 }
 
 /// Events of one reason, newest first.
-async fn read(events: &dyn Events, mesh: &str, reason: Reason, since: Timestamp, limit: usize) -> Result<Vec<Event>, Error> {
+pub(super) async fn read(events: &dyn Events, mesh: &str, reason: Reason, since: Timestamp, limit: usize) -> Result<Vec<Event>, Error> {
     let filter = Filter {
         mesh: mesh.to_owned(),
         reason: reason.name().to_owned(),

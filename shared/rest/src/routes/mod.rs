@@ -34,6 +34,7 @@ mod crud;
 mod enrolments;
 pub(crate) mod events;
 mod fields;
+mod health;
 mod history;
 mod index;
 mod insights;
@@ -95,6 +96,8 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/_kri/{kri}", get(kri::by_kri))
         .route("/meshes/{mesh}/_why/{caller}/{service}", get(why::get))
         .route("/events", get(events::get))
+        .route("/_health", get(health::get))
+        .route("/_health/services", get(health::of_services))
         .route("/traffic", get(traffic::get))
         .route("/traffic/alarms", get(traffic::alarms))
         .route("/traffic/history", get(traffic::history))

@@ -9,15 +9,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use ursa_api::history::{Left, Named, RolledBack};
 use ursa_model::{Kind, ResourceKey};
 use ursa_rollout::Active;
 use ursa_state::{Applied, Catalog, Change, KeyFilter, LogEntry, Op, OpResult};
 
-use super::{
-    Answer,
-    history::{Named, Valued},
-};
+use super::{Answer, history::valued};
 use crate::{
     body,
     call::{Call, json},
@@ -46,35 +44,6 @@ struct Request {
     history: String,
     #[serde(default)]
     dry_run: bool,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Done<'a, T> {
-    history: String,
-    /// The revision that was restored.
-    to: u64,
-    /// The new revision. In a dry run, and if nothing had to be done, the newest one.
-    revision: u64,
-    dry_run: bool,
-    changes: Vec<T>,
-    skipped: Vec<Left<'a>>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-    /// In a dry run with `force=true`: the rollouts that the write would abort, as `mesh/name`.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    aborts_rollouts: Vec<String>,
-}
-
-/// A resource that differs and was skipped.
-#[derive(Serialize)]
-struct Left<'a> {
-    #[serde(rename = "type")]
-    kind: &'static str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    mesh: &'a str,
-    name: &'a str,
-    reason: &'a str,
 }
 
 /// `POST /_rollback`.
@@ -122,9 +91,9 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     }
     let newest = call.catalog.durable.revision();
     if request.dry_run {
-        let values: Vec<Valued<'_>> = changes.iter().map(Valued::of).collect();
+        let values = changes.iter().map(|change| valued(change, true)).collect();
         let aborts = Aborts::of(&call, &ops)?;
-        let answer = Done {
+        let answer = RolledBack {
             aborts_rollouts: aborts.names(),
             ..done(&call, to, newest, true, values, &skipped, aborts.warnings(true))
         };
@@ -191,16 +160,16 @@ pub(super) fn recorded(after: &Catalog, applied: &Applied) -> Option<LogEntry> {
     log.ok()?.pop()
 }
 
-fn done<'a, T>(
+fn done<T>(
     call: &Call,
     to: u64,
     revision: u64,
     dry_run: bool,
     changes: Vec<T>,
-    skipped: &'a [Skipped],
+    skipped: &[Skipped],
     warnings: Vec<String>,
-) -> Done<'a, T> {
-    Done {
+) -> RolledBack<T> {
+    RolledBack {
         history: call.catalog.durable.history_id().to_string(),
         to,
         revision,
@@ -209,10 +178,8 @@ fn done<'a, T>(
         skipped: skipped
             .iter()
             .map(|left| Left {
-                kind: left.key.kind().name(),
-                mesh: left.key.mesh(),
-                name: left.key.name(),
-                reason: &left.reason,
+                resource: (&left.key).into(),
+                reason: left.reason.clone(),
             })
             .collect(),
         warnings,

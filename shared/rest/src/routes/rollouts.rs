@@ -29,7 +29,7 @@ use super::{
     changesets::{self, Reference},
 };
 use crate::{
-    Freshness, body,
+    body,
     call::{Call, json},
     error::Error,
     plan::Plan,
@@ -37,6 +37,7 @@ use crate::{
     wait,
     write::{NO_VERSION, Write, WriteId, commit_with, now_ns},
 };
+use ursa_backend::Freshness;
 
 const START: &str = "Could not start the rollout";
 const FIND: &str = "Could not find the rollout";
@@ -113,6 +114,16 @@ async fn create(call: Call, body: Body) -> Answer {
         Err(start::Error::Invalid(found)) => return Err(Error::invalid(START, found)),
         Err(start::Error::Conflict(why)) => (ResourceKey::mesh_itself(mesh).map_err(Error::bad_request)?, Err(why)),
     };
+    // A new rollout replaces an ended one of its name, and with it the record of that one.
+    if let Some(ended) = call.catalog.get(&key).filter(|_| ops.is_ok())
+        && require_all(&call, ended).is_err()
+    {
+        let why = format!(
+            "an earlier rollout has the name {}, and you may not change its resources: choose another name",
+            key.name()
+        );
+        return Err(Error::conflict(why));
+    }
     if let Some(hash) = request.plan.filter(|_| ops.is_ok())
         && let Some(why) = Plan::differs(&call, &changesets::preview(&call, writes)?, &hash).await?
     {

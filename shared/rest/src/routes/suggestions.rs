@@ -1,27 +1,19 @@
-//! `GET /meshes/{mesh}/_suggestions/permissions` and `…/timeouts`: policies that fit the calls of the last `window` ([`crate::suggest`]). Nothing is
+//! `GET /meshes/{mesh}/_suggestions/permissions` and `…/timeouts`: policies that fit the calls of the last `window` ([`ursa_diagnosis::suggest`]). Nothing is
 //! changed.
 
 use http::StatusCode;
-use serde::Serialize;
 use ursa_model::{Timestamp, ZoneName};
-use ursa_traffic::{Query, ledger::Flow, picture::Missing};
+use ursa_traffic::{Query, ledger::Flow};
 
 use super::{Answer, traffic};
 use crate::{
     call::{Call, json},
     error::Error,
-    suggest::{self, Suggestions},
+};
+use ursa_diagnosis::{
+    suggest::{self, Suggestions, SuggestionsBody},
     why::MeshState,
 };
-
-#[derive(Serialize)]
-struct SuggestionsBody {
-    /// The shortest time that the numbers of a zone cover.
-    seconds: u64,
-    #[serde(flatten)]
-    suggestions: Suggestions,
-    missing: Vec<Missing>,
-}
 
 pub(super) async fn permissions(call: Call) -> Answer {
     answer(call, suggest::permissions).await

@@ -19,7 +19,8 @@ use ursa_pki::token::{self, Claimed, Claims, DataplaneClaims, Family, IssueError
 use ursa_runtime::error::Chain;
 
 use super::{Answer, fields::Fields, text};
-use crate::{audit, auth::User, call::Call, error::Error, keys};
+use crate::{audit, auth::User, call::Call, error::Error};
+use ursa_backend::keys;
 
 const INVALID: &str = "Invalid request";
 const ISSUE: &str = "Could not issue a token";
@@ -239,7 +240,7 @@ pub(super) async fn sign<C: Claims + Send + 'static>(
                 &C::KIND,
                 &subject,
                 &issued.jti,
-                &issued.expires_at,
+                issued.expires_at,
                 call.catalog.durable.revision(),
                 &call.api().events,
             );

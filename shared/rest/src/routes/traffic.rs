@@ -9,18 +9,18 @@
 //! `GET /traffic/alarms`: the services whose calls got worse, with the most likely cause.
 
 use http::StatusCode;
+use serde::Deserialize;
 use serde::de::{IntoDeserializer, value};
-use serde::{Deserialize, Serialize};
+use ursa_diagnosis::incident;
 use ursa_model::{Kri, Timestamp, duration::GoDuration};
 use ursa_traffic::{
     Callee, Picture, Query, Window,
-    alarms::{self, Alarm},
     history::Tier,
-    picture::{Figures, ListOptions, Missing, Sort},
-    timeline,
+    picture::{ListOptions, Missing, Sort},
+    timeline::{self, History, Step},
 };
 
-use super::Answer;
+use super::{Answer, health};
 use crate::{
     call::{Call, json},
     error::Error,
@@ -36,22 +36,6 @@ pub(super) async fn get(call: Call) -> Answer {
     };
     let (windows, missing) = asked(&call, wanted).await?;
     Ok(json(StatusCode::OK, &Picture::of(&windows, missing, options)))
-}
-
-#[derive(Serialize)]
-struct Step {
-    at: String,
-    #[serde(flatten)]
-    figures: Figures,
-}
-
-#[derive(Serialize)]
-struct History {
-    /// Seconds.
-    step: u64,
-    steps: Vec<Step>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    missing: Vec<Missing>,
 }
 
 pub(super) async fn history(call: Call) -> Answer {
@@ -95,53 +79,26 @@ fn seconds(text: &str) -> Option<u64> {
     }
 }
 
-/// The JSON form of an alarm, with its start time in RFC 3339.
-#[derive(Serialize)]
-struct AlarmBody {
-    #[serde(flatten)]
-    alarm: Alarm,
-    since: String,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Alarms {
-    alarms: Vec<AlarmBody>,
-    /// Number of edges that have no baseline yet.
-    new_edges: usize,
-    missing: Vec<Missing>,
-}
-
 pub(super) async fn alarms(call: Call) -> Answer {
-    let wanted = Query {
-        alarms: true,
-        ..query(&call, Query::default().window)?
-    };
-    let (windows, missing) = asked(&call, wanted).await?;
-    let alarms = alarms::of(&windows).into_iter().map(|alarm| AlarmBody {
-        since: Timestamp(alarm.since.saturating_mul(1000)).rfc3339(),
-        alarm,
-    });
-    let alarms = alarms.collect();
-    let new_edges = windows
-        .iter()
-        .filter_map(|window| window.findings.as_ref())
-        .map(|findings| findings.new_edges)
-        .sum();
-    Ok(json(
-        StatusCode::OK,
-        &Alarms {
-            alarms,
-            new_edges,
-            missing,
-        },
-    ))
+    let wanted = query(&call, Query::default().window)?;
+    call.api().backend.respondent().ok_or_else(no_proxies)?;
+    // The cause of an alarm may lie outside of the filter, so the filter applies to the result.
+    let evidence = health::gather(&call, wanted.mesh.as_deref(), None).await?;
+    let mut incidents = health::judge(move || incident::of(&evidence)).await?;
+    incidents
+        .alarms
+        .retain(|incident| incident.alarm.edges.iter().any(|edge| wanted.wants(edge)));
+    Ok(json(StatusCode::OK, &incidents))
+}
+
+fn no_proxies() -> Error {
+    Error::no_kind("this control plane has no proxies to ask".to_owned())
 }
 
 /// Queries the zones. Returns their windows, and the zones that did not answer.
 pub(super) async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Vec<Missing>), Error> {
     let respondent = call.api().backend.respondent();
-    let respondent = respondent.ok_or_else(|| Error::no_kind("this control plane has no proxies to ask".to_owned()))?;
+    let respondent = respondent.ok_or_else(no_proxies)?;
     let (mut windows, mut missing) = (Vec::new(), Vec::new());
     for zone in respondent.traffic(wanted).await {
         match zone {

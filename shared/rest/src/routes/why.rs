@@ -1,5 +1,5 @@
-//! `GET /meshes/{mesh}/_why/{caller}/{service}`: whether a call works, or at which step it fails ([`crate::why`]). Everyone may ask. Envoy's counters
-//! are added for callers who may see proxy statistics, unless the query has `statistics=false`.
+//! `GET /meshes/{mesh}/_why/{caller}/{service}`: whether a call works, or at which step it fails ([`ursa_diagnosis::why`]). Everyone may ask. Envoy's counters
+//! are added for callers who may see proxy statistics, and the last minute's calls for all, unless the query has `statistics=false`.
 
 use futures::future::{OptionFuture, join};
 use http::StatusCode;
@@ -8,27 +8,38 @@ use ursa_model::{
     kind::access_role::{Access, Action},
 };
 use ursa_state::question::Question;
+use ursa_traffic::Query;
 
-use super::Answer;
-use crate::{
-    call::{Call, json},
-    why::{
-        self, Asked, Ends, Finding,
-        counters::{Answered, refusals},
-    },
+use super::{Answer, health};
+use crate::call::{Call, json};
+use ursa_diagnosis::why::{
+    self, Asked, Ends, Finding, calls,
+    counters::{Answered, refusals},
 };
 
 pub(super) async fn get(call: Call) -> Answer {
     let mut explanation = why::explain(&Asked {
         catalog: &call.catalog,
         mesh: call.mesh()?,
-        here: call.api().site.zone().map(ursa_model::ZoneName::as_str),
+        here: call.api().site.zone_name(),
         caller: call.param("caller"),
         service: call.param("service"),
         now: Timestamp::now(),
     });
     if let Some(ends) = explanation.ends.take().filter(|_| call.query.first("statistics") != "false") {
-        explanation.steps.extend(counted(&call, &ends).await);
+        let calls = Query {
+            from: Some(ends.edge.from.workload.clone()),
+            to: Some(ends.edge.to.clone().into()),
+            ..Query::default()
+        };
+        let evidence = health::gather(&call, Some(&ends.edge.mesh), Some(calls)).await?;
+        // Envoy's counters are sums since its start. If the last minute was good, they would only show old trouble.
+        if calls::last_minute(&ends, &evidence).is_none_or(|minute| minute.failed + minute.refused > 0) {
+            explanation.steps.extend(counted(&call, &ends).await);
+        }
+        explanation
+            .steps
+            .extend(health::judge(move || calls::findings(&ends, &evidence)).await?);
     }
     Ok(json(StatusCode::OK, &explanation.answer()))
 }

@@ -14,8 +14,8 @@ async fn tokens_of_callers() {
     let server = Server::global().await;
     let now = OffsetDateTime::now_utc();
     let admin = UserClaims {
-        name: crate::ADMIN.into(),
-        groups: vec![crate::ADMIN.into()],
+        name: ursa_backend::ADMIN.into(),
+        groups: vec![ursa_backend::ADMIN.into()],
     };
     let (_, user_key) = server.key(&Family::user());
     let dataplane = DataplaneClaims {
@@ -25,7 +25,7 @@ async fn tokens_of_callers() {
     };
     let unsigned = {
         let part = |v: Value| URL_SAFE_NO_PAD.encode(v.to_string());
-        let claims = json!({"Name": crate::ADMIN, "Groups": [crate::ADMIN], "jti": "x", "exp": now.unix_timestamp() + 3600});
+        let claims = json!({"Name": ursa_backend::ADMIN, "Groups": [ursa_backend::ADMIN], "jti": "x", "exp": now.unix_timestamp() + 3600});
         let none = part(json!({"alg": "none", "typ": "JWT", "kid": "1"}));
         let hmac = part(json!({"alg": "HS256", "typ": "JWT", "kid": "1"}));
         (
@@ -38,7 +38,7 @@ async fn tokens_of_callers() {
         parts[1] = URL_SAFE_NO_PAD.encode(json!({"Name": "mesh-system:admin", "jti": "y", "exp": now.unix_timestamp() + 3600}).to_string());
         parts.join(".")
     };
-    let revoked = server.user_token(crate::ADMIN, &[]);
+    let revoked = server.user_token(ursa_backend::ADMIN, &[]);
     let jti = {
         let payload = URL_SAFE_NO_PAD.decode(revoked.split('.').nth(1).unwrap()).unwrap();
         serde_json::from_slice::<Value>(&payload).unwrap()["jti"]

@@ -1,8 +1,9 @@
 //! Writes that are decided on the leader's own view, without asking the other nodes first whether it is the newest.
 
 use super::*;
-use crate::{Backend, BoxFuture, Freshness, Info, NotEarly, ProposeError, Unavailable};
+use crate::Info;
 use parking_lot::Mutex;
+use ursa_backend::{Backend, BoxFuture, Freshness, NotEarly, ProposeError, Unavailable};
 use ursa_state::{Applied, Catalog};
 
 const PATH: &str = "/meshes/default/meshtrafficpermissions/p";

@@ -7,7 +7,7 @@ use super::{
     table::{As, Table, gets},
     *,
 };
-use crate::backend::Unavailable;
+use ursa_backend::Unavailable;
 
 fn proxy(reason: Reason, name: &str, message: &str) -> Report {
     Report::new(reason, Subject::named(Kind::Dataplane, "default", name), message).in_zone("east")

@@ -174,6 +174,18 @@ async fn which_policies_hold_for_a_proxy() {
 }
 
 #[tokio::test]
+async fn a_sidecar_does_not_list_the_routes_of_a_gateway() {
+    let (server, labels) = (demo().await, [("kuma.io/origin", "global"), ("kuma.io/display-name", "edge")]);
+    let gateway = json!({"targetRef": {"kind": "Dataplane", "labels": {"kuma.io/workload": "edge"}}, "listeners": [{"name": "http", "port": 80, "protocol": "HTTP"}]});
+    let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {}}]);
+    let route = json!({"to": [{"targetRef": {"kind": "MeshGateway", "labels": {"kuma.io/display-name": "edge"}}, "rules": rules}]});
+    server.store(Kind::MeshGateway, "default", "edge", &labels, gateway);
+    server.store(Kind::MeshHTTPRoute, "default", "shop", &labels[..1], route);
+    let shown = server.get(&format!("{FRONTEND}/_rules")).await.is(200).json();
+    assert!(!shown["rules"].to_string().contains("MeshGateway"), "{shown}");
+}
+
+#[tokio::test]
 async fn inspecting_what_is_not_there() {
     let server = demo().await;
     for path in [

@@ -15,7 +15,8 @@ use ursa_runtime::Stages;
 use ursa_state::{Changeset, Command, Op, Put, RequestId};
 use uuid::Uuid;
 
-use crate::{Api, Entrance, Info, Site, bootstrap, keys, oidc::Provider, router, testing::Memory};
+use crate::{Api, Entrance, Info, oidc::Provider, router, testing::Memory};
+use ursa_backend::{Site, bootstrap, keys};
 
 mod auth;
 mod bad_calls;

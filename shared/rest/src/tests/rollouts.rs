@@ -270,8 +270,12 @@ async fn a_rollout_needs_the_right_to_change_all_its_resources() {
     by_jane("/changesets?force=true", slow("other")).await.is(403);
     server.steer("_abort").await.is(200);
     by_jane("/changesets?plan=true", slow("new")).await.is(403);
-    by_jane(ROLLOUTS, request()).await.is(201);
-    by_jane(&format!("{ROLLOUTS}/slow/_promote?all=true"), Value::Null).await.is(200);
+    // The ended rollout `slow` is the record of a change that she may not make.
+    by_jane(ROLLOUTS, request()).await.is(409);
+    let mut renamed = request();
+    renamed["name"] = json!("mine");
+    by_jane(ROLLOUTS, renamed).await.is(201);
+    by_jane(&format!("{ROLLOUTS}/mine/_promote?all=true"), Value::Null).await.is(200);
     assert_eq!(server.stored_app().await, "new");
 }
 

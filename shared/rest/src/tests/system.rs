@@ -3,7 +3,7 @@
 use ursa_state::observed::Observation;
 
 use super::*;
-use crate::{Backend, ProposeError, Unavailable, bootstrap::ensure_defaults};
+use ursa_backend::{Backend, ProposeError, Unavailable, bootstrap::ensure_defaults};
 
 #[tokio::test]
 async fn the_index_is_what_kumactl_needs() {

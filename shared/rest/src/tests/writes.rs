@@ -5,7 +5,7 @@ use ursa_runtime::{serve::Ending, stages};
 use ursa_state::observed::Observation;
 
 use super::*;
-use crate::{ProposeError, Unavailable};
+use ursa_backend::{ProposeError, Unavailable};
 
 const PATH: &str = "/meshes/default/meshtrafficpermissions/p";
 
@@ -136,21 +136,21 @@ async fn a_store_that_fails() {
 /// A node whose disk refuses writes, and which is behind the others.
 struct Full(Memory);
 
-impl crate::Backend for Full {
-    fn catalog(&self, freshness: crate::Freshness) -> crate::BoxFuture<'_, Result<ursa_state::Catalog, Unavailable>> {
+impl ursa_backend::Backend for Full {
+    fn catalog(&self, freshness: ursa_backend::Freshness) -> ursa_backend::BoxFuture<'_, Result<ursa_state::Catalog, Unavailable>> {
         let behind = Unavailable {
             reason: "behind",
             leader: None,
         };
         Box::pin(async move {
             match freshness {
-                crate::Freshness::Linearizable => Err(behind),
-                crate::Freshness::Stale => Ok(self.0.now()),
+                ursa_backend::Freshness::Linearizable => Err(behind),
+                ursa_backend::Freshness::Stale => Ok(self.0.now()),
             }
         })
     }
 
-    fn propose(&self, _: Changeset) -> crate::BoxFuture<'_, Result<ursa_state::Applied, ProposeError>> {
+    fn propose(&self, _: Changeset) -> ursa_backend::BoxFuture<'_, Result<ursa_state::Applied, ProposeError>> {
         panic!("nothing is proposed");
     }
 
@@ -190,13 +190,13 @@ async fn a_write_at_a_node_whose_disk_takes_nothing_is_refused_at_once() {
 /// Reads from an old view and writes to a newer one, like a request that runs at the same time as another.
 struct Overtaken(Memory, parking_lot::Mutex<Option<ursa_state::Catalog>>);
 
-impl crate::Backend for Overtaken {
-    fn catalog(&self, _: crate::Freshness) -> crate::BoxFuture<'_, Result<ursa_state::Catalog, Unavailable>> {
+impl ursa_backend::Backend for Overtaken {
+    fn catalog(&self, _: ursa_backend::Freshness) -> ursa_backend::BoxFuture<'_, Result<ursa_state::Catalog, Unavailable>> {
         let catalog = self.1.lock().clone().unwrap_or_else(|| self.0.now());
         Box::pin(async move { Ok(catalog) })
     }
 
-    fn propose(&self, set: Changeset) -> crate::BoxFuture<'_, Result<ursa_state::Applied, ProposeError>> {
+    fn propose(&self, set: Changeset) -> ursa_backend::BoxFuture<'_, Result<ursa_state::Applied, ProposeError>> {
         self.0.propose(set)
     }
 }
@@ -443,7 +443,7 @@ async fn an_idempotency_key_makes_a_retry_safe() {
 async fn without_a_quorum_an_answer_says_how_far_this_node_is() {
     let server = Server::global().await;
     let revision = server.memory.now().durable.revision();
-    server.memory.fail_reads(Some(crate::Unavailable {
+    server.memory.fail_reads(Some(ursa_backend::Unavailable {
         reason: "there is no leader",
         leader: None,
     }));

@@ -15,8 +15,8 @@ use super::{Answer, INSPECT, dataplane, kri_of};
 use crate::{
     call::{Call, json as answer},
     error::Error,
-    inspect::{self, MeshPicture},
 };
+use ursa_diagnosis::inspect::{self, MeshPicture};
 
 /// `_policies`: policies with one configuration for the whole proxy.
 pub(super) async fn of_proxy(call: Call) -> Answer {

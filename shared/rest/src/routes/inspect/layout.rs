@@ -9,10 +9,8 @@ use ursa_model::kind::dataplane::ListenerType;
 use ursa_policy::reachable;
 
 use super::{Answer, dataplane};
-use crate::{
-    call::{Call, json as answer},
-    inspect::{self, MeshPicture},
-};
+use crate::call::{Call, json as answer};
+use ursa_diagnosis::inspect::{self, MeshPicture};
 
 pub(super) async fn get(call: Call) -> Answer {
     let dataplane = dataplane(&call)?;

@@ -19,10 +19,8 @@ use ursa_model::{
 use ursa_policy::{InboundRule, InboundRules, ResourceRule, ResourceRules, RuleOrigin};
 
 use super::{Answer, Meta, dataplane};
-use crate::{
-    call::{Call, json as answer},
-    inspect::MeshPicture,
-};
+use crate::call::{Call, json as answer};
+use ursa_diagnosis::inspect::MeshPicture;
 
 /// The rules that result from the policies of one kind.
 #[derive(Default)]
@@ -52,7 +50,7 @@ pub(super) async fn get(call: Call) -> Answer {
     let matched = picture.matched(&dataplane);
     let mut kinds: BTreeMap<&'static str, OfKind> = BTreeMap::new();
     for (kind, rules) in &matched.outbound {
-        kinds.entry(kind.name()).or_default().to = to_resources(rules, &picture);
+        kinds.entry(kind.name()).or_default().to = to_resources(rules, &picture, matched.gateway.is_some());
     }
     for (kind, rule) in &matched.proxy {
         let origin: Vec<Value> = rule.origins.iter().map(|origin| meta_of(&picture, &origin.policy)).collect();
@@ -99,15 +97,16 @@ fn origins(picture: &MeshPicture, origins: &[RuleOrigin]) -> Vec<Value> {
     shown.collect()
 }
 
-/// Merged configuration for destinations, for their ports and for routes.
-fn to_resources(rules: &ResourceRules, picture: &MeshPicture) -> Vec<Value> {
+/// Merged configuration for destinations, for their ports and for routes. Only a gateway uses the routes of MeshGateways.
+fn to_resources(rules: &ResourceRules, picture: &MeshPicture, is_gateway: bool) -> Vec<Value> {
     let show = |(kri, rule): (&Kri, &ResourceRule)| {
         json!({
             "resourceMeta": meta_of(picture, kri), "resourceSectionName": kri.section,
             "conf": confs(&rule.conf), "origin": origins(picture, &rule.origins),
         })
     };
-    rules.iter().map(show).collect()
+    let used = rules.iter().filter(|(kri, _)| is_gateway || kri.kind() != Some(Kind::MeshGateway));
+    used.map(show).collect()
 }
 
 /// The merged configuration, as Kuma shows it. The rules of a MeshHTTPRoute are repeated as separate items, for scripts that expect them

@@ -1,4 +1,4 @@
-//! The last step: calls that the Envoys on both sides refused or failed to forward since they started. Pure; [`crate::routes`] queries the proxies.
+//! Calls that the Envoys on both sides refused or failed to forward since they started. The REST API queries the proxies.
 //! Source of the names: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>,
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/listeners/stats> and
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac_filter>.
@@ -103,10 +103,10 @@ fn read(answer: &[u8]) -> Result<Counted, String> {
 }
 
 /// The raw statistics from one side's Envoy, or the reason why there are none.
-pub(crate) type Answered = Result<Vec<u8>, String>;
+pub type Answered = Result<Vec<u8>, String>;
 
 /// Turns the counters of both sides into findings. `called` is `None` if the called side could not be queried.
-pub(crate) fn refusals(ends: &Ends, caller: &Answered, called: Option<&Answered>) -> Vec<Finding> {
+pub fn refusals(ends: &Ends, caller: &Answered, called: Option<&Answered>) -> Vec<Finding> {
     let prefixes = [format!("cluster.{}.", ends.cluster)];
     let mut found = counted(ends.caller.display_name(), caller, &prefixes, &AT_CALLER);
     if let (Some(CalledEnd { proxy, inbound }), Some(answer)) = (&ends.called, called) {

@@ -9,29 +9,28 @@ use std::{
 
 use serde_json::{Value, json};
 use ursa_model::{
-    Kind, Resource, ResourceKey,
-    kind::{
-        dataplane_insight::DataplaneInsight,
-        mesh_service::{MeshService, is_behind},
-    },
+    Kind, Resource,
+    kind::mesh_service::{MeshService, is_behind},
     labels,
 };
 use ursa_state::Catalog;
 
-use crate::Site;
+use crate::health::insight_of;
 
 /// The index key of a service's proxies: mesh, label and value.
 type Selected = (String, String, String);
 
 /// An index of the Dataplanes behind a set of services. Build it once per list, so that the cost is linear in the Dataplanes.
-pub(crate) struct Connections<'a> {
+pub struct Connections<'a> {
     catalog: &'a Catalog,
-    site: &'a Site,
+    /// The zone of this control plane; `None` at a global one.
+    here: Option<&'a str>,
     dataplanes: HashMap<Selected, Vec<Arc<Resource>>>,
 }
 
 impl<'a> Connections<'a> {
-    pub(crate) fn of<'b>(services: impl IntoIterator<Item = &'b Resource>, catalog: &'a Catalog, site: &'a Site) -> Self {
+    /// Indexes the Dataplanes behind `services`. `here` is the zone of this control plane.
+    pub fn of<'b>(services: impl IntoIterator<Item = &'b Resource>, catalog: &'a Catalog, here: Option<&'a str>) -> Self {
         let selected = services.into_iter().filter_map(|service| selected(service, &spec(service)?));
         let mut dataplanes: HashMap<Selected, Vec<Arc<Resource>>> = selected.map(|selected| (selected, Vec::new())).collect();
         let names: BTreeSet<(String, String)> = dataplanes.keys().map(|(mesh, label, _)| (mesh.clone(), label.clone())).collect();
@@ -51,14 +50,12 @@ impl<'a> Connections<'a> {
                 }
             }
         }
-        Self { catalog, site, dataplanes }
+        Self { catalog, here, dataplanes }
     }
 
     /// The number of connected proxies behind a service. `None` if it is not a MeshService, or is in another zone, whose proxies are unknown here.
-    pub(crate) fn count(&self, service: &Resource) -> Option<u32> {
-        if let Site::Zone { name, .. } = self.site
-            && service.zone().is_some_and(|zone| zone != name.as_str())
-        {
+    pub fn count(&self, service: &Resource) -> Option<u32> {
+        if self.here.zip(service.zone()).is_some_and(|(here, zone)| here != zone) {
             return None;
         }
         let spec = spec(service)?;
@@ -67,20 +64,18 @@ impl<'a> Connections<'a> {
     }
 
     /// The Dataplanes behind one of the services.
-    pub(crate) fn behind<'b>(&'b self, service: &'b Resource, spec: &'b MeshService) -> impl Iterator<Item = &'b Resource> {
+    pub fn behind<'b>(&'b self, service: &'b Resource, spec: &'b MeshService) -> impl Iterator<Item = &'b Resource> {
         let dataplanes = selected(service, spec).and_then(|selected| self.dataplanes.get(&selected));
         let dataplanes = dataplanes.into_iter().flatten().map(AsRef::as_ref);
         dataplanes.filter(|dataplane| is_behind(service, &spec.selector, dataplane))
     }
 
     fn is_connected(&self, dataplane: &Resource) -> bool {
-        let key = ResourceKey::new(Kind::DataplaneInsight, dataplane.mesh(), dataplane.name()).ok();
-        let insight = key.and_then(|key| self.catalog.get(&key)?.spec::<DataplaneInsight>().ok());
-        insight.is_some_and(|insight| insight.is_online())
+        insight_of(self.catalog, dataplane).is_some_and(|insight| insight.is_online())
     }
 
     /// Adds the number of connected proxies to a service's status. Returns other resources unchanged.
-    pub(crate) fn added<'b>(&self, shown: Cow<'b, Resource>) -> Cow<'b, Resource> {
+    pub fn added<'b>(&self, shown: Cow<'b, Resource>) -> Cow<'b, Resource> {
         let Some(count) = self.count(&shown) else { return shown };
         let mut shown = shown.into_owned();
         let status = shown.status.get_or_insert_with(|| json!({"tls": {}})).as_object_mut();
@@ -98,6 +93,6 @@ fn spec(service: &Resource) -> Option<MeshService> {
 
 /// The first label that the service's selector asks for.
 fn selected(service: &Resource, spec: &MeshService) -> Option<Selected> {
-    let (label, value) = spec.selector.first_label()?;
+    let (label, value) = spec.selector.first_label(service)?;
     Some((service.mesh().to_owned(), label.to_owned(), value.to_owned()))
 }

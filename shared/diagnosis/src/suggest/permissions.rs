@@ -54,11 +54,11 @@ struct Entrances<'a> {
     found: BTreeMap<Callee, Entrance>,
 }
 
-pub(crate) fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
+pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
     let services = state.catalog.list_in(Kind::MeshService, state.mesh);
     let mut entrances = Entrances {
         state,
-        behind: Connections::of(services.iter().map(AsRef::as_ref), state.catalog, &crate::Site::Global),
+        behind: Connections::of(services.iter().map(AsRef::as_ref), state.catalog, None),
         proxies: state.proxies.iter().map(|proxy| (proxy.resource.name(), proxy)).collect(),
         egresses: state.proxies.iter().filter(|proxy| proxy.spec.zone_listeners().1).collect(),
         found: BTreeMap::new(),
@@ -67,6 +67,7 @@ pub(crate) fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions 
     for flow in flows {
         let (from, to) = (&flow.edge.from, &flow.edge.to);
         match called(state, &flow.edge) {
+            None if to.is_passthrough() => continue,
             None if *to == Callee::others() => {
                 skipped.insert(format!("zone {} has too many edges: some calls are not known by name", from.zone))
             }

@@ -16,7 +16,10 @@ type Proxies = Vec<Arc<Parsed<Dataplane>>>;
 /// Finds the calling proxy by the name of a Dataplane, a workload or a service. Prefers a connected proxy.
 pub(super) fn find(state: &MeshState<'_>, name: &str) -> (Option<Arc<Parsed<Dataplane>>>, Finding) {
     let called = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.name() == name || proxy.resource.display_name() == name;
-    let of_workload = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.label(labels::WORKLOAD) == Some(name);
+    let of_workload = |proxy: &&Arc<Parsed<Dataplane>>| {
+        // The traffic shows a workload of a cluster as `NAME.NAMESPACE`.
+        proxy.resource.label(labels::WORKLOAD) == Some(name) || crate::evidence::caller(&proxy.resource).to_string() == name
+    };
     let by = |wanted: &dyn Fn(&&Arc<Parsed<Dataplane>>) -> bool| -> Proxies { state.proxies.iter().filter(wanted).cloned().collect() };
     let found = [by(&called), by(&of_workload), of_service(state, name)];
     let mut found = found.into_iter().find(|found| !found.is_empty()).unwrap_or_default();

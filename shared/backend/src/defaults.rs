@@ -10,7 +10,7 @@ use crate::{Site, keys};
 
 /// Why the resources of a new Mesh cannot be created. Both variants are faults of this program or machine.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("cannot generate a signing key")]
     Key(#[source] KeyError),
     #[error("the thread that generates a signing key failed")]
@@ -54,7 +54,10 @@ pub(crate) fn secret(site: &Site, kind: Kind, mesh: &str, name: &str, data: &[u8
 
 /// The ops that accompany the creation of `mesh`. Resources that exist already, from an earlier mesh of that name, are left as they are. `skip` is
 /// the Mesh's `skipCreatingInitialPolicies`; the signing key is made in any case.
-pub(crate) async fn of_mesh(site: &Site, catalog: &Catalog, mesh: &str, skip: &[String]) -> Result<Vec<Op>, Error> {
+///
+/// # Errors
+/// If no signing key can be generated.
+pub async fn of_mesh(site: &Site, catalog: &Catalog, mesh: &str, skip: &[String]) -> Result<Vec<Op>, Error> {
     let owner = ResourceKey::mesh_itself(mesh)?;
     let mut ops = Vec::new();
     let family = Family::dataplane(mesh);

@@ -2,14 +2,13 @@
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
-use ursa_state::{Changeset, Command, Op, Put, RequestId, observed::Observation};
+use ursa_state::{Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State, observed::Observation};
 
 use super::{
     Asked, Explanation, Finding, Step, Verdict,
     counters::{Answered, refusals},
     explain,
 };
-use crate::{Site, testing::Memory};
 
 pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const EARLIER: &str = "2026-12-01T00:00:00Z";
@@ -18,7 +17,8 @@ pub(crate) const FRONTEND: &str = "spiffe://default.east.mesh.local/workload/fro
 
 /// A mesh in which `frontend` of zone east may call `backend` of both zones.
 pub(crate) struct Mesh {
-    pub(crate) memory: Memory,
+    state: State,
+    observed: Observed,
     requests: u128,
 }
 
@@ -47,7 +47,8 @@ fn insight() -> Value {
 impl Mesh {
     pub(crate) fn new() -> Self {
         let mut mesh = Self {
-            memory: Memory::new(&Site::Global),
+            state: State::default(),
+            observed: Observed::default(),
             requests: 0,
         };
         let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
@@ -101,20 +102,36 @@ impl Mesh {
         self.apply(Op::delete(key(kind, name)));
     }
 
-    fn apply(&mut self, op: Op) {
-        self.requests += 1;
-        let set = Changeset::atomic(RequestId(self.requests), NOW, vec![op]);
-        assert!(self.memory.apply(&Command::Change(set)).rejected.is_none());
+    pub(crate) fn catalog(&self) -> Catalog {
+        Catalog {
+            role: Role::Global,
+            durable: self.state.view().clone(),
+            observed: self.observed.view(),
+        }
     }
 
-    fn observe(&self, kind: Kind, name: &str, labels: Labels, spec: Value) {
-        self.memory.observe([Observation::Put {
-            key: key(kind, name),
-            labels,
-            spec: spec.into(),
-            status: None,
-            owner: None,
-        }]);
+    pub(crate) fn apply(&mut self, op: Op) {
+        self.requests += 1;
+        let set = Changeset::atomic(RequestId(self.requests), NOW, vec![op]);
+        assert!(
+            self.state
+                .apply(self.state.applied_index() + 1, &Command::Change(set))
+                .rejected
+                .is_none()
+        );
+    }
+
+    pub(crate) fn observe(&self, kind: Kind, name: &str, labels: Labels, spec: Value) {
+        self.observed.apply(
+            NOW,
+            [Observation::Put {
+                key: key(kind, name),
+                labels,
+                spec: spec.into(),
+                status: None,
+                owner: None,
+            }],
+        );
     }
 
     pub(crate) fn proxy(&self, name: &str, labels: Labels, networking: Value) {
@@ -128,17 +145,17 @@ impl Mesh {
         self.proxy("frontend-1", labels("east", &[("kuma.io/workload", "frontend")]), networking);
     }
 
-    fn offline(&self, proxy: &str) {
+    pub(crate) fn offline(&self, proxy: &str) {
         let left = json!({"subscriptions": [{"connectTime": EARLIER, "disconnectTime": EARLIER}]});
         self.observe(Kind::DataplaneInsight, proxy, Labels::new(), left);
     }
 
-    fn why(&self, caller: &str, service: &str) -> Explanation {
+    pub(crate) fn why(&self, caller: &str, service: &str) -> Explanation {
         self.at(None, caller, service)
     }
 
     fn at(&self, here: Option<&str>, caller: &str, service: &str) -> Explanation {
-        let catalog = self.memory.now();
+        let catalog = self.catalog();
         explain(&Asked {
             catalog: &catalog,
             mesh: "default",
@@ -324,7 +341,8 @@ fn another_zone_needs_an_ingress_and_the_service_a_proxy_that_is_ready() {
         "not ready at backend-east",
         "Start the application",
     );
-    mesh.memory.observe([Observation::Delete(key(Kind::Dataplane, "backend-east"))]);
+    mesh.observed
+        .apply(NOW, [Observation::Delete(key(Kind::Dataplane, "backend-east"))]);
     ends(
         &mesh.why("frontend", "backend"),
         Step::Proxies,

@@ -1,9 +1,11 @@
 //! Computes the effect of a mesh's policies on its proxies, for the inspect endpoints. Pure.
 //!
-//! Policies are matched by the same code that builds the proxies' configuration ([`ursa_policy`]). The JSON form is in [`crate::routes`].
+//! Policies are matched by the same code that builds the proxies' configuration ([`ursa_policy`]). A proxy that a rollout has reached is
+//! shown with the rollout's policies.
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use ursa_model::{
     Kind, Kri, Resource, ResourceKey, Spec, ZoneName,
     kind::{
@@ -18,13 +20,17 @@ use ursa_model::{
 };
 use ursa_pki::spiffe::SpiffeId;
 use ursa_policy::{Destinations, Matched, Parsed, Policies, Selected, identity, match_proxy, order::Rank, select::is_shadow, selects};
+use ursa_rollout::Active;
 use ursa_state::Catalog;
 
 /// The policies and services of a mesh.
-pub(crate) struct MeshPicture {
+pub struct MeshPicture {
     mesh: String,
-    policies: Policies,
-    pub(crate) destinations: Destinations,
+    catalog: Catalog,
+    rollouts: Vec<Active>,
+    /// The policies of the proxies that these rollouts have reached, by the rollouts' indexes.
+    policies: Mutex<BTreeMap<Vec<usize>, Arc<Policies>>>,
+    pub destinations: Destinations,
     by_kri: BTreeMap<Kri, Arc<Resource>>,
 }
 
@@ -33,38 +39,76 @@ fn parsed<T: Spec>(catalog: &Catalog, kind: Kind, mesh: &str) -> Vec<Arc<Parsed<
     all.filter_map(|r| Parsed::parse(r).ok()).map(Arc::new).collect()
 }
 
+fn rollouts_of(catalog: &Catalog, mesh: &str) -> Vec<Active> {
+    catalog.durable.list_in(Kind::Rollout, mesh).filter_map(Active::of).collect()
+}
+
+/// The resources of a kind as a proxy has them that these rollouts have reached, in key order.
+fn in_effect(catalog: &Catalog, kind: Kind, mesh: &str, rollouts: &[&Active]) -> Vec<Arc<Resource>> {
+    let mut all = catalog.list_in(kind, mesh);
+    for change in rollouts
+        .iter()
+        .flat_map(|rollout| &rollout.spec.changes)
+        .filter(|change| change.kind == kind)
+    {
+        all.retain(|stored| stored.name() != change.name);
+        all.extend(change.resource(mesh).map(Arc::new));
+        all.sort_by(|a, b| a.key.cmp(&b.key));
+    }
+    all
+}
+
 impl MeshPicture {
-    pub(crate) fn of(catalog: &Catalog, mesh: &str) -> Self {
+    /// Reads a mesh from the catalog.
+    pub fn of(catalog: &Catalog, mesh: &str) -> Self {
         let named = ALL
             .iter()
             .filter(|k| k.descriptor().policy.is_some() || k.descriptor().destination)
             .flat_map(|k| catalog.list_in(*k, mesh));
+        let rollouts = rollouts_of(catalog, mesh);
+        let changes = rollouts.iter().flat_map(|rollout| &rollout.spec.changes);
+        let new: Vec<Arc<Resource>> = changes.filter_map(|change| change.resource(mesh)).map(Arc::new).collect();
         let itself = ResourceKey::mesh_itself(mesh).ok().and_then(|key| catalog.get(&key).cloned());
         Self {
             mesh: mesh.to_owned(),
-            policies: Policies::default().next(|kind| catalog.list_in(kind, mesh), &mut Vec::new()),
+            catalog: catalog.clone(),
+            rollouts,
+            policies: Mutex::default(),
             destinations: Destinations::new(
                 parsed::<MeshService>(catalog, Kind::MeshService, mesh),
                 parsed::<MeshMultiZoneService>(catalog, Kind::MeshMultiZoneService, mesh),
             )
             .with_external(parsed::<MeshExternalService>(catalog, Kind::MeshExternalService, mesh)),
-            by_kri: named.chain(itself).filter_map(|r| Some((Kri::of(&r)?, r))).collect(),
+            by_kri: new
+                .into_iter()
+                .chain(named)
+                .chain(itself)
+                .filter_map(|r| Some((Kri::of(&r)?, r)))
+                .collect(),
         }
     }
 
     /// The policies that match a proxy, merged.
-    pub(crate) fn matched(&self, dataplane: &Parsed<Dataplane>) -> Matched {
-        match_proxy(&self.policies, &self.destinations, dataplane, &self.mesh)
+    pub fn matched(&self, dataplane: &Parsed<Dataplane>) -> Matched {
+        let reaching = self
+            .rollouts
+            .iter()
+            .enumerate()
+            .filter(|(_, rollout)| rollout.has_reached(&dataplane.resource));
+        let (indexes, rollouts): (Vec<usize>, Vec<&Active>) = reaching.unzip();
+        let read = || Arc::new(Policies::default().next(|kind| in_effect(&self.catalog, kind, &self.mesh, &rollouts), &mut Vec::new()));
+        let policies = self.policies.lock().entry(indexes).or_insert_with(read).clone();
+        match_proxy(&policies, &self.destinations, dataplane, &self.mesh)
     }
 
     /// The resource that a KRI names; its section is ignored.
-    pub(crate) fn resource(&self, kri: &Kri) -> Option<&Arc<Resource>> {
+    pub fn resource(&self, kri: &Kri) -> Option<&Arc<Resource>> {
         self.by_kri.get(&kri.clone().with_section(""))
     }
 }
 
 /// The Dataplanes of a mesh.
-pub(crate) fn dataplanes(catalog: &Catalog, mesh: &str) -> Vec<Arc<Parsed<Dataplane>>> {
+pub fn dataplanes(catalog: &Catalog, mesh: &str) -> Vec<Arc<Parsed<Dataplane>>> {
     parsed(catalog, Kind::Dataplane, mesh)
 }
 
@@ -82,16 +126,17 @@ fn selected_by(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed
 }
 
 /// The part of a proxy that a policy selects. Nothing is selected by a policy in shadow mode, or by one whose target is not known.
-pub(crate) fn selected(policy: &Resource, dataplane: &Parsed<Dataplane>) -> Selected {
+pub fn selected(policy: &Resource, dataplane: &Parsed<Dataplane>) -> Selected {
     target(policy).map_or_else(|_| Selected::default(), |t| selected_by(policy, t.as_ref(), dataplane))
 }
 
 /// The policies that select a proxy, by kind; within a kind from the weakest to the strongest.
-pub(crate) fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>) -> Vec<(Arc<Resource>, Selected)> {
+pub fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>) -> Vec<(Arc<Resource>, Selected)> {
     let mut all = Vec::new();
+    let rollouts = rollouts_of(catalog, mesh);
+    let rollouts: Vec<&Active> = rollouts.iter().filter(|rollout| rollout.has_reached(&dataplane.resource)).collect();
     for kind in ALL.iter().filter(|k| k.descriptor().policy.is_some()) {
-        let mut found: Vec<(Arc<Resource>, Option<TargetRef>, Selected)> = catalog
-            .list_in(*kind, mesh)
+        let mut found: Vec<(Arc<Resource>, Option<TargetRef>, Selected)> = in_effect(catalog, *kind, mesh, &rollouts)
             .into_iter()
             .filter_map(|policy| {
                 let target = target(&policy).ok()?;
@@ -110,7 +155,7 @@ pub(crate) fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Data
 
 /// The SPIFFE id of a proxy, once the MeshIdentity that selects it is ready. `here`: the zone, at a zone control plane.
 /// Source: Kuma, `computeSpiffeID` in `pkg/api-server/dataplane_layout_endpoint.go`.
-pub(crate) fn spiffe_id(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>, here: Option<&ZoneName>) -> Option<SpiffeId> {
+pub fn spiffe_id(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>, here: Option<&ZoneName>) -> Option<SpiffeId> {
     let zone = dataplane.resource.zone().or(here.map(|z| z.as_str()))?;
     let all = parsed::<MeshIdentity>(catalog, Kind::MeshIdentity, mesh);
     // The global also has identities that other zones made for themselves.

@@ -1,4 +1,4 @@
-//! The interface to the control plane behind the API. The programs implement it on ursa-store, tests in memory.
+//! The interface to the state of a control plane. The programs implement it on ursa-store, tests in memory.
 
 use std::{future::Future, pin::Pin, sync::Arc};
 

@@ -3,20 +3,23 @@
 use std::sync::Arc;
 
 use ursa_model::{
-    Kind, Resource, ResourceKey, Timestamp,
+    Kind, Resource, Timestamp,
     kind::{
         dataplane::Dataplane,
         dataplane_insight::DataplaneInsight,
         mesh_identity::{MeshIdentity, MeshIdentityStatus},
         mesh_trust::MeshTrustStatus,
-        zone_insight::ZoneInsight,
     },
     labels,
 };
 use ursa_policy::{Parsed, identity};
 use ursa_state::Catalog;
 
-use crate::inspect::{self, MeshPicture};
+pub(super) use crate::listed;
+use crate::{
+    health,
+    inspect::{self, MeshPicture},
+};
 
 /// Whether a proxy is connected to the control plane of its zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +43,7 @@ pub(super) enum Security {
 }
 
 /// The resources, policies and proxies of one mesh.
-pub(crate) struct MeshState<'a> {
+pub struct MeshState<'a> {
     pub(crate) catalog: &'a Catalog,
     pub(crate) mesh: &'a str,
     here: Option<&'a str>,
@@ -51,8 +54,8 @@ pub(crate) struct MeshState<'a> {
 }
 
 impl<'a> MeshState<'a> {
-    /// `here`: the zone, at a zone control plane.
-    pub(crate) fn new(catalog: &'a Catalog, mesh: &'a str, here: Option<&'a str>, now: Timestamp) -> Self {
+    /// Reads a mesh from the catalog. `here` is the zone of this control plane.
+    pub fn new(catalog: &'a Catalog, mesh: &'a str, here: Option<&'a str>, now: Timestamp) -> Self {
         let identities = catalog.list_in(Kind::MeshIdentity, mesh).into_iter();
         Self {
             catalog,
@@ -79,19 +82,11 @@ impl<'a> MeshState<'a> {
     }
 
     fn insight(&self, proxy: &Resource) -> Option<DataplaneInsight> {
-        let key = ResourceKey::new(Kind::DataplaneInsight, proxy.mesh(), proxy.name()).ok()?;
-        self.catalog.get(&key)?.spec().ok()
-    }
-
-    /// Whether a zone is known to be disconnected from this control plane.
-    fn is_zone_offline(&self, zone: &str) -> bool {
-        let key = ResourceKey::new(Kind::ZoneInsight, "", zone).ok().filter(|_| self.here.is_none());
-        let insight = key.and_then(|key| self.catalog.get(&key)?.spec::<ZoneInsight>().ok());
-        insight.is_some_and(|insight| !insight.is_online())
+        health::insight_of(self.catalog, proxy)
     }
 
     pub(super) fn connection(&self, proxy: &Resource) -> Connection {
-        if self.is_zone_offline(self.zone(proxy)) {
+        if health::is_zone_offline(self.catalog, self.here, self.zone(proxy)) {
             return Connection::Unknown;
         }
         match self.insight(proxy) {
@@ -103,9 +98,7 @@ impl<'a> MeshState<'a> {
 
     /// Whether its Envoy listens at the virtual IPs of services by itself.
     pub(super) fn binds_outbounds(&self, proxy: &Resource) -> bool {
-        let metadata = self.insight(proxy).and_then(|insight| insight.metadata);
-        let features = metadata.as_ref().and_then(|metadata| metadata.get("features")?.as_array());
-        features.into_iter().flatten().any(|feature| feature == "feature-bind-outbounds")
+        self.insight(proxy).is_some_and(|insight| insight.binds_outbounds())
     }
 
     /// Whether an identity may have issued certificates in a zone. The zone creates the MeshTrust before the first certificate, unless the operator
@@ -169,17 +162,6 @@ fn reason(identity: &Resource) -> String {
     let status: MeshIdentityStatus = identity.status().unwrap_or_default();
     let unready = status.conditions.into_iter().find(|c| c.kind == "Ready" && c.status == "False");
     unready.map_or_else(String::new, |condition| format!(": {}", condition.message))
-}
-
-/// Joins up to three names, followed by the number of remaining ones.
-pub(super) fn listed<'n>(names: impl Iterator<Item = &'n str>) -> String {
-    const SHOWN: usize = 3;
-    let all: Vec<&str> = names.collect();
-    let shown = all.iter().take(SHOWN).copied().collect::<Vec<_>>().join(", ");
-    match all.len().checked_sub(SHOWN) {
-        Some(more @ 1..) => format!("{shown} and {more} more"),
-        _ => shown,
-    }
 }
 
 impl MeshState<'_> {

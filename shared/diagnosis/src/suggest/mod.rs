@@ -1,27 +1,27 @@
 //! Suggests policies that fit the calls that were seen: [`permissions()`] and [`timeouts()`]. Pure.
 //! In: the flows of a mesh, and its resources. Out: resources that `apply` takes, with notes for the person who reads them first.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, hash::hashed};
 use ursa_policy::Backend;
-use ursa_traffic::{Callee, Edge};
+use ursa_traffic::{Callee, Edge, picture::Missing};
 
-use crate::why::MeshState;
+use crate::{evidence::callee, why::MeshState};
 
 mod permissions;
 #[cfg(test)]
 mod tests;
 mod timeouts;
 
-pub(crate) use permissions::permissions;
-pub(crate) use timeouts::timeouts;
+pub use permissions::permissions;
+pub use timeouts::timeouts;
 
 /// Longest name of a suggested policy. Its display name is a label, and Kubernetes takes no longer value.
 const MAX_NAME: usize = 63;
 
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct Suggestions {
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Suggestions {
     pub items: Vec<Suggestion>,
     /// Calls for which nothing is suggested, each with the reason.
     pub skipped: Vec<String>,
@@ -29,16 +29,26 @@ pub(crate) struct Suggestions {
     pub unused: Vec<Unused>,
 }
 
-#[derive(Debug, Serialize)]
-pub(crate) struct Suggestion {
+/// The answer of `GET /meshes/MESH/_suggestions/permissions` and `timeouts`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SuggestionsBody {
+    /// The shortest time that the numbers of a zone cover.
+    pub seconds: u64,
+    #[serde(flatten)]
+    pub suggestions: Suggestions,
+    pub missing: Vec<Missing>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Suggestion {
     pub resource: Value,
     /// The measurements that the suggestion is based on.
     pub notes: Vec<String>,
 }
 
 /// An item of a list `allow` or `allowWithShadowDeny`.
-#[derive(Debug, Serialize)]
-pub(crate) struct Unused {
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Unused {
     pub policy: String,
     pub field: String,
     /// The caller that the item allows.
@@ -55,17 +65,6 @@ fn called<'a>(state: &'a MeshState<'_>, Edge { mesh, to, .. }: &Edge) -> Option<
         name: to.name.clone(),
         section: to.port.clone(),
     })
-}
-
-/// A port as edges name it.
-fn callee(kri: Kri) -> Callee {
-    Callee {
-        kind: kri.kind().map(Kind::name).unwrap_or_default().to_owned(),
-        zone: kri.zone,
-        namespace: kri.namespace,
-        name: kri.name,
-        port: kri.section,
-    }
 }
 
 /// Builds a suggested policy for a port. Its name is stable and unique per port, so a later suggestion replaces an earlier one.

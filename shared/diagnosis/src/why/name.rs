@@ -89,6 +89,11 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
     let Some(destination) = by_hostname.or_else(|| by_name(state, caller, &written)) else {
         return (None, missing(state, caller, &written));
     };
+    // A Pod resolves the short names of its own cluster only.
+    let is_remote = matches!(destination, Destination::Service(_)) && state.zone(destination.resource()) != state.zone(&caller.resource);
+    if is_pod(caller) && is_remote && !is_hostname && (text.contains("://") || written.host.contains(".svc")) {
+        return (None, missing(state, caller, &written));
+    }
     let title = title(state, destination);
     let all: Vec<String> = destination.ports().iter().map(Port::section).collect();
     let port = match &written.port {
@@ -117,6 +122,10 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
     }
     let backend = Backend { destination, port };
     (Some(Found { backend, is_hostname }), Finding::ok(Step::Name, message))
+}
+
+fn is_pod(proxy: &Parsed<Dataplane>) -> bool {
+    proxy.resource.label(labels::K8S_NAMESPACE).is_some()
 }
 
 fn numbers(destination: &Destination) -> String {
@@ -162,6 +171,13 @@ fn by_address<'a>(
             listed(ports.iter().map(String::as_str))
         };
         let at = port.map_or_else(|| address.to_string(), |port| format!("{address}:{port}"));
+        if is_pod(caller) {
+            let advice = "Name the Service. To call a single Pod, make a headless Service for it, and use the Pod's DNS name";
+            return (
+                None,
+                Finding::failed(Step::Name, format!("{at} is not the name of a service"), advice),
+            );
+        }
         return (
             None,
             Finding::failed(
@@ -275,7 +291,7 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &Written)
     let all = || state.picture.destinations.iter();
     // `backend.svc.mesh.local` is a service of the caller's own zone; another zone's has another name.
     let first = host.split('.').next().unwrap_or_default();
-    let elsewhere = all().find(|d| host.contains('.') && d.resource().display_name() == first);
+    let elsewhere = all().find(|d| d.resource().display_name() == first);
     if let Some(other) = elsewhere {
         let names = hostnames(state, caller, other);
         if let Some(name) = names.first() {

@@ -16,7 +16,7 @@ const MARGIN: f64 = 3.0;
 /// The timeouts that are suggested, in seconds. A shorter one than a second would cut requests whenever a machine is busy for a moment.
 const TIMEOUTS: [u32; 12] = [1, 2, 3, 5, 10, 15, 30, 60, 120, 300, 600, 1800];
 
-pub(crate) fn timeouts(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
+pub fn timeouts(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
     let mut ports: BTreeMap<&Callee, Counts> = BTreeMap::new();
     for flow in flows
         .iter()

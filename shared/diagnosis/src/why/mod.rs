@@ -1,19 +1,23 @@
 //! Explains a call from a proxy to a service: whether it should work, else where it ends and what to do.
 //!
 //! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`Explanation`]
-//! with one [`Finding`] per step of the call. Pure; [`counters`] adds Envoy's statistics. Policies are matched by the code that also configures the
+//! with one [`Finding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics. Policies are matched by the code that also configures the
 //! proxies ([`ursa_policy`]), as in [`crate::inspect`].
 
 use std::sync::Arc;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{Resource, Timestamp};
 use ursa_state::Catalog;
+use ursa_traffic::Edge;
+
+use crate::{Verdict, evidence};
 
 mod called;
 mod caller;
-pub(crate) mod counters;
+pub mod calls;
+pub mod counters;
 mod identity;
 mod mesh;
 mod name;
@@ -23,13 +27,13 @@ pub(crate) mod tests;
 mod way;
 
 pub(crate) use called::{member_port, stands_for};
-pub(crate) use mesh::MeshState;
+pub use mesh::MeshState;
 pub(crate) use permission::{allows, is_about};
 
 /// The steps of a call, in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Step {
+pub enum Step {
     /// The caller has a proxy that is connected.
     Caller,
     /// The name means a service, and the service has the port.
@@ -48,32 +52,29 @@ pub(crate) enum Step {
     Permission,
     /// The calls that the proxies refused or failed to forward since they started.
     Refusals,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) enum Verdict {
-    Ok,
-    /// The call works, but not always or not as one may expect.
-    Warning,
-    /// The call ends here.
-    Failed,
-    /// This control plane does not know.
-    Unknown,
+    /// A rollout is changing the proxies of the call.
+    Rollout,
+    /// The results of these calls in the last minute.
+    Calls,
+    /// The alarm about these calls.
+    Alarm,
+    /// A step that this version does not know.
+    #[serde(other)]
+    Other,
 }
 
 /// What is known about one step.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Finding {
-    pub(crate) step: Step,
-    pub(crate) verdict: Verdict,
-    pub(crate) message: String,
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Finding {
+    pub step: Step,
+    pub verdict: Verdict,
+    pub message: String,
     /// What to do; empty if nothing has to be done.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) advice: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub advice: String,
     /// An example resource that would fix the problem, ready to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) example: Option<Value>,
+    pub example: Option<Value>,
 }
 
 impl Finding {
@@ -106,67 +107,72 @@ impl Finding {
 
 /// The two proxies of a call, and how their Envoys name it in their statistics.
 #[derive(Clone, Debug)]
-pub(crate) struct Ends {
-    pub(crate) caller: Arc<Resource>,
+pub struct Ends {
+    pub caller: Arc<Resource>,
     /// Cluster of the service at the caller.
-    pub(crate) cluster: String,
+    pub cluster: String,
     /// `None`: this control plane cannot ask the other side.
-    pub(crate) called: Option<CalledEnd>,
+    pub called: Option<CalledEnd>,
+    /// The name that these calls have in the traffic.
+    pub edge: Edge,
+    /// The caller's timeouts for these calls, in words. Empty if no MeshTimeout applies.
+    pub timeouts: String,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct CalledEnd {
-    pub(crate) proxy: Arc<Resource>,
+pub struct CalledEnd {
+    pub proxy: Arc<Resource>,
     /// Name of the inbound in its statistics.
-    pub(crate) inbound: String,
+    pub inbound: String,
 }
 
 /// The diagnosis of a call: one finding per step, and the proxies whose statistics can add more.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Explanation {
-    pub(crate) steps: Vec<Finding>,
+pub struct Explanation {
+    pub steps: Vec<Finding>,
     /// `None` if the diagnosis stopped before it found an Envoy to query.
-    pub(crate) ends: Option<Ends>,
+    pub ends: Option<Ends>,
 }
 
 /// The response body for an explanation.
-#[derive(Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Answer<'a> {
+pub struct Answer {
     /// No step has failed.
-    works: bool,
+    pub works: bool,
     /// The first step that has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    ends_at: Option<Step>,
-    steps: &'a [Finding],
+    pub ends_at: Option<Step>,
+    pub steps: Vec<Finding>,
 }
 
 impl Explanation {
-    pub(crate) fn answer(&self) -> Answer<'_> {
+    /// Builds the response body.
+    pub fn answer(&self) -> Answer {
         let failed = self.steps.iter().find(|finding| finding.verdict == Verdict::Failed);
         Answer {
             works: failed.is_none(),
             ends_at: failed.map(|finding| finding.step),
-            steps: &self.steps,
+            steps: self.steps.clone(),
         }
     }
 }
 
 /// The call to explain, and the state to explain it from.
-pub(crate) struct Asked<'a> {
-    pub(crate) catalog: &'a Catalog,
-    pub(crate) mesh: &'a str,
+pub struct Asked<'a> {
+    pub catalog: &'a Catalog,
+    pub mesh: &'a str,
     /// The zone of this control plane; `None` at a global one.
-    pub(crate) here: Option<&'a str>,
+    pub here: Option<&'a str>,
     /// A Dataplane, a workload or a service.
-    pub(crate) caller: &'a str,
+    pub caller: &'a str,
     /// A service as people call it: `backend`, `backend:8080`, `http://backend.svc.mesh.local/`, `127.0.0.1:10001`; or its KRI.
-    pub(crate) service: &'a str,
-    pub(crate) now: Timestamp,
+    pub service: &'a str,
+    pub now: Timestamp,
 }
 
 /// Traces the call as far as possible. Steps after a failed one are checked too, so that the user sees all problems at once.
-pub(crate) fn explain(asked: &Asked<'_>) -> Explanation {
+pub fn explain(asked: &Asked<'_>) -> Explanation {
     let state = MeshState::new(asked.catalog, asked.mesh, asked.here, asked.now);
     let mut steps = Vec::new();
     let (caller, finding) = caller::find(&state, asked.caller);
@@ -190,7 +196,15 @@ pub(crate) fn explain(asked: &Asked<'_>) -> Explanation {
         proxy: served.proxy.resource.clone(),
         inbound: served.statistics.clone(),
     });
+    let edge = Edge {
+        mesh: asked.mesh.to_owned(),
+        from: evidence::caller(&caller.resource),
+        to: evidence::callee(found.backend.kri()),
+    };
+    steps.extend(calls::rollouts(asked.catalog, &edge));
     let ends = Ends {
+        edge,
+        timeouts: calls::timeouts(&state.picture.matched(&caller), &found.backend.kri()),
         caller: caller.resource.clone(),
         cluster: found.backend.kri().to_string(),
         called,

@@ -34,7 +34,7 @@ fn flow(id: &str, to: Callee, requests: u64) -> Flow {
 
 /// Each suggestion must be a resource that can be written.
 fn suggested(mesh: &Mesh, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions, flows: &[Flow]) -> Suggestions {
-    let catalog = mesh.memory.now();
+    let catalog = mesh.catalog();
     let found = suggest(&MeshState::new(&catalog, "default", None, NOW), flows);
     for item in &found.items {
         let kind: Kind = item.resource["type"].as_str().unwrap().parse().unwrap();
@@ -52,7 +52,7 @@ fn specs(found: &Suggestions) -> Vec<&Value> {
 
 /// Replaces all permissions by the suggested ones.
 fn apply(mesh: &mut Mesh, found: &Suggestions) {
-    for old in mesh.memory.now().list(Kind::MeshTrafficPermission) {
+    for old in mesh.catalog().list(Kind::MeshTrafficPermission) {
         mesh.delete(Kind::MeshTrafficPermission, old.name());
     }
     for item in &found.items {
@@ -169,7 +169,7 @@ fn a_timeout_needs_enough_answers_and_leaves_room() {
     };
     assert_eq!(
         suggest(&[(20.0, 4900), (800.0, 98), (9000.0, 2)], 0),
-        "\"3s\" backend:http in west: 99.9 % of 5000 requests took up to 800 ms; this timeout would have cut 2"
+        "\"3s\" backend:http in west: 99.9 % of 5000 requests took up to 805 ms; this timeout would have cut 2"
     );
     assert!(suggest(&[(0.0, 5000)], 5).starts_with("\"1s\""));
     assert!(suggest(&[(20.0, 999)], 0).ends_with("999 requests were timed, and 1000 are needed"));
@@ -179,7 +179,7 @@ fn a_timeout_needs_enough_answers_and_leaves_room() {
 
 #[test]
 fn names_are_short_and_tell_ports_apart() {
-    let catalog = Mesh::new().memory.now();
+    let catalog = Mesh::new().catalog();
     let state = MeshState::new(&catalog, "default", None, NOW);
     let name = |name: &str, port: &str| {
         let about = Callee {

@@ -1,0 +1,168 @@
+//! `ursactl support-bundle`: writes one JSON file with what somebody else needs to find a fault.
+//!
+//! It reads a fixed list of routes, none of which returns Secrets, and passes every answer through [`redact`]. A part that cannot be read is
+//! listed with the reason.
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+
+use clap::Args;
+use hyper::Method;
+use serde::Serialize;
+use serde_json::{Value, json};
+use ursa_ctl_client::client::Client;
+use ursa_ctl_client::error::{Error, Result};
+use ursa_model::Timestamp;
+use ursa_runtime::version;
+
+use super::check;
+use crate::access::InMesh;
+use crate::kinds::Kinds;
+use crate::terminal::{line, note, print_data};
+
+mod redact;
+
+/// The parts that are one answer each, with their routes.
+const ANSWERS: [(&str, &str); 7] = [
+    ("controlPlane", "/"),
+    ("settings", "/config"),
+    ("cluster", "/cluster"),
+    ("services", "/_health/services"),
+    ("traffic", "/traffic?size=1000"),
+    ("alarms", "/traffic/alarms"),
+    ("zoneRevisions", "/zones/_applied"),
+];
+/// The parts that are lists, with their routes.
+const LISTS: [(&str, &str); 3] = [
+    ("zones", "/zones/_overview"),
+    ("proxies", "/dataplanes/_overview"),
+    ("events", "/events?since=24h"),
+];
+/// The parts of a chosen proxy, with their routes below the proxy.
+const OF_PROXY: [(&str, &str); 5] = [
+    ("overview", "_overview"),
+    ("configDump", "xds?include_eds=true"),
+    ("clusters", "clusters"),
+    ("stats", "stats?usedonly=true"),
+    ("certificates", "certs"),
+];
+/// Maximum number of items of a list. Events are read newest first.
+const MAX_ITEMS: usize = 10_000;
+/// Maximum number of chosen proxies. The configuration of one can have many megabytes.
+const MAX_PROXIES: usize = 20;
+
+#[derive(Args, Clone, Debug)]
+pub struct SupportBundle {
+    /// Also include the configuration and statistics of this proxy's Envoy; may be repeated
+    #[arg(long = "proxy", value_name = "NAME")]
+    proxies: Vec<String>,
+    /// The file to write, which must not exist; `-` prints the bundle [default: ursa-support-TIME.json]
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    pub place: InMesh,
+}
+
+#[derive(Default, Serialize)]
+struct Bundle {
+    created: String,
+    ursactl: &'static str,
+    /// The parts that could not be read or are incomplete, each with the reason.
+    missing: BTreeMap<String, String>,
+    parts: BTreeMap<String, Value>,
+}
+
+impl Bundle {
+    fn add(&mut self, name: &str, part: Result<Value>) {
+        match part {
+            Ok(mut part) => {
+                redact::value(&mut part);
+                self.parts.insert(name.to_owned(), part);
+            }
+            Err(error) => drop(self.missing.insert(name.to_owned(), error.to_string())),
+        }
+    }
+}
+
+/// Reads an answer. One in plain text becomes a list of its lines.
+fn read(client: &mut Client, path: &str) -> Result<Value> {
+    let answer = client.call(Method::GET, path, None)?;
+    Ok(if answer.body.is_null() {
+        answer.text.lines().collect()
+    } else {
+        answer.body
+    })
+}
+
+impl SupportBundle {
+    pub fn run(&self) -> Result<()> {
+        if self.proxies.len() > MAX_PROXIES {
+            return Err(Error::usage(format!("name at most {MAX_PROXIES} proxies")));
+        }
+        let bundle = self.collect()?;
+        let text = serde_json::to_string_pretty(&bundle).map_err(|error| Error::failed(error.to_string()))? + "\n";
+        for (part, why) in &bundle.missing {
+            note(&line(&format!("The part {part} is missing: {why}")));
+        }
+        let default = || {
+            format!(
+                "ursa-support-{}.json",
+                bundle.created.replace([':', '-'], "").split('.').next().unwrap_or_default()
+            )
+        };
+        let path = self.output.clone().unwrap_or_else(|| default().into());
+        if path.as_os_str() == "-" {
+            return print_data(&text);
+        }
+        let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+        let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+        written.map_err(|error| {
+            Error::failed(format!(
+                "cannot write {}: {error}; choose another file with --output",
+                path.display()
+            ))
+        })?;
+        note(&format!(
+            "Wrote {} ({} KiB). Keys, tokens and header values are left out. It has the names and addresses of your services: read it before you send it.",
+            path.display(),
+            text.len().div_ceil(1024)
+        ));
+        Ok(())
+    }
+
+    fn collect(&self) -> Result<Bundle> {
+        let (mut client, mesh) = self.place.open()?;
+        let kinds = Kinds::read(&mut client)?;
+        let mut bundle = Bundle {
+            created: Timestamp::now().rfc3339(),
+            ursactl: version::TEXT,
+            ..Bundle::default()
+        };
+        // A misspelt name fails before the long part of the work.
+        for name in &self.proxies {
+            for target in kinds.targets(&["dataplanes".to_owned(), name.clone()], &mesh)? {
+                let target = target.locate(&mut client)?;
+                let path = target.kind.item(&target.mesh, target.name.as_deref().unwrap_or(name));
+                client.get(&path).map_err(|error| error.about(format!("proxy {name}")))?;
+                for (part, route) in OF_PROXY {
+                    bundle.add(&format!("proxy/{name}/{part}"), read(&mut client, &format!("{path}/{route}")));
+                }
+            }
+        }
+        bundle.add("checks", check::all(&self.place.access).map(|checks| json!(checks)));
+        for (name, path) in ANSWERS {
+            bundle.add(name, read(&mut client, path));
+        }
+        for (name, path) in LISTS {
+            let items = client.list(path, MAX_ITEMS);
+            if items.as_ref().is_ok_and(|items| items.len() == MAX_ITEMS) {
+                bundle
+                    .missing
+                    .insert(format!("{name}, in part"), format!("only the first {MAX_ITEMS} are included"));
+            }
+            bundle.add(name, items.map(Value::Array));
+        }
+        Ok(bundle)
+    }
+}

@@ -1,0 +1,39 @@
+//! Which zones have stored a revision.
+use serde::{Deserialize, Serialize};
+
+/// The answer of `GET /zones/_applied`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Applied {
+    pub history: String,
+    pub revision: u64,
+    /// Every zone that is connected and reports its progress has stored the revision.
+    pub applied: bool,
+    pub zones: Vec<ZoneState>,
+}
+
+/// Progress of one zone.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ZoneState {
+    pub name: String,
+    /// Connected and not disabled.
+    pub online: bool,
+    /// Whether the zone reports what it has stored. Kuma's zones do not.
+    pub reports: bool,
+    /// Everything up to this revision was sent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sent: Option<u64>,
+    /// The zone has stored everything up to this revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stored: Option<u64>,
+    /// Whether the zone has stored the requested revision.
+    pub applied: bool,
+}
+
+impl ZoneState {
+    /// Whether a wait for the revision has to wait for this zone.
+    pub fn is_pending(&self) -> bool {
+        self.online && self.reports && !self.applied
+    }
+}

@@ -1,0 +1,41 @@
+//! The CAs of a mesh, and their rotations.
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use ursa_model::kind::ca_rotation::Step;
+use ursa_state::survey::ZoneAuthorities;
+use ursa_traffic::picture::Missing;
+
+/// The answer of `GET /meshes/MESH/_authorities`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Authorities {
+    pub zones: Vec<ZoneAuthorities>,
+    pub missing: Vec<Missing>,
+    pub rotations: Vec<Rotation>,
+    pub warnings: Vec<String>,
+}
+
+/// The rotation of one MeshIdentity's CAs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Rotation {
+    pub identity: String,
+    pub step: Step,
+    /// The step, in words.
+    pub message: String,
+    /// When the step began, in RFC 3339.
+    pub since: String,
+    pub waits_for: Option<String>,
+    /// The zones that the rotation does not wait for.
+    pub without: BTreeSet<String>,
+}
+
+/// The answer of a dry run of `POST /meshes/MESH/meshidentities/NAME/_rotation`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Obstacles {
+    pub dry_run: bool,
+    pub waits_for: Vec<String>,
+    pub without: BTreeSet<String>,
+}

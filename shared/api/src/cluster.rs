@@ -1,0 +1,173 @@
+//! The nodes of a control plane: `GET /cluster` and `GET /encryption`.
+use serde::{Deserialize, Serialize};
+
+/// Indexes of the log, as far as they are known.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Logs {
+    pub last_log: Option<u64>,
+    pub applied: Option<u64>,
+    pub snapshot: Option<u64>,
+}
+
+/// The answer of `GET /cluster`: the state of the node that answers, and what it knows of the others.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ClusterView {
+    pub node_id: u64,
+    pub role: String,
+    pub term: u64,
+    pub leader: Option<u64>,
+    pub history: String,
+    /// The history that this one continues after a recovery, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<ursa_state::HistoryOrigin>,
+    pub revision: u64,
+    #[serde(flatten)]
+    pub logs: Logs,
+    pub purged: Option<u64>,
+    /// The feature level that all nodes support and use.
+    pub feature_level: u32,
+    /// Entries that are stored and not yet applied.
+    pub lag: u64,
+    pub quorum: bool,
+    pub quorum_age_ms: u64,
+    pub recovered: bool,
+    pub admitted: bool,
+    /// Why the disk of this node refuses writes, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_refuses: Option<String>,
+    /// Number of log syncs since the start, and their total duration.
+    pub log_syncs: u64,
+    pub log_sync_micros: u64,
+    /// Size of the stored resources without their history, and its limit.
+    pub store_bytes: u64,
+    pub store_max_bytes: u64,
+    /// Free bytes of the file system with the data folder, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_free_bytes: Option<u64>,
+    /// Reasons why this node is not ready.
+    pub not_ready: Vec<String>,
+    /// When the certificate of this node expires, in seconds since 1970. Only for a node of a cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_ends: Option<i64>,
+    /// How long the leader has had entries without committing one, as it reports.
+    pub commit_wait_ms: u64,
+    /// This node's clock, in milliseconds since 1970.
+    pub clock_ms: u64,
+    /// The longest round trip between any two members.
+    pub longest_round_trip_ms: u64,
+    /// A warning with advice, if the configured timings are too short for the longest round trip.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timings_problem: Option<String>,
+    /// The timings that apply now.
+    pub heartbeat_ms: u64,
+    pub election_timeout_min_ms: u64,
+    pub election_timeout_max_ms: u64,
+    pub encryption: EncryptionView,
+    pub members: Vec<MemberView>,
+}
+
+/// One node of the control plane, as the node that answers sees it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct MemberView {
+    pub id: u64,
+    pub address: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub this_node: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub leader: bool,
+    /// It was heard from within the last seconds, or is this node.
+    pub healthy: bool,
+    /// As the node itself reports it, like the next four fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub term: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ready: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    #[serde(flatten)]
+    pub logs: Option<Logs>,
+    /// Entries between the newest that any member is known to have and the newest that this one has applied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
+    /// The feature levels that its version supports, as it reports them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub feature_levels: Option<FeatureLevels>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub answered_ago_ms: Option<u64>,
+    /// The round trip between this node and the member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub round_trip_ms: Option<u64>,
+    /// How far its clock is ahead of this node's; negative if it is behind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock_ahead_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreachable: Option<String>,
+    /// The error of the connection to it, or how its configuration differs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// Its stream of observed state is open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub observed_connected: Option<bool>,
+    /// The member through which it is heard, if there is no direct stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub heard_through: Option<u64>,
+}
+
+/// The feature levels that a node's version knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct FeatureLevels {
+    pub min: u32,
+    pub max: u32,
+}
+
+/// The response of `GET /encryption`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct EncryptionView {
+    pub enabled: bool,
+    /// Everything is encrypted with `key`.
+    pub settled: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Earlier keys that are still used for some of the data.
+    pub old_keys: Vec<String>,
+    /// Id of the key-encryption key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_encryption_key: Option<String>,
+    /// Log files that are still to be encrypted with the new key.
+    pub log_files_left: u64,
+    pub snapshots_left: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+impl ClusterView {
+    /// Describes a leader that has committed none of its entries for five seconds, if there is one.
+    pub fn stalled_leader(&self) -> Option<String> {
+        let (leader, seconds) = (self.leader?, self.commit_wait_ms / 1000);
+        (seconds >= 5).then(|| format!("node {leader} leads, but has committed nothing for {seconds} s"))
+    }
+
+    /// The role of a member; empty if it is unknown. The role that a member reports may be a second old, so [`Self::leader`] takes precedence.
+    pub fn role_of<'a>(&self, member: &'a MemberView) -> &'a str {
+        match member.role.as_deref().unwrap_or_default() {
+            _ if member.leader => "leader",
+            "leader" if self.leader.is_some() => "follower",
+            role => role,
+        }
+    }
+}
+
+impl MemberView {
+    /// What is wrong with the member, if anything is.
+    pub fn fault(&self) -> Option<&str> {
+        let known = self.problem.as_deref().or(self.unreachable.as_deref());
+        known.or((!self.healthy).then_some("it does not answer"))
+    }
+}

@@ -1,0 +1,38 @@
+//! Resources that were missing when a zone reconnected, and are not deleted yet.
+use serde::{Deserialize, Serialize};
+
+/// The answer of `GET /held-removals`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DeletionList {
+    pub total: usize,
+    pub items: Vec<DeletionsView>,
+    /// Nodes that did not answer; their pending deletions are missing here.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable_nodes: Vec<u64>,
+}
+
+/// The pending deletions of one zone and kind, as they are shown.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DeletionsView {
+    /// The peer whose first full set lacked them: a zone, or `global` in a zone.
+    pub peer: String,
+    pub kind: String,
+    pub count: usize,
+    /// At most 100 of them, as `mesh/name`.
+    pub names: Vec<String>,
+    /// Since when the first of them has been missing.
+    pub since: String,
+    /// `time`: they are deleted at `ends`; `operator`: only when an administrator confirms it.
+    pub waits_for: String,
+    /// When the first of them is deleted, unless it returns. Missing: an administrator must decide, the deletion was cancelled, or the peer
+    /// is not connected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ends: Option<String>,
+    /// Whether the peer has a stream. Only then does the time run, and only then can the deletions be confirmed.
+    pub connected: bool,
+    pub kept: bool,
+    /// The node to which the peer is connected.
+    pub node: u64,
+}

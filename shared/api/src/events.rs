@@ -1,0 +1,41 @@
+//! The items of `GET /events`.
+use serde::{Deserialize, Serialize};
+use ursa_state::events::{Event, Severity, Subject};
+
+/// One event. `time` is when it last happened, in RFC 3339.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct EventBody {
+    pub id: u64,
+    pub time: String,
+    pub first_time: String,
+    pub count: u64,
+    #[serde(rename = "type")]
+    pub severity: Severity,
+    pub reason: String,
+    pub subject: Subject,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
+    pub node: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    pub message: String,
+}
+
+impl From<&Event> for EventBody {
+    fn from(event: &Event) -> Self {
+        Self {
+            id: event.id,
+            time: event.time.rfc3339(),
+            first_time: event.first.rfc3339(),
+            count: event.count,
+            severity: event.severity,
+            reason: event.reason.clone(),
+            subject: event.subject.clone(),
+            zone: event.zone.clone(),
+            node: event.node,
+            revision: event.revision,
+            message: event.message.clone(),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Past changes and their rollback: `GET /_history` and `POST /_rollback`.
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use ursa_model::ResourceKey;
+use ursa_state::Operation;
+
+/// The type and name of a resource.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Name {
+    #[serde(rename = "type")]
+    pub kind: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub mesh: String,
+    pub name: String,
+}
+
+impl From<&ResourceKey> for Name {
+    fn from(key: &ResourceKey) -> Self {
+        Self {
+            kind: key.kind().name().to_owned(),
+            mesh: key.mesh().to_owned(),
+            name: key.name().to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.mesh.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{slash}{}", self.kind, self.mesh, self.name)
+    }
+}
+
+/// One resource that changed, without values.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Named {
+    /// `create`, `update` or `delete`.
+    pub operation: String,
+    #[serde(flatten)]
+    pub resource: Name,
+}
+
+impl Named {
+    pub fn of(key: &ResourceKey, operation: Operation) -> Self {
+        let operation = match operation {
+            Operation::Create => "create",
+            Operation::Update => "update",
+            Operation::Delete => "delete",
+        };
+        Self {
+            operation: operation.to_owned(),
+            resource: key.into(),
+        }
+    }
+}
+
+/// One resource that changed, with its values. A control plane writes them from borrowed resources.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Valued<R = Value> {
+    #[serde(flatten)]
+    pub named: Named,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub before: Option<R>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<R>,
+}
+
+/// One item of `GET /_history`: the changes of a revision.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Entry {
+    pub revision: u64,
+    pub time: String,
+    /// Who made the changes. Only administrators get it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub actor: String,
+    pub changes: Vec<Named>,
+}
+
+/// The answer of `POST /_rollback`. The changes are [`Valued`] in a dry run, and otherwise [`Named`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RolledBack<T> {
+    pub history: String,
+    /// The revision that was restored.
+    pub to: u64,
+    /// The new revision. In a dry run, and if nothing had to be done, the newest one.
+    #[serde(default)]
+    pub revision: u64,
+    #[serde(default)]
+    pub dry_run: bool,
+    pub changes: Vec<T>,
+    #[serde(default)]
+    pub skipped: Vec<Left>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// In a dry run with `force=true`: the rollouts that the write would abort, as `mesh/name`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aborts_rollouts: Vec<String>,
+}
+
+/// A resource that differs, and that a rollback has left as it is.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Left {
+    #[serde(flatten)]
+    pub resource: Name,
+    pub reason: String,
+}

@@ -1,0 +1,11 @@
+//! The answers of Ursa's own REST routes. Control planes write these types and `ursactl` reads them, so a renamed field does not compile.
+//!
+//! A missing field reads as its default, because an earlier release may lack it. The answers about health are in `ursa-diagnosis`, those about
+//! calls in `ursa-traffic`, and the progress of a rollout is in `ursa-rollout`.
+
+pub mod applied;
+pub mod authorities;
+pub mod cluster;
+pub mod deletions;
+pub mod events;
+pub mod history;

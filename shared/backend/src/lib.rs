@@ -1,0 +1,15 @@
+//! The interface to a control plane's state ([`Backend`]), and the resources that a new control plane or mesh starts with.
+//!
+//! The REST API, the rollout supervisor and the Kubernetes controllers all read and write through it, and none needs to know the others.
+
+mod backend;
+pub mod bootstrap;
+pub mod defaults;
+pub mod keys;
+mod site;
+
+pub use backend::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, Unavailable};
+pub use site::Site;
+
+/// The name of the first administrator, and of the group of administrators.
+pub const ADMIN: &str = "mesh-system:admin";

@@ -1,0 +1,55 @@
+//! Whether a control plane is the global one or that of a zone.
+
+use ursa_model::{Kind, ZoneName, labels};
+
+/// The kind of a control plane. It decides which resources are read-only, and which labels are computed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Site {
+    Global,
+    Zone {
+        name: ZoneName,
+        /// Whether the zone has a global control plane, which then owns the meshes.
+        federated: bool,
+    },
+}
+
+impl Site {
+    /// The site as the model knows it, for computed labels.
+    pub fn labels(&self) -> labels::Site<'_> {
+        match self {
+            Self::Global => labels::Site::Global,
+            Self::Zone { name, .. } => labels::Site::Zone(name.as_str()),
+        }
+    }
+
+    pub fn is_global(&self) -> bool {
+        matches!(self, Self::Global)
+    }
+
+    pub fn is_federated(&self) -> bool {
+        matches!(self, Self::Zone { federated: true, .. })
+    }
+
+    /// The name of the zone as text; `None` at a global control plane.
+    pub fn zone_name(&self) -> Option<&str> {
+        self.zone().map(ZoneName::as_str)
+    }
+
+    pub fn zone(&self) -> Option<&ZoneName> {
+        match self {
+            Self::Global => None,
+            Self::Zone { name, .. } => Some(name),
+        }
+    }
+
+    /// Whether the kind cannot be written over REST here. Source: Kuma, `IsReadOnly` in `pkg/core/resources/model/resource.go`.
+    pub fn is_read_only(&self, kind: Kind) -> bool {
+        let descriptor = kind.descriptor();
+        descriptor.read_only
+            || match self {
+                Self::Global => !descriptor.flags.provided_by_global(),
+                Self::Zone { federated: true, .. } => !descriptor.flags.provided_by_zone(),
+                Self::Zone { federated: false, .. } => false,
+            }
+    }
+}

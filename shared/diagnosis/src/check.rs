@@ -1,0 +1,249 @@
+//! Checks zones, proxies, services, calls and rollouts, for `GET /_health` and `ursactl check`. A check that does not apply gives no finding.
+
+use serde::{Deserialize, Serialize};
+use ursa_model::{Kind, Timestamp, kind::rollout::Phase};
+use ursa_rollout::Active;
+
+use crate::{
+    Evidence, Finding, Verdict,
+    health::{self, DISABLED, Named, State},
+    incident::{self, Incident},
+    listed, service_calls,
+    services::Services,
+};
+
+/// A lost proxy gives a warning for this many milliseconds.
+const LOST_FOR: u64 = 3600 * 1000;
+/// Maximum number of incidents that get a finding of their own.
+const INCIDENTS: usize = 20;
+
+/// The answer of `GET /_health`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    /// The worst verdict of the checks.
+    pub verdict: Verdict,
+    pub checks: Vec<Check>,
+    /// Empty at a zone control plane.
+    pub zones: Vec<Named>,
+}
+
+/// A finding, with the name of the check that has made it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Check {
+    pub check: String,
+    #[serde(flatten)]
+    pub finding: Finding,
+}
+
+impl Check {
+    /// Names these findings.
+    pub fn all(name: &str, findings: Vec<Finding>) -> impl Iterator<Item = Self> {
+        let check = name.to_owned();
+        findings.into_iter().map(move |finding| Self {
+            check: check.clone(),
+            finding,
+        })
+    }
+}
+
+/// Runs all checks.
+pub fn of(evidence: &Evidence) -> Report {
+    let Evidence { catalog, here, now, .. } = evidence;
+    let incidents = incident::of(evidence).alarms;
+    let zone_healths = health::of_zones(evidence);
+    let judge = |proxy: &std::sync::Arc<ursa_model::Resource>| Named {
+        name: match proxy.zone().filter(|_| here.is_none()) {
+            Some(zone) => format!("{} in {zone}", proxy.display_name()),
+            None => proxy.display_name().to_owned(),
+        },
+        health: health::of_proxy(catalog, here.as_deref(), proxy, *now),
+    };
+    let proxy_healths: Vec<Named> = evidence.list(Kind::Dataplane).iter().map(judge).collect();
+    let all = [
+        (
+            "zones",
+            if here.is_none() {
+                zones(&zone_healths)
+            } else {
+                own_ingress(evidence)
+            },
+        ),
+        ("connections", connections(&proxy_healths)),
+        ("lost-proxies", lost(evidence)),
+        ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
+        ("rollouts", rollouts(evidence)),
+    ];
+    let checks: Vec<Check> = all.into_iter().flat_map(|(name, findings)| Check::all(name, findings)).collect();
+    Report {
+        verdict: checks.iter().map(|check| check.finding.verdict).max().unwrap_or(Verdict::Ok),
+        checks,
+        zones: zone_healths,
+    }
+}
+
+const INGRESS_ADVICE: &str = "Start the ingress, or check the network and the firewall before it";
+
+/// Checks the zones of a global control plane.
+pub fn zones(zones: &[Named]) -> Vec<Finding> {
+    let finding = |Named { name, health }: &Named| match health.state {
+        State::Online => Finding::ok(format!("Zone {name} is connected")),
+        State::Failing => Finding::new(
+            Verdict::Failed,
+            format!("Other zones cannot call zone {name}: {}", health.reason),
+            INGRESS_ADVICE,
+        ),
+        _ if health.reason == DISABLED => Finding::new(Verdict::Warning, format!("Zone {name} is disabled"), "Enable it, or delete it"),
+        _ => {
+            let since = health.since.as_ref().map(|since| format!(" at {since}")).unwrap_or_default();
+            let message = format!(
+                "Zone {name} is not connected: {}{since}; its proxies keep their last configuration",
+                health.reason
+            );
+            Finding::new(
+                Verdict::Failed,
+                message,
+                format!("Start its control plane; `ursactl events zone {name}` says what happened"),
+            )
+        }
+    };
+    match zones {
+        [] => vec![Finding::new(
+            Verdict::Warning,
+            "There are no zones",
+            "`ursactl zone enroll NAME` creates a token for a new zone",
+        )],
+        zones => zones.iter().map(finding).collect(),
+    }
+}
+
+/// Checks the ingress of a zone at its own control plane.
+fn own_ingress(evidence: &Evidence) -> Vec<Finding> {
+    let problem = evidence.here.as_ref().and_then(|here| health::ingress_problem(evidence, here));
+    Vec::from_iter(problem.map(|problem| {
+        Finding::new(
+            Verdict::Failed,
+            format!("Other zones cannot call this zone: {problem}"),
+            INGRESS_ADVICE,
+        )
+    }))
+}
+
+/// Checks that proxies are connected and ready.
+pub fn connections(proxies: &[Named]) -> Vec<Finding> {
+    let all = proxies.len();
+    let finding = |(state, verdict, what, advice): (State, Verdict, &str, &str)| {
+        let names: Vec<&str> = proxies
+            .iter()
+            .filter(|proxy| proxy.health.state == state)
+            .map(|proxy| proxy.name.as_str())
+            .collect();
+        (!names.is_empty()).then(|| {
+            Finding::new(
+                verdict,
+                format!("{} of {all} proxies {what}: {}", names.len(), listed(&names)),
+                advice,
+            )
+        })
+    };
+    let states = [
+        (
+            State::Offline,
+            Verdict::Failed,
+            "are offline",
+            "`ursactl proxies` says why, `ursactl describe proxy NAME` what happened",
+        ),
+        (State::Degraded, Verdict::Warning, "are degraded", "`ursactl proxies` says why"),
+        (State::Unknown, Verdict::Unknown, "are in a zone that is not connected", ""),
+    ];
+    let mut found: Vec<Finding> = states.into_iter().filter_map(finding).collect();
+    if found.is_empty() && all > 0 {
+        found.push(Finding::ok(format!("All {all} proxies are connected and ready")));
+    }
+    found
+}
+
+fn lost(evidence: &Evidence) -> Vec<Finding> {
+    let is_recent = |time: &str| Timestamp::parse_rfc3339(time).is_some_and(|time| time.0 + LOST_FOR > evidence.now.0);
+    let names: Vec<String> = evidence
+        .lost
+        .iter()
+        .filter(|lost| is_recent(&lost.time))
+        .map(crate::LostProxy::title)
+        .collect();
+    let message = format!("Proxies that died in the last hour and have not come back: {}", listed(&names));
+    Vec::from_iter(
+        (!names.is_empty()).then(|| Finding::new(Verdict::Warning, message, "`ursactl events --reason ProxyLost` says where they ran")),
+    )
+}
+
+/// The finding for an incident: a failure while it is acute, else a warning.
+pub(crate) fn of_incident(incident: &Incident) -> Finding {
+    let verdict = if incident.is_acute() { Verdict::Failed } else { Verdict::Warning };
+    Finding::new(verdict, format!("{}. {}", incident.summary, incident.reason), &incident.advice)
+}
+
+fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Vec<Finding> {
+    let mut found: Vec<Finding> = incidents.iter().take(INCIDENTS).map(of_incident).collect();
+    if let Some(next) = incidents.get(INCIDENTS) {
+        let message = format!("There are {} more alarms", incidents.len() - INCIDENTS);
+        found.push(Finding::new(of_incident(next).verdict, message, "`ursactl traffic` lists them"));
+    }
+    let with_incident: std::collections::BTreeSet<_> = incidents.iter().flat_map(Incident::services).collect();
+    let failing = services
+        .items
+        .iter()
+        .filter(|one| service_calls::bad_calls(one).is_some() && !with_incident.contains(&one.service));
+    let failing: Vec<String> = failing.map(|one| one.service.to_string()).collect();
+    if !failing.is_empty() {
+        let message = format!("Calls have failed or were denied in the last minute: to {}", listed(&failing));
+        found.push(Finding::new(Verdict::Warning, message, "`ursactl traffic` says how"));
+    }
+    let calls: u64 = evidence
+        .calls
+        .iter()
+        .flat_map(|zone| &zone.flows)
+        .map(|flow| flow.counts.calls())
+        .sum();
+    if found.is_empty() && !evidence.calls.is_empty() {
+        found.push(Finding::ok(format!(
+            "There is no alarm; {calls} calls were counted in the last minute"
+        )));
+    }
+    let unknown = |missing: &ursa_traffic::picture::Missing| {
+        Finding::new(
+            Verdict::Unknown,
+            format!("The calls from zone {} are not known: {}", missing.zone, missing.reason),
+            "",
+        )
+    };
+    found.extend(evidence.missing.iter().map(unknown));
+    found
+}
+
+/// The advice for anything that a rollout is changing.
+pub(crate) fn rollout_advice(rollout: &Active) -> String {
+    let (name, mesh) = (rollout.resource.name(), rollout.resource.mesh());
+    format!("`ursactl rollout status {name} --mesh {mesh}` shows its calls; `ursactl rollout abort` undoes it")
+}
+
+/// Says what a rollout changes, and how far it is.
+pub(crate) fn describe_rollout(rollout: &Active) -> String {
+    let changes = listed(rollout.spec.changes.iter().map(|change| format!("{} {}", change.kind, change.name)));
+    format!(
+        "Rollout {} is changing {changes}: {}",
+        rollout.resource.name(),
+        rollout.status.message
+    )
+}
+
+fn rollouts(evidence: &Evidence) -> Vec<Finding> {
+    let finding = |rollout: Active| {
+        let verdict = if rollout.status.phase == Phase::Paused {
+            Verdict::Warning
+        } else {
+            Verdict::Ok
+        };
+        Finding::new(verdict, describe_rollout(&rollout), rollout_advice(&rollout))
+    };
+    evidence.list(Kind::Rollout).iter().filter_map(Active::of).map(finding).collect()
+}

@@ -1,0 +1,108 @@
+//! Everything that a verdict rests on.
+
+use ursa_model::{Kind, Resource, Timestamp, labels};
+use ursa_state::{Catalog, events::Event};
+use ursa_traffic::{Callee, Caller, Window, picture::Missing};
+
+/// The input of the diagnosis.
+#[derive(Clone, Debug)]
+pub struct Evidence {
+    pub catalog: Catalog,
+    /// The zone of this control plane; `None` at a global one.
+    pub here: Option<String>,
+    /// The mesh to look at; `None`: all.
+    pub mesh: Option<String>,
+    pub now: Timestamp,
+    /// Each zone's degraded edges and recent changes.
+    pub findings: Vec<Window>,
+    /// Each zone's calls of the last minute.
+    pub calls: Vec<Window>,
+    /// The zones that have not answered.
+    pub missing: Vec<Missing>,
+    /// The proxies that died in the last day and have not returned.
+    pub lost: Vec<LostProxy>,
+    /// The events `ClockDiffers` of the last minutes, newest first.
+    pub wrong_clocks: Vec<Event>,
+}
+
+/// A proxy that died, and whose Dataplane was removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct LostProxy {
+    pub mesh: String,
+    pub name: String,
+    pub zone: String,
+    /// When the Dataplane was removed, in RFC 3339.
+    pub time: String,
+    /// The message of the event `ProxyLost`. It begins with `the proxy of workload NAME` or `the zone ingress of workload NAME`.
+    pub message: String,
+}
+
+impl LostProxy {
+    pub(crate) fn workload(&self) -> Option<&str> {
+        self.message.split_once(" of workload ")?.1.split(' ').next()
+    }
+
+    /// Names it for people. Its Dataplane is gone, so only the hashed name and the workload are known.
+    pub(crate) fn title(&self) -> String {
+        match self.workload().filter(|_| !self.zone.is_empty()) {
+            Some(workload) => format!("one of {workload} in {}", self.zone),
+            None => self.name.clone(),
+        }
+    }
+
+    pub(crate) fn is_ingress(&self) -> bool {
+        self.message.starts_with("the zone ingress")
+    }
+}
+
+impl Evidence {
+    /// Creates evidence without traffic and events.
+    pub fn new(catalog: Catalog, here: Option<&str>, mesh: Option<&str>, now: Timestamp) -> Self {
+        Self {
+            catalog,
+            here: here.map(str::to_owned),
+            mesh: mesh.map(str::to_owned),
+            now,
+            findings: Vec::new(),
+            calls: Vec::new(),
+            missing: Vec::new(),
+            lost: Vec::new(),
+            wrong_clocks: Vec::new(),
+        }
+    }
+
+    /// The resources of a kind in the mesh to look at.
+    pub(crate) fn list(&self, kind: Kind) -> Vec<std::sync::Arc<Resource>> {
+        match &self.mesh {
+            Some(mesh) => self.catalog.list_in(kind, mesh),
+            None => self.catalog.list(kind),
+        }
+    }
+
+    /// The zones that cannot reach any ingress of `zone`.
+    pub(crate) fn cannot_reach<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = &'a str> {
+        let is_it = move |(mesh, unreachable): &(String, String)| unreachable == zone && self.mesh.as_ref().is_none_or(|own| own == mesh);
+        let reports = move |window: &&Window| window.findings.iter().flat_map(|findings| &findings.unreachable_zones).any(is_it);
+        self.findings.iter().filter(reports).map(|window| window.zone.as_str())
+    }
+}
+
+/// The name that a proxy's calls have in the traffic.
+pub(crate) fn caller(dataplane: &Resource) -> Caller {
+    Caller {
+        zone: dataplane.zone().unwrap_or_default().to_owned(),
+        namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
+        workload: dataplane.workload().to_owned(),
+    }
+}
+
+/// The name that a port or a service has in the traffic.
+pub(crate) fn callee(kri: ursa_model::Kri) -> Callee {
+    Callee {
+        kind: kri.kind().map(Kind::name).unwrap_or_default().to_owned(),
+        zone: kri.zone,
+        namespace: kri.namespace,
+        name: kri.name,
+        port: kri.section,
+    }
+}

@@ -1,0 +1,202 @@
+//! The state of a proxy or a zone, with the reason.
+
+use serde::{Deserialize, Serialize};
+use ursa_model::{
+    Kind, Resource, ResourceKey, Timestamp,
+    kind::{
+        dataplane::{Dataplane, ListenerState},
+        dataplane_insight::DataplaneInsight,
+        zone_insight::ZoneInsight,
+    },
+    labels,
+};
+use ursa_state::Catalog;
+
+use crate::{Evidence, listed};
+
+/// How well a proxy, a zone or a service works.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum State {
+    Online,
+    /// A part of it does not work.
+    Degraded,
+    /// It is there, and calls to it fail.
+    Failing,
+    Offline,
+    /// A service has no proxy or no calls, and nothing shows a fault.
+    Idle,
+    /// This control plane does not know.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl State {
+    /// The state's word, as in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Online => "online",
+            Self::Degraded => "degraded",
+            Self::Failing => "failing",
+            Self::Offline => "offline",
+            Self::Idle => "idle",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// A state and its reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    pub state: State,
+    /// Why it is not online; empty if it is.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+    /// When the reason came about, in RFC 3339. Shown after the reason, as in `it disconnected 24s ago`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
+}
+
+impl Health {
+    pub fn new(state: State, reason: impl Into<String>) -> Self {
+        Self {
+            state,
+            reason: reason.into(),
+            since: None,
+        }
+    }
+
+    fn disconnected(since: Option<String>) -> Self {
+        let reason = if since.is_some() {
+            "it disconnected"
+        } else {
+            "it was never connected"
+        };
+        Self {
+            since,
+            ..Self::new(State::Offline, reason)
+        }
+    }
+
+    /// The state of anything in a zone that is not connected. Its proxies keep their configuration, so it may well work.
+    pub(crate) fn in_disconnected_zone(zone: &str) -> Self {
+        Self::new(State::Unknown, format!("zone {zone} is not connected"))
+    }
+}
+
+/// The health of a zone or a proxy, with its name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Named {
+    pub name: String,
+    #[serde(flatten)]
+    pub health: Health,
+}
+
+/// Reads the insight of a Dataplane.
+pub fn insight_of(catalog: &Catalog, dataplane: &Resource) -> Option<DataplaneInsight> {
+    let key = ResourceKey::new(Kind::DataplaneInsight, dataplane.mesh(), dataplane.name()).ok()?;
+    catalog.get(&key)?.spec().ok()
+}
+
+fn zone_insight(catalog: &Catalog, zone: &str) -> Option<ZoneInsight> {
+    catalog.get(&ResourceKey::new(Kind::ZoneInsight, "", zone).ok()?)?.spec().ok()
+}
+
+/// Whether a zone is known to be disconnected from this control plane. `here` is the zone of this control plane.
+pub fn is_zone_offline(catalog: &Catalog, here: Option<&str>, zone: &str) -> bool {
+    here.is_none() && zone_insight(catalog, zone).is_some_and(|insight| !insight.is_online())
+}
+
+/// The end of a proxy's certificate, if that has passed.
+pub(crate) fn expired_at(insight: &DataplaneInsight, now: Timestamp) -> Option<&str> {
+    let end = insight.mtls.as_ref()?.certificate_expiration_time.as_deref()?;
+    (Timestamp::parse_rfc3339(end)? < now).then_some(end)
+}
+
+/// Judges a proxy by its connection, its inbounds and listeners, and its certificate.
+pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, now: Timestamp) -> Health {
+    let Some(insight) = insight.filter(|insight| insight.is_online()) else {
+        return Health::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone()));
+    };
+    let networking = &dataplane.networking;
+    let inbounds = networking.inbound.iter().filter(|inbound| !inbound.is_ready());
+    let listeners = networking
+        .listeners
+        .iter()
+        .filter(|listener| listener.state != ListenerState::Ready);
+    let mut reasons: Vec<String> = inbounds.map(|inbound| format!("inbound {} is not ready", inbound.port)).collect();
+    reasons.extend(listeners.map(|listener| format!("listener {} is not ready", listener.port)));
+    let is_closed = !reasons.is_empty() && reasons.len() == networking.inbound.len() + networking.listeners.len();
+    reasons.extend(expired_at(insight, now).map(|_| "its certificate has expired".to_owned()));
+    let state = match reasons.is_empty() {
+        true => State::Online,
+        false if is_closed => State::Offline,
+        false => State::Degraded,
+    };
+    Health::new(state, reasons.join("; "))
+}
+
+/// Judges a stored Dataplane. `here` is the zone of this control plane.
+pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now: Timestamp) -> Health {
+    match dataplane.zone().filter(|zone| is_zone_offline(catalog, here, zone)) {
+        Some(zone) => Health::in_disconnected_zone(zone),
+        None => of_connection(&dataplane.spec().unwrap_or_default(), insight_of(catalog, dataplane).as_ref(), now),
+    }
+}
+
+/// Judges a zone by its connection to the global control plane.
+pub fn of_zone_connection(is_enabled: bool, insight: Option<&ZoneInsight>) -> Health {
+    match insight {
+        _ if !is_enabled => Health::new(State::Offline, DISABLED),
+        Some(insight) if insight.is_online() => Health::new(State::Online, ""),
+        _ => Health::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone())),
+    }
+}
+
+/// The reason of a zone that an administrator has disabled.
+pub(crate) const DISABLED: &str = "it is disabled";
+
+/// Judges a stored Zone by its connection. `here` is the zone of this control plane, which knows no connections of zones.
+pub fn of_zone(catalog: &Catalog, here: Option<&str>, zone: &Resource) -> Health {
+    match here {
+        Some(_) => Health::new(State::Unknown, "this is not the global control plane"),
+        None => of_zone_connection(zone.spec.value()["enabled"] != false, zone_insight(catalog, zone.name()).as_ref()),
+    }
+}
+
+/// Says why other zones cannot call through the ingress of a zone, if there is evidence of that.
+pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String> {
+    let Evidence { catalog, here, now, .. } = evidence;
+    let of_zone = |resource: &&std::sync::Arc<Resource>| resource.zone() == Some(zone);
+    let dataplanes = evidence.list(Kind::Dataplane);
+    let ingresses = dataplanes
+        .iter()
+        .filter(of_zone)
+        .filter(|proxy| proxy.label(labels::LISTENER_ZONE_INGRESS).is_some());
+    let ingresses: Vec<_> = ingresses.collect();
+    let is_offline = |ingress: &&std::sync::Arc<Resource>| of_proxy(catalog, here.as_deref(), ingress, *now).state == State::Offline;
+    let is_lost = || evidence.lost.iter().any(|lost| lost.zone == zone && lost.is_ingress());
+    let callers: Vec<&str> = evidence.cannot_reach(zone).collect();
+    if !ingresses.is_empty() && ingresses.iter().all(is_offline) {
+        Some(format!("the ingress of zone {zone} is offline"))
+    } else if is_lost() && !evidence.list(Kind::MeshZoneAddress).iter().any(|address| of_zone(&address)) {
+        Some(format!("the ingress of zone {zone} died, and has not come back"))
+    } else {
+        (!callers.is_empty()).then(|| format!("the ingress of zone {zone} does not respond to zone {}", listed(callers)))
+    }
+}
+
+/// Judges all zones, by their connections and their ingresses. A zone control plane gives none.
+pub fn of_zones(evidence: &Evidence) -> Vec<Named> {
+    let zones = evidence.catalog.list(Kind::Zone).into_iter().filter(|_| evidence.here.is_none());
+    let judge = |zone: std::sync::Arc<Resource>| {
+        let mut health = of_zone(&evidence.catalog, None, &zone);
+        if let Some(problem) = ingress_problem(evidence, zone.name()).filter(|_| health.state == State::Online) {
+            health = Health::new(State::Failing, problem);
+        }
+        let name = zone.name().to_owned();
+        Named { name, health }
+    };
+    zones.map(judge).collect()
+}

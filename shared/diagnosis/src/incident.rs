@@ -1,0 +1,352 @@
+//! Explains alarms: names the change, the application, the instance, the ingress, the certificate or the clock behind each.
+//!
+//! All services behind one unreachable ingress give one incident. A service that fails because a service that it calls fails names that root.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use ursa_model::Timestamp;
+use ursa_traffic::{
+    Callee, Caller, Edge, Reason,
+    alarms::{self, Alarm},
+    detector::Kind,
+    picture::Missing,
+};
+
+use crate::{
+    Evidence,
+    health::{self, State},
+    listed,
+    services::{self, ServiceHealth},
+};
+
+pub(crate) mod changes;
+mod instances;
+mod tls;
+
+pub use changes::ChangedResource;
+
+/// A consequence begins at most this many seconds before its root is noticed.
+const ROOT_LATER: u64 = 20;
+
+/// The answer of `GET /traffic/alarms`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Incidents {
+    pub alarms: Vec<Incident>,
+    /// Number of edges that have no baseline yet.
+    pub new_edges: usize,
+    pub missing: Vec<Missing>,
+}
+
+/// The kind of cause of an incident.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Blame {
+    /// A change of configuration: the alarm's `cause`.
+    Change,
+    Application,
+    /// One instance of the service.
+    Instance,
+    /// A service that this one calls: the incident's `root`.
+    Dependency,
+    /// The ingress of the service's zone, or the network before it.
+    Ingress,
+    Certificate,
+    Clock,
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// An alarm with its explanation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Incident {
+    #[serde(flatten)]
+    pub alarm: Alarm,
+    /// The start, in RFC 3339.
+    pub since: String,
+    /// What happens, as in `Calls to pay in west fail: 100%, usually almost none`.
+    #[serde(default)]
+    pub summary: String,
+    #[serde(default)]
+    pub blame: Blame,
+    /// Why it happens, in one sentence without a full stop.
+    #[serde(default)]
+    pub reason: String,
+    /// What to do.
+    #[serde(default)]
+    pub advice: String,
+    /// The service at the end of the chain of failures, if this incident is a consequence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root: Option<Callee>,
+    /// All affected services, if the incident is about an ingress.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<Callee>,
+    /// The resources that the alarm's cause has changed, as far as they are known here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<ChangedResource>,
+}
+
+impl Incident {
+    /// Creates the incident of an alarm, without an explanation.
+    fn new(alarm: Alarm) -> Self {
+        Self {
+            since: Timestamp(alarm.since.saturating_mul(1000)).rfc3339(),
+            summary: format!("Calls to {} {}: {}", alarm.service, alarm.verb(), alarm.extent()),
+            blame: Blame::Unknown,
+            reason: String::new(),
+            advice: String::new(),
+            root: None,
+            services: Vec::new(),
+            changes: Vec::new(),
+            alarm,
+        }
+    }
+
+    /// Creates the incident of an alarm that a control plane has given without an explanation.
+    pub fn without_evidence(alarm: Alarm) -> Self {
+        let mut incident = Self::new(alarm);
+        match incident.alarm.cause.as_ref().map(|cause| changes::describe(&cause.revision, &[])) {
+            Some((reason, advice)) => incident.explain(Blame::Change, &reason, advice),
+            None => incident.explain(Blame::Unknown, "no change of configuration fits", ""),
+        }
+        incident
+    }
+
+    /// Whether it is an alarm, and not a notice, and its calls are still bad.
+    pub fn is_acute(&self) -> bool {
+        self.alarm.certain && self.alarm.recovering.is_none()
+    }
+
+    /// The affected services.
+    pub fn services(&self) -> &[Callee] {
+        match self.services.is_empty() {
+            true => std::slice::from_ref(&self.alarm.service),
+            false => &self.services,
+        }
+    }
+
+    /// Sets the explanation. The symptoms of the calls are added to `reason`.
+    fn explain(&mut self, blame: Blame, reason: &str, advice: impl Into<String>) {
+        let symptoms = self.alarm.symptoms().map(|symptoms| format!(": {symptoms}")).unwrap_or_default();
+        let mut letters = reason.chars();
+        let first = letters.next().map(|first| first.to_ascii_uppercase());
+        self.reason = first.into_iter().chain(letters).collect::<String>() + &symptoms;
+        (self.blame, self.advice) = (blame, advice.into());
+    }
+
+    /// Whether at least half of the bad calls had a reason that `is_wanted`.
+    fn is_mostly(&self, is_wanted: impl Fn(Reason) -> bool) -> bool {
+        let is_own = |reason: Reason| reason.is_refusal() == (self.alarm.what == Kind::Refused);
+        let wanted = self.alarm.counts.calls_with(|reason| is_own(reason) && is_wanted(reason));
+        wanted > 0 && wanted * 2 >= self.alarm.counts.calls_with(is_own)
+    }
+
+    /// The command that checks the first affected call step by step.
+    pub(crate) fn why_command(&self) -> String {
+        let command = |Edge { from, to, .. }: &Edge| {
+            let to = Callee {
+                zone: String::new(),
+                ..to.clone()
+            };
+            format!("`ursactl why {from} {to}` checks each step")
+        };
+        let edge = self.alarm.edges.first().filter(|edge| !edge.to.is_passthrough());
+        edge.map_or_else(
+            || "Check the servers outside of the mesh, and each MeshPassthrough".to_owned(),
+            command,
+        )
+    }
+}
+
+/// Says why the calls of an incident do not pass the ingress of the service's zone, if that is the cause.
+fn ingress_problem(incident: &Incident, service: Option<&ServiceHealth>, known: Option<&String>, evidence: &Evidence) -> Option<String> {
+    let (alarm, zone) = (&incident.alarm, &incident.alarm.service.zone);
+    if zone.is_empty() || alarm.what == Kind::Refused || alarm.edges.iter().any(|edge| edge.from.zone == *zone) {
+        return None;
+    }
+    let is_up =
+        service.is_some_and(|service| service.health.state == State::Online) && alarm.cause.is_none() && alarm.counts.tls_failures == 0;
+    let addresses = || evidence.catalog.list_in(ursa_model::Kind::MeshZoneAddress, &alarm.mesh);
+    match known {
+        Some(problem) => Some(problem.clone()),
+        None if !is_up || !incident.is_mostly(|reason| matches!(reason, Reason::Unreachable | Reason::NoEndpoint)) => None,
+        None if addresses().iter().all(|address| address.zone() != Some(zone)) => Some(format!("the ingress of zone {zone} is missing")),
+        None => Some(format!("the ingress of zone {zone} does not pass calls on")),
+    }
+}
+
+/// Explains an incident by what is known about its own service.
+fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evidence: &Evidence) {
+    let why = incident.why_command();
+    if let Some((blame, reason, advice)) = tls::explain(incident, service, evidence) {
+        return incident.explain(blame, &reason, advice);
+    }
+    if let Some(cause) = incident.alarm.cause.clone() {
+        incident.changes = changes::of(evidence, &cause.revision);
+        let (reason, advice) = changes::describe(&cause.revision, &incident.changes);
+        return incident.explain(Blame::Change, &reason, advice);
+    }
+    let is_down = |service: &&ServiceHealth| service.proxies.is_some_and(|proxies| proxies.ready == 0);
+    if service.filter(is_down).is_some() {
+        incident.explain(
+            Blame::Application,
+            "no proxy of the service is connected and ready",
+            format!("Start it. {why}"),
+        );
+    } else if let Some(instance) = service.and_then(|service| instances::culprit(incident, service, evidence)) {
+        let advice = format!("Restart it, or let a MeshCircuitBreaker eject it; `ursactl describe proxy {instance}` shows its state");
+        incident.explain(Blame::Instance, &format!("only the instance {instance} fails"), advice);
+    } else if incident.alarm.what == Kind::Slow {
+        let reason = "no change of configuration fits, so the application or its machine is slow";
+        incident.explain(Blame::Application, reason, "Look at the load of the service, and at what it calls");
+    } else if incident.is_mostly(|reason| reason.is_undelivered() || reason.is_denial()) || incident.alarm.symptoms().is_none() {
+        incident.explain(Blame::Unknown, "no change of configuration fits", why);
+    } else {
+        let reason = "no change of configuration fits, so look at the application";
+        incident.explain(
+            Blame::Application,
+            reason,
+            format!("Read its log, and see that it listens at its port. {why}"),
+        );
+    }
+}
+
+/// Finds for each incident the one that it is a consequence of: its service calls a service whose calls were bad no later.
+fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> Vec<Option<usize>> {
+    let mut by_caller: BTreeMap<(&str, &Caller), Vec<usize>> = BTreeMap::new();
+    for (index, Incident { alarm, .. }) in incidents.iter().enumerate() {
+        let callers: BTreeSet<&Caller> = alarm.edges.iter().map(|edge| &edge.from).collect();
+        callers
+            .into_iter()
+            .for_each(|caller| by_caller.entry((&alarm.mesh, caller)).or_default().push(index));
+    }
+    let root = |(incident, service): (&Incident, &Option<&ServiceHealth>)| {
+        let Alarm {
+            mesh,
+            service: own,
+            since,
+            cause,
+            ..
+        } = &incident.alarm;
+        let is_passed_on =
+            matches!(incident.blame, Blame::Application | Blame::Change | Blame::Unknown) && !incident.is_mostly(Reason::is_undelivered);
+        let callers = service.filter(|_| is_passed_on)?.workloads.iter().map(|workload| Caller {
+            zone: own.zone.clone(),
+            namespace: own.namespace.clone(),
+            workload: workload.clone(),
+        });
+        let revision = |cause: &Option<ursa_traffic::cause::Cause>| cause.as_ref().map(|cause| cause.revision.clone());
+        let fits = |index: &usize| {
+            let other = &incidents[*index].alarm;
+            other.service != *own && other.since <= since + ROOT_LATER && (cause.is_none() || revision(cause) == revision(&other.cause))
+        };
+        let mut called = callers.flat_map(|caller| by_caller.get(&(mesh.as_str(), &caller)).cloned().unwrap_or_default());
+        called.find(fits)
+    };
+    incidents.iter().zip(services).map(root).collect()
+}
+
+/// Joins the incidents of services behind the same ingress.
+fn join_by_ingress(incidents: Vec<Incident>) -> Vec<Incident> {
+    let mut joined: Vec<Incident> = Vec::new();
+    let mut places: BTreeMap<(String, String), usize> = BTreeMap::new();
+    for mut incident in incidents {
+        if incident.blame != Blame::Ingress {
+            joined.push(incident);
+            continue;
+        }
+        let service = incident.alarm.service.clone();
+        let place = *places
+            .entry((incident.alarm.mesh.clone(), service.zone.clone()))
+            .or_insert(joined.len());
+        match joined.get_mut(place) {
+            Some(first) => {
+                first.alarm.join(incident.alarm);
+                first
+                    .services
+                    .extend(Some(service).filter(|service| !first.services.contains(service)));
+            }
+            None => {
+                incident.services = vec![service];
+                joined.push(incident);
+            }
+        }
+    }
+    for index in places.into_values() {
+        let Incident { alarm, summary, since, .. } = &mut joined[index];
+        let zones: BTreeSet<&str> = alarm.edges.iter().map(|edge| edge.from.zone.as_str()).collect();
+        *summary = format!(
+            "Calls from {} to {} {}: {}",
+            listed(zones),
+            alarm.service.zone,
+            alarm.verb(),
+            alarm.extent()
+        );
+        *since = Timestamp(alarm.since.saturating_mul(1000)).rfc3339();
+    }
+    joined
+}
+
+/// Builds and explains the incidents. Alarms come before notices, and roots before their consequences.
+pub fn of(evidence: &Evidence) -> Incidents {
+    let mut incidents: Vec<Incident> = alarms::of(&evidence.findings).into_iter().map(Incident::new).collect();
+    for Incident { alarm, .. } in &mut incidents {
+        let causes = alarm.cause.take().into_iter().chain(std::mem::take(&mut alarm.others));
+        let mut causes = causes.filter(|cause| !changes::only_add(evidence, &cause.revision));
+        (alarm.cause, alarm.others) = (causes.next(), causes.collect());
+    }
+    let all = if incidents.is_empty() {
+        Vec::new()
+    } else {
+        services::by_proxies(evidence)
+    };
+    let all: BTreeMap<_, _> = all.iter().map(|one| ((one.mesh.clone(), one.service.clone()), one)).collect();
+    let service = |Incident { alarm, .. }: &Incident| all.get(&(alarm.mesh.clone(), alarm.service.clone())).copied();
+    let services: Vec<Option<&ServiceHealth>> = incidents.iter().map(service).collect();
+    let mut ingresses = BTreeMap::new();
+    for (incident, service) in incidents.iter_mut().zip(&services) {
+        let zone = incident.alarm.service.zone.clone();
+        let known = ingresses
+            .entry(zone)
+            .or_insert_with_key(|zone| health::ingress_problem(evidence, zone));
+        match ingress_problem(incident, *service, known.as_ref(), evidence) {
+            Some(problem) => {
+                incident.alarm.cause = None;
+                incident.alarm.counts.reasons.clear();
+                incident.explain(
+                    Blame::Ingress,
+                    &problem,
+                    "Start the ingress, or check the network and the firewall between the zones",
+                );
+            }
+            None => explain_alone(incident, *service, evidence),
+        }
+    }
+    let roots = direct_roots(&incidents, &services);
+    for index in 0..incidents.len() {
+        // Services that call each other in a circle have no root.
+        let chain = std::iter::successors(roots[index], |root| roots[*root]).take(incidents.len());
+        let Some(root) = chain.last().filter(|root| roots[*root].is_none()) else {
+            continue;
+        };
+        let Incident { alarm, blame, .. } = &incidents[root];
+        let (root, verb) = (alarm.service.clone(), alarm.verb());
+        let advice = match blame {
+            Blame::Ingress => format!("Mend the ingress of zone {} first", root.zone),
+            _ => format!("Mend {root} first"),
+        };
+        let reason = format!("this is a consequence, because the calls to {root} {verb}");
+        incidents[index].explain(Blame::Dependency, &reason, advice);
+        incidents[index].root = Some(root);
+    }
+    let mut alarms = join_by_ingress(incidents);
+    alarms.sort_by_key(|incident| (!incident.is_acute(), !incident.alarm.certain, incident.root.is_some()));
+    let findings = evidence.findings.iter().filter_map(|window| window.findings.as_ref());
+    Incidents {
+        alarms,
+        new_edges: findings.map(|findings| findings.new_edges).sum(),
+        missing: evidence.missing.clone(),
+    }
+}

@@ -1,0 +1,63 @@
+//! Finds the one instance of a service at which the calls fail.
+
+use std::sync::Arc;
+
+use ursa_model::{
+    Kind, Resource, ResourceKey, instances,
+    kind::{dataplane::Dataplane, mesh_service::MeshService},
+    labels,
+};
+use ursa_traffic::detector;
+
+use super::Incident;
+use crate::{Evidence, services::ServiceHealth};
+
+/// The Dataplanes behind a MeshService.
+pub(super) fn behind(service: &ServiceHealth, evidence: &Evidence) -> Vec<Arc<Resource>> {
+    let key = ResourceKey::new(Kind::MeshService, &service.mesh, &service.name).ok();
+    let Some(stored) = key
+        .and_then(|key| evidence.catalog.get(&key))
+        .filter(|_| !service.workloads.is_empty())
+    else {
+        return Vec::new();
+    };
+    let MeshService { selector, .. } = stored.spec().unwrap_or_default();
+    let mut proxies = evidence.catalog.list_in(Kind::Dataplane, &service.mesh);
+    proxies.retain(|proxy| ursa_model::kind::mesh_service::is_behind(stored, &selector, proxy));
+    proxies
+}
+
+/// Whether a caller's proxy knows this Dataplane as `host`: by an address in the same zone, by its id in another one.
+fn is_host(proxy: &Resource, host: &str) -> bool {
+    let Some((address, _port)) = host.rsplit_once(':') else {
+        // In its own zone, the name of a Pod's Dataplane ends in the namespace.
+        let namespace = proxy.label(labels::K8S_NAMESPACE).map(|namespace| format!(".{namespace}"));
+        return instances::id(&(proxy.display_name().to_owned() + &namespace.unwrap_or_default()), 0) == host;
+    };
+    proxy
+        .spec::<Dataplane>()
+        .is_ok_and(|spec| spec.networking.address == address.trim_matches(['[', ']']))
+}
+
+/// Returns the display name of the instance that has nearly all failures, if the service has others.
+pub(super) fn culprit(incident: &Incident, service: &ServiceHealth, evidence: &Evidence) -> Option<String> {
+    let counts = &incident.alarm.counts;
+    let proxies = Some(service).filter(|_| incident.alarm.what == detector::Kind::Failed && !counts.instances.is_empty());
+    let proxies = behind(proxies?, evidence);
+    let failures = |proxy: &Resource| -> u64 {
+        counts
+            .instances
+            .iter()
+            .filter(|(host, _)| is_host(proxy, host))
+            .map(|(_, calls)| calls)
+            .sum()
+    };
+    let (own, culprit) = proxies
+        .iter()
+        .map(|proxy| (failures(proxy), proxy))
+        .max_by_key(|(failures, _)| *failures)?;
+    // Failures of TCP calls to another zone belong to its ingress, and so to no instance.
+    let at_instances: u64 = proxies.iter().map(|proxy| failures(proxy)).sum();
+    let is_alone = own * 10 >= at_instances * 9 && own * 4 >= counts.failed() && incident.alarm.share < 0.9;
+    (is_alone && own > 0 && proxies.len() > 1).then(|| culprit.display_name().to_owned())
+}

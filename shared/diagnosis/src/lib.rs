@@ -1,0 +1,25 @@
+//! Says what works in a mesh, what does not, and why. The REST API, `ursactl` and the web pages all show these verdicts, in these words.
+//! The crate is pure: callers pass the catalog, the zones' traffic and the time.
+//!
+//! ```text
+//! catalog, traffic, events ── [`Evidence`] ──> [`incident`]s ──> [`health`] of zones and [`services`] ──> [`check`]
+//!                                                     '──> [`why`] one call works or not
+//! ```
+//! [`inspect`] shows which policies apply to a proxy, and [`suggest`] proposes policies. The types that the API returns can be deserialized.
+
+pub mod check;
+pub mod connected;
+mod evidence;
+mod finding;
+pub mod health;
+pub mod incident;
+pub mod inspect;
+pub mod service_calls;
+pub mod services;
+pub mod suggest;
+#[cfg(test)]
+mod tests;
+pub mod why;
+
+pub use evidence::{Evidence, LostProxy};
+pub use finding::{Finding, Verdict, listed};

@@ -1,0 +1,81 @@
+//! Completes the state of each service with its calls and alarms.
+
+use std::collections::BTreeMap;
+
+use ursa_model::Kind;
+use ursa_traffic::{Picture, alarms::percent, detector, picture::ListOptions};
+
+use crate::{
+    Evidence,
+    health::{Health, State},
+    incident::Incident,
+    services::{ServiceHealth, Services, by_proxies},
+};
+
+/// The share of failed calls in the last minute, and the number of calls, from which a service without an alarm is degraded.
+const DEGRADED: (f64, u64) = (0.05, 20);
+
+/// Describes the last minute's calls to a service, if they make it degraded even without an alarm. Some denials are normal, so half must be denied.
+pub(crate) fn bad_calls(service: &ServiceHealth) -> Option<String> {
+    let calls = service.traffic.as_ref().filter(|calls| calls.calls >= DEGRADED.1)?;
+    let denied: u64 = calls
+        .reasons
+        .iter()
+        .filter(|count| count.reason.is_denial())
+        .map(|count| count.calls)
+        .sum();
+    match calls.failed_share >= DEGRADED.0 {
+        true => Some(format!("{} of the calls failed in the last minute", percent(calls.failed_share))),
+        false => {
+            (denied * 2 >= calls.calls).then(|| format!("{} of the calls were refused in the last minute", percent(calls.refused_share)))
+        }
+    }
+}
+
+/// Adds what the calls say. They are the better evidence, so they also decide for a service whose proxies are unknown.
+fn add_calls(service: &mut ServiceHealth, incident: Option<&Incident>) {
+    let (state, calls) = match (incident, bad_calls(service)) {
+        (Some(incident), _) => {
+            let alarm = &incident.alarm;
+            let is_failing = incident.is_acute() && alarm.what != detector::Kind::Slow;
+            let state = if is_failing { State::Failing } else { State::Degraded };
+            (state, format!("calls {}: {}. {}", alarm.verb(), alarm.extent(), incident.reason))
+        }
+        (None, Some(calls)) => (State::Degraded, calls),
+        (None, None) => return,
+    };
+    let Health { state: own, reason, .. } = &service.health;
+    service.health = match own {
+        State::Idle if service.proxies.is_some() => Health::new(State::Offline, format!("{reason}; {calls}")),
+        State::Offline => Health::new(State::Offline, format!("{reason}; {calls}")),
+        State::Degraded => Health::new(state, format!("{reason}; {calls}")),
+        _ => Health::new(state, calls),
+    };
+}
+
+/// Judges all services.
+pub fn of(evidence: &Evidence, incidents: &[Incident]) -> Services {
+    let all = ListOptions {
+        size: usize::MAX,
+        ..ListOptions::default()
+    };
+    let called = Picture::of(&evidence.calls, Vec::new(), all).services.into_iter();
+    let mut traffic: BTreeMap<_, _> = called.map(|one| ((one.mesh, one.service), one.figures)).collect();
+    let mut by_service = BTreeMap::new();
+    for incident in incidents {
+        for service in incident.services() {
+            by_service.entry((incident.alarm.mesh.clone(), service.clone())).or_insert(incident);
+        }
+    }
+    let mut items = by_proxies(evidence);
+    for service in &mut items {
+        let key = (service.mesh.clone(), service.service.clone());
+        service.traffic = traffic.remove(&key);
+        if service.traffic.is_some() && service.service.kind != Kind::MeshService.name() {
+            service.health = Health::new(State::Online, "");
+        }
+        add_calls(service, by_service.get(&key).copied());
+    }
+    let missing = evidence.missing.clone();
+    Services { items, missing }
+}

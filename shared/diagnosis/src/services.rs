@@ -1,0 +1,115 @@
+//! The state of each service, from its proxies. [`crate::service_calls`] adds its calls. A service's own status is not enough: it counts the Dataplanes of dead proxies too.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use ursa_model::{
+    Kind, Kri, Resource,
+    kind::mesh_service::{MeshService, ServiceState},
+    labels,
+};
+use ursa_traffic::{Callee, picture::Figures};
+
+use crate::{
+    Evidence,
+    connected::Connections,
+    evidence::callee,
+    health::{self, Health, State},
+};
+
+/// The answer of `GET /_health/services`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Services {
+    pub items: Vec<ServiceHealth>,
+    /// The zones whose calls are not known.
+    pub missing: Vec<ursa_traffic::picture::Missing>,
+}
+
+/// The state of a MeshService, MeshMultiZoneService or MeshExternalService.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ServiceHealth {
+    pub mesh: String,
+    /// The name under which this control plane stores it.
+    pub name: String,
+    /// The name that it has in the traffic.
+    pub service: Callee,
+    #[serde(flatten)]
+    pub health: Health,
+    /// `None` if its proxies are not known here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxies: Option<Proxies>,
+    /// The workloads behind it, which make its own calls.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub workloads: BTreeSet<String>,
+    /// The calls to it in the last minute. `None` if there were none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Figures>,
+}
+
+/// The number of a service's proxies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proxies {
+    /// Connected, with a ready inbound.
+    pub ready: usize,
+    pub total: usize,
+}
+
+/// Judges a service by the state that its zone has published.
+pub fn by_published_state(state: ServiceState) -> Health {
+    match state {
+        ServiceState::Available => Health::new(State::Online, ""),
+        ServiceState::Unavailable => Health::new(State::Offline, "its zone says that none of its proxies is ready"),
+    }
+}
+
+/// Fills in what the proxies of a MeshService say about it.
+fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evidence, connections: &Connections<'_>) {
+    let Evidence { catalog, here, now, .. } = evidence;
+    let (spec, zone): (MeshService, _) = (resource.spec().unwrap_or_default(), &service.service.zone);
+    if here.as_ref().is_some_and(|here| here != zone) {
+        service.health = by_published_state(spec.state);
+        return;
+    }
+    let behind: Vec<&Resource> = connections.behind(resource, &spec).collect();
+    service.workloads = behind.iter().map(|proxy| proxy.workload().to_owned()).collect();
+    if health::is_zone_offline(catalog, here.as_deref(), zone) {
+        service.health = Health::in_disconnected_zone(zone);
+        return;
+    }
+    let is_ready = |proxy: &&&Resource| health::of_proxy(catalog, here.as_deref(), proxy, *now).state != State::Offline;
+    let (ready, total) = (behind.iter().filter(is_ready).count(), behind.len());
+    let selected = spec.selector.dataplane_labels.as_ref();
+    let workload = selected.and_then(|selected| selected.match_labels.get(labels::WORKLOAD));
+    let is_own =
+        |lost: &crate::LostProxy| lost.mesh == service.mesh && lost.zone == *zone && lost.workload() == workload.map(String::as_str);
+    let reason = format!("{ready} of its {total} proxies are connected and ready");
+    service.proxies = Some(Proxies { ready, total });
+    service.health = match (ready, total) {
+        (_, 0) if evidence.lost.iter().any(is_own) => Health::new(State::Offline, "its last proxy died"),
+        (_, 0) => Health::new(State::Idle, "it has no proxy"),
+        (0, _) => Health::new(State::Offline, reason),
+        _ if ready < total => Health::new(State::Degraded, reason),
+        _ => Health::new(State::Online, ""),
+    };
+}
+
+/// Judges all services by their proxies alone.
+pub(crate) fn by_proxies(evidence: &Evidence) -> Vec<ServiceHealth> {
+    let kinds = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
+    let resources: Vec<_> = kinds.into_iter().flat_map(|kind| evidence.list(kind)).collect();
+    let connections = Connections::of(resources.iter().map(AsRef::as_ref), &evidence.catalog, evidence.here.as_deref());
+    let judge = |resource: &std::sync::Arc<Resource>| {
+        let mut service = ServiceHealth {
+            mesh: resource.mesh().to_owned(),
+            name: resource.name().to_owned(),
+            service: callee(Kri::of(resource)?),
+            health: Health::new(State::Idle, "it had no calls in the last minute"),
+            ..ServiceHealth::default()
+        };
+        if resource.kind() == Kind::MeshService {
+            add_proxies(&mut service, resource, evidence, &connections);
+        }
+        Some(service)
+    };
+    resources.iter().filter_map(judge).collect()
+}

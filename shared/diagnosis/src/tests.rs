@@ -1,0 +1,170 @@
+//! Verdicts at a global control plane, in the mesh of [`crate::why::tests`]: `frontend` of zone east may call `backend` of east and west.
+
+use std::time::Duration;
+
+use serde_json::json;
+use ursa_model::{Kind, Labels, labels::LISTENER_ZONE_INGRESS};
+use ursa_rollout::start;
+use ursa_state::Op;
+use ursa_traffic::cause::Revision;
+
+use crate::{
+    Evidence, LostProxy, Verdict, check,
+    health::State,
+    incident, service_calls,
+    why::{
+        Step,
+        tests::{Mesh, NOW, labels},
+    },
+};
+
+const PAST: &str = "2026-12-01T00:00:00Z";
+
+fn mesh() -> Mesh {
+    let mut mesh = Mesh::new();
+    for zone in ["east", "west"] {
+        mesh.store(Kind::Zone, zone, Labels::new(), json!({}));
+    }
+    mesh
+}
+
+fn evidence(mesh: &Mesh) -> Evidence {
+    Evidence::new(mesh.catalog(), None, None, NOW)
+}
+
+fn state(evidence: &Evidence, name: &str) -> (State, String) {
+    let mut all = service_calls::of(evidence, &[]).items.into_iter();
+    let health = all.find(|service| service.name == name).unwrap().health;
+    (health.state, health.reason)
+}
+
+fn failures(evidence: &Evidence) -> Vec<String> {
+    let findings = check::of(evidence).checks.into_iter().map(|check| check.finding);
+    findings
+        .filter(|finding| finding.verdict == Verdict::Failed)
+        .map(|finding| finding.message)
+        .collect()
+}
+
+#[test]
+fn a_service_is_offline_without_its_proxies_and_unknown_without_its_zone() {
+    let mesh = mesh();
+    assert_eq!(
+        (check::of(&evidence(&mesh)).verdict, state(&evidence(&mesh), "backend-west").0),
+        (Verdict::Ok, State::Online)
+    );
+    mesh.offline("backend-west");
+    assert_eq!(state(&evidence(&mesh), "backend-west").0, State::Offline);
+    assert_eq!(failures(&evidence(&mesh)), ["1 of 3 proxies are offline: backend-west in west"]);
+    let left = json!({"subscriptions": [{"connectTime": PAST, "disconnectTime": PAST}]});
+    mesh.observe(Kind::ZoneInsight, "west", Labels::new(), left);
+    assert_eq!(
+        state(&evidence(&mesh), "backend-west"),
+        (State::Unknown, "zone west is not connected".to_owned())
+    );
+    assert!(matches!(&failures(&evidence(&mesh))[..], [zone] if zone.starts_with("Zone west is not connected")));
+}
+
+#[test]
+fn a_zone_that_has_lost_its_ingress_fails_also_after_the_dataplane_is_gone() {
+    let mut mesh = mesh();
+    let mut lost = evidence(&mesh);
+    lost.lost.push(LostProxy {
+        zone: "west".to_owned(),
+        message: "the zone ingress of workload gate at 192.0.2.9 ended".to_owned(),
+        ..LostProxy::default()
+    });
+    assert_eq!(failures(&lost), [""; 0], "another ingress has taken over");
+    mesh.delete(Kind::MeshZoneAddress, "ingress-west");
+    lost.catalog = mesh.catalog();
+    assert_eq!(
+        failures(&lost),
+        ["Other zones cannot call zone west: the ingress of zone west died, and has not come back"]
+    );
+    mesh.proxy(
+        "gate-1",
+        labels("west", &[(LISTENER_ZONE_INGRESS, "enabled")]),
+        json!({"address": "192.0.2.9"}),
+    );
+    mesh.offline("gate-1");
+    assert!(failures(&evidence(&mesh))[0].ends_with("the ingress of zone west is offline"));
+}
+
+/// Adds the Pod `NAME` of the workload `kw` in the namespace `shop`, with its service as a headless Service gives it.
+fn add_pod(mesh: &mut Mesh, zone: &str, name: &str) {
+    let own = [
+        ("k8s.kuma.io/namespace", "shop"),
+        ("kuma.io/display-name", name),
+        ("kuma.io/workload", "kw"),
+    ];
+    let networking = json!({"address": "10.1.0.4", "inbound": [{"port": 80}], "transparentProxying": {"redirectPortOutbound": 15001}});
+    mesh.proxy(&format!("{name}-x7"), labels(zone, &own), networking);
+    let service = json!({"state": "Available", "selector": {"dataplaneRef": {"name": format!("{name}.shop")}}, "ports": [{"port": 80}]});
+    mesh.store(Kind::MeshService, name, labels(zone, &own[..2]), service);
+}
+
+#[test]
+fn pods_are_judged_by_the_names_that_they_have_in_their_cluster() {
+    let mut mesh = mesh();
+    add_pod(&mut mesh, "east", "kw-0");
+    add_pod(&mut mesh, "west", "pay");
+    assert_eq!(state(&evidence(&mesh), "kw-0").0, State::Online);
+    let step = |caller, service, step| {
+        mesh.why(caller, service)
+            .steps
+            .into_iter()
+            .find(|found| found.step == step)
+            .unwrap()
+    };
+    assert_eq!(step("kw.shop", "kw-0", Step::Proxies).verdict, Verdict::Ok);
+    assert_eq!(step("kw-0", "pay.shop", Step::Name).verdict, Verdict::Ok, "as the traffic names it");
+    assert_eq!(step("kw-0", "http://pay.shop", Step::Name).verdict, Verdict::Failed);
+    assert!(step("kw-0", "http://10.1.0.9:8080", Step::Name).advice.contains("headless"));
+}
+
+#[test]
+fn a_call_is_judged_by_the_rollout_that_has_reached_its_proxies() {
+    let mut mesh = mesh();
+    let request = start::Request {
+        mesh: "default".to_owned(),
+        name: "r".to_owned(),
+        waves: "west".to_owned(),
+        bake: Duration::from_secs(60),
+        min_calls: 1,
+        ignore: Default::default(),
+    };
+    mesh.store(Kind::Mesh, "default", Labels::new(), json!({}));
+    let permission = mesh.catalog().list(Kind::MeshTrafficPermission)[0].key.clone();
+    let (_, ops) = start::start(&request, &[Op::delete(permission)], &mesh.catalog(), NOW).unwrap();
+    ops.into_iter().for_each(|op| mesh.apply(op));
+    assert!(mesh.why("frontend", "backend-east").answer().works);
+    let west = mesh.why("frontend", "backend-west").answer();
+    assert_eq!(
+        (west.ends_at, west.steps.last().unwrap().step),
+        (Some(Step::Permission), Step::Rollout)
+    );
+    let checks = check::of(&evidence(&mesh)).checks;
+    assert!(
+        checks
+            .last()
+            .unwrap()
+            .finding
+            .message
+            .starts_with("Rollout r is changing MeshTrafficPermission frontend: wave 1")
+    );
+}
+
+#[test]
+fn a_revision_that_only_adds_a_zone_causes_no_alarm() {
+    let mut mesh = mesh();
+    let newest = |mesh: &Mesh| {
+        let revision = mesh.catalog().durable.revision();
+        let (after, zone) = (revision - 1, String::new());
+        incident::changes::only_add(&evidence(mesh), &Revision { revision, after, zone })
+    };
+    assert!(newest(&mesh));
+    mesh.store(Kind::Zone, "west", Labels::new(), json!({"enabled": false}));
+    assert!(!newest(&mesh));
+    mesh.store(Kind::MeshTimeout, "short", Labels::new(), json!({}));
+    assert!(!newest(&mesh));
+}

@@ -1,0 +1,69 @@
+//! `GET /_health`: the checks of zones, proxies, calls and rollouts. `GET /_health/services`: the state of each service. Both take `mesh`.
+//! This module gathers the evidence, and [`ursa_diagnosis`] judges it.
+
+use futures::future::join;
+use http::StatusCode;
+use ursa_diagnosis::{Evidence, check, incident, service_calls};
+use ursa_model::Timestamp;
+use ursa_state::events::Reason;
+use ursa_traffic::Query;
+
+use super::{Answer, lost, traffic};
+use crate::{
+    call::{Call, json},
+    error::Error,
+};
+
+/// A zone repeats the event `ClockDiffers` within this many milliseconds while the clock is wrong.
+const CLOCK_EVENTS: u64 = 5 * 60 * 1000;
+/// Maximum number of those events that are read.
+const MAX_CLOCK_EVENTS: usize = 100;
+
+pub(super) async fn get(call: Call) -> Answer {
+    let evidence = gather(&call, mesh(&call), Some(Query::default())).await?;
+    Ok(json(StatusCode::OK, &judge(move || check::of(&evidence)).await?))
+}
+
+pub(super) async fn of_services(call: Call) -> Answer {
+    let evidence = gather(&call, mesh(&call), Some(Query::default())).await?;
+    let services = judge(move || service_calls::of(&evidence, &incident::of(&evidence).alarms));
+    Ok(json(StatusCode::OK, &services.await?))
+}
+
+fn mesh(call: &Call) -> Option<&str> {
+    Some(call.query.first("mesh")).filter(|mesh| !mesh.is_empty())
+}
+
+/// Runs a diagnosis on a thread of its own, because it reads every proxy of a mesh.
+pub(super) async fn judge<T: Send + 'static>(diagnosis: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    let verdict = tokio::task::spawn_blocking(diagnosis).await;
+    verdict.map_err(|_| Error::internal("Could not judge the health"))
+}
+
+/// Asks the zones for their findings and for the `calls` of a mesh, and reads the events that explain failures.
+pub(super) async fn gather(call: &Call, mesh: Option<&str>, calls: Option<Query>) -> Result<Evidence, Error> {
+    let mut evidence = Evidence::new(call.catalog.clone(), call.api().site.zone_name(), mesh, Timestamp::now());
+    if call.api().backend.respondent().is_some() {
+        let ask = |query: Query| {
+            let mesh = mesh.map(str::to_owned);
+            traffic::asked(call, Query { mesh, ..query })
+        };
+        let findings = ask(Query {
+            alarms: true,
+            ..Query::default()
+        });
+        let (findings, calls) = join(findings, futures::future::OptionFuture::from(calls.map(ask))).await;
+        (evidence.findings, evidence.missing) = findings?;
+        let (calls, missing) = calls.transpose()?.unwrap_or_default();
+        evidence.calls = calls;
+        evidence.missing.extend(missing);
+        evidence.missing.sort_by(|a, b| a.zone.cmp(&b.zone));
+        evidence.missing.dedup_by(|a, b| a.zone == b.zone);
+    }
+    if let Some(events) = call.api().backend.events() {
+        evidence.lost = lost::find(call, mesh.unwrap_or_default()).await?;
+        let since = Timestamp(evidence.now.0.saturating_sub(CLOCK_EVENTS));
+        evidence.wrong_clocks = lost::read(&*events, "", Reason::ClockDiffers, since, MAX_CLOCK_EVENTS).await?;
+    }
+    Ok(evidence)
+}
