@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints what a release holds for one architecture, as CycloneDX 1.6: its crates, Envoy, and Debian's packages in its images.
+"""Prints what a release holds for one architecture, as CycloneDX 1.6: its crates, Envoy, the scripts of its pages, and Debian's packages in its images.
 
   sbom.py TRIPLE IMAGE.tar...        build.sh calls it, at the root of the repository, with VERSION and URSA_COMMIT
 
@@ -49,6 +49,17 @@ def envoy():
     }
 
 
+def scripts():
+    """The libraries of the web pages, as the headers of their files name them."""
+    licences = {"htm": "Apache-2.0"}
+    for path in ("shared/gui/files/preact.js", "shared/gui/files/dagre.js"):
+        with open(path) as file:
+            header = file.read().split("*/")[0]
+        for name, version in re.findall(r"the package (\S+) (\d+\.\d+\.\d+)", header):
+            licence = {"expression": licences.get(name, "MIT")}
+            yield {"type": "library", "name": name, "version": version, "purl": f"pkg:npm/{quote(name)}@{version}", "licenses": [licence]}
+
+
 def packages(image):
     with tarfile.open(image) as archive:
 
@@ -66,7 +77,7 @@ def packages(image):
 
 
 def main(triple, *images):
-    found = [*crates(triple), envoy(), *(package for image in images for package in packages(image))]
+    found = [*crates(triple), envoy(), *scripts(), *(package for image in images for package in packages(image))]
     components = {component["purl"]: {"bom-ref": component["purl"], **component} for component in found}
     ursa = {"type": "application", "name": "ursa", "version": os.environ["VERSION"], "licenses": [{"expression": "Apache-2.0"}]}
     properties = [{"name": "ursa:commit", "value": os.environ["URSA_COMMIT"]}, {"name": "ursa:target", "value": triple}]

@@ -112,6 +112,16 @@ impl Tab {
         Ok(())
     }
 
+    /// Waits until a script in the page returns `wanted`.
+    pub async fn returns(&self, script: &str, wanted: &Value) -> anyhow::Result<()> {
+        wait_through(&format!("`{script}` returns {wanted}"), SOON, POLL, async || {
+            let found = self.run(script).await?;
+            Ok(Poll::when(found == *wanted, (), || found.to_string()))
+        })
+        .await?;
+        Ok(())
+    }
+
     async fn element(&self, path: &str) -> anyhow::Result<String> {
         let found = self.call("element", json!({"using": "xpath", "value": path})).await?;
         let id = found.as_object().and_then(|found| found.values().next()).and_then(Value::as_str);
@@ -147,9 +157,7 @@ impl Tab {
     /// Links, buttons and fields for which a screen reader has no name. Source: Chrome DevTools Protocol, domain `Accessibility`.
     async fn nameless(&self) -> anyhow::Result<Vec<String>> {
         const NAMED: [&str; 7] = ["link", "button", "textbox", "searchbox", "combobox", "checkbox", "image"];
-        let tree = self
-            .call("goog/cdp/execute", json!({"cmd": "Accessibility.getFullAXTree", "params": {}}))
-            .await?;
+        let tree = self.devtools("Accessibility.getFullAXTree", json!({})).await?;
         let nodes = tree["nodes"]
             .as_array()
             .context("no tree")?
@@ -160,14 +168,44 @@ impl Tab {
         Ok(roles.filter(|role| NAMED.contains(role)).map(str::to_owned).collect())
     }
 
-    /// Checks the page in three widths, in light and dark mode. It must fit the width, and each control must have a name for screen readers. Saves
-    /// the screenshots as `NAME-WIDTH-SCHEME.png` in `folder`.
+    async fn devtools(&self, command: &str, parameters: Value) -> anyhow::Result<Value> {
+        self.call("goog/cdp/execute", json!({"cmd": command, "params": parameters})).await
+    }
+
+    /// Saves what the window shows as a PNG file. `scheme` is `light` or `dark`.
+    pub async fn screenshot(&self, file: &Path, scheme: &str) -> anyhow::Result<()> {
+        let wanted = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
+        self.devtools("Emulation.setEmulatedMedia", wanted).await?;
+        let picture = self.devtools("Page.captureScreenshot", json!({})).await?;
+        let picture = BASE64_STANDARD.decode(picture["data"].as_str().context("no picture")?)?;
+        std::fs::write(file, picture).with_context(|| format!("cannot write {}", file.display()))
+    }
+
+    /// Sets the outer size of the window, in pixels.
+    pub async fn resize(&self, width: u32, height: u32) -> anyhow::Result<()> {
+        self.call("window/rect", json!({"width": width, "height": height}))
+            .await
+            .map(|_| ())
+    }
+
+    /// Fails if a script has thrown an error, or the page has broken its Content-Security-Policy, since the last call.
+    async fn has_no_errors(&self) -> anyhow::Result<()> {
+        let log = self.call("se/log", json!({"type": "browser"})).await?;
+        // A refused or failed request is no fault of the page, which shows it to the user.
+        let is_error = |entry: &&Value| entry["level"] == "SEVERE" && entry["source"] != "network";
+        let errors: Vec<&Value> = log.as_array().context("no log")?.iter().filter(is_error).collect();
+        anyhow::ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");
+        Ok(())
+    }
+
+    /// Checks the page in three widths, in light and dark mode. It must fit the width, each control must have a name for screen readers, and the
+    /// console must have no error. Saves the screenshots as `NAME-WIDTH-SCHEME.png` in `folder`.
     pub async fn look(&self, folder: &Path, name: &str) -> anyhow::Result<()> {
         std::fs::create_dir_all(folder)?;
         let nameless = self.nameless().await?;
         anyhow::ensure!(nameless.is_empty(), "a screen reader has no name for these on {name}: {nameless:?}");
         for width in WIDTHS {
-            self.call("window/rect", json!({"width": width, "height": 1400})).await?;
+            self.resize(width, 1400).await?;
             let fits = async || {
                 let wide = self.run("return document.documentElement.scrollWidth - window.innerWidth").await?;
                 Ok(Poll::when(wide.as_i64().is_some_and(|wide| wide <= 0), (), || {
@@ -176,15 +214,11 @@ impl Tab {
             };
             wait_through(&format!("{name} fits into {width} pixels"), SOON, POLL, fits).await?;
             for scheme in ["light", "dark"] {
-                let wanted = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
-                self.call("goog/cdp/execute", json!({"cmd": "Emulation.setEmulatedMedia", "params": wanted}))
+                self.screenshot(&folder.join(format!("{name}-{width}-{scheme}.png")), scheme)
                     .await?;
-                let answer = self.driver.get(&format!("/session/{}/screenshot", self.session)).await?;
-                let picture = answer.success()?.json::<Value>()?;
-                let picture = BASE64_STANDARD.decode(picture["value"].as_str().context("no picture")?)?;
-                std::fs::write(folder.join(format!("{name}-{width}-{scheme}.png")), picture)?;
             }
         }
-        self.call("window/rect", json!({"width": 1440, "height": 1400})).await.map(|_| ())
+        self.resize(1440, 1400).await?;
+        self.has_no_errors().await
     }
 }

@@ -15,18 +15,22 @@ use ursa_harness::mesh::topology::port;
 use ursa_harness::processes::{Fleet, Spec};
 use ursa_test_kit::{network, patience};
 
+mod map;
+
 /// Text that would load an image and rename the page if it were treated as markup.
 const MARKUP: &str = "<img src=x onerror=document.title='markup'>";
 
 /// Pages of the menu, with a text that each shows.
-const PAGES: [(&str, &str); 9] = [
-    ("", "5 degraded"),
+const PAGES: [(&str, &str); 11] = [
+    ("", "svc-1 in"),
     ("traffic", "In the last hour:"),
+    ("why", "Explain"),
     ("zones", "on-premises"),
+    ("policies", "MeshTimeout"),
     ("meshes", "Meshes"),
-    ("meshservices", "calls fail: 50"),
+    ("services", "50 %"),
     ("dataplanes", "dp-1"),
-    ("history", "History"),
+    ("history", "of the newest"),
     ("events", "Events"),
     ("apply", "Apply"),
 ];
@@ -213,7 +217,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     let (base, _) = address.split_once("#key").context("no key")?;
     let tab = Tab::open(fleet, driver).await?;
     tab.visit(&address).await?;
-    tab.shows("5 degraded").await?;
+    tab.shows("svc-1 in").await?;
 
     // The programs are in the folder of the build.
     let pictures = bin.with_file_name("gui");
@@ -223,23 +227,29 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
         tab.look(&pictures, if page.is_empty() { "overview" } else { page }).await?;
     }
     tab.visit(&format!("{base}#/_kri/kri_msvc_default_west__svc-1_")).await?;
-    for text in ["degraded calls fail: 50", "svc-12", "In the last hour:"] {
+    for text in ["50%", "svc-12", "In the last hour:"] {
         tab.shows(text).await?;
     }
     tab.look(&pictures, "service").await?;
 
+    map::stays_bounded(&tab, base, &pictures).await?;
     roll_out(&tab, base, &pictures).await?;
 
-    // The keyboard gets past the menu with one key, and through 300 services to the edges.
+    // The keyboard gets past the menu and the alarms with one key each, and through 300 services to the edges.
     tab.visit(&format!("{base}#/traffic")).await?;
     tab.run("location.reload()").await?;
-    tab.shows("Calls to 5 services fail.").await?;
+    tab.shows("svc-1 in").await?;
     tab.shows("In the last hour:").await?;
+    let headline = tab.run("return document.querySelector('.headline').textContent").await?;
+    anyhow::ensure!(!headline.to_string().contains("All is well"), "{headline}");
     let first = tab.press(TAB).await?;
     anyhow::ensure!(first == "Skip to content", "the first stop is {first:?}");
     tab.press(ENTER).await?;
     for _ in 0..60 {
-        tab.press(TAB).await?;
+        let stop = tab.press(TAB).await?;
+        if stop.starts_with("Skip") && stop.ends_with("alarms") {
+            tab.press(ENTER).await?;
+        }
         if tab.run("return document.activeElement.closest('tbody a') !== null").await? == true {
             return Ok(());
         }
@@ -265,6 +275,11 @@ async fn roll_out(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> 
         tab.shows(text).await?;
     }
     tab.look(pictures, "rollouts").await?;
+    // The name leads to the rollout's own page, which has the same buttons and the whole difference.
+    tab.click("//h3/a").await?;
+    for text in ["Rollout a-shorter-timeout", "requestTimeout: 7s", "Promote…"] {
+        tab.shows(text).await?;
+    }
     for (button, text) in [
         ("Promote…", "Promote now"),
         ("Promote now", "wave 2 of 4"),

@@ -1,83 +1,80 @@
-// What is wrong with calls, how much, and since when.
+// Shows alarms in the control plane's words: what is wrong with calls, why, and what to do.
 import { html, useEffect, useRef, useState } from './preact.js';
 import { Cause } from './cause.js';
 import { Skippable } from './keyboard.js';
 import { useLive } from './live.js';
-import { milliseconds, rate, reasons, share } from './numbers.js';
-import { Ago, Badge, to } from './parts.js';
-import { Service, keyOf, qualified } from './services.js';
+import { plural, rate } from './numbers.js';
+import { Ago, Badge, Words, to } from './parts.js';
+import { Service, keyOf, mapOf, pageOf, qualified, whyOf } from './services.js';
+import { moment } from './times.js';
 
-/** Callers that are named. */
-const CALLERS = 4;
+/** Maximum number of callers or services that a card names. */
+const NAMED = 4;
 
 const alarmKey = ({ what, mesh, service }) => `${what} ${keyOf(mesh, service)}`;
 
-/** `query`: the API's parameters. `alarms` is missing while nobody knows them: before the first answer, and if the control plane has none. */
-export function useAlarms(query = '') {
-  const { answer, error } = useLive(`/traffic/alarms${query}`);
-  // The order does not depend on the numbers, so that no button moves while they change.
-  const alarms = answer?.alarms.toSorted((a, b) => b.certain - a.certain || Date.parse(a.since) - Date.parse(b.since)
-    || alarmKey(a).localeCompare(alarmKey(b)));
-  return { alarms, missing: answer?.missing, error: error?.status === 404 ? undefined : error };
+/** Returns the services that an alarm is about. An alarm about an ingress has several. */
+export const servicesOf = ({ service, services }) => services ?? [service];
+
+/** Whether an alarm is certain, and its calls are still bad. */
+export const isAcute = ({ certain, recovering }) => certain && recovering === undefined;
+
+/** Polls the alarms of one mesh, or of all. `alarms` is missing before the first answer, and if the control plane counts no calls. */
+export function useAlarms(mesh) {
+  const { answer, error } = useLive(`/traffic/alarms${mesh ? `?mesh=${encodeURIComponent(mesh)}` : ''}`);
+  // The order does not depend on the figures, so that no button moves while they change.
+  const alarms = answer?.alarms.toSorted((a, b) => b.certain - a.certain || Boolean(a.root) - Boolean(b.root)
+    || Date.parse(a.since) - Date.parse(b.since) || alarmKey(a).localeCompare(alarmKey(b)));
+  return { alarms, error: error?.status === 404 ? undefined : error };
 }
 
-/** "2 things are wrong", or "1 thing may be wrong" if there are only notices. */
-export function summary(alarms) {
-  const certain = alarms.filter((alarm) => alarm.certain).length;
-  const number = certain || alarms.length;
-  if (!number) return 'Nothing is wrong.';
-  const things = number === 1 ? '1 thing' : `${number} things`;
-  if (!certain) return `${things} may be wrong.`;
-  return `${things} ${number === 1 ? 'is' : 'are'} wrong.`;
+/** Returns the class that colours a group of alarms. */
+export const kindOf = (alarms) => (alarms.some(isAcute) ? 'bad' : alarms.length ? 'fair' : 'good');
+
+function wordOf({ certain, recovering, root }) {
+  if (recovering !== undefined) return 'recovering';
+  if (!certain) return 'notice';
+  return root ? 'consequence' : 'alarm';
 }
 
-const WHAT = {
-  failed: ({ share: now, usualShare }) => ['fail', share(now), share(usualShare)],
-  refused: ({ share: now, usualShare }) => ['are refused (4xx)', share(now), share(usualShare)],
-  slow: ({ p95, usualP95 }) => ['are slow', `p95 ${milliseconds(p95)} ms`, `${milliseconds(usualP95)} ms`],
-};
+const Title = ({ alarm, isOver }) => html`<${Badge} kind=${isOver ? 'good' : kindOf([alarm])}>${isOver ? 'over' : wordOf(alarm)}<//>
+  ${' '}${alarm.summary}${alarm.mesh !== 'default' && html` <span class="quiet">in mesh ${alarm.mesh}</span>`}`;
 
-/** "fail", "31 %" and "0.1 %": what is wrong, how much, and how much is usual. */
-export const wordsOf = (alarm) => (WHAT[alarm.what] ?? WHAT.failed)(alarm);
-
-export const kindOf = (alarms) => (alarms.some(({ certain }) => certain) ? 'bad' : alarms.length ? 'fair' : 'good');
-
-function Title({ alarm, isOver }) {
-  const { mesh, service, certain } = alarm;
-  const [what, now, usual] = wordsOf(alarm);
-  const kind = isOver ? 'good' : kindOf([alarm]);
-  const places = [service.zone, mesh !== 'default' && `mesh ${mesh}`].filter(Boolean).map((place) => `in ${place} `);
-  return html`<${Badge} kind=${kind}>${isOver ? 'over' : certain ? 'alarm' : 'notice'}<//>
-    ${' '}Calls to <${Service} mesh=${mesh} service=${service} /> ${places}${what}:
-    ${' '}<span class="whole ${isOver ? 'quiet' : kind}">${now}</span>
-    ${' '}<span class="whole quiet">(usually ${usual})</span>`;
+function Links({ alarm: { mesh, service, services = [], callers = [] } }) {
+  // With several services and several callers, the alarm does not say who calls which. The arrows of the map do.
+  const caller = (services.length < 2 || callers.length === 1) && callers[0];
+  const links = [
+    [caller && whyOf({ mesh, from: caller, to: service }), 'Why?'],
+    [mapOf(mesh, service), 'Show on the map'],
+    [services.length < 2 && pageOf(mesh, service), `Service ${qualified(service.name, service.namespace)}`],
+  ];
+  return html`<span class="links">${links.filter(([href]) => href).map(([href, text]) => html`<a href=${href}>${text}</a> `)}</span>`;
 }
 
-/** `causes`: why calls to this service fail, as Envoy counts it. */
-function Details({ alarm, causes }) {
-  const { callers = [], callerCount = callers.length, since, callsPerSecond } = alarm;
-  const why = reasons(causes);
-  return html`<p class="quiet">since ${new Date(since).toLocaleTimeString()}, <${Ago} time=${since} /> · ${rate(callsPerSecond)} calls/s ·
-    ${' '}${callerCount === 1 ? 'only one caller reports this' : `${callerCount} callers`}:${' '}
-    ${callers.slice(0, CALLERS).map(({ zone, namespace, workload }, at) => html`${at > 0 && ', '}
-      <a href=${to('traffic', workload)}>${qualified(workload, namespace)}</a> in ${zone}`)}
-    ${callerCount > CALLERS && ', …'}${why && html`<br />Envoy counted in the last minute: ${why}`}</p>`;
+const firstOf = (items, total, show) => html`${items.slice(0, NAMED).map((item, at) => html`${at > 0 && ', '}${show(item)}`)}${total > NAMED && ', …'}`;
+
+function Details({ alarm }) {
+  const { mesh, callers = [], callerCount = callers.length, services, since, callsPerSecond, reason, advice } = alarm;
+  const caller = ({ zone, namespace, workload }) => html`<a href=${to('traffic', workload)}>${qualified(workload, namespace)}</a> in ${zone}`;
+  return html`<p><${Words} text=${reason} /></p>
+    ${advice && html`<p><b>What to do:</b> <${Words} text=${advice} /></p>`}
+    <p class="quiet">since ${moment(since)}, <${Ago} time=${since} /> · ${rate(callsPerSecond)} calls/s ·
+      ${' '}${plural(callerCount, 'caller')}: ${firstOf(callers, callerCount, caller)}
+      ${services && html` · ${plural(services.length, 'service')}:
+        ${' '}${firstOf(services, services.length, (service) => html`<${Service} mesh=${mesh} service=${service} />`)}`}</p>
+    <p><${Links} alarm=${alarm} /></p>`;
 }
 
-/** Alarms with the same cause are one case: a rollback of that change ends all of them. */
+/** Groups the alarms that have the same cause, because one rollback ends all of them. */
 function casesOf(alarms) {
-  const cases = new Map();
-  alarms.forEach((alarm) => {
-    const key = alarm.cause ? `revision ${alarm.cause.revision}` : alarmKey(alarm);
-    cases.set(key, [...(cases.get(key) ?? []), alarm]);
-  });
+  const cases = Map.groupBy(alarms, (alarm) => (alarm.cause ? `revision ${alarm.cause.revision}` : alarmKey(alarm)));
   return [...cases].map(([key, all]) => ({ key, all }));
 }
 
 /** Screen readers name at most this many alarms at once. */
 const SPOKEN = 3;
 
-/** Tells screen readers once when an alarm begins or ends. The text has no figures, so new figures cause no announcement. */
+/** Tells screen readers once when an alarm begins or ends. New figures cause no announcement. */
 function Announcer({ alarms }) {
   const [text, say] = useState('');
   const known = useRef(new Set());
@@ -85,37 +82,37 @@ function Announcer({ alarms }) {
   useEffect(() => {
     if (!keys || (!keys.length && !known.current.size)) return;
     const begun = alarms.filter((_, at) => !known.current.has(keys[at])).slice(0, SPOKEN);
-    const words = begun.map((alarm) => `${alarm.certain ? 'Alarm' : 'Notice'}: calls to ${alarm.service.name}${alarm.service.zone ? ` in ${alarm.service.zone}` : ''} ${wordsOf(alarm)[0]}.`);
+    const words = begun.map(({ certain, summary }) => `${certain ? 'Alarm' : 'Notice'}: ${summary}.`);
     known.current = new Set(keys);
-    say([...(words.length ? words : ['An alarm or notice is over.']), summary(alarms)].join(' '));
+    say(words.join(' ') || `An alarm or notice is over. Still open: ${alarms.length}.`);
   }, [keys?.join()]);
   return html`<p class="unseen" role="status">${text}</p>`;
 }
 
-/** `alarms` is missing while nobody knows them. `services`: their newest figures, which say why calls fail. */
-export function Alarms({ alarms, services = [] }) {
-  const [taken, take] = useState([]);
-  const causes = new Map(services.map((service) => [keyOf(service.mesh, service), service.causes]));
+/** Shows a card for each alarm. `alarms` is missing while they are unknown. */
+export function Alarms({ alarms }) {
+  const [rolledBack, remember] = useState([]);
   const now = casesOf(alarms ?? []);
-  // Who took a change back wants to see how that went, also when the alarm has ended.
-  const over = taken.filter(({ key }) => !now.some((other) => other.key === key)).map((one) => ({ ...one, isOver: true }));
-  const Case = ({ key, all, isOver }) => html`<section key=${key} class="case ${isOver ? 'good' : kindOf(all)}">
-    ${all.map((alarm) => html`<h3><${Title} alarm=${alarm} isOver=${isOver} /></h3>
-      <${Details} alarm=${alarm} causes=${causes.get(keyOf(alarm.mesh, alarm.service))} />`)}
-    <${Cause} alarm=${all[0]} onDone=${() => take((old) => [...old.filter((one) => one.key !== key), { key, all }])} />
+  // A user who has rolled a change back wants to see the result, also after the alarm has ended.
+  const over = rolledBack.filter(({ key }) => !now.some((other) => other.key === key)).map((one) => ({ ...one, isOver: true }));
+  const Case = ({ key, all, isOver }) => html`<section key=${key} class="case ${isOver ? 'good' : kindOf(all)} ${all[0].root ? 'consequence' : ''}">
+    ${all.map((alarm) => html`<h3><${Title} alarm=${alarm} isOver=${isOver} /></h3>${!isOver && html`<${Details} alarm=${alarm} />`}`)}
+    ${all[0].cause && html`<${Cause} alarm=${all[0]} onDone=${() => remember((old) => [...old.filter((one) => one.key !== key), { key, all }])} />`}
   </section>`;
-  // Those with a cause are tall. They have a column of their own, so that no card moves another column.
-  const hasCause = ({ all }) => Boolean(all[0].cause);
   const cases = [...now, ...over];
-  const columns = [cases.filter(hasCause), cases.filter((one) => !hasCause(one))];
+  // Cards with a cause are tall and have a button. They get a column of their own, so that other cards do not move it. Without any, the roots get it.
+  const hasCause = ({ all }) => Boolean(all[0].cause);
+  const isFirst = cases.some(hasCause) ? hasCause : ({ all }) => !all[0].root;
+  const columns = [cases.filter(isFirst), cases.filter((one) => !isFirst(one))];
   return html`<${Announcer} alarms=${alarms} />
-    ${cases.length > 0 && html`<h2 class="unseen">What is wrong</h2><${Skippable} size=${cases.length} what="alarms">
+    ${cases.length > 0 && html`<h2 class="unseen">What is wrong</h2><${Skippable} size=${cases.length} stops=${8} what="alarms">
       <div class="cases">${columns.map((column, at) => column.length > 0 && html`<div key=${at}>${column.map(Case)}</div>`)}</div><//>`}`;
 }
 
-/** One line for each alarm, for pages about something else. */
+/** Lists alarms briefly, for pages about something else. */
 export const AlarmLines = ({ alarms }) => html`<${Announcer} alarms=${alarms} />
-  ${alarms?.length > 0 && html`<div class="lines">
-    <${Skippable} size=${alarms.length} what="alarms"><ul>${alarms.map((alarm) => html`
-      <li key=${alarmKey(alarm)}><${Title} alarm=${alarm} /> <span class="whole quiet">began <${Ago} time=${alarm.since} /></span></li>`)}</ul><//>
-    <a href="#/traffic">What changed, and how to roll it back</a></div>`}`;
+  ${alarms?.length > 0 && html`<div class="lines ${kindOf(alarms)}">
+    <${Skippable} size=${alarms.length} stops=${3} what="alarms"><ul>${alarms.map((alarm) => html`<li key=${alarmKey(alarm)}>
+      <b><${Title} alarm=${alarm} /></b> <span class="whole quiet">began <${Ago} time=${alarm.since} /></span>
+      <div><${Words} text=${alarm.reason} /></div><${Links} alarm=${alarm} />
+      ${alarm.cause && html`<a href="#/traffic">See the change, and roll it back</a>`}</li>`)}</ul><//></div>`}`;

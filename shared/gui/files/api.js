@@ -97,7 +97,7 @@ export async function read(path) {
   const start = Date.now();
   let way = LATE;
   // A proxy or zone that hangs is no trouble of the control plane.
-  const asksProxies = path.includes('/_why/') || path.endsWith('/_progress') || path.startsWith('/traffic');
+  const asksProxies = path.includes('/_why/') || path.endsWith('/_progress') || path.startsWith('/traffic') || path.startsWith('/_health');
   try {
     const answer = await answered(path, { signal: AbortSignal.timeout(asksProxies ? LONG_PATIENCE : PATIENCE) });
     // How long a node was away says nothing about how large the mesh is.

@@ -4,6 +4,7 @@ import { Changes } from './difference.js';
 import { Problem, to, useAnswer } from './parts.js';
 import { useRevision } from './revisions.js';
 import { TakeBack } from './rollback.js';
+import { moment } from './times.js';
 
 /** From this score on, a change is the probable cause. */
 const PROBABLE = 0.6;
@@ -26,7 +27,7 @@ function Difference({ revision, after, since, isGlobal, onDone }) {
   const seconds = time && Math.round((Date.parse(since) - Date.parse(time)) / 1000);
   const facts = [
     actor && `by ${actor}`,
-    time && `at ${new Date(time).toLocaleTimeString()}`,
+    time && `at ${moment(time)}`,
     seconds > 0 && seconds < NEAR && `${seconds} s before it began`,
   ];
   return html`
@@ -38,13 +39,9 @@ function Difference({ revision, after, since, isGlobal, onDone }) {
 const Others = ({ others }) => html`<p class="quiet">Less probable:
   ${' '}${others.map(({ revision }, at) => html`${at > 0 && ', '}<${Revision} number=${revision} />`)}</p>`;
 
-/** `onDone` is called after the change was rolled back. */
+/** Shows the change that an alarm blames. `onDone` is called after the change was rolled back. */
 export function Cause({ alarm: { cause, others = [], since }, onDone }) {
   const { answer: site } = useAnswer('/');
-  if (!cause) {
-    return html`<div class="cause"><b>No change of configuration fits.</b>
-      ${' '}<span class="quiet">Look at the proxies of the service, and at what it calls itself.</span></div>`;
-  }
   if (!site) return null;
   // A zone has revisions of its own. It names those that changed something here, and the global control plane's.
   const { revision, after, zone = '', score, touched, worse } = cause;

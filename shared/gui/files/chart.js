@@ -19,9 +19,10 @@ function Line({ kind, points }) {
 
 /**
  * `lines`: `{name, kind, values}`, with one value for each step; `undefined` leaves a gap. `marks`: `{at, text}`, the labels of the time axis by the index of
- * their step. `least`: the value axis reaches at least this. `pointed`: the index of the step whose values the legend shows. `point` changes that index.
+ * their step. `changes`: `{at, text}`, the changes of configuration; `at` may lie between two steps.
+ * `least`: the value axis reaches at least this. `pointed`: the index of the step whose values the legend shows. `point` changes that index.
  */
-export function Chart({ title, description, lines, marks, least, format, pointed, point }) {
+export function Chart({ title, description, lines, marks, changes, least, format, pointed, point }) {
   const last = Math.max(1, lines[0].values.length - 1);
   const top = ceiling(Math.max(least, ...lines.flatMap(({ values }) => values.map((value) => value ?? 0))));
   const x = (at) => ((100 * at) / last).toFixed(2);
@@ -42,6 +43,8 @@ export function Chart({ title, description, lines, marks, least, format, pointed
       <svg viewBox="0 0 100 100" preserveAspectRatio="none">${lines.toReversed().map(({ kind, values }) => html`
         <${Line} kind=${values.some((value) => value > top / 100) ? kind : `${kind} flat`}
           points=${values.map((value, at) => value !== undefined && `${x(at)} ${y(value)}`)} />`)}</svg>
+      ${changes.map(({ at, text }) => html`<g class="changed"><title>${text}</title>
+        <line x1="${x(at)}%" x2="${x(at)}%" y2="100%" /><circle cx="${x(at)}%" r="4" /></g>`)}
       ${pointed !== null && html`<line class="pointer" x1="${x(pointed)}%" x2="${x(pointed)}%" y2="100%" />`}
     </svg>
   </figure>`;

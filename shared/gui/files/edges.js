@@ -3,32 +3,46 @@ import { html, useRef, useState } from './preact.js';
 import { useLive } from './live.js';
 import { MANY, count, milliseconds, rate, reasons, share } from './numbers.js';
 import { Choice, Problem, Table, to } from './parts.js';
-import { Service, keyOf, qualified } from './services.js';
+import { Service, keyOf, qualified, whyOf } from './services.js';
 
 /** Edges that a search looks through: the most that the API gives. */
 const SEARCHED = 1_000;
 /** Edges that are shown at first, and more each time. */
 const SHOWN = 25;
 
-const Failed = ({ of: { failed, failedShare, refusedShare, causes } }) => html`
-  <span class=${failedShare >= MANY ? 'much' : ''} title=${reasons(causes) || undefined}>${share(failedShare)}</span>
-  ${!failed && refusedShare >= MANY && html` <span class="some">${share(refusedShare)} 4xx</span>`}`;
+/** Shows a share of bad calls, with their reasons in a tooltip. A large share gets the class `kind`. */
+const Share = ({ value, kind, of }) => html`
+  <span class=${value >= MANY ? kind : value ? '' : 'quiet'} title=${(value && reasons(of)) || undefined}>${share(value)}</span>`;
 
 /** Columns with the figures of an edge, a service or two zones. */
 export const FIGURES = [
   ['Calls/s', ({ callsPerSecond }) => rate(callsPerSecond), 'number'],
-  ['Failed', (figures) => html`<${Failed} of=${figures} />`, 'number'],
+  ['Failed', (figures) => html`<${Share} value=${figures.failedShare} kind="much" of=${figures} />`, 'number'],
+  ['Refused', (figures) => html`<${Share} value=${figures.refusedShare} kind="some" of=${figures} />`, 'number'],
   ['p50 ms', ({ latency }) => milliseconds(latency?.p50), 'number wide'],
   ['p95 ms', ({ latency }) => milliseconds(latency?.p95), 'number'],
   ['p99 ms', ({ latency }) => milliseconds(latency?.p99), 'number wide'],
 ];
 
-export const CALLER = ['Caller', ({ from }) => html`<a href=${to('traffic', from.workload)}>${qualified(from.workload, from.namespace)}</a>
-  ${' '}<small class="quiet">${from.zone}</small>`];
-const CALLED = ['Called', ({ mesh, to: service }) => html`<${Service} mesh=${mesh} service=${service} />
-  ${' '}<small class="quiet"><span class="wide">${service.port} </span>${service.zone}</small>`];
+/** Says how the bad calls of an edge ended, and links to the page Why. */
+function Trouble({ edge }) {
+  const why = whyOf(edge);
+  return Math.max(edge.failedShare, edge.refusedShare) >= MANY && html`<div class="trouble">${reasons(edge)} ${why && html`<a href=${why}>Why?</a>`}</div>`;
+}
 
-const edgeKey = ({ mesh, from, to: service }) => [from.zone, from.namespace, from.workload, keyOf(mesh, service), service.port].join(' ');
+const Caller = ({ from }) => html`<a href=${to('traffic', from.workload)}>${qualified(from.workload, from.namespace)}</a>
+  ${' '}<small class="quiet">${from.zone}</small>`;
+
+/** The column of the caller, for a table about one service. */
+export const CALLER = ['Caller', (edge) => html`<${Caller} from=${edge.from} /><${Trouble} edge=${edge} />`];
+const PAIR = [
+  ['Caller', Caller],
+  ['Called', (edge) => html`<${Service} mesh=${edge.mesh} service=${edge.to} />
+    ${' '}<small class="quiet"><span class="wide">${edge.to.port} </span>${edge.to.zone}</small><${Trouble} edge=${edge} />`],
+];
+
+/** Identifies an edge. */
+export const edgeKey = ({ mesh, from, to: service }) => [from.zone, from.namespace, from.workload, keyOf(mesh, service), service.port].join(' ');
 
 /**
  * A table of edges. Rows keep their places while somebody points at them or is in them with the keyboard. Their numbers stay new. `what`: what the rows are
@@ -42,6 +56,9 @@ export function EdgeTable({ rows, what, kind = '', ...rest }) {
   const steady = kept.current.rows.length ? kept.current.rows.map((row) => newest.get(edgeKey(row)) ?? row) : rows;
   return html`<div ref=${frame}><${Table} ...${rest} kind="steady ${kind}" rows=${steady} keyOf=${edgeKey} /></div>`;
 }
+
+/** A table of edges that names both sides. */
+export const EdgePairs = (table) => html`<${EdgeTable} kind="pairs" columns=${[...PAIR, ...FIGURES]} ...${table} />`;
 
 const SORTS = [['worst', 'worst first'], ['calls', 'most calls first'], ['slowest', 'slowest first']];
 
@@ -67,7 +84,7 @@ export function Edges({ picture, path, query, choose, search: { text, write, wan
       <${Choice} name="Order" options=${SORTS} value=${query.get('sort')} choose=${choose} />
     </p>
     <${Problem} error=${error} />
-    <${EdgeTable} kind="pairs" labelled="edges" columns=${[CALLER, CALLED, ...FIGURES]} rows=${rows} what=${what}
+    <${EdgePairs} labelled="edges" rows=${rows} what=${what}
       empty="Nobody with such a name calls or is called." />
     <p class="quiet">${count(rows.length)} of ${count(wanted ? found.length : edgeCount)}
       ${isPart && `, found in the first ${count(edges.length)} edges. Write a whole name to search all.`}

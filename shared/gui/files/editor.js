@@ -34,7 +34,7 @@ export function Editor({ text: given, read }) {
   const aborts = abortsRollout(answer);
   const isSeen = aborts || (answer?.dryRun && answer.changes.length > 0);
   return html`
-    <textarea spellcheck="false" aria-label="YAML" rows=${Math.min(40, text.split('\n').length + 2)} value=${text} onInput=${edit}></textarea>
+    <textarea spellcheck=${false} aria-label="YAML" rows=${Math.min(40, text.split('\n').length + 2)} value=${text} onInput=${edit}></textarea>
     <p class="tools">
       <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true)}>Show what would change<//>
       <${Button} isBusy=${isBusy} disabled=${!text.trim()} onClick=${() => run(true, true)}>Show what proxies would get<//>
@@ -59,6 +59,6 @@ spec:
       default: {idleTimeout: 1h}
 `;
 
-export const Apply = () => html`<h1>Add or change resources</h1>
-  <p>YAML, several documents separated by <code>---</code>: all of them are applied, or none.</p>
+export const Apply = () => html`<h1>Apply</h1>
+  <p>Add or change resources in YAML. Separate documents by <code>---</code>. Ursa applies all of them, or none.</p>
   <${Editor} text=${EXAMPLE} />`;

@@ -1,39 +1,37 @@
-// Whether a zone or a proxy works, from what the control plane knows of it.
+// Shows the state that the control plane gives a zone, a proxy or a service. The pages do not judge these themselves.
 import { html } from './preact.js';
-import { Ago, Badge } from './parts.js';
+import { useLive } from './live.js';
+import { Ago, Badge, Words } from './parts.js';
 
-/** The newest connection of an insight. `isOpen`: it still is. */
-export function connection(insight) {
+/** The control plane reads every proxy for a verdict. The page waits this many milliseconds between two requests. */
+const PAUSE = 4_000;
+
+const COLOURS = { online: 'good', degraded: 'fair', failing: 'bad', offline: 'bad' };
+const WORST_FIRST = ['failing', 'offline', 'degraded', 'unknown'];
+
+/** Returns the class that colours a state. */
+export const colourOf = (state) => COLOURS[state] ?? 'quiet';
+
+/** Whether a state is a fault. */
+export const isFault = (state) => ['fair', 'bad'].includes(colourOf(state));
+
+/** Returns the place of a state in a list that begins with the worst. */
+export const rankOf = (state) => (WORST_FIRST.includes(state) ? WORST_FIRST.indexOf(state) : WORST_FIRST.length);
+
+const inMesh = (mesh) => (mesh ? `?mesh=${encodeURIComponent(mesh)}` : '');
+
+/** Polls `GET /_health` for one mesh, or for all. */
+export const useReport = (mesh) => useLive(`/_health${inMesh(mesh)}`, { pause: PAUSE });
+
+/** Polls `GET /_health/services` for one mesh, or for all. */
+export const useServices = (mesh) => useLive(`/_health/services${inMesh(mesh)}`, { pause: PAUSE });
+
+/** Returns the newest connection of a proxy's or a zone's insight. */
+export function lastConnection(insight) {
   const all = insight?.subscriptions ?? [];
-  const open = all.findLast((one) => one.connectTime && !one.disconnectTime);
-  return { last: open ?? all.at(-1), isOpen: Boolean(open) };
+  return all.findLast((one) => one.connectTime && !one.disconnectTime) ?? all.at(-1);
 }
 
-/** The inbounds and listeners that take no calls, and how many there are. */
-function closed({ networking = {} }) {
-  const places = [...(networking.inbound ?? []), ...(networking.listeners ?? [])];
-  const unready = places.filter((place) => place.state === 'NotReady' || place.health?.ready === false);
-  return { unready, all: places.length };
-}
-
-export function proxyHealth({ dataplane = {}, dataplaneInsight, lost }) {
-  if (lost) return { kind: 'bad', word: 'offline', why: html`lost <${Ago} time=${lost.time} />: ${lost.message}` };
-  const { last, isOpen } = connection(dataplaneInsight);
-  if (!isOpen) return { kind: 'bad', word: 'offline', why: last ? 'its connection ended' : 'it was never connected' };
-  const { unready, all } = closed(dataplane);
-  const ends = dataplaneInsight.mTLS?.certificateExpirationTime;
-  const reasons = unready.map((place) => `port ${place.port} is not ready`);
-  if (ends && Date.parse(ends) < Date.now()) reasons.push('its certificate has expired');
-  if (!reasons.length) return { kind: 'good', word: 'online', why: '' };
-  const isClosed = all > 0 && unready.length === all;
-  return { kind: isClosed ? 'bad' : 'fair', word: isClosed ? 'offline' : 'degraded', why: reasons.join(', ') };
-}
-
-export function zoneHealth({ zone = {}, zoneInsight }) {
-  if (zone.enabled === false) return { kind: 'quiet', word: 'disabled', why: '' };
-  const { last, isOpen } = connection(zoneInsight);
-  if (isOpen) return { kind: 'good', word: 'online', why: '' };
-  return { kind: 'bad', word: 'offline', why: last ? 'its connection ended' : 'it was never connected' };
-}
-
-export const Health = ({ of: { kind, word, why } }) => html`<${Badge} kind=${kind}>${word}<//>${why && html` ${why}`}`;
+/** Shows a state, its reason, and how long ago the reason came about. */
+export const Health = ({ of: { state = 'unknown', reason, since } = {} }) => html`<${Badge} kind=${colourOf(state)}>${state}<//>
+  ${reason && html` <${Words} text=${reason} />`}${since && html` <${Ago} time=${since} />`}`;

@@ -1,24 +1,16 @@
 // What each revision changed, who did it, and the ways back.
 import { html, useState } from './preact.js';
 import { get, nextOf } from './api.js';
-import { Changes, nameOf } from './difference.js';
+import { Changes } from './difference.js';
 import { Skippable } from './keyboard.js';
+import { plural } from './numbers.js';
 import { Ago, Problem, to, useAnswer } from './parts.js';
-import { useRevision } from './revisions.js';
+import { describe, isGenerated, useRevision } from './revisions.js';
 import { RollBack, TakeBack } from './rollback.js';
+import { dateAndClock } from './times.js';
 
-/** Revisions of a page, and changes that are named in a line. */
-const SIZE = 50;
-const NAMED = 3;
-
-const VERBS = { create: 'made', update: 'changed', delete: 'deleted' };
-
-/** "changed MeshTimeout x, made MeshRetry y and 3 more" */
-function named(changes) {
-  const names = changes.slice(0, NAMED).map((change) => `${VERBS[change.operation] ?? change.operation} ${nameOf(change)}`);
-  const more = changes.length - NAMED;
-  return names.join(', ') + (more > 0 ? ` and ${more} more` : '');
-}
+/** The number of revisions in one request. */
+const SIZE = 200;
 
 /** The difference that a revision made, and the ways back. `only`: `{type, mesh, name}` of the resource that the page is about. */
 function Details({ revision, history, only }) {
@@ -41,8 +33,8 @@ function Entry({ entry, history, only }) {
   const { revision, time, actor, changes } = entry;
   return html`<li>
     <button class="entry" aria-expanded=${isOpen} onClick=${() => open(!isOpen)}>
-      <span class="number">${revision}</span> <span>${new Date(time).toLocaleString()}</span>
-      ${' '}<span class="actor">${actor}</span> <span class="what">${named(changes)}</span>
+      <span class="number">${revision}</span> <span>${dateAndClock(time)}</span>
+      ${' '}<span class="actor">${actor}</span> <span class="what">${describe(changes)}</span>
     </button>
     ${isOpen && html`<${Details} revision=${revision} history=${history} only=${only} />`}
   </li>`;
@@ -53,22 +45,34 @@ export function Revision({ revision }) {
   const { answer } = useRevision({ revision });
   return html`<p class="quiet"><a href="#/history">History</a></p>
     <h1>Revision ${revision}</h1>
-    ${answer?.time && html`<p>${answer.actor && `${answer.actor}, `}${new Date(answer.time).toLocaleString()}, <${Ago} time=${answer.time} /></p>`}
+    ${answer?.time && html`<p>${answer.actor && `${answer.actor}, `}${dateAndClock(answer.time)}, <${Ago} time=${answer.time} /></p>`}
     <${Details} revision=${revision} />`;
 }
 
 /** `only`: `{type, mesh, name}` of one resource; without it, everything. */
 export function History({ only }) {
   const [pages, more] = useState([]);
+  const [text, search] = useState('');
+  const [hasGenerated, showGenerated] = useState(Boolean(only));
   const { answer, error } = useAnswer(`/_history?${new URLSearchParams({ size: SIZE, ...only })}`);
   const all = [answer, ...pages].filter(Boolean);
   // Meanwhile new revisions may have moved some from the first page to the next.
-  const entries = [...new Map(all.flatMap(({ items }) => items).map((entry) => [entry.revision, entry])).values()].filter(({ changes }) => changes.length);
+  const known = [...new Map(all.flatMap(({ items }) => items).map((entry) => [entry.revision, entry])).values()].filter(({ changes }) => changes.length);
+  const wanted = text.trim().toLowerCase();
+  const textOf = ({ revision, actor, changes }) => [revision, actor, ...changes.map((change) => describe([change]))].join(' ').toLowerCase();
+  const entries = known.filter((entry) => (hasGenerated || !isGenerated(entry)) && textOf(entry).includes(wanted));
   const next = all.length > 0 && nextOf(all.at(-1));
   return html`${only && html`<p class="quiet"><a href=${to('history')}>History of everything</a></p>`}
     <h1>History ${only && html`<span class="quiet">of ${only.type} ${only.name}</span>`}</h1>
+    <p class="tools">
+      <input type="search" placeholder="Search by user, type or name" aria-label="Search by user, type or name" size="28" value=${text}
+        onInput=${(event) => search(event.target.value)} />
+      <label><input type="checkbox" checked=${hasGenerated} onChange=${(event) => showGenerated(event.target.checked)} /> also what zones generate</label>
+      ${answer && html`<span class="quiet">${entries.length} of the newest ${plural(known.length, 'revision')}</span>`}
+    </p>
     <${Problem} error=${error} />
-    ${answer && !entries.length && html`<p class="quiet">Nothing has changed since revision ${answer.oldest}, the oldest that is kept.</p>`}
+    ${entries.length > 0 && html`<div class="entry heads" aria-hidden="true"><span>Revision</span><span>When</span><span>Who</span><span>What</span></div>`}
+    ${answer && !known.length && html`<p class="quiet">Nothing has changed since revision ${answer.oldest}, the oldest that is kept.</p>`}
     <${Skippable} size=${entries.length} what="revisions">
       <ol class="log">${entries.map((entry) => html`<${Entry} key=${entry.revision} entry=${entry} history=${answer.history} only=${only} />`)}</ol>
     <//>

@@ -10,13 +10,13 @@ export function Skip({ target, children }) {
   return html`<a class="skip" href=${window.location.hash || '#/'} onClick=${skip}>${children}</a>`;
 }
 
-/** With more items than this, a list gets a link that skips it. */
+/** With more stops of the tab key than this, a list gets a link that skips it. */
 const LONG = 10;
 
-/** Lets the tab key pass a long list in one step. `size`: the number of its items. `what` names them. */
-export function Skippable({ size, what, children }) {
+/** Lets the tab key pass a long list in one step. `size`: the number of its items. `what` names them. `stops`: the links in each item. */
+export function Skippable({ size, what, stops = 1, children }) {
   const end = useRef(null);
-  return html`${size > LONG && html`<${Skip} target=${end}>Skip ${size} ${what}<//>`}${children}<div tabindex="-1" ref=${end}></div>`;
+  return html`${size * stops > LONG && html`<${Skip} target=${end}>Skip ${size} ${what}<//>`}${children}<div tabindex="-1" ref=${end}></div>`;
 }
 
 /** A button that ignores clicks while `isBusy`. It keeps the focus, which a disabled button loses. */

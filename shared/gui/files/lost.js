@@ -1,14 +1,15 @@
 // Reads the proxies that died in the last day and did not come back. Their Dataplanes no longer exist.
 import { listPath, useAnswer, withoutHash } from './parts.js';
 
-/** Returns `{lost, total, error}`. Each item of `lost` looks like a Dataplane in a list, with `lost: {time, message}`. The newest comes first. */
+/** Returns `{lost, total, error}`. Each item of `lost` looks like a Dataplane in a list, with `lost: {time}`. The newest comes first. */
 export function useLost(mesh) {
   const { answer, error } = useAnswer(`${listPath(mesh, 'dataplanes')}/_lost`);
   const items = (answer?.items ?? []).toSorted((a, b) => Date.parse(b.time) - Date.parse(a.time));
   const lost = items.map(({ zone, time, message, ...key }) => ({
     ...key,
     labels: { 'kuma.io/zone': zone, 'kuma.io/display-name': withoutHash(key.name) },
-    lost: { time, message },
+    lost: { time },
+    health: { state: 'offline', reason: `${message}; lost`, since: time },
   }));
   // An older control plane does not have this route.
   return { lost, total: answer?.total ?? 0, error: error?.status === 404 ? undefined : error };

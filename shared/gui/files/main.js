@@ -2,31 +2,22 @@
 import { html, render, useEffect, useRef, useState } from './preact.js';
 import { followEvents, onTrouble, token } from './api.js';
 import { Apply } from './editor.js';
+import { AllEvents } from './events.js';
 import { History, Revision } from './history.js';
 import { Skip } from './keyboard.js';
 import { Collection } from './lists.js';
+import { MeshMap } from './map.js';
+import { Menu, titleOfPage } from './menu.js';
 import { Mesh, Meshes } from './mesh.js';
 import { Nodes, Overview } from './overview.js';
-import { Events, useAnswer, withoutHash } from './parts.js';
+import { useAnswer } from './parts.js';
+import { Policies } from './policies.js';
 import { ByKri, Resource } from './resource.js';
-import { Rollouts } from './rollouts.js';
+import { Rollout, Rollouts } from './rollouts.js';
+import { clock } from './times.js';
 import { Traffic } from './traffic.js';
 import { Why } from './why.js';
 import { Zone, Zones } from './zones.js';
-
-const MENU = [
-  ['', 'Overview'], ['traffic', 'Traffic'], ['zones', 'Zones'], ['meshes', 'Meshes'], ['meshservices', 'Services'], ['dataplanes', 'Proxies'],
-  ['rollouts', 'Rollouts'], ['history', 'History'], ['events', 'Events'], ['apply', 'Apply'],
-];
-
-/** `subject`: the kind, mesh and name of one subject, or empty for all events. */
-function AllEvents({ subject }) {
-  const [type, choose] = useState('');
-  const only = subject.length ? `&subject=${subject.map(encodeURIComponent).join('/')}` : '';
-  return html`<h1>Events ${only && html`<span class="quiet">of ${subject[0]} ${withoutHash(subject.at(-1))}</span>`}</h1>
-    <p class="tools"><label><input type="checkbox" checked=${type} onChange=${(event) => choose(event.target.checked ? '&type=Warning' : '')} /> only warnings</label></p>
-    <${Events} query=${`size=100${type}${only}`} />`;
-}
 
 function Login() {
   const [text, write] = useState('');
@@ -58,6 +49,9 @@ function page(address) {
   if (first === 'nodes') return html`<${Nodes} />`;
   if (first === 'events') return html`<${AllEvents} subject=${address.slice(1)} />`;
   if (first === 'apply') return html`<${Apply} />`;
+  if (first === 'map') return html`<${MeshMap} wanted=${second} />`;
+  if (first === 'why') return html`<${Why} />`;
+  if (first === 'policies') return html`<${Policies} />`;
   if (first === 'traffic') return html`<${Traffic} searched=${second} />`;
   if (first === 'rollouts') return html`<${Rollouts} />`;
   if (first === 'history') return past(address.slice(1));
@@ -65,6 +59,7 @@ function page(address) {
   if (first === 'zones') return second ? html`<${Zone} name=${second} />` : html`<${Zones} />`;
   if (first !== 'meshes') return second ? html`<${Resource} path=${path} collection=${first} />` : html`<${Collection} collection=${first} />`;
   if (third === '_why') return html`<${Why} mesh=${second} caller=${fourth} service=${fifth} />`;
+  if (third === 'rollouts' && fourth) return html`<${Rollout} mesh=${second} name=${fourth} />`;
   if (fourth) return html`<${Resource} path=${path} collection=${third} />`;
   if (third) return html`<${Collection} mesh=${second} collection=${third} />`;
   return second ? html`<${Mesh} name=${second} />` : html`<${Meshes} />`;
@@ -81,7 +76,7 @@ function Who() {
 function Trouble() {
   const [trouble, set] = useState(null);
   useEffect(() => onTrouble(set), []);
-  return trouble && html`<div class="problem" role="alert">${trouble.what} This began at ${trouble.since.toLocaleTimeString()}.</div>`;
+  return trouble && html`<div class="problem" role="alert">${trouble.what} This began at ${clock(trouble.since)}.</div>`;
 }
 
 const address = () => window.location.hash.replace(/^#?\/?/, '').split('/').filter(Boolean).map(decodeURIComponent);
@@ -92,8 +87,7 @@ function App() {
   const main = useRef(null);
   const first = useRef(shown);
   const plane = site?.zone ? `zone ${site.zone}` : 'global';
-  const menu = MENU.filter(([path]) => !['zones', 'rollouts'].includes(path) || !site?.zone);
-  document.title = [shown.at(-1), 'Ursa', site && plane].filter(Boolean).join(' · ');
+  document.title = [titleOfPage(shown), 'Ursa', site && plane].filter(Boolean).join(' · ');
   useEffect(() => {
     const move = () => {
       show(address());
@@ -108,7 +102,7 @@ function App() {
     <header>
       <${Skip} target=${main}>Skip to content<//>
       <a class="brand" href="#/"><img src="icon.svg" alt="" width="24" height="24" /> Ursa <span class="quiet">${site && plane}</span></a>
-      <nav>${menu.map(([path, title]) => html`<a href=${`#/${path}`} aria-current=${(shown[0] ?? '') === path ? 'page' : undefined}>${title}</a>`)}</nav>
+      <${Menu} address=${shown} isZone=${Boolean(site?.zone)} />
       <span class="who"><${Who} /></span>
     </header>
     <${Trouble} />

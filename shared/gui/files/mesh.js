@@ -1,6 +1,8 @@
 // A mesh: what lives in it, by type.
 import { html } from './preact.js';
-import { Events, Shown, Table, to, useAnswer } from './parts.js';
+import { Events } from './events.js';
+import { headingOf } from './lists.js';
+import { Shown, Table, to, useAnswer } from './parts.js';
 
 /** Types that people look for first. */
 const FIRST = ['MeshService', 'MeshMultiZoneService', 'MeshExternalService', 'Dataplane', 'Workload'];
@@ -19,7 +21,7 @@ function Kinds({ mesh }) {
   const policies = inMesh.filter((kind) => kind.policy);
   const others = inMesh.filter((kind) => !kind.policy && !first.includes(kind) && count(kind));
   const columns = [
-    ['Type', (kind) => html`<a href=${to('meshes', mesh, kind.path)}>${kind.pluralDisplayName}</a>`],
+    ['Type', (kind) => html`<a href=${to('meshes', mesh, kind.path)}>${headingOf(kind.path, kind)}</a>`],
     ['Number', count],
   ];
   return html`<div class="columns">

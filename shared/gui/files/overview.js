@@ -1,14 +1,15 @@
 // The first page: how the mesh is, what needs attention, and what happened last.
 import { html } from './preact.js';
-import { AlarmLines, kindOf } from './alarms.js';
+import { AlarmLines, kindOf, useAlarms } from './alarms.js';
+import { Events } from './events.js';
+import { colourOf, isFault, rankOf, useReport, useServices } from './health.js';
 import { useLost } from './lost.js';
-import { count, rate, share } from './numbers.js';
-import { Events, Missing, Problem, Shown, Table, to, useAnswer } from './parts.js';
+import { count, isFailing, isRefusing, rate, share } from './numbers.js';
+import { Problem, Shown, Table, to, useAnswer } from './parts.js';
 import { RolloutLines } from './rollouts.js';
-import { useStates, useUnwell } from './states.js';
+import { Findings, Headline } from './verdict.js';
 
-function Card({ title, href, count: { total = 0, online = total } = {}, note }) {
-  const kind = online < total ? 'fair' : 'good';
+function Card({ title, href, count: { total = 0, online = total } = {}, note, kind = online < total ? 'fair' : 'good' }) {
   return html`<a class="card ${kind}" href=${href}><h2>${title}</h2><strong>${count(online)}</strong> ${total !== online && html`
     <span class="whole">of ${count(total)}</span>`}<p>${note}</p></a>`;
 }
@@ -23,24 +24,26 @@ function ControlPlane() {
     note=${answer.quorum ? `nodes, at revision ${answer.revision}` : 'nodes: no majority, nothing can be changed'} />`;
 }
 
-/** Calls of the last minute. Without any, it says nothing. */
-function Traffic({ alarms = [], total }) {
-  if (!total) return null;
-  const { callsPerSecond, failedShare } = total;
-  return html`<a class="card ${kindOf(alarms)}" href="#/traffic"><h2>Traffic</h2>
-    <strong>${rate(callsPerSecond)}</strong><p>calls/s, ${share(failedShare)} fail</p></a>`;
+/** Sums the calls of the last minute. `figures`: the traffic of each service. */
+function Traffic({ alarms = [], figures }) {
+  const sum = (field) => figures.reduce((all, one) => all + one[field], 0);
+  const calls = sum('calls');
+  const part = (field) => html`<span class="whole">${share(sum(field) / calls)} ${field}</span>`;
+  const isBad = figures.some((one) => isFailing(one) || isRefusing(one));
+  return calls > 0 && html`<a class="card ${isBad && !alarms.length ? 'fair' : kindOf(alarms)}" href="#/traffic"><h2>Traffic</h2>
+    <strong>${rate(sum('callsPerSecond'))}</strong><p>calls/s, ${part('failed')}${sum('refused') > 0 && html`, ${part('refused')}`}</p></a>`;
 }
 
 /** A lost proxy counts as offline. `lost`: the number of these. */
 const Proxies = ({ count: { online, total }, lost }) => html`<${Card} title="Proxies" href="#/dataplanes" count=${{ online, total: total + lost }}
   note=${lost ? `online, ${count(lost)} lost in the last day` : 'online'} />`;
 
-/** Counts the services whose calls and proxies are well. */
-function Services({ total, healthOf }) {
-  const unwell = useUnwell('', 'meshservices', healthOf);
-  const kinds = Map.groupBy(unwell ?? [], (service) => healthOf(service).word);
-  const note = unwell ? ['well', ...[...kinds].map(([word, { length }]) => `${count(length)} ${word}`)].join(', ') : 'in all';
-  return html`<${Card} title="Services" href="#/meshservices" count=${{ total, online: Math.max(0, total - (unwell?.length ?? 0)) }} note=${note} />`;
+/** Counts zones or services by their states. `items` have a `state`. */
+function States({ title, href, items }) {
+  const unwell = items.filter(({ state }) => isFault(state) || state === 'unknown').toSorted((a, b) => rankOf(a.state) - rankOf(b.state));
+  const note = ['well', ...[...Map.groupBy(unwell, ({ state }) => state)].map(([state, { length }]) => `${count(length)} ${state}`)].join(', ');
+  return html`<${Card} title=${title} href=${href} count=${{ total: items.length, online: items.length - unwell.length }} note=${note}
+    kind=${colourOf(unwell[0]?.state ?? 'online')} />`;
 }
 
 /** `lost`: the lost proxies of all meshes. */
@@ -59,20 +62,24 @@ export function Overview() {
   // A zone knows nothing of the others' control planes and proxies.
   const { answer: site } = useAnswer('/');
   const isGlobal = site?.mode === 'global';
-  const { alarms, missing, error, total, healthOf } = useStates();
+  const { alarms, error } = useAlarms();
+  const report = useReport();
+  const { answer: services } = useServices();
+  const figures = services?.items.map(({ traffic }) => traffic).filter(Boolean) ?? [];
   const { lost, total: lostCount, error: failure } = useLost();
   return html`<h1>Overview</h1>
-    <${Problem} error=${error ?? failure} />
+    <${Problem} error=${report.error ?? error ?? failure} />
+    <${Headline} report=${report} />
     <${AlarmLines} alarms=${alarms} />
-    ${isGlobal && html`<${RolloutLines} />`}
-    <${Missing} missing=${missing} />
-    <${Shown} path="/global-insight">${({ zones, dataplanes, services, policies }) => html`<div class="cards">
-      <${Traffic} alarms=${alarms} total=${total} />
+    <${Findings} report=${report} alarms=${alarms} />
+    <${RolloutLines} />
+    <${Shown} path="/global-insight">${({ dataplanes, policies }) => html`<div class="cards">
+      <${Traffic} alarms=${alarms} figures=${figures} />
       <${ControlPlane} />
-      ${isGlobal && html`<${Card} title="Zones" href="#/zones" count=${zones.controlPlanes} note="connected" />`}
+      ${isGlobal && report.answer && html`<${States} title="Zones" href="#/zones" items=${report.answer.zones} />`}
       <${Proxies} count=${dataplanes.standard} lost=${lostCount} />
-      <${Services} total=${services.internal.total} healthOf=${healthOf} />
-      <${Card} title="Policies" href="#/meshes" count=${{ total: policies.total }} note="in all meshes" />
+      ${services && html`<${States} title="Services" href="#/services" items=${services.items} />`}
+      <${Card} title="Policies" href="#/policies" count=${{ total: policies.total }} note="in all meshes" />
     </div>`}<//>
     <h2>Meshes</h2>
     <${Shown} path="/mesh-insights">${({ items }) => html`<${Table} columns=${meshColumns(lost)} rows=${items} empty="There is no mesh yet." />`}<//>
@@ -84,12 +91,12 @@ export function Overview() {
 }
 
 const NODES = [
-  ['Node', (node) => `${node.id}${node.thisNode ? ' (this one)' : ''}`],
+  ['Node', (node) => `Node ${node.id}${node.thisNode ? ' (this one)' : ''}`],
   ['Address', (node) => node.address],
   ['Role', (node) => node.role],
-  ['Revision', (node) => node.revision],
-  ['Problem', (node) => (node.healthy ? '' : node.problem ?? 'it does not answer')],
+  ['Revision', (node) => node.revision, 'number'],
+  ['Problem', (node) => (node.healthy ? '' : node.problem ?? 'it does not answer'), 'long'],
 ];
 
 export const Nodes = () => html`<h1>Nodes of this control plane</h1>
-  <${Shown} path="/cluster">${({ members }) => html`<${Table} columns=${NODES} rows=${members ?? []} />`}<//>`;
+  <${Shown} path="/cluster">${({ members }) => html`<${Table} kind="list" columns=${NODES} rows=${members ?? []} />`}<//>`;

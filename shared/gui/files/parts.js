@@ -3,6 +3,7 @@ import { html, useEffect, useRef, useState } from './preact.js';
 import { Refusal, get, nextOf, onChange } from './api.js';
 import { Skippable } from './keyboard.js';
 import { count } from './numbers.js';
+import { dateAndClock, moment } from './times.js';
 
 /** Address of a page. It mirrors the path of the API that the page shows. */
 export const to = (...segments) => `#/${segments.map(encodeURIComponent).join('/')}`;
@@ -11,18 +12,19 @@ export const to = (...segments) => `#/${segments.map(encodeURIComponent).join('/
 export const listPath = (mesh, collection) => `/${mesh ? `meshes/${encodeURIComponent(mesh)}/` : ''}${collection}`;
 
 export const nameOf = (resource) => resource.labels?.['kuma.io/display-name'] ?? resource.name;
+export const namespaceOf = (resource) => resource.labels?.['k8s.kuma.io/namespace'] ?? '';
 export const zoneOf = (resource) => resource.labels?.['kuma.io/zone'] ?? '';
 
 /** Whether resources of a type can be written here. A zone below a global control plane calls all policies read-only, and yet takes its own. */
 export const isWritable = (kind) => Boolean(kind && (!kind.readOnly || kind.policy));
 
-/** The answer at `path`, read again after each change. `null`: nothing is asked. */
-export function useAnswer(path) {
+/** The answer at `path`, read again after each change. `null`: nothing is asked. `reader` makes the request. */
+export function useAnswer(path, reader = get) {
   const [state, set] = useState({});
   useEffect(() => {
     if (!path) return undefined;
     let isShown = true;
-    const read = () => get(path).then(
+    const read = () => reader(path).then(
       (answer) => isShown && set({ path, answer }),
       // What is known stays on the page.
       (error) => isShown && set((old) => ({ path, answer: old.path === path ? old.answer : undefined, error })),
@@ -45,13 +47,23 @@ export function Problem({ error }) {
 }
 
 /** A page that shows one answer: `children` makes it. */
-export function Shown({ path, children }) {
-  const { answer, error } = useAnswer(path);
+export function Shown({ path, reader, children }) {
+  const { answer, error } = useAnswer(path, reader);
   return html`<${Problem} error=${error} />${answer ? children(answer) : !error && html`<p class="quiet">Loading…</p>`}`;
 }
 
 /** A word with a colour: `good`, `fair`, `bad` or `quiet`. */
 export const Badge = ({ kind, children }) => html`<span class="badge ${kind}">${children}</span>`;
+
+/** Matches code between backticks, and a time in RFC 3339. */
+const MARKED = /(`[^`]+`|\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z)/;
+
+/** Shows a text of the control plane, with its code as code and its times as local times. */
+export const Words = ({ text = '' }) => text.split(MARKED).map((part, at) => {
+  if (at % 2 === 0) return part;
+  if (part.startsWith('`')) return html`<code>${part.slice(1, -1)}</code>`;
+  return Number.isNaN(Date.parse(part)) ? part : html`<time datetime=${part} title=${part}>${moment(part)}</time>`;
+});
 
 /** Buttons of which one is pressed. `options`: a value and a title for each. */
 export const Choice = ({ name, options, value, choose }) => html`<span class="choice" role="group" aria-label=${name}>${options.map(([option, title]) => html`
@@ -68,7 +80,7 @@ export function Ago({ time }) {
   if (!time) return null;
   const seconds = Math.max(0, Math.round((Date.now() - Date.parse(time)) / 1000));
   const [size, unit] = STEPS.find(([step]) => seconds >= step) ?? [1, 's'];
-  return html`<time datetime=${time} title=${new Date(time).toLocaleString()}>${Math.floor(seconds / size)} ${unit} ago</time>`;
+  return html`<time datetime=${time} title=${dateAndClock(time)}>${Math.floor(seconds / size)} ${unit} ago</time>`;
 }
 
 /** The frame of a table. If the table is too wide, the frame takes the focus, so that the arrow keys scroll it. */
@@ -84,12 +96,17 @@ export function Scroll({ children }) {
   return html`<div class="scroll" ref=${frame} tabindex=${isWide ? 0 : undefined}>${children}</div>`;
 }
 
-/** `columns`: a heading, what makes a cell from a row, and the cells' class if they have one. `labelled`: id of the heading that names the table. */
-export function Table({ columns, rows, keyOf, kind, labelled, empty = 'There is nothing here.' }) {
+/**
+ * Shows a table. A column has a heading and a function that makes a cell from a row. It may have a class, and a test that at least one row must pass for
+ * the column to appear. `labelled`: the id of the heading that names the table.
+ */
+export function Table({ columns: all, rows, keyOf, kind, labelled, empty = 'There is nothing here.' }) {
   if (!rows.length) return html`<p class="quiet">${empty}</p>`;
+  const columns = all.filter(([, , , isNeeded]) => !isNeeded || rows.some(isNeeded));
   return html`<${Skippable} size=${rows.length} what="rows"><${Scroll}><table class=${kind} aria-labelledby=${labelled}>
     <thead><tr>${columns.map(([heading, , type]) => html`<th scope="col" class=${type}>${heading}</th>`)}</tr></thead>
-    <tbody>${rows.map((row) => html`<tr key=${keyOf?.(row)}>${columns.map(([, cell, type]) => html`<td class=${type}>${cell(row)}</td>`)}</tr>`)}</tbody>
+    <tbody>${rows.map((row) => html`<tr key=${keyOf?.(row)}>${columns.map(([heading, cell, type]) => html`
+      <td class=${type} data-heading=${heading}>${cell(row)}</td>`)}</tr>`)}</tbody>
   </table><//><//>`;
 }
 
@@ -130,43 +147,30 @@ export function List({ path, columns, empty, urgent = [], note }) {
     ${next && html`<p><button onClick=${() => get(next).then((page) => more([...pages, page]))}>Show more</button></p>`}`;
 }
 
+/** Shows rows that the page has in full, with a search field. `textOf` returns the searched text of a row. `children`: more tools. */
+export function LocalList({ rows, textOf, note, empty, children, ...table }) {
+  const [text, search] = useState('');
+  const [size, grow] = useState(SIZE);
+  const wanted = text.trim().toLowerCase();
+  const found = rows.filter((row) => textOf(row).toLowerCase().includes(wanted));
+  return html`<p class="tools">
+      <input type="search" placeholder="Search" aria-label="Search the list" value=${text} onInput=${(event) => search(event.target.value)} />
+      ${children}<span class="quiet">${wanted && `${count(found.length)} of `}${count(rows.length)} in all${note}</span></p>
+    <${Table} kind="list" ...${table} rows=${found.slice(0, size)} empty=${wanted ? 'Nothing matches this text.' : empty} />
+    ${found.length > size && html`<p><button onClick=${() => grow(size * 4)}>Show more</button></p>`}`;
+}
+
 /** Names and values below each other; those without a value are left out. */
 export const Facts = ({ facts }) => html`<dl>${facts
   .filter(([, value]) => value !== undefined && value !== null && value !== '')
   .map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
 
-const GLOBAL_PATHS = { Zone: 'zones', Mesh: 'meshes' };
-
 /** What a zone has made has a hash behind its name at the global control plane (`shared/model/src/hash.rs`). */
 const SUFFIX = /-[24-9b-df-hj-np-tv-xz]{16}$/;
 export const withoutHash = (name) => name.replace(SUFFIX, '');
 
-/** What an event is about, with a link where there is a page for it. */
-function Subject({ subject, paths }) {
-  const { kind, mesh, name } = subject;
-  const path = GLOBAL_PATHS[kind] ?? paths[kind];
-  const text = `${kind} ${withoutHash(name ?? '')}`;
-  if (!path || !name) return text;
-  return html`<a href=${mesh ? to('meshes', mesh, path, name) : to(path, name)}>${text}</a>`;
-}
-
-/** Events, newest first. `query`: the API's parameters. */
-export function Events({ query, empty = 'Nothing has happened.' }) {
-  const paths = usePaths();
-  const columns = [
-    ['When', (event) => html`<${Ago} time=${event.time} />`],
-    ['What', (event) => html`${event.type === 'Warning' && html`<${Badge} kind="bad">warning<//> `}${event.reason}
-      ${event.count > 1 && html` <span class="quiet">${event.count}×</span>`}`, 'whole'],
-    ['About', (event) => html`<${Subject} subject=${event.subject} paths=${paths} />`],
-    ['Zone', (event) => event.zone],
-    ['Message', (event) => event.message, 'long'],
-  ];
-  return html`<${Shown} path=${`/events?${query}`}>${({ items }) => html`
-    <${Table} kind="list" columns=${columns} rows=${items} keyOf=${({ id }) => id} empty=${empty} />`}<//>`;
-}
-
 /** Paths of the API by type of resource. */
-function usePaths() {
+export function usePaths() {
   const { answer } = useAnswer('/_resources');
   return Object.fromEntries((answer?.resources ?? []).map(({ name, path }) => [name, path]));
 }

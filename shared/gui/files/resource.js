@@ -1,16 +1,21 @@
 // A resource: what it says, what it is about, and what happened to it.
 import { html, useState } from './preact.js';
 import { apply, getText, read } from './api.js';
-import { Callers, ServiceState, ServiceTimeline } from './callers.js';
+import { Callers, ProxyCalls, ServiceState, ServiceTimeline } from './callers.js';
 import { Conditions } from './conditions.js';
 import { Editor } from './editor.js';
-import { Health, connection, proxyHealth } from './health.js';
-import { Ago, Events, Facts, Problem, Shown, Table, isWritable, nameOf, to, useAnswer, zoneOf } from './parts.js';
+import { Events } from './events.js';
+import { Health, lastConnection } from './health.js';
+import { NAMESPACE, headingOf } from './lists.js';
+import { Ago, Facts, Problem, Shown, Table, isWritable, nameOf, namespaceOf, to, useAnswer, usePaths, zoneOf } from './parts.js';
+import { RolloutLines } from './rollouts.js';
 import { collectionOf, isService } from './services.js';
+import { dateAndClock } from './times.js';
 import { toYaml, written } from './yaml.js';
 
 const PROXY = [
   ['Proxy', (proxy) => html`<a href=${to('meshes', proxy.mesh, 'dataplanes', proxy.name)}>${nameOf(proxy)}</a>`],
+  NAMESPACE,
   ['Zone', zoneOf],
 ];
 
@@ -27,8 +32,13 @@ const Hostnames = ({ path }) => html`<h2>Called by these names</h2>
 
 /** What several policies together say of a proxy. `only`: those of one type, at length. */
 function Rules({ path, title, only, empty }) {
-  // Those of an inbound have an origin each.
-  const origins = ({ origin, rules = [] }) => (origin ?? rules.flatMap((rule) => rule.origin ?? [])).map(({ resourceMeta: meta }) => nameOf(meta));
+  const paths = usePaths();
+  // Each rule of an inbound has its own origin.
+  const origins = ({ origin, rules = [] }) => {
+    const all = (origin ?? rules.flatMap((rule) => rule.origin ?? [])).map(({ resourceMeta }) => resourceMeta);
+    return [...new Map(all.map((policy) => [policy.name, policy])).values()];
+  };
+  const link = (policy) => (paths[policy.type] ? html`<a href=${to('meshes', policy.mesh, paths[policy.type], policy.name)}>${nameOf(policy)}</a>` : nameOf(policy));
   const rows = ({ type, proxyRule, toResourceRules = [], inboundRules = [] }) => [
     ...(proxyRule ? [{ type, about: 'the proxy', rule: proxyRule }] : []),
     ...inboundRules.map((rule) => ({ type, about: `incoming, port ${rule.inbound?.port ?? ''}`, rule })),
@@ -39,11 +49,11 @@ function Rules({ path, title, only, empty }) {
     return toYaml(all.length === 1 ? all[0] : all);
   };
   return html`<h2>${title}</h2>
-    <${Shown} path=${`${path}/_rules`}>${({ rules }) => html`<${Table} rows=${rules.filter(({ type }) => !only || type === only).flatMap(rows)} empty=${empty} columns=${[
+    <${Shown} path=${`${path}/_rules`}>${({ rules }) => html`<${Table} kind="list" rows=${rules.filter(({ type }) => !only || type === only).flatMap(rows)} empty=${empty} columns=${[
       ...(only ? [] : [['Type', ({ type }) => type]]),
       ['About', ({ about }) => about],
-      ['From', ({ rule }) => [...new Set(origins(rule))].join(', ')],
-      ['Rule', ({ rule }) => html`<details open=${Boolean(only)}><summary>what it says</summary><pre>${conf(rule)}</pre></details>`],
+      ['From', ({ rule }) => origins(rule).map((policy, at) => html`${at > 0 && ', '}${link(policy)}`)],
+      ['Rule', ({ rule }) => html`<details open=${Boolean(only)}><summary>what it says</summary><pre>${conf(rule)}</pre></details>`, 'long'],
     ]} />`}<//>`;
 }
 
@@ -68,12 +78,12 @@ function Envoy({ path }) {
 
 /** How a proxy is. */
 const Proxy = ({ path }) => html`<${Shown} path=${`${path}/_overview`}>${(proxy) => {
-  const { last } = connection(proxy.dataplaneInsight);
+  const last = lastConnection(proxy.dataplaneInsight);
   const { mTLS } = proxy.dataplaneInsight ?? {};
   return html`<${Facts} facts=${[
-    ['Status', html`<${Health} of=${proxyHealth(proxy)} />`],
+    ['Status', html`<${Health} of=${proxy.health} />`],
     ['Connected', html`<${Ago} time=${last?.connectTime} />`],
-    ['Certificate until', mTLS?.certificateExpirationTime && new Date(mTLS.certificateExpirationTime).toLocaleString()],
+    ['Certificate until', mTLS?.certificateExpirationTime && dateAndClock(mTLS.certificateExpirationTime)],
     ['Envoy', last?.version?.envoy?.version],
   ]} />`;
 }}<//>`;
@@ -120,23 +130,24 @@ export function Resource({ path, collection }) {
     edit({ text: toYaml(written(body)), read: { revision: headers.get('ursa-revision'), history: headers.get('ursa-history') } });
   }, fail);
   return html`
-    <p class="quiet"><a href=${back}>${kind?.pluralDisplayName ?? collection}</a></p>
+    <p class="quiet"><a href=${back}>${headingOf(collection, kind)}</a></p>
     <h1>${nameOf(resource)}</h1>
     <${Problem} error=${error ?? failure} />
+    ${kind?.policy && html`<${RolloutLines} resource=${resource} />`}
     <${Conditions} of=${resource} />
     ${collection === 'dataplanes' && html`<${Proxy} path=${path} />`}
     ${isService(collection) && html`<${ServiceState} resource=${resource} />`}
     <${Facts} facts=${[
       ['Zone', zoneOf(resource)],
-      ['Namespace', resource.labels?.['k8s.kuma.io/namespace']],
+      ['Namespace', namespaceOf(resource)],
       ['Changed', html`<${Ago} time=${resource.modificationTime} />${past && html` · <a href=${past}>history</a>`}`],
       ['Made', html`<${Ago} time=${resource.creationTime} />`],
     ]} />
     ${isService(collection) && html`<${Callers} resource=${resource} /><${ServiceTimeline} resource=${resource} />`}
+    ${collection === 'dataplanes' && html`<${ProxyCalls} resource=${resource} /><${Rules} path=${path} title="Policies that apply" empty="There are none." />`}
     <h2>Definition</h2>
     ${canChange && html`<p class="tools"><button onClick=${edited ? () => edit(null) : change}>${edited ? 'Close' : 'Change'}</button> <button onClick=${remove}>Delete</button></p>`}
     ${edited ? html`<${Editor} ...${edited} />` : html`<pre>${toYaml(written(resource))}</pre>`}
-    ${collection === 'dataplanes' && html`<${Rules} path=${path} title="Policies that apply" empty="There are none." />`}
     ${collection === 'dataplanes' && html`<${Envoy} path=${path} />`}
     ${kind?.policy && html`<${Proxies} title="Proxies that it applies to" path=${`${path}/_resources/dataplanes`} />`}
     ${isService(collection) && html`<${Hostnames} path=${path} />`}

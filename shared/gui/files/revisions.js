@@ -1,6 +1,24 @@
 // What a revision changed, and who made it.
 import { useEffect, useState } from './preact.js';
 import { get, token } from './api.js';
+import { nameOf } from './difference.js';
+import { withoutHash } from './parts.js';
+
+const VERBS = { create: 'created', update: 'changed', delete: 'deleted' };
+/** Maximum number of changes that a line names. */
+const NAMED = 3;
+
+/** Describes the changes of a revision: "changed MeshTimeout x, created MeshRetry y and 3 more". */
+export function describe(changes) {
+  const names = changes.slice(0, NAMED).map((change) => `${VERBS[change.operation] ?? change.operation} ${nameOf({ ...change, name: withoutHash(change.name) })}`);
+  return names.join(', ') + (changes.length > NAMED ? ` and ${changes.length - NAMED} more` : '');
+}
+
+/** The types of resources that zones generate. */
+const GENERATED = ['Zone', 'MeshService', 'Workload', 'Dataplane', 'MeshTrust', 'MeshZoneAddress'];
+
+/** Whether an entry of `GET /_history` has only what a zone has generated. Only administrators get the `actor`. */
+export const isGenerated = ({ actor = 'zone:', changes }) => actor.startsWith('zone:') && changes.every(({ type }) => GENERATED.includes(type));
 
 /** Answers by revision and reader. A revision never changes, so that it is read once. */
 const known = new Map();

@@ -1,11 +1,12 @@
 // Changes that go to the zones in waves: how far each one is, what its calls say, and the buttons that steer it.
-import { html, useState } from './preact.js';
-import { changed, post } from './api.js';
-import { nameOf } from './difference.js';
+import { html, useEffect, useState } from './preact.js';
+import { changed, get, post } from './api.js';
+import { Changes, nameOf } from './difference.js';
+import { Events } from './events.js';
 import { Button } from './keyboard.js';
 import { useLive } from './live.js';
 import { count, milliseconds, share } from './numbers.js';
-import { Ago, Badge, Missing, Problem, Table, to, useAnswer } from './parts.js';
+import { Ago, Badge, Missing, Problem, Shown, Table, Words, to, useAnswer } from './parts.js';
 import { written } from './yaml.js';
 
 const PHASES = {
@@ -43,7 +44,28 @@ const Calls = ({ calls }) => html`
 const Waves = ({ progress: { waves, wave } }) => html`<ol class="waves">${waves.map((zones, at) => html`
   <li class=${at < wave ? 'begun' : ''} aria-current=${at + 1 === wave ? 'step' : undefined}>${zones}</li>`)}</ol>`;
 
-function Active({ rollout }) {
+/** Reads the resources that a rollout replaces. Returns its changes, each with the resource `before` and `after`. */
+async function readChanges({ mesh, spec: { changes } }) {
+  const { resources: kinds } = await get('/_resources');
+  return Promise.all(changes.map(async ({ type, name, labels, spec, replaces }) => {
+    const { path } = kinds.find((kind) => kind.name === type);
+    const stored = replaces && await get(`/meshes/${[mesh, path, name].map(encodeURIComponent).join('/')}?revision=${replaces}`);
+    const before = stored && { type, mesh, name, spec: stored.spec, labels: stored.labels };
+    return { type, mesh, name, before, after: spec && { type, mesh, name, spec, labels }, operation: spec ? (replaces ? 'update' : 'create') : 'delete' };
+  }));
+}
+
+/** Shows what a rollout changes. The changes of a rollout are fixed, so they are read once. */
+function Difference({ rollout, isShort }) {
+  const [{ changes, error }, set] = useState({});
+  useEffect(() => {
+    readChanges(rollout).then((found) => set({ changes: found }), (failure) => set({ error: failure }));
+  }, [rollout.creationTime]);
+  return html`<${Problem} error=${error} />${changes && html`<${Changes} changes=${changes} isShort=${isShort} />`}`;
+}
+
+/** The card of a rollout that runs or is paused. `children` appear above its buttons. */
+function Active({ rollout, children }) {
   const { answer: progress, error: unread } = useLive(`${pathOf(rollout)}/_progress`);
   const [{ error, isBusy, isAsking }, set] = useState({});
   const { phase, message } = rollout.status;
@@ -51,18 +73,19 @@ function Active({ rollout }) {
     set({ isBusy: true });
     post(`${pathOf(rollout)}/${action}`).then(() => set({}), (failure) => set({ error: failure })).then(changed);
   };
-  const Action = ({ action, kind, children }) => html`<${Button} class=${kind} isBusy=${isBusy} onClick=${() => steer(action)}>${children}<//>`;
+  const Action = ({ action, kind, title }) => html`<${Button} class=${kind} isBusy=${isBusy} onClick=${() => steer(action)}>${title}<//>`;
   return html`<section class="case ${PHASES[phase][0]}">
     <h3><${Link} rollout=${rollout} /> <${Phase} phase=${phase} /></h3>
     <p class="quiet">It ${what(rollout)}.</p>
     <p>${phase === 'Running' && progress?.phase === phase ? progress.summary : message}</p>
     ${progress && html`<${Waves} progress=${progress} />`}
     ${progress?.calls && html`<${Calls} calls=${progress.calls} />`}
+    ${children}
     <${Problem} error=${error ?? unread} />
     ${isAsking && html`<p role="status" class="problem warning">The next wave begins now, although this one has not passed.</p>`}
     <p class="tools steer">
-      ${Action({ action: '_abort', kind: 'main', children: 'Roll back' })}
-      ${Action(phase === 'Paused' ? { action: '_resume', children: 'Resume' } : { action: '_pause', children: 'Pause' })}
+      ${Action({ action: '_abort', kind: 'main', title: 'Roll back' })}
+      ${Action(phase === 'Paused' ? { action: '_resume', title: 'Resume' } : { action: '_pause', title: 'Pause' })}
       <${Button} isBusy=${isBusy} onClick=${() => (isAsking ? steer('_promote') : set({ isAsking: true }))}>${isAsking ? 'Promote now' : 'Promote…'}<//>
     </p>
   </section>`;
@@ -72,12 +95,12 @@ const ENDED = [
   ['Rollout', (rollout) => html`<${Link} rollout=${rollout} />`],
   ['End', (rollout) => html`<${Phase} phase=${rollout.status.phase} />`],
   ['When', (rollout) => html`<${Ago} time=${rollout.modificationTime} />`],
-  ['Why', (rollout) => rollout.status.message, 'long'],
+  ['Why', (rollout) => html`<${Words} text=${rollout.status.message} />`, 'long'],
 ];
 
 /** All rollouts, the one with the newest step first. */
-function useRollouts() {
-  const { answer, error } = useAnswer('/rollouts?size=1000');
+function useRollouts(isWanted = true) {
+  const { answer, error } = useAnswer(isWanted ? '/rollouts?size=1000' : null);
   return { error, all: answer?.items.toSorted((a, b) => Date.parse(b.modificationTime) - Date.parse(a.modificationTime)) };
 }
 
@@ -88,16 +111,29 @@ export function Rollouts() {
     <${Problem} error=${error} />
     ${all && html`<h2>Now</h2>
       ${!active.length && html`<p>No rollout is running. Start one on the page <a href="#/apply">Apply</a>, or with <code>ursactl apply --rollout</code>.</p>`}
-      <div class="cases">${active.map((rollout) => html`<${Active} key=${pathOf(rollout)} rollout=${rollout} />`)}</div>
+      <div class="cases">${active.map((rollout) => html`<${Active} key=${pathOf(rollout)} rollout=${rollout}>
+        <${Difference} rollout=${rollout} isShort /><//>`)}</div>
       <h2>Ended</h2>
       <${Table} kind="list" columns=${ENDED} rows=${all.filter((rollout) => !isActive(rollout))} keyOf=${pathOf} empty="There are none." />`}`;
 }
 
-/** One line for each active rollout. */
-export function RolloutLines() {
-  const active = useRollouts().all?.filter(isActive) ?? [];
-  return active.length > 0 && html`<ul class="missing">${active.map(({ name, status }) => html`
-    <li><a href="#/rollouts">Rollout ${name}</a>: ${status.message}</li>`)}</ul>`;
+const Ended = ({ rollout: { status, modificationTime } }) => html`<section class="case ${PHASES[status?.phase]?.[0]}">
+  <p><${Phase} phase=${status?.phase} /> <${Ago} time=${modificationTime} /></p><p><${Words} text=${status?.message} /></p></section>`;
+
+/** The page of one rollout: its card, its difference and its events. */
+export const Rollout = ({ mesh, name }) => html`<p class="quiet"><a href="#/rollouts">Rollouts</a></p>
+  <h1>Rollout ${name}</h1><h2 class="unseen">State</h2>
+  <${Shown} path=${pathOf({ mesh, name })}>${(rollout) => html`<${isActive(rollout) ? Active : Ended} rollout=${rollout} /><${Difference} rollout=${rollout} />`}<//>
+  <h2>Events</h2>
+  <${Events} query=${`size=20&subject=${['Rollout', mesh, name].map(encodeURIComponent).join('/')}`} />`;
+
+/** Shows a line for each active rollout. With `resource`, only for those that change it. Only a global control plane has rollouts. */
+export function RolloutLines({ resource }) {
+  const { answer: site } = useAnswer('/');
+  const isAbout = ({ mesh, spec }) => mesh === resource.mesh && spec.changes.some(({ type, name }) => type === resource.type && name === resource.name);
+  const active = useRollouts(site?.mode === 'global').all?.filter((rollout) => isActive(rollout) && (!resource || isAbout(rollout))) ?? [];
+  return active.length > 0 && html`<ul class="missing">${active.map((rollout) => html`<li>Rollout <${Link} rollout=${rollout} />
+    ${' '}${resource ? 'is changing this policy, so some proxies have another version' : what(rollout)}: ${rollout.status.message}</li>`)}</ul>`;
 }
 
 /** Starts a rollout. `changes`: those of a dry run. `plan`: the hash of a plan that must still be true. */

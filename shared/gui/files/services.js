@@ -1,6 +1,6 @@
 // Services as the numbers about traffic name them: `{type, zone, namespace, name, port}`.
 import { html } from './preact.js';
-import { nameOf, to, zoneOf } from './parts.js';
+import { nameOf, namespaceOf, to, zoneOf } from './parts.js';
 
 const TYPES = {
   MeshService: ['msvc', 'meshservices'],
@@ -21,7 +21,7 @@ export const isService = (collection) => Object.values(TYPES).some(([, path]) =>
 export const serviceOf = (resource) => ({
   type: resource.type,
   zone: zoneOf(resource),
-  namespace: resource.labels?.['k8s.kuma.io/namespace'] ?? '',
+  namespace: namespaceOf(resource),
   name: nameOf(resource),
 });
 
@@ -30,6 +30,37 @@ export function kriOf(mesh, { type, zone = '', namespace = '', name }) {
   const [short] = TYPES[type] ?? [];
   return short && `kri_${short}_${mesh}_${zone}_${namespace}_${name}_`;
 }
+
+/** Splits a KRI into its `name` and its `port`. Returns `undefined` for any other text. */
+export function parseKri(text) {
+  const [prefix, , , , , name, port] = text.split('_');
+  return prefix === 'kri' && name ? { name, port } : undefined;
+}
+
+/** Returns the id of a node on the map. It has the form of a KRI, also for a node that is no resource. */
+export function idOf(mesh, service) {
+  const { type = '', zone = '', namespace = '', name } = service;
+  return kriOf(mesh, service) ?? `kri_${type.toLowerCase()}_${mesh}_${zone}_${namespace}_${name}_`;
+}
+
+/** Returns the address of a service's neighbourhood on the map. */
+export const mapOf = (mesh, service) => to('map', idOf(mesh, service));
+
+/** Returns the address of the page Why for an edge, if the edge leads to one service. */
+export function whyOf({ mesh, from, to: service }) {
+  const kri = kriOf(mesh, service);
+  return kri && to('meshes', mesh, '_why', qualified(from.workload, from.namespace), kri + (service.port ?? ''));
+}
+
+const TYPE_WORDS = { MeshMultiZoneService: 'multi-zone', MeshExternalService: 'external', MeshPassthrough: 'outside of the mesh' };
+
+/** Names the type of a service that is no MeshService. */
+export const typeOf = ({ type }) => TYPE_WORDS[type];
+
+/** Names a service in full: "web.shop in east". */
+export const titleOf = (mesh, service) => [
+  qualified(service.name, service.namespace), service.zone && `in ${service.zone}`, typeOf(service) && `(${typeOf(service)})`, mesh !== 'default' && `of mesh ${mesh}`,
+].filter(Boolean).join(' ');
 
 /** Address of a service's page. Its resource may have another name here, so that it is found by its KRI. */
 export function pageOf(mesh, service) {
@@ -40,7 +71,7 @@ export function pageOf(mesh, service) {
 /** Names a workload or service with its namespace, if it has one: "web.shop". */
 export const qualified = (name, namespace) => (namespace ? `${name}.${namespace}` : name);
 
-/** The sum of many small ones has no page. */
+/** Links to the page of a service. Passthrough and the sum of many small services have no page. */
 export function Service({ mesh, service }) {
   const page = pageOf(mesh, service);
   return page ? html`<a href=${page}>${qualified(service.name, service.namespace)}</a>` : service.name;

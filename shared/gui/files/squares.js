@@ -1,10 +1,10 @@
 // Zones, with a square for each service that is called: its colour is stronger with more calls. Those that fail have their names.
 import { html, useState } from './preact.js';
-import { wordsOf } from './alarms.js';
+import { isAcute, kindOf, servicesOf } from './alarms.js';
 import { Skippable } from './keyboard.js';
-import { count, isFailing, rate, share } from './numbers.js';
+import { count, isFailing, isRefusing, milliseconds, rate, share } from './numbers.js';
 import { Badge, to, useAnswer } from './parts.js';
-import { keyOf, pageOf } from './services.js';
+import { keyOf, mapOf, pageOf } from './services.js';
 
 /** So many services of a zone all have their names. */
 const NAMED = 8;
@@ -17,11 +17,10 @@ const shade = (calls, most) => Math.max(1, SHADES - Math.floor(Math.log(most / M
 
 /** What is wrong with a service, if anything is: `{kind, text}`. */
 function troubleOf(service, alarm) {
-  if (alarm) {
-    const [what, now] = wordsOf(alarm);
-    return { kind: alarm.certain ? 'bad' : 'fair', text: alarm.what === 'slow' ? now : `${now} ${alarm.what === 'refused' ? '4xx' : what}` };
-  }
-  return isFailing(service) ? { kind: 'fair', text: `${share(service.failedShare)} fail` } : null;
+  const kind = alarm ? kindOf([alarm]) : 'fair';
+  if (alarm?.what === 'slow') return { kind, text: `p95 ${milliseconds(alarm.p95)} ms` };
+  if (alarm ? alarm.what === 'failed' : isFailing(service)) return { kind, text: `${share(service.failedShare)} fail` };
+  return alarm || isRefusing(service) ? { kind, text: `${share(service.refusedShare)} refused` } : null;
 }
 
 const STEPS = { ArrowRight: 'nextElementSibling', ArrowDown: 'nextElementSibling', ArrowLeft: 'previousElementSibling', ArrowUp: 'previousElementSibling' };
@@ -34,7 +33,10 @@ function move(event) {
   next.focus();
 }
 
-const Named = ({ service, trouble }) => html`<li><a class=${trouble?.kind ?? ''} href=${pageOf(service.mesh, service)} title=${service.name}>
+/** Passthrough has no page, so it links to the map. */
+const linkOf = (service) => pageOf(service.mesh, service) ?? mapOf(service.mesh, service);
+
+const Named = ({ service, trouble }) => html`<li><a class=${trouble?.kind ?? ''} href=${linkOf(service)} title=${service.name}>
   <b>${service.name}</b> <span>${trouble?.text ?? `${rate(service.callsPerSecond)}/s`}</span></a></li>`;
 
 function Squares({ services, most }) {
@@ -45,7 +47,7 @@ function Squares({ services, most }) {
   return html`<ul class="squares" aria-label="Other services. Use the arrow keys." onKeyDown=${move}
     onMouseLeave=${() => show(null)}>${services.map((one, at) => {
     const key = keyOf(one.mesh, one);
-    return html`<li key=${key}><a class="shade${shade(one.calls, most)}" href=${pageOf(one.mesh, one)} tabindex=${at ? -1 : 0} aria-label=${words(one)}
+    return html`<li key=${key}><a class="shade${shade(one.calls, most)}" href=${linkOf(one)} tabindex=${at ? -1 : 0} aria-label=${words(one)}
       onMouseEnter=${() => show(key)} onFocus=${() => show(key)} onBlur=${() => show(null)}></a></li>`;
   })}</ul>
   <p class="pointed quiet" aria-hidden="true">${service ? words(service) : ' '}</p>`;
@@ -57,7 +59,7 @@ function Zone({ name, services, alarms, most, hasPage }) {
   const named = all.filter(({ trouble }) => trouble || isFew);
   const others = isFew ? [] : all.filter(({ trouble }) => !trouble).map(({ service }) => service);
   const ofZone = services.map((service) => alarms.get(keyOf(service.mesh, service))).filter(Boolean);
-  const wrong = ofZone.filter((alarm) => alarm.certain).length;
+  const wrong = ofZone.filter(isAcute).length;
   const calls = services.reduce((sum, service) => sum + service.callsPerSecond, 0);
   return html`<section class="zone">
     <h3>${name && hasPage ? html`<a href=${to('zones', name)}>${name}</a>` : name || 'in no zone'}
@@ -78,7 +80,7 @@ export function Zones({ services, alarms = [] }) {
     zones.set(zone, [...(zones.get(zone) ?? []), service]);
   });
   // The first alarm of a service is the worst.
-  const byService = new Map(alarms.toReversed().map((alarm) => [keyOf(alarm.mesh, alarm.service), alarm]));
+  const byService = new Map(alarms.toReversed().flatMap((alarm) => servicesOf(alarm).map((service) => [keyOf(alarm.mesh, service), alarm])));
   const most = Math.max(...services.map(({ calls }) => calls));
   const names = [...zones.keys()].toSorted((a, b) => !a - !b || a.localeCompare(b));
   const hasSquares = [...zones.values()].some(({ length }) => length > NAMED);

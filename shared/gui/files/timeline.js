@@ -1,18 +1,28 @@
-// Shows calls over the last hour, day or week: as charts, and in words.
+// Shows calls over time as charts and in words, with the changes of configuration.
 import { html, useState } from './preact.js';
 import { Chart } from './chart.js';
 import { useLive } from './live.js';
 import { count, milliseconds, rate, share } from './numbers.js';
-import { Choice, Missing } from './parts.js';
+import { Choice, Missing, to } from './parts.js';
+import { describe, isGenerated } from './revisions.js';
+import { moment } from './times.js';
 
 /** The control plane reads its disk for each answer. The page waits this many milliseconds between two requests. */
 const PAUSE = 30_000;
+const SHORT_PAUSE = 10_000;
+/** The charts mark the changes among this many of the newest revisions. The text below them names the newest `NAMED`. */
+const REVISIONS = 200;
+const NAMED = 3;
+/** The key under which the tab remembers the chosen range. */
+const RANGE = 'ursa-range';
 
 const CLOCK = { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' };
 const WEEKDAY = { weekday: 'short' };
 
 /** `window` and `step` are the API's parameters. The time axis has a `label` after every `minutes`. `time` is the format that names one step. */
 const RANGES = {
+  '5 minutes': { window: '5m', step: '1m', minutes: 1, label: CLOCK, time: CLOCK, pause: SHORT_PAUSE },
+  '15 minutes': { window: '15m', step: '1m', minutes: 5, label: CLOCK, time: CLOCK, pause: SHORT_PAUSE },
   hour: { window: '1h', step: '1m', minutes: 15, label: CLOCK, time: CLOCK },
   day: { window: '24h', step: '10m', minutes: 360, label: CLOCK, time: { ...WEEKDAY, ...CLOCK } },
   week: { window: '168h', step: '1h', minutes: 1440, label: WEEKDAY, time: { ...WEEKDAY, ...CLOCK } },
@@ -54,7 +64,21 @@ function described({ name, values }, { unit, format }, times) {
   return `${name}: usually ${format(known[Math.floor(known.length / 2)])} ${unit}, at most ${format(most)} ${unit} at ${times[values.lastIndexOf(most)]}.`;
 }
 
-function Charts({ steps, range }) {
+/** Finds the revisions that fall into the time of `steps`, the newest first. `at` is the position of each on the time axis. */
+function changesOf(revisions, steps) {
+  const [first, second] = steps.map(({ at }) => Date.parse(at));
+  return revisions.map((entry) => ({
+    ...entry,
+    at: Math.min(steps.length - 1, (Date.parse(entry.time) - first) / (second - first)),
+    text: `${moment(entry.time)} ${describe(entry.changes)}`,
+  })).filter(({ at }) => at >= 0);
+}
+
+const ChangeList = ({ changes }) => changes.length > 0 && html`<p class="sums quiet">Dashed lines mark changes:
+  ${' '}${changes.slice(0, NAMED).map(({ revision, text }, at) => html`${at > 0 && '; '}<a href=${to('history', revision)}>${text}</a>`)}
+  ${changes.length > NAMED && html`; <a href=${to('history')}>${changes.length - NAMED} more</a>`}</p>`;
+
+function Charts({ steps, range, revisions }) {
   const [pointed, point] = useState(null);
   const sum = (field) => steps.reduce((all, step) => all + step[field], 0);
   const calls = sum('calls');
@@ -63,30 +87,38 @@ function Charts({ steps, range }) {
   const format = new Intl.DateTimeFormat([], RANGES[range].time);
   const times = steps.map(({ at }) => format.format(new Date(at)));
   const marks = marksOf(steps, RANGES[range]);
+  const changes = changesOf(revisions, steps);
   return html`<div class="charts">${CHARTS.map((chart) => {
     const lines = chart.lines.map(([name, kind, valueOf]) => ({ name, kind, values: steps.map(valueOf) }));
     const description = lines.map((line) => described(line, chart, times)).join(' ');
-    return html`<${Chart} ...${chart} lines=${lines} description=${description} marks=${marks} pointed=${pointed} point=${point} />`;
+    return html`<${Chart} ...${chart} lines=${lines} description=${description} marks=${marks} changes=${changes} pointed=${pointed} point=${point} />`;
   })}</div>
   <p class="sums">In the last ${range}: ${count(calls)} calls, ${part('failed')}, ${part('refused')}.
-    ${' '}<span class="quiet">${pointed === null ? 'The faint end of a line is not complete yet.' : `The legends show ${times[pointed]}.`}</span></p>`;
+    ${' '}<span class="quiet">${pointed === null ? 'The faint end of a line is not complete yet.' : `The legends show ${times[pointed]}.`}</span></p>
+  <${ChangeList} changes=${changes} />`;
 }
 
 /** `filter`: the API's parameters that choose the calls. `about` names these calls. */
 export function Timeline({ filter, about, isPaused }) {
-  const [range, choose] = useState('hour');
-  const { window, step } = RANGES[range];
+  const [range, setRange] = useState(sessionStorage.getItem(RANGE) in RANGES ? sessionStorage.getItem(RANGE) : 'hour');
+  const choose = (chosen) => {
+    sessionStorage.setItem(RANGE, chosen);
+    setRange(chosen);
+  };
+  const { window, step, pause = PAUSE } = RANGES[range];
   const wanted = `/traffic/history?${new URLSearchParams({ ...filter, window, step })}`;
-  const { answer, path, error, at } = useLive(isPaused ? null : wanted, { pause: PAUSE });
+  const { answer, path, error, at } = useLive(isPaused ? null : wanted, { pause });
+  const { answer: history } = useLive(isPaused ? null : `/_history?size=${REVISIONS}`, { pause: SHORT_PAUSE });
+  const isRelevant = (entry) => !isGenerated(entry) && entry.changes.some(({ mesh }) => mesh && (!filter.mesh || mesh === filter.mesh));
   // An answer for another range or filter must not appear below this heading.
   const shown = path === wanted ? answer : undefined;
   if (error?.status === 404) return null;
   return html`<section id="timeline">
     <div class="title"><h2>Calls over time <span class="quiet">${about}</span></h2>
-      <${Choice} name="Time range" value=${range} choose=${choose} options=${Object.keys(RANGES).map((name) => [name, `last ${name}`])} /></div>
-    ${error && html`<p class="problem">Could not read the history of calls${shown && ` after ${at.toLocaleTimeString()}`}: ${error.message}</p>`}
+      <${Choice} name="Time range" value=${range} choose=${choose} options=${Object.keys(RANGES).map((name) => [name, name])} /></div>
+    ${error && html`<p class="problem">Could not read the history of calls${shown && ` after ${moment(at)}`}: ${error.message}</p>`}
     <${Missing} missing=${shown?.missing} />
-    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} />`}
+    ${shown && html`<${Charts} key=${path} steps=${shown.steps} range=${range} revisions=${history?.items.filter(isRelevant) ?? []} />`}
     ${!shown && !error && html`<p class="quiet awaited">${isPaused ? 'The page is paused.' : 'Loading…'}</p>`}
   </section>`;
 }

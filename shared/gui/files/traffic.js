@@ -1,13 +1,16 @@
 // The page that stays open all day: what is wrong with calls and why, then all services and who calls them.
 import { html, useState } from './preact.js';
-import { Alarms, kindOf, summary, useAlarms } from './alarms.js';
+import { Alarms, useAlarms } from './alarms.js';
 import { Edges } from './edges.js';
+import { useReport } from './health.js';
 import { useLive } from './live.js';
 import { Matrix } from './matrix.js';
-import { count, isFailing, rate, share } from './numbers.js';
-import { Missing, Problem, useAnswer } from './parts.js';
+import { plural, rate, share } from './numbers.js';
+import { Problem, useAnswer } from './parts.js';
 import { Zones } from './squares.js';
 import { Timeline } from './timeline.js';
+import { clock } from './times.js';
+import { Findings, Headline } from './verdict.js';
 
 /** Edges and services of an answer: at first, and at most. */
 const SIZE = 100;
@@ -17,16 +20,9 @@ const Nothing = () => html`<section><h2>No calls in the last minute</h2>
   <p>Envoy proxies report their calls within seconds, sidecars of kuma-dp within half a minute.</p>
   <p>If there should be calls, look whether <a href="#/dataplanes">the proxies</a> are online.</p></section>`;
 
-/** What is most important, in one line. */
-function Headline({ alarms, picture: { total, serviceCount, services = [], missing } = {} }) {
-  // Calls that always failed raise no alarm, and a zone that does not answer raises none either.
-  const failing = services.filter(isFailing).length;
-  const doubt = failing ? `Calls to ${count(failing)} ${failing === 1 ? 'service' : 'services'} fail.` : missing?.length && 'The calls of a zone are missing.';
-  const [kind, words] = doubt && !alarms?.length ? ['fair', doubt] : [kindOf(alarms ?? []), alarms && summary(alarms)];
-  const figures = total ? [`${rate(total.callsPerSecond)} calls/s`, `${share(total.failedShare)} fail`, `${count(serviceCount)} ${serviceCount === 1 ? 'service' : 'services'}`] : [];
-  return html`<p class="headline"><strong class=${kind}>${words}</strong>${' '}
-    ${figures.map((text) => html`<span class="figure quiet">${text}</span> `)}</p>`;
-}
+const Totals = ({ picture: { total, serviceCount } }) => [
+  `${rate(total.callsPerSecond)} calls/s`, `${share(total.failedShare)} fail`, `${share(total.refusedShare)} refused`, `${plural(serviceCount, 'service')} called`,
+].map((text) => html`<span class="figure quiet">${text}</span> `);
 
 /** Chooses a mesh, if there are several. */
 function MeshChoice({ mesh, choose }) {
@@ -46,7 +42,8 @@ export function Traffic({ searched = '' }) {
   const [text, write] = useState(searched);
   const query = new URLSearchParams({ sort, ...(mesh && { mesh }) });
   const { answer: picture, path, error, at } = useLive(isPaused ? null : `/traffic?${query}&size=${size}`);
-  const { alarms, missing, error: failure } = useAlarms();
+  const { alarms, error: failure } = useAlarms(mesh);
+  const report = useReport(mesh);
   // Each service has its square.
   const needed = Math.min(MAX_SIZE, Math.ceil((picture?.serviceCount ?? 0) / SIZE) * SIZE);
   if (needed > size) resize(needed);
@@ -56,13 +53,13 @@ export function Traffic({ searched = '' }) {
   const about = [service ? `to and from ${service}` : 'of all services', mesh && `in mesh ${mesh}`].filter(Boolean).join(' ');
   return html`
     <div class="title"><h1>Traffic</h1>
-      <span class="quiet">${(isPaused || error) && at ? `as it was at ${at.toLocaleTimeString()}` : 'the last minute, live'}</span>
+      <span class="quiet">${(isPaused || error) && at ? `as it was at ${clock(at)}` : 'the last minute, live'}</span>
       <${MeshChoice} mesh=${mesh} choose=${limit} />
       <button aria-pressed=${isPaused} onClick=${() => pause(!isPaused)}>Pause</button></div>
     <${Problem} error=${error ?? failure} />
-    ${(alarms?.length > 0 || picture?.edgeCount > 0) && html`<${Headline} alarms=${alarms} picture=${picture ?? undefined} />`}
-    <${Missing} missing=${picture?.missing ?? missing} />
-    <${Alarms} alarms=${alarms} services=${picture?.services} />
+    <${Headline} report=${report}>${picture && html`<${Totals} picture=${picture} />`}<//>
+    <${Alarms} alarms=${alarms} />
+    <${Findings} report=${report} alarms=${alarms} />
     ${!picture && !error && html`<p class="quiet">Loading…</p>`}
     ${picture && !picture.edgeCount && html`<${Nothing} />`}
     ${picture?.edgeCount > 0 && html`<${Zones} services=${picture.services} alarms=${alarms} />`}

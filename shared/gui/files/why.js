@@ -1,14 +1,14 @@
 // Why a call works, or where it ends: the way from a proxy to a service, step by step, as `ursactl why` prints it.
 import { html, useState } from './preact.js';
 import { Editor } from './editor.js';
-import { Badge, Shown, to } from './parts.js';
+import { Badge, Shown, Words, to, useAnswer } from './parts.js';
+import { parseKri } from './services.js';
+import { COLOURS } from './verdict.js';
 import { toYaml } from './yaml.js';
 
-const COLOURS = { ok: 'good', warning: 'fair', failed: 'bad', unknown: 'quiet' };
-
 const Step = ({ verdict, message, advice, example }) => html`<li>
-  <${Badge} kind=${COLOURS[verdict]}>${verdict}<//> ${message}
-  ${advice && html`<p class="quiet">${advice}</p>`}
+  <${Badge} kind=${COLOURS[verdict]}>${verdict}<//> <${Words} text=${message} />
+  ${advice && html`<p class="quiet"><${Words} text=${advice} /></p>`}
   ${example && html`<p>This would help:</p><${Editor} text=${toYaml({ type: example.type, ...example })} />`}
 </li>`;
 
@@ -17,19 +17,31 @@ const Way = ({ works, steps }) => html`
   <p class=${works ? 'done' : 'problem'} role="status">${works ? 'The call should work.' : 'The call does not work.'}</p>
   <ol class="steps">${steps.map((step) => html`<${Step} ...${step} />`)}</ol>`;
 
-export function Why({ mesh, caller = '', service = '' }) {
+/** A link names its service by a KRI, which is exact. The field shows the service's name instead. */
+function readable(service) {
+  const kri = parseKri(service);
+  return kri ? [kri.name, kri.port].filter(Boolean).join(':') : service;
+}
+
+/** The page Why. Without `mesh`, the user chooses one. */
+export function Why({ mesh: given, caller = '', service = '' }) {
   const [from, setFrom] = useState(caller);
-  const [name, setName] = useState(service);
+  const [name, setName] = useState(readable(service));
+  const [chosen, choose] = useState(given);
+  const meshes = useAnswer('/meshes?size=100').answer?.items.map((one) => one.name) ?? [];
+  const mesh = chosen ?? (meshes.includes('default') ? 'default' : meshes[0] ?? 'default');
   const ask = (event) => {
     event.preventDefault();
-    window.location.hash = to('meshes', mesh, '_why', from.trim(), name.trim());
+    window.location.hash = to('meshes', mesh, '_why', from.trim(), mesh === given && name === readable(service) ? service : name.trim());
   };
-  return html`<p class="quiet"><a href=${to('meshes', mesh)}>Mesh ${mesh}</a></p>
-    <h1>Why does a call not work?</h1>
+  return html`<h1>Why does a call not work?</h1>
     <form class="tools" onSubmit=${ask}>
-      <label>From <input required placeholder="a proxy or workload" value=${from} onInput=${(event) => setFrom(event.target.value)} /></label>
-      <label>to <input required placeholder="a service, as it is called" value=${name} onInput=${(event) => setName(event.target.value)} /></label>
+      <label>From <input name="from" required placeholder="a proxy or workload" value=${from} onInput=${(event) => setFrom(event.target.value)} /></label>
+      <label>to <input name="to" required placeholder="a service, as it is called" value=${name} onInput=${(event) => setName(event.target.value)} /></label>
+      ${meshes.length > 1 && html`<label>in mesh <select value=${mesh} onChange=${(event) => choose(event.target.value)}>
+        ${meshes.map((one) => html`<option value=${one}>${one}</option>`)}</select></label>`}
       <button class="main">Explain</button>
     </form>
-    ${service && html`<${Shown} path=${`/meshes/${[mesh, '_why', caller, service].map(encodeURIComponent).join('/')}`}>${Way}<//>`}`;
+    ${service ? html`<${Shown} path=${`/meshes/${[given, '_why', caller, service].map(encodeURIComponent).join('/')}`}>${Way}<//>`
+    : html`<p class="quiet">Ursa follows the call from the caller's proxy to the service, and names the step at which it fails.</p>`}`;
 }

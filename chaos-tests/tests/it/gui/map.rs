@@ -1,0 +1,133 @@
+//! Tests the page Map: with the demo's shop and real Envoys, and with 300 services.
+//!
+//! With `GUI_PICTURE=FILE`, the test of the shop also saves the picture of the README.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use serde_json::json;
+use ursa_demo::{greet, shop};
+use ursa_harness::browser::{self, ENTER, Tab};
+use ursa_harness::mesh::topology::{Topology, port};
+use ursa_harness::mesh::{Demo, Options};
+use ursa_harness::processes::Fleet;
+
+/// The maximum numbers of services and arrows on the map.
+const LIMITS: (usize, usize) = (20, 28);
+/// Returns the positions of the nodes.
+const POSITIONS: &str = "return [...document.querySelectorAll('.node')].map((node) => node.getAttribute('transform'))";
+
+/// Returns a script that lists the sorted texts of the elements that match a CSS selector.
+fn texts(selector: &str) -> String {
+    format!("return [...document.querySelectorAll('{selector}')].map((one) => one.textContent).sort()")
+}
+
+/// Waits until exactly these elements match a CSS selector.
+async fn has(tab: &Tab, selector: &str, wanted: &[&str]) -> anyhow::Result<()> {
+    tab.returns(&texts(selector), &json!(wanted)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_map_names_the_root_of_an_outage_in_the_shop() {
+    let Some((bin, driver)) = super::programs() else { return };
+    let Some(_) = crate::programs(&["dataplane", "zone-ingress"]) else {
+        return;
+    };
+    let Some(envoy) = ursa_test_kit::envoy::find() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options {
+        out: dir.path().to_owned(),
+        resources: Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/demo"),
+        bin: bin.to_owned(),
+        envoy,
+        check: false,
+        nodes: 1,
+        changes: 0,
+        kills: 0,
+        slack: 1,
+    };
+    if let Err(error) = Box::pin(outage(&options, &driver)).await {
+        panic!("{error:?}\nlogs are kept in {}", dir.keep().display());
+    }
+}
+
+async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
+    let mut demo = Demo::prepare("map", Topology::with_globals(options.nodes), options)?;
+    let _shop = greet::start(&mut demo, options, greet::Show::Mesh).await?;
+    let global = demo.topology.globals.first().context("no global control plane")?;
+    let (ca, token) = (demo.places.ca_file(&global.name()), demo.places.admin_token_file(&global.name()));
+    let dir = options.out.join("browser");
+    std::fs::create_dir_all(&dir)?;
+    let (fleet, ursactl) = (Fleet::new(&dir)?, demo.places.program("ursactl"));
+    let address = browser::serve(&fleet, "gui", &ursactl, (global.ip, port::API).into(), &ca, &token).await?;
+    let pictures = options.bin.with_file_name("gui");
+    let tab = Tab::open(&fleet, driver).await?;
+    tab.resize(1440, 1040).await?;
+    tab.visit(&address).await?;
+    tab.shows("Control plane").await?;
+    let libraries = "return performance.getEntriesByType('resource').filter(({ name }) => name.endsWith('/dagre.js')).length";
+    anyhow::ensure!(tab.run(libraries).await? == 0, "the overview has loaded the layout library");
+
+    tab.click("//nav/a[.='Map']").await?;
+    has(&tab, ".area text", &["east", "west"]).await?;
+    has(
+        &tab,
+        ".node .name",
+        &["backend", "cart", "catalog", "checkout", "db", "frontend", "pay", "web"],
+    )
+    .await?;
+    tab.returns("return document.querySelectorAll('.arrow').length", &json!(6)).await?;
+    has(&tab, ".node.bad .name", &[]).await?;
+    let before = tab.run(POSITIONS).await?;
+
+    shop::set_outage(true).await?;
+    // A busy machine can make other calls slow, so only the failing nodes count.
+    has(&tab, ".node.bad.root .name", &["pay"]).await?;
+    has(&tab, ".node.bad.consequence .name", &["checkout"]).await?;
+    tab.shows("ROOT CAUSE").await?;
+    tab.shows("things are wrong.").await?;
+    let after = tab.run(POSITIONS).await?;
+    let is_same_graph = before.as_array().map(Vec::len) == after.as_array().map(Vec::len);
+    anyhow::ensure!(!is_same_graph || before == after, "the outage has moved nodes: {before} {after}");
+    if let Some(file) = std::env::var_os("GUI_PICTURE") {
+        tab.run("document.documentElement.style.scrollbarWidth = 'none'").await?;
+        tab.screenshot(Path::new(&file), "light").await?;
+    }
+    tab.look(&pictures, "map-outage").await?;
+
+    // The keyboard opens the neighbourhood of the root, which has the whole chain.
+    tab.run("document.querySelector('.node.bad.root').focus()").await?;
+    tab.press(ENTER).await?;
+    has(&tab, ".node .name", &["checkout", "pay", "web"]).await?;
+    tab.returns("return location.hash", &json!("#/map/kri_msvc_default_west__pay_"))
+        .await?;
+
+    tab.shows("Calls to pay in west fail").await?;
+    tab.click("//section[contains(h3, 'Calls to pay in west fail')]//a[.='Why?']")
+        .await?;
+    tab.shows("The call does not work.").await?;
+    tab.shows("got gRPC status INTERNAL").await?;
+    let fields = "return [...document.querySelectorAll('main input')].map(({ value }) => value)";
+    tab.returns(fields, &json!(["checkout", "pay"])).await?;
+    tab.look(&pictures, "why-outage").await
+}
+
+/// Checks that each view of a mesh with 300 services keeps to [`LIMITS`], and says what it leaves out.
+pub(super) async fn stays_bounded(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> {
+    let (nodes, arrows) = LIMITS;
+    let is_bounded = format!(
+        "const count = (selector) => document.querySelectorAll(selector).length;
+         return count('.node') > 1 && count('.node') <= {nodes} && count('.arrow') > 0 && count('.arrow') <= {arrows}"
+    );
+    for (view, text) in [
+        ("busiest", "the busiest part"),
+        ("kri_msvc_default_west__svc-1_", "one service and its neighbours"),
+        ("", "the faults and their neighbours"),
+    ] {
+        tab.visit(&format!("{base}#/map/{view}")).await?;
+        tab.shows(text).await?;
+        tab.shows("It leaves out 2").await?;
+        tab.returns(&is_bounded, &json!(true)).await?;
+    }
+    tab.look(pictures, "map").await
+}

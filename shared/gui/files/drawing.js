@@ -1,0 +1,122 @@
+// Draws the map as SVG: zones as boxes, their services, and arrows with rate and errors.
+import { html, useEffect, useMemo, useRef, useState } from './preact.js';
+import { WORKLOAD } from './graph.js';
+import { colourOf } from './health.js';
+import { Skippable } from './keyboard.js';
+import { count, milliseconds, rate, reasons, share } from './numbers.js';
+import { to } from './parts.js';
+import { qualified, titleOf, typeOf, whyOf } from './services.js';
+
+const NODE_HEIGHT = 46;
+const MIN_NODE_WIDTH = 156;
+/** The width of a letter in a name, in pixels, and the maximum number of letters. */
+const LETTER = 8.6;
+const MAX_LETTERS = 26;
+/** The map shrinks or grows to fit its frame, within these factors. Below the minimum the frame scrolls. */
+const MIN_SCALE = 0.7;
+const MIN_SCALE_FOR_HEIGHT = 0.85;
+const MAX_SCALE = 1.25;
+/** The map takes at most this share of the window's height. `style.css` gives the frame a little more. */
+const HEIGHT_SHARE = 0.72;
+/** In a narrower frame, calls go from top to bottom. */
+const NARROW = 640;
+
+const byId = (a, b) => a.id.localeCompare(b.id);
+const badLast = (a, b) => Boolean(a.kind) - Boolean(b.kind) || byId(a, b);
+const shorten = (text, letters) => (text.length > letters ? `${text.slice(0, Math.max(1, letters - 1))}…` : text);
+const labelOf = ({ service }) => shorten(qualified(service.name, service.namespace), MAX_LETTERS);
+
+/** Returns the second line of a node: its trouble, or else its figures. */
+function noteOf({ service, state, role, traffic }) {
+  if (role === 'root') return 'ROOT CAUSE';
+  if (role === 'consequence') return 'consequence';
+  if (state && !['online', 'idle'].includes(state)) return state;
+  if (typeOf(service)) return typeOf(service);
+  if (service.type === WORKLOAD || !traffic) return 'no incoming calls';
+  return `${rate(traffic.callsPerSecond)}/s${traffic.latency ? ` · p95 ${milliseconds(traffic.latency.p95)} ms` : ''}`;
+}
+
+function Node({ node, box: { x, y, width, height }, isCentre }) {
+  const { id, mesh, service, state, reason, role, alarm } = node;
+  const words = [titleOf(mesh, service), role === 'root' ? 'root cause' : role, state, reason].filter(Boolean).join(', ');
+  const kind = colourOf(state) === 'bad' ? 'bad' : alarm ?? colourOf(state);
+  return html`<a class="node ${kind} ${role ?? ''}" href=${to('map', id)} aria-label=${words} aria-current=${isCentre ? 'true' : undefined}
+    transform="translate(${x} ${y})"><title>${words}</title>
+    <rect class="ring" x="-5" y="-5" width=${width + 10} height=${height + 10} rx="11" />
+    <rect class="body" width=${width} height=${height} rx="7" />
+    <circle cx="14" cy="15" r="4" />
+    <text class="name" x="24" y="20">${labelOf(node)}</text>
+    <text class="note" x="10" y="37">${noteOf(node)}</text>
+  </a>`;
+}
+
+/** A line gets one pixel wider for each tenfold rate. */
+const Line = ({ arrow: { kind, callsPerSecond }, line }) => html`<path class="arrow ${kind}" d=${line.path} marker-end="url(#head-${kind})"
+  stroke-width=${Math.min(4, 1.2 + Math.log10(1 + callsPerSecond)).toFixed(1)} />`;
+
+/** Shows the rate and the errors of an arrow. The label of a bad arrow links to the page Why. */
+function Label({ arrow: { kind, callsPerSecond, open, failedShare, refusedShare, worst }, line: { x, y } }) {
+  const errors = kind === 'fair' || !failedShare ? refusedShare > 0 && `${share(refusedShare)} refused` : `${share(failedShare)} fail`;
+  // Long connections can be open without a new call.
+  const amount = !callsPerSecond && open ? `${count(open)} open` : `${rate(callsPerSecond)}/s`;
+  const [width, height] = [8 + 6.8 * Math.max(amount.length, errors ? errors.length : 0), errors ? 30 : 16];
+  const text = html`<rect x=${x - width / 2} y=${y - height / 2} width=${width} height=${height} rx="5" />
+    <text x=${x} y=${y + (errors ? -3 : 4)}>${amount}</text>${errors && html`<text class="errors" x=${x} y=${y + 11}>${errors}</text>`}`;
+  const why = kind && whyOf(worst);
+  if (!why) return html`<g class="label ${kind}">${text}</g>`;
+  const words = `Why? Calls from ${worst.from.workload} to ${worst.to.name}: ${reasons(worst) || errors}`;
+  return html`<a class="label ${kind}" href=${why} aria-label=${words}><title>${words}</title>${text}</a>`;
+}
+
+function Zone({ name, health: { state, reason } = {}, box: { x, y, width, height } }) {
+  const isWell = !state || state === 'online';
+  // A zone is failing only because of its ingress.
+  const title = isWell ? name : `${name}: ${state === 'failing' ? 'INGRESS FAILS' : state}`;
+  return html`<g class="area ${isWell ? '' : colourOf(state)}" transform="translate(${x} ${y})"><title>Zone ${name}${reason && `: ${reason}`}</title>
+    <rect width=${width} height=${height} rx="10" /><text x="10" y="15">${shorten(title, Math.floor((width - 12) / 7.5))}</text></g>`;
+}
+
+/** Returns the inner width of the element of a ref. */
+function useWidth(frame) {
+  const [width, set] = useState(0);
+  useEffect(() => {
+    const observer = new ResizeObserver(([{ contentRect }]) => set(contentRect.width));
+    observer.observe(frame.current);
+    return () => observer.disconnect();
+  }, []);
+  return width;
+}
+
+/** `place`: the layout function. `nodes`: the most important one comes first. `zones`: of `GET /_health`. `centre`: the id of the chosen node. */
+export function Drawing({ place, nodes, arrows, zones = [], centre }) {
+  const frame = useRef(null);
+  const room = useWidth(frame);
+  const shape = {
+    nodes: nodes.toSorted(byId).map((node) => ({
+      id: node.id, zone: node.service.zone, height: NODE_HEIGHT, width: Math.max(MIN_NODE_WIDTH, 34 + LETTER * labelOf(node).length),
+    })),
+    arrows: arrows.toSorted(byId).map(({ id, from, to: called }) => ({ id, from, to: called })),
+    isUpright: room < NARROW,
+  };
+  const height = HEIGHT_SHARE * window.innerHeight;
+  // New figures and states move nothing.
+  const plan = useMemo(() => room > 0 && place(shape, { width: room, height }), [room > 0, JSON.stringify(shape)]);
+  const scale = plan && Math.min(MAX_SCALE, Math.max(MIN_SCALE, Math.min(Math.floor(room) / plan.width, Math.max(MIN_SCALE_FOR_HEIGHT, height / plan.height))));
+  // If the frame scrolls, the most important node begins in its middle.
+  useEffect(() => {
+    const first = plan && plan.nodes.get(nodes[0].id);
+    if (first) frame.current.scrollTo((first.x + first.width / 2) * scale - room / 2, (first.y + first.height / 2) * scale - height / 2);
+  }, [room > 0, shape.isUpright, nodes[0].role === 'root']);
+  // The tab key follows the calls.
+  const [along, across] = shape.isUpright ? ['y', 'x'] : ['x', 'y'];
+  const inOrder = (a, b) => plan.nodes.get(a.id)[along] - plan.nodes.get(b.id)[along] || plan.nodes.get(a.id)[across] - plan.nodes.get(b.id)[across];
+  return html`<${Skippable} size=${nodes.length} what="services"><div class="map" ref=${frame}>${plan && html`
+    <svg role="group" aria-label="Map of the calls" viewBox="0 0 ${plan.width} ${plan.height}" width=${plan.width * scale} height=${plan.height * scale}>
+      <defs>${['', 'fair', 'bad'].map((kind) => html`<marker id="head-${kind}" class="head ${kind}" viewBox="0 0 10 10" refX="9" refY="5" orient="auto"
+        markerUnits="userSpaceOnUse" markerWidth="11" markerHeight="11"><path d="M0 0L10 5L0 10z" /></marker>`)}</defs>
+      <g>${[...plan.zones].map(([name, box]) => html`<${Zone} key=${name} name=${name} box=${box} health=${zones.find((zone) => zone.name === name)} />`)}</g>
+      <g>${arrows.toSorted(badLast).map((arrow) => html`<${Line} key=${arrow.id} arrow=${arrow} line=${plan.arrows.get(arrow.id)} />`)}</g>
+      <g>${nodes.toSorted(inOrder).map((node) => html`<${Node} key=${node.id} node=${node} box=${plan.nodes.get(node.id)} isCentre=${node.id === centre} />`)}</g>
+      <g>${arrows.toSorted(byId).map((arrow) => html`<${Label} key=${arrow.id} arrow=${arrow} line=${plan.arrows.get(arrow.id)} />`)}</g>
+    </svg>`}</div><//>`;
+}

@@ -1,0 +1,95 @@
+// Places the zones, nodes and arrows of the map with dagre. Only the page Map loads this file.
+import { Graph, layout } from './dagre.js';
+
+/** The room that the label of an arrow needs. */
+const LABEL = { width: 84, height: 28, labelpos: 'c' };
+
+/** Calls go `along` one axis. `length` is the size of a node on that axis. */
+const SIDEWAYS = { along: 'x', across: 'y', length: 'width', spacing: { rankdir: 'LR', nodesep: 30, ranksep: 52, edgesep: 12 } };
+const UPRIGHT = { along: 'y', across: 'x', length: 'height', spacing: { rankdir: 'TB', nodesep: 10, ranksep: 46, edgesep: 6 } };
+
+const boxOf = ({ x, y, width, height }) => ({ x: x - width / 2, y: y - height / 2, width, height });
+const zonesOf = (nodes) => [...new Set(nodes.map(({ zone }) => zone).filter(Boolean))];
+
+/** Runs dagre. `span` returns the minimum number of layers that an arrow advances. */
+function arrange({ nodes, arrows }, { spacing }, span = () => 1) {
+  const graph = new Graph({ compound: true });
+  graph.setGraph({ ...spacing, marginx: 6, marginy: 6 });
+  zonesOf(nodes).forEach((zone) => graph.setNode(`zone ${zone}`, {}));
+  nodes.forEach(({ id, zone, width, height }) => {
+    graph.setNode(id, { width, height });
+    if (zone) graph.setParent(id, `zone ${zone}`);
+  });
+  arrows.forEach((arrow) => graph.setEdge(arrow.from, arrow.to, { ...LABEL, minlen: span(arrow) }));
+  layout(graph);
+  return graph;
+}
+
+/** Returns the layers of nodes: the length of the longest node, by the position of the layer. */
+function layersOf(graph, nodes, { along, length }) {
+  const layers = Map.groupBy(nodes.map(({ id }) => graph.node(id)), (box) => Math.round(box[along]));
+  return new Map([...layers].map(([position, boxes]) => [position, Math.max(...boxes.map((box) => box[length]))]));
+}
+
+/** Returns a `span` for `arrange` that puts a called zone after the whole zone that calls it, and not beside it. `graph`: a first arrangement. */
+function zoneAfterZone(graph, { nodes, arrows }, axes) {
+  const positions = [...layersOf(graph, nodes, axes).keys()].toSorted((a, b) => a - b);
+  const layerOf = (id) => positions.indexOf(Math.round(graph.node(id)[axes.along]));
+  const zones = new Map(nodes.map(({ id, zone }) => [id, zone]));
+  const between = (a, b) => arrows.filter(({ from, to }) => zones.get(from) === a && zones.get(to) === b).length;
+  return ({ from, to }) => {
+    const [own, other] = [zones.get(from), zones.get(to)];
+    if (!own || !other || between(own, other) <= between(other, own)) return 1;
+    return 1 + Math.max(...nodes.filter(({ zone }) => zone === own).map(({ id }) => layerOf(id))) - layerOf(from);
+  };
+}
+
+/** Returns the SVG path of an arrow. It runs straight through each layer and bends only between layers, so it crosses no node. */
+function pathOf(source, target, points, layers, { along, across, length }) {
+  const sign = Math.sign(target[along] - source[along]);
+  const side = (point, size) => [point[along] + (sign * size) / 2, point[across]];
+  const layer = (point) => layers.get(Math.round(point[along])) ?? 0;
+  const stops = [
+    side(source, source[length]), side(source, layer(source)),
+    ...points.slice(1, -1).flatMap((point) => [side(point, -layer(point)), side(point, layer(point))]),
+    // The last piece is straight, so that the head points at the node.
+    side(target, -layer(target) - 20), side(target, -target[length]),
+  ];
+  const text = (...pair) => (along === 'x' ? pair : pair.toReversed()).map((value) => value.toFixed(1)).join(' ');
+  const bend = ([a, b], [c, d]) => (b === d ? `L${text(c, d)}` : `C${text((a + c) / 2, b)} ${text((a + c) / 2, d)} ${text(c, d)}`);
+  return `M${text(...stops[0])}${stops.slice(1).map((stop, at) => bend(stops[at], stop)).join('')}`;
+}
+
+/** Returns the SVG path of a service that calls itself: a loop from the node to the label and back. */
+function loopOf(node, label, { along }) {
+  if (along === 'x') return `M${node.x + 16} ${node.y + node.height / 2}V${label.y}H${node.x - 16}V${node.y + node.height / 2}`;
+  return `M${node.x + node.width / 2} ${node.y + 16}H${label.x}V${node.y - 16}H${node.x + node.width / 2}`;
+}
+
+/**
+ * Lays a graph out. `nodes`: `{id, zone, width, height}`. `arrows`: `{id, from, to}`. `isUpright`: calls go from top to bottom, not from left to right.
+ * `room`: the `width` and `height` that the result should fit. Returns its `width` and `height`, the boxes of `zones` and `nodes`, and the path and
+ * label position of `arrows`.
+ */
+export function place(shape, room) {
+  const { nodes, arrows, isUpright } = shape;
+  const axes = isUpright ? UPRIGHT : SIDEWAYS;
+  const compact = arrange(shape, axes);
+  const stretched = arrange(shape, axes, zoneAfterZone(compact, shape, axes));
+  const fit = (one) => Math.min(1, room.width / one.graph().width, room.height / one.graph().height);
+  // Arrows between zones are clearer in the stretched arrangement, so it may be a little smaller.
+  const graph = fit(stretched) >= 0.9 * fit(compact) ? stretched : compact;
+  const layers = layersOf(graph, nodes, axes);
+  const lineOf = ({ from, to }) => {
+    const { points, x, y } = graph.edge(from, to);
+    return { x, y, path: from === to ? loopOf(graph.node(from), { x, y }, axes) : pathOf(graph.node(from), graph.node(to), points, layers, axes) };
+  };
+  const { width, height } = graph.graph();
+  return {
+    width,
+    height,
+    zones: new Map(zonesOf(nodes).map((zone) => [zone, boxOf(graph.node(`zone ${zone}`))])),
+    nodes: new Map(nodes.map(({ id }) => [id, boxOf(graph.node(id))])),
+    arrows: new Map(arrows.map((arrow) => [arrow.id, lineOf(arrow)])),
+  };
+}

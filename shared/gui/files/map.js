@@ -1,0 +1,106 @@
+// The page Map: who calls whom in the last minute, and where a chain of failures begins.
+import { html, useEffect, useRef, useState } from './preact.js';
+import { Alarms, servicesOf, useAlarms } from './alarms.js';
+import { Drawing } from './drawing.js';
+import { EdgePairs, edgeKey } from './edges.js';
+import { excerptOf, faultsOf } from './excerpt.js';
+import { graphOf } from './graph.js';
+import { Health, useReport, useServices } from './health.js';
+import { useLive } from './live.js';
+import { count, plural } from './numbers.js';
+import { Problem, to } from './parts.js';
+import { idOf, pageOf, parseKri, titleOf } from './services.js';
+import { Findings, Headline } from './verdict.js';
+
+/** The API gives at most this many edges. */
+const SIZE = 1_000;
+
+/** Loads the layout library. Returns `{place, error}`. */
+function useLayout() {
+  const [state, set] = useState({});
+  useEffect(() => {
+    import('./layout.js').then(({ place }) => set({ place }), () => set({ error: new Error('The map did not load. Reload the page.') }));
+  }, []);
+  return state;
+}
+
+/** Polls the edges. If the mesh has more than one answer holds, a second request adds those of the service `name`. */
+function useEdges(name) {
+  const { answer, error } = useLive(`/traffic?sort=worst&size=${SIZE}`);
+  const isCut = answer?.edgeCount > answer?.edges.length;
+  const { answer: near } = useLive(isCut && name ? `/traffic?service=${encodeURIComponent(name)}&size=${SIZE}` : null);
+  const all = answer && new Map([...answer.edges, ...(isCut && near ? near.edges : [])].map((edge) => [edgeKey(edge), edge]));
+  return { edges: all && [...all.values()], unread: isCut ? Math.max(0, answer.edgeCount - all.size) : 0, error };
+}
+
+/** A search field that opens the neighbourhood of a node. */
+function Finder({ nodes }) {
+  const [isUnknown, complain] = useState(false);
+  const titles = new Map([...nodes.values()].map(({ id, mesh, service }) => [titleOf(mesh, service), id]));
+  const sorted = [...titles.keys()].toSorted();
+  const open = (event) => {
+    event.preventDefault();
+    const text = new FormData(event.target).get('service').trim();
+    const title = sorted.find((one) => one === text || one.startsWith(`${text} `)) ?? sorted.find((one) => one.includes(text));
+    if (title) window.location.hash = to('map', titles.get(title));
+    complain(!title);
+  };
+  return html`<form class="finder" onSubmit=${open}>
+    <input name="service" list="services" required autocomplete="off" placeholder="Find a service" aria-label="Find a service" />
+    <datalist id="services">${sorted.map((title) => html`<option key=${title} value=${title} />`)}</datalist>
+    <button>Show</button><span role="status">${isUnknown && 'No service has such a name.'}</span></form>`;
+}
+
+const VIEWS = { all: 'all calls', faults: 'the faults and their neighbours', busiest: 'the busiest part', neighbourhood: 'one service and its neighbours' };
+
+/** Says what the map shows, and what it leaves out. */
+function Scope({ graph, excerpt: { view, nodes, arrows }, unread }) {
+  const faults = faultsOf(graph).filter((node) => !nodes.includes(node)).length;
+  const [moreNodes, moreArrows] = [graph.nodes.size - nodes.length, graph.arrows.length - arrows.length];
+  const omitted = [
+    moreNodes > 0 && `${plural(moreNodes, 'service')}${view === 'all' ? ' without calls' : ''}${faults ? ` (${count(faults)} with a fault)` : ''}`,
+    moreArrows + unread > 0 && plural(moreArrows + unread, 'arrow'),
+  ].filter(Boolean);
+  return html`<p class="quiet scope">The map shows ${VIEWS[view]}: ${plural(nodes.length, 'service')}.
+    ${omitted.length > 0 && ` It leaves out ${omitted.join(' and ')}.`} Select a service to see its neighbours.</p>`;
+}
+
+function Centre({ node: { mesh, service, ...health } }) {
+  const page = pageOf(mesh, service);
+  return html`<p class="centre"><b>${page ? html`<a href=${page}>${titleOf(mesh, service)}</a>` : titleOf(mesh, service)}</b>
+    ${health.state && html` <${Health} of=${health} />`}</p>`;
+}
+
+const EMPTY = { faults: 'No service has a fault.', neighbourhood: 'This service is unknown, or it had no calls in the last minute.' };
+
+/** `wanted`: `faults`, `busiest`, the id of a node, or empty for the default view. */
+export function MeshMap({ wanted = '' }) {
+  const { place, error: unloaded } = useLayout();
+  const { edges, unread, error } = useEdges(parseKri(wanted)?.name);
+  const { answer: services, error: unjudged } = useServices();
+  const { alarms } = useAlarms();
+  const report = useReport();
+  const shown = useRef(new Set());
+  const graph = edges && services && graphOf({ edges, services: services.items, alarms: alarms ?? [] });
+  const excerpt = graph && excerptOf(graph, wanted, shown.current);
+  if (excerpt) shown.current = new Set(excerpt.arrows.map(({ id }) => id));
+  const problem = error ?? unjudged ?? unloaded;
+  const centre = graph?.nodes.get(wanted);
+  const isShown = (alarm) => !centre || servicesOf(alarm).some((service) => excerpt.nodes.some(({ id }) => id === idOf(alarm.mesh, service)));
+  const views = [['', 'Automatic'], ['faults', 'Faults'], ['busiest', 'Busiest']];
+  return html`<div class="title"><h1>Map</h1><span class="quiet">the last minute, live</span>
+      <div class="tools"><span class="choice" role="group" aria-label="View">${views.map(([view, title]) => html`
+        <a class="button" href=${view ? to('map', view) : to('map')} aria-current=${view === wanted ? 'true' : undefined}>${title}</a>`)}</span>
+      <${Finder} nodes=${graph?.nodes ?? new Map()} /></div></div>
+    <${Problem} error=${problem} />
+    <${Headline} report=${report}>${alarms?.[0]?.summary}<//>
+    ${centre && html`<${Centre} node=${centre} />`}
+    ${!(excerpt && place) && !problem && html`<p class="quiet">Loading…</p>`}
+    ${excerpt?.nodes.length === 0 && html`<p class="map empty">${EMPTY[excerpt.view] ?? 'No proxy has reported a call in the last minute.'}</p>`}
+    ${excerpt?.nodes.length > 0 && place && html`<div><${Drawing} place=${place} ...${excerpt} zones=${report.answer?.zones} centre=${wanted} />
+      <${Scope} graph=${graph} excerpt=${excerpt} unread=${unread} /></div>`}
+    <${Alarms} alarms=${alarms?.filter(isShown)} />
+    <${Findings} report=${report} alarms=${alarms} />
+    ${excerpt?.arrows.length > 0 && html`<section><h2 id="arrows">Calls on the map</h2>
+      <${EdgePairs} labelled="arrows" rows=${excerpt.arrows.flatMap((arrow) => arrow.edges)} /></section>`}`;
+}
