@@ -13,6 +13,17 @@ groups:
             Nothing can be changed there. Calls between services go on. Run `ursactl cluster status`, and start the nodes that are down.
             See docs/operate/troubleshooting.md#no-leader
 
+      # The other rules need a node that answers. This one ends after a day, so that a removed control plane is forgotten.
+      - alert: UrsaControlPlaneDown
+        expr: max by (zone) (last_over_time(raft_quorum[1d])) unless max by (zone) (raft_quorum)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: No node of the control plane {{ $labels.zone }} answers Prometheus
+          description: >-
+            Nothing can be changed there, and its other alerts cannot fire. Calls between services go on. Start its nodes.
+            See docs/operate/troubleshooting.md#no-leader
+
       # As the leader sees it: a node that is cut off takes all others for dead.
       - alert: UrsaNodeDown
         expr: min by (zone, member) (raft_member_healthy and on (instance) leader == 1) == 0
@@ -81,6 +92,28 @@ groups:
             why it does not reach the global control plane. Delete a zone that is gone for good: `ursactl delete zone NAME`.
             See docs/operate/troubleshooting.md#a-zone-is-behind
 
+      # For a Prometheus that scrapes only this zone.
+      - alert: UrsaGlobalUnreachable
+        expr: max by (zone) (kds_zone_active_connections{zone!="Global"}) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Zone {{ $labels.zone }} does not reach the global control plane
+          description: >-
+            Its services go on, but get no changes. The log of its control plane says why.
+            See docs/operate/troubleshooting.md#a-zone-is-behind
+
+      - alert: UrsaCaExpires
+        expr: min by (zone, mesh, identity) (identity_ca_expiration_timestamp_seconds) - time() < 7 * 86400
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: The CA of MeshIdentity {{ $labels.identity }} in mesh {{ $labels.mesh }}, zone {{ $labels.zone }} expires in {{ $value | humanizeDuration }}
+          description: >-
+            After that, all calls with this identity fail. Rotate the CA. If Vault or cert-manager signs it, `ursactl events` says why the
+            renewal fails.
+            See docs/reference/identity.md#rotation
+
       # Behind by more than what was changed in the last 5 minutes: with many writes, a healthy zone is always some revisions behind.
       - alert: UrsaZoneBehind
         expr: |
@@ -141,7 +174,7 @@ groups:
           summary: >-
             {{ $value | humanizePercentage }} of the calls to {{ $labels.service_peer_name }}{{ with $labels.service_peer_zone }} in zone {{ . }}{{ end }} fail
           description: >-
-            They are answered with status 500 to 599, or not at all. `ursactl traffic {{ $labels.service_peer_name }}` says who is
+            They get an error of the service, or no complete answer. `ursactl traffic {{ $labels.service_peer_name }}` says who is
             concerned, and which change may be the cause. `ursactl why CALLER {{ $labels.service_peer_name }}` finds where a call ends.
             See docs/operate/troubleshooting.md#503-504-429-or-slow
 

@@ -22,6 +22,8 @@ tests:
       - { series: 'kds_zone_active_connections{zone="Global", instance="global-1", zone_name="east"}', values: '1x300 0x300' }
       - { series: 'kds_zone_active_connections{zone="Global", instance="global-2", zone_name="east"}', values: '0x301 1x299' }
       - { series: 'kds_zone_active_connections{zone="Global", instance="global-2", zone_name="west"}', values: '1x600' }
+      - { series: 'kds_zone_active_connections{zone="east", instance="zone-cp", zone_name="east"}', values: '1x300 0 1x299' }
+      - { series: 'identity_ca_expiration_timestamp_seconds{zone="east", instance="zone-cp", mesh="default", identity="vault"}', values: '1296000x600' }
       - { series: 'store_revision{zone="Global", instance="global-1"}', values: '0+600x600' }
       - { series: 'kds_zone_lag_revisions{zone="Global", instance="global-1", zone_name="east"}', values: '10x300 10+600x300' }
       - { series: 'kds_zone_lag_revisions{zone="Global", instance="global-2", zone_name="east"}', values: '10x600' }
@@ -85,6 +87,21 @@ tests:
         expr: ALERTS{alertstate="firing"}
         exp_samples:
           - { value: 1, labels: 'ALERTS{alertname="UrsaNodeDown", alertstate="firing", severity="warning", zone="Global", member="3"}' }
+
+  # The only node of the global dies. The zone notices too, and its CA has six days left.
+  - interval: 1m
+    input_series:
+      - { series: 'raft_quorum{zone="Global", instance="global-1"}', values: '1x10 stale' }
+      - { series: 'raft_quorum{zone="east", instance="zone-cp"}', values: '1x30' }
+      - { series: 'kds_zone_active_connections{zone="east", instance="zone-cp", zone_name="east"}', values: '1x10 0x20' }
+      - { series: 'identity_ca_expiration_timestamp_seconds{zone="east", instance="zone-cp", mesh="default", identity="vault"}', values: '518400x30' }
+    promql_expr_test:
+      - eval_time: 30m
+        expr: ALERTS{alertstate="firing"}
+        exp_samples:
+          - { value: 1, labels: 'ALERTS{alertname="UrsaControlPlaneDown", alertstate="firing", severity="critical", zone="Global"}' }
+          - { value: 1, labels: 'ALERTS{alertname="UrsaGlobalUnreachable", alertstate="firing", severity="warning", zone="east"}' }
+          - { value: 1, labels: 'ALERTS{alertname="UrsaCaExpires", alertstate="firing", severity="critical", zone="east", mesh="default", identity="vault"}' }
 
   # A certificate that nobody renews.
   - interval: 5m
