@@ -16,7 +16,7 @@ use ursa_harness::mesh::{Demo, Options, SOON, Stop, after, describe, echo_reply}
 use ursa_harness::processes::wait::{POLL, Poll, wait_through, wait_until};
 use ursa_harness::report::Report;
 
-use crate::names;
+use crate::{names, shop};
 
 /// Interval of the check whether a process has ended.
 const LOOK: Duration = Duration::from_millis(100);
@@ -52,7 +52,7 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
             return Ok(());
         }
     };
-    if let Err(error) = started {
+    if let Err(error) = &started {
         after::stop(&mut demo, false).await;
         anyhow::bail!(
             "the demo did not start: {error:#}\n\nWhat to do: run the same command again when this machine is less busy. If it fails again, the reason is \
@@ -71,11 +71,11 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
     Ok(())
 }
 
-/// Brings the mesh up, and returns as soon as its services answer.
+/// Brings the mesh up, and returns as soon as its services answer. The shop runs as long as the caller keeps it.
 ///
 /// # Errors
 /// If a wait times out.
-pub(super) async fn start(demo: &mut Demo, options: &Options, show: Show) -> anyhow::Result<()> {
+pub async fn start(demo: &mut Demo, options: &Options, show: Show) -> anyhow::Result<Option<shop::Shop>> {
     let nodes = match demo.topology.globals.len() {
         1 => "a global control plane",
         _ => "a global control plane of three nodes",
@@ -100,12 +100,15 @@ pub(super) async fn start(demo: &mut Demo, options: &Options, show: Show) -> any
     if show == Show::Names {
         names::redirect(demo).await?;
         print_progress("calls by name", began);
-        return Ok(());
+        return Ok(None);
     }
     log_in(demo, options).await?;
     answers(demo).await?;
     print_progress("the first successful call from the frontend to the backend", began);
-    Ok(())
+    let began = Instant::now();
+    let shop = shop::start(demo).await?;
+    print_progress("a shop of six services, which call each other in HTTP, gRPC and TCP", began);
+    Ok(Some(shop))
 }
 
 /// Waits until the backend answers the frontend.
@@ -197,6 +200,10 @@ fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
             format!("cd {} && source {}", quoted(&here), short(&env_file(options)?)),
             "ursactl gui".to_owned(),
         ],
+    );
+    add(
+        &"Break a service of the shop, and watch the page Map name it within 30 seconds. Then mend it:",
+        &["demo outage".to_owned(), "demo outage --end".to_owned()],
     );
     add(
         &format_args!("Call the backend as the frontend does{curl}. The answer names \"backend-west\":"),

@@ -13,6 +13,7 @@ pub mod greet;
 pub mod manual;
 pub mod names;
 mod resolve;
+pub mod shop;
 pub mod steps;
 
 /// Runs the demo to its end. Returns whether every check passed; without `check` there are none.

@@ -61,7 +61,7 @@ pub async fn run(folder: &Path, options: &Options) -> anyhow::Result<bool> {
 }
 
 async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Result<()> {
-    greet::start(demo, options, greet::Show::Mesh).await?;
+    let _shop = greet::start(demo, options, greet::Show::Mesh).await?;
     let folder = folder.canonicalize()?;
     let terminal = Terminal {
         here: folder.parent().context("the manual's folder has no parent")?.to_owned(),

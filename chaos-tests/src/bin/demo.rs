@@ -5,13 +5,15 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Parser;
-use ursa_demo::{manual, names, run, run_by_name};
+use ursa_demo::{manual, names, run, run_by_name, shop};
 use ursa_harness::mesh::Options;
 
-/// Starts a global control plane of three nodes, two zones and three workloads with real Envoys on loopback, and shows what they do.
+/// Starts a global control plane of three nodes, two zones, a frontend, a backend and a small shop with real Envoys on loopback, and shows what they do.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version, subcommand_negates_reqs = true)]
 struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Check every step, write report.json and stop. Exits with 1 if a check fails. Without this flag, the demo runs until Ctrl-C
     #[arg(long)]
     check: bool,
@@ -25,8 +27,8 @@ struct Args {
     #[arg(long, hide = true, requires = "by_name")]
     inside: bool,
     /// The Envoy binary
-    #[arg(long, env = "ENVOY_BIN", value_name = "PATH")]
-    envoy: PathBuf,
+    #[arg(long, env = "ENVOY_BIN", value_name = "PATH", required = true)]
+    envoy: Option<PathBuf>,
     /// Folder for the report, data and logs
     #[arg(long, default_value = "target/demo", value_name = "DIR")]
     out: PathBuf,
@@ -48,6 +50,16 @@ struct Args {
     /// Multiply time limits by this factor. Use 1 on an idle machine
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
     slack: u32,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Break a service of the shop in the running demo
+    Outage {
+        /// Mend it again
+        #[arg(long)]
+        end: bool,
+    },
 }
 
 /// Parses a node count: 1, or 3 for a group that survives the loss of one node.
@@ -73,6 +85,9 @@ async fn main() -> ExitCode {
 }
 
 async fn demo(args: Args) -> anyhow::Result<bool> {
+    if let Some(Command::Outage { end }) = args.command {
+        return shop::set_outage(!end).await.map(|()| true);
+    }
     if args.by_name && !args.inside {
         let arguments = std::env::args().skip(1).chain(["--inside".to_owned()]);
         // `exec` returns only if it fails.
@@ -87,7 +102,7 @@ async fn demo(args: Args) -> anyhow::Result<bool> {
         out: args.out,
         resources: args.resources,
         bin,
-        envoy: args.envoy,
+        envoy: args.envoy.unwrap_or_default(),
         check: args.check,
         nodes: args.nodes,
         changes: args.changes,

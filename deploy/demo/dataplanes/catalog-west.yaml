@@ -1,0 +1,13 @@
+type: Dataplane
+mesh: default
+name: catalog-1
+labels:
+  kuma.io/workload: catalog
+  app: shop
+networking:
+  address: 127.0.2.40
+  inbound:
+    - port: 8080
+      servicePort: 18080
+      name: http
+      protocol: http
