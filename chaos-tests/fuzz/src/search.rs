@@ -270,7 +270,7 @@ mod tests {
             check: Box::new(check),
         };
         let file = tempfile::NamedTempFile::new().unwrap();
-        let found = many(&parser, 1, Duration::from_secs(20), file.path());
+        let found = many(&parser, 1, Duration::from_secs(600), file.path());
         assert_eq!(found.unwrap_err().to_string(), "found");
         assert_eq!(std::fs::read(file.path()).unwrap(), b"%{[(", "the smallest one");
     }

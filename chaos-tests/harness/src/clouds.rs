@@ -92,6 +92,8 @@ pub struct Clouds {
     pub east: Host,
     pub west: Host,
     pub paths: Paths,
+    /// The environment variables of the proxies that start from now on.
+    pub proxy_environment: Vec<(&'static str, String)>,
 }
 
 impl Clouds {
@@ -106,6 +108,7 @@ impl Clouds {
             west: network.add_host(),
             network,
             paths,
+            proxy_environment: Vec::new(),
         }
     }
 
@@ -245,6 +248,36 @@ impl Clouds {
         Ok(child)
     }
 
+    /// Sends a signal that does not end a process, such as SIGSTOP, to all programs and their Envoys.
+    ///
+    /// # Errors
+    /// If a signal cannot be sent.
+    pub fn signal_all(&self, signal: Signal) -> anyhow::Result<()> {
+        for id in self.programs.values().filter_map(Child::id) {
+            let threads = std::fs::read_dir(format!("/proc/{id}/task"))?.flatten();
+            let children: String = threads
+                .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok())
+                .collect();
+            for id in children.split_whitespace().flat_map(str::parse).chain([id.cast_signed()]) {
+                kill(Pid::from_raw(id), signal)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `ursactl` against the first node of the global. Returns whether it succeeded, and its standard output.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub async fn ursactl(&self, arguments: &[&str]) -> anyhow::Result<(bool, String)> {
+        let (host, mut command) = (&self.nodes[0], self.command("ursactl"));
+        command.args(["--address", &host.socket(port::API).to_string(), "--ca-file", "ca/ca.crt"]);
+        command.args(["--token-file", &format!("{}/admin-user-token", node_name(1))]);
+        command.args(arguments).stdout(Stdio::piped());
+        let output = host.start(command).await?.wait_with_output().await?;
+        Ok((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))
+    }
+
     /// Returns what a program has logged.
     #[must_use]
     pub fn log(&self, name: &str) -> String {
@@ -259,7 +292,9 @@ impl Clouds {
         command
     }
 
-    fn host(&self, zone: &str) -> &Host {
+    /// Returns the host of zone `east` or `west`.
+    #[must_use]
+    pub fn host(&self, zone: &str) -> &Host {
         if zone == "east" { &self.east } else { &self.west }
     }
 

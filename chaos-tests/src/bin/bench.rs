@@ -122,8 +122,8 @@ enum Scale {
         /// Number of good policies
         #[arg(long, value_name = "N", default_value_t = 60)]
         good: usize,
-        /// Number of services whose rollouts run at the same time, at most 8
-        #[arg(long, value_name = "N", default_value_t = 4)]
+        /// Number of services whose rollouts run at the same time, at most 8. They speak HTTP, gRPC and TCP in turn
+        #[arg(long, value_name = "N", default_value_t = 6)]
         services: usize,
         /// Bake time of each wave, in seconds
         #[arg(long, value_name = "N", default_value_t = 10)]

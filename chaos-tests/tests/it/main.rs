@@ -8,6 +8,7 @@ mod gui;
 mod machines;
 mod no_timer_on_the_path;
 mod orderly_stop;
+mod outages;
 mod providers;
 mod released;
 mod rollouts;

@@ -25,6 +25,7 @@ use tonic::{
     transport::{Channel, Endpoint, Server},
 };
 use tower::ServiceExt;
+use ursa_backend::{Backend, Freshness, ProposeError, Site as RestSite, Unavailable, bootstrap};
 use ursa_model::{Kind, Timestamp, ZoneName, kind::ALL};
 use ursa_proto::{
     discovery::{
@@ -32,7 +33,7 @@ use ursa_proto::{
     },
     kds::kds_sync_service_client::KdsSyncServiceClient,
 };
-use ursa_rest::{Api, Backend, Freshness, Info, ProposeError, Site as RestSite, Unavailable, bootstrap};
+use ursa_rest::{Api, Info};
 use ursa_runtime::{OnExit, Stages, Tasks};
 use ursa_state::{Applied, Catalog, Changeset, Command, HistoryId, Observed, RequestId, Role, State, View, events::Recorder};
 use ursa_sync::{

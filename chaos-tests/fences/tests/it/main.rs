@@ -283,6 +283,18 @@ fn testing_one_crate_compiles_no_dependency_again() {
     assert_eq!(again.collect::<Vec<_>>(), Vec::<&(String, String)>::new());
 }
 
+/// Cargo makes every path dependency a member of the workspace, but runs the tests only of the default members.
+#[test]
+fn the_tests_of_every_crate_run() {
+    let metadata = output(env!("CARGO"), &["metadata", "--format-version", "1", "--no-deps", "--offline"]);
+    let metadata: Value = serde_json::from_str(&metadata).unwrap();
+    let tested = metadata["workspace_default_members"].as_array().unwrap();
+    let packages = metadata["packages"].as_array().unwrap().iter();
+    let left_out = packages.filter(|package| !tested.contains(&package["id"]));
+    let left_out = BTreeSet::from_iter(left_out.map(|package| package["name"].as_str().unwrap()));
+    assert_eq!(left_out, ["base2histogram", "ursa-features", "ursa-simulation"].into());
+}
+
 #[test]
 fn the_graph_fences_see_a_breach() {
     let package = |name: &str| serde_json::json!({"id": format!("{name} 1"), "name": name});

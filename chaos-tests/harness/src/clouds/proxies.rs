@@ -37,6 +37,14 @@ pub fn resource(kind: &str, name: &str, spec: Value) -> Value {
     resource
 }
 
+/// Builds a MeshIdentity for all proxies, whose CAs the zones generate.
+#[must_use]
+pub fn identity() -> Value {
+    let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});
+    let spec = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": {"type": "Bundled", "bundled": bundled}});
+    resource("MeshIdentity", "identity", spec)
+}
+
 impl Clouds {
     /// Starts both zones and the frontend, and stores the identity, the permission and the MeshMultiZoneService. The global must be running.
     ///
@@ -44,9 +52,7 @@ impl Clouds {
     /// If a write is refused, or a program does not become ready.
     pub async fn start_zones(&mut self) -> anyhow::Result<()> {
         let global = self.node(1)?;
-        let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});
-        let identity = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": {"type": "Bundled", "bundled": bundled}});
-        global.put(resource("MeshIdentity", "identity", identity)).await?;
+        global.put(identity()).await?;
         let allow = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default.east.mesh.local/"}}]);
         let permission = json!({"rules": [{"default": {"allow": allow}}]});
         global.put(resource("MeshTrafficPermission", "east", permission)).await?;
@@ -114,7 +120,11 @@ impl Clouds {
         Ok(caller)
     }
 
-    async fn start_sidecar(
+    /// Starts the sidecar `name` of a workload at `ip`. `networking` is that part of its Dataplane, without the address.
+    ///
+    /// # Errors
+    /// If it does not become ready.
+    pub async fn start_sidecar(
         &mut self,
         zone: &str,
         (name, workload): (&str, &str),
@@ -150,6 +160,7 @@ impl Clouds {
         command
             .arg("--dataplane-token-file")
             .arg(self.write(&format!("{name}.token"), &token.text())?);
+        command.envs(self.proxy_environment.clone());
         command.arg("--envoy").arg(&self.paths.envoy);
         command.arg("--work-dir").arg(self.paths.data.join(name));
         self.start(name, host.clone(), command).await?;

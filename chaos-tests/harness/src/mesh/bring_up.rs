@@ -152,12 +152,22 @@ pub async fn proxies(demo: &mut Demo) -> anyhow::Result<()> {
 /// # Errors
 /// If there is no token in time, or a program cannot be started.
 pub async fn start_proxy(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
-    let zone = demo.topology.zone(&proxy.zone);
-    save_dataplane_token(demo, &demo.zone(zone)?, proxy).await?;
     if proxy.is_ingress() {
+        let zone = demo.topology.zone(&proxy.zone);
+        save_dataplane_token(demo, &demo.zone(zone)?, proxy).await?;
         return demo.fleet.start(demo.places.ingress(zone, proxy));
     }
     demo.fleet.start(demo.places.application(proxy))?;
+    start_sidecar(demo, proxy).await
+}
+
+/// Gets a token for a sidecar and starts it, without an application. Does not wait until it is ready.
+///
+/// # Errors
+/// If there is no token in time, or the program cannot be started.
+pub async fn start_sidecar(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
+    let zone = demo.topology.zone(&proxy.zone);
+    save_dataplane_token(demo, &demo.zone(zone)?, proxy).await?;
     demo.fleet.start(demo.places.sidecar(zone, proxy))
 }
 

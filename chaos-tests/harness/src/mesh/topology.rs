@@ -71,7 +71,9 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    fn new(zone: &str, workload: &str, dataplane: &str, ip: [u8; 4]) -> Self {
+    /// Describes the proxy of a workload. Its process is named `WORKLOAD-ZONE`.
+    #[must_use]
+    pub fn new(zone: &str, workload: &str, dataplane: &str, ip: [u8; 4]) -> Self {
         Self {
             name: format!("{workload}-{zone}"),
             zone: zone.into(),

@@ -20,7 +20,8 @@ pub struct Caller {
     runtime: Handle,
     /// The connections that later calls may use. `None` if each call opens its own.
     pool: Option<Arc<Mutex<Vec<Connection>>>>,
-    outcomes: Arc<Mutex<Vec<Outcome>>>,
+    /// `None`: the caller keeps no record.
+    outcomes: Option<Arc<Mutex<Vec<Outcome>>>>,
 }
 
 impl Caller {
@@ -31,7 +32,7 @@ impl Caller {
             address,
             runtime: Handle::current(),
             pool: None,
-            outcomes: Arc::default(),
+            outcomes: Some(Arc::default()),
         }
     }
 
@@ -40,6 +41,11 @@ impl Caller {
     pub fn reuse_connections(self) -> Self {
         let pool = Some(Arc::default());
         Self { pool, ..self }
+    }
+
+    /// Makes the caller keep no record of its results, so that it can run for days.
+    pub fn without_record(self) -> Self {
+        Self { outcomes: None, ..self }
     }
 
     /// Makes one call, and records and returns its result. Dropping the future cancels the call, which then has no record.
@@ -76,7 +82,7 @@ impl Caller {
 
     /// Returns the results of all calls that have ended, in the order in which they ended.
     pub fn outcomes(&self) -> Vec<Outcome> {
-        self.outcomes.lock().clone()
+        self.outcomes.as_ref().map(|all| all.lock().clone()).unwrap_or_default()
     }
 
     fn check(&self, call: &Call) {
@@ -97,7 +103,7 @@ impl Caller {
         let result = timeout(call.deadline, Box::pin(self.exchange(&call, &mut outcome))).await;
         outcome.failure = result.unwrap_or(Err(Failure::Timeout)).err();
         outcome.duration = outcome.started.elapsed();
-        self.outcomes.lock().push(outcome.clone());
+        self.outcomes.iter().for_each(|all| all.lock().push(outcome.clone()));
         outcome
     }
 

@@ -75,16 +75,17 @@ pub(super) struct Instance {
     pub(super) protocol: Protocol,
     pub(super) fault: Mutex<Option<Fault>>,
     pub(super) dependency: Mutex<Option<(Caller, Call)>>,
-    pub(super) requests: Mutex<Vec<Request>>,
+    /// `None`: the server keeps no record.
+    pub(super) requests: Mutex<Option<Vec<Request>>>,
 }
 
 impl Instance {
     /// Records a request. Returns a function that adds bytes of its body to the record.
     pub(super) fn record(&self, request: Request) -> impl Fn(usize) + Send + Sync + '_ {
         let mut requests = self.requests.lock();
-        let index = requests.len();
-        requests.push(request);
-        move |bytes| self.requests.lock()[index].bytes += bytes
+        let index = requests.as_ref().map_or(0, Vec::len);
+        requests.iter_mut().for_each(|requests| requests.push(request.clone()));
+        move |bytes| self.requests.lock().iter_mut().for_each(|requests| requests[index].bytes += bytes)
     }
 
     pub(super) fn fault(&self) -> Option<Fault> {

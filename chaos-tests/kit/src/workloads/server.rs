@@ -43,7 +43,7 @@ impl Server {
             protocol,
             fault: Mutex::default(),
             dependency: Mutex::default(),
-            requests: Mutex::default(),
+            requests: Mutex::new(Some(Vec::new())),
         };
         let mut server = Self {
             instance: Arc::new(instance),
@@ -53,6 +53,12 @@ impl Server {
         };
         server.start_again().await;
         server
+    }
+
+    /// Makes the server keep no record of its requests, so that it can run for days.
+    pub fn without_record(self) -> Self {
+        *self.instance.requests.lock() = None;
+        self
     }
 
     /// Returns the name that callers see in [`Outcome::instance`](super::Outcome::instance).
@@ -93,7 +99,7 @@ impl Server {
 
     /// Returns all requests so far, in the order of their arrival. A request counts as soon as its headers have arrived.
     pub fn requests(&self) -> Vec<Request> {
-        self.instance.requests.lock().clone()
+        self.instance.requests.lock().clone().unwrap_or_default()
     }
 
     /// Stops the server as if its process died: it closes the listener and all connections, also those with a call in progress.

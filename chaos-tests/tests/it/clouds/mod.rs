@@ -7,12 +7,12 @@ use std::time::Duration;
 use ursa_harness::clouds::{Clouds, Paths};
 use ursa_test_kit::links::Link;
 
-fn link(round_trip_ms: u64) -> Link {
+pub fn link(round_trip_ms: u64) -> Link {
     Link::new(Duration::from_millis(round_trip_ms))
 }
 
 /// Creates the hosts. Skips the test if a program is missing.
-fn clouds(data: &tempfile::TempDir, nodes: usize) -> Option<Clouds> {
+pub fn clouds(data: &tempfile::TempDir, nodes: usize) -> Option<Clouds> {
     ursa_test_kit::network::isolate();
     let paths = Paths {
         bin: crate::programs(&["global-cp", "zone-cp", "dataplane", "zone-ingress", "ursactl"])?.to_owned(),

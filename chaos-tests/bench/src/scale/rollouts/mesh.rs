@@ -1,5 +1,5 @@
 //! Three zones with real sidecars and mutual TLS. In each zone one caller calls all services, each of which has a sidecar of its own.
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use ursa_harness::mesh::{START, describe, echo_reply};
 use ursa_harness::processes::{Poll, Spec, wait_through};
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{Load, Plan};
+use ursa_test_kit::workloads::{Call, Caller, Fault, Protocol, Server, SteadyCalls};
 
 use crate::scale::federation::Federation;
 use crate::scale::process::{ControlPlane, put};
@@ -32,11 +33,13 @@ const WELL: u32 = 6;
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The programs. They end when this is dropped.
-#[derive(Debug)]
 pub struct Mesh {
     federation: Federation,
     zones: Vec<(ControlPlane, Workload)>,
     services: usize,
+    has_all_protocols: bool,
+    /// The applications of the gRPC and TCP services.
+    _servers: Vec<Server>,
 }
 
 /// Settings beyond the defaults.
@@ -46,6 +49,17 @@ pub struct Extras {
     pub zones: [Map<String, Value>; 3],
     /// Flags of every sidecar.
     pub sidecars: Vec<String>,
+    /// The services speak HTTP, gRPC and TCP in turn, and not all HTTP.
+    pub all_protocols: bool,
+}
+
+/// The protocols besides HTTP, each with its name and the port of its application.
+const OTHER_PROTOCOLS: [(Protocol, &str, u16); 2] = [(Protocol::Grpc, "grpc", 18_081), (Protocol::Tcp, "tcp", 18_082)];
+
+/// The entry of [`OTHER_PROTOCOLS`] for a service. `None` for HTTP.
+fn other_protocol(service: usize, has_all_protocols: bool) -> Option<(Protocol, &'static str, u16)> {
+    let index = (service % 3).checked_sub(1).filter(|_| has_all_protocols)?;
+    OTHER_PROTOCOLS.get(index).copied()
 }
 
 fn offset(port: u16, by: usize) -> u16 {
@@ -87,14 +101,23 @@ impl Mesh {
         let permission =
             json!({"type": "MeshTrafficPermission", "mesh": "default", "name": "all", "spec": {"rules": [{"default": {"allow": allow}}]}});
         put(federation.global.api(), "/meshes/default/meshtrafficpermissions/all", &permission).await?;
-        let mut zones = Vec::new();
+        let (mut zones, mut servers) = (Vec::new(), Vec::new());
         for (zone, settings) in ZONES.into_iter().zip(extras.zones) {
             let zone_cp = federation.zone(zone, settings.into()).await?;
             zone_cp.wait_for_mesh().await?;
             for service in 0..=services {
-                let own = resource(zone, zone_cp.ip, service, services);
+                let mut own = resource(zone, zone_cp.ip, service, services);
+                if let Some((_, name, port)) = other_protocol(service, extras.all_protocols) {
+                    let inbound = &mut own["networking"]["inbound"][0];
+                    (inbound["name"], inbound["protocol"], inbound["servicePort"]) = (json!(name), json!(name), json!(port));
+                }
                 let spec = sidecar(&zone_cp, &own, offset(port::READINESS, service), bin, envoy).await?;
                 zone_cp.fleet().start(extras.sidecars.iter().fold(spec, Spec::arg))?;
+            }
+            for (protocol, _, port) in OTHER_PROTOCOLS.into_iter().filter(|_| extras.all_protocols) {
+                let server = Server::start("all", protocol, (zone_cp.ip, port).into()).await.without_record();
+                server.fail(Fault::Delay(Duration::from_millis(100)));
+                servers.push(server);
             }
             let listen = (zone_cp.ip, port::APPLICATION).into();
             let application = Workload::start(Config {
@@ -109,6 +132,8 @@ impl Mesh {
             federation,
             zones,
             services,
+            has_all_protocols: extras.all_protocols,
+            _servers: servers,
         };
         for call in mesh.calls() {
             let api = Api::new(call.target);
@@ -129,19 +154,40 @@ impl Mesh {
         self.zones.iter().map(|(zone, _)| zone)
     }
 
-    /// A call to each service in each zone, in the order of [`ZONES`].
+    /// The protocol of a service.
+    #[must_use]
+    pub fn protocol(&self, service: usize) -> Protocol {
+        other_protocol(service, self.has_all_protocols).map_or(Protocol::Http1, |(protocol, ..)| protocol)
+    }
+
+    /// The address and the protocol of each outbound in each zone, in the order of [`ZONES`].
+    fn outbounds(&self) -> impl Iterator<Item = (SocketAddr, Protocol)> {
+        let outbound = |ip, service| (SocketAddr::from((ip, offset(port::OUTBOUND, service))), self.protocol(service));
+        let zones = self.zones.iter().map(|(zone, _)| zone.ip);
+        zones.flat_map(move |ip| (0..self.services).map(move |service| outbound(ip, service)))
+    }
+
+    /// A call to each HTTP service in each zone, in the order of [`ZONES`].
     pub fn calls(&self) -> impl Iterator<Item = RequestTemplate> {
-        let addresses = self
-            .zones
-            .iter()
-            .flat_map(|(zone, _)| (0..self.services).map(|service| (zone.ip, offset(port::OUTBOUND, service))));
-        addresses.map(|address| RequestTemplate {
+        let outbounds = self.outbounds().filter(|(_, protocol)| *protocol == Protocol::Http1);
+        outbounds.map(|(address, _)| RequestTemplate {
             path: PATH.into(),
-            ..RequestTemplate::get(Target::Tcp(address.into()))
+            ..RequestTemplate::get(Target::Tcp(address))
         })
     }
 
-    /// Starts the traffic. A call that takes longer than `slow` counts as failed.
+    /// Starts the traffic to the gRPC and TCP services. Each TCP call opens a connection.
+    pub async fn other_load(&self) -> Vec<SteadyCalls> {
+        let mut loads = Vec::new();
+        for (address, protocol) in self.outbounds().filter(|(_, protocol)| *protocol != Protocol::Http1) {
+            let caller = Caller::start(protocol, address).await.without_record();
+            let caller = if protocol.is_tcp() { caller } else { caller.reuse_connections() };
+            loads.push(caller.call_steadily(Call::default().deadline(Duration::from_secs(5)), Duration::from_secs(1) / RATE));
+        }
+        loads
+    }
+
+    /// Starts the traffic to the HTTP services. A call that takes longer than `slow` counts as failed.
     #[must_use]
     pub fn load(&self, slow: Duration) -> Vec<Load> {
         let start = |template| {

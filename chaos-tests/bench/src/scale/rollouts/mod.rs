@@ -1,6 +1,7 @@
 //! Measures how well rollouts tell bad policies from good ones, with real Envoys in three zones under traffic.
 //!
-//! [`mesh`] starts the programs; [`policies`] has what is rolled out. Each service has its own rollouts, one after the other.
+//! [`mesh`] starts the programs; [`policies`] has what is rolled out. The services speak HTTP, gRPC and TCP in turn.
+//! Each has its own rollouts, one after the other.
 pub mod mesh;
 pub mod policies;
 
@@ -9,13 +10,14 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::try_join_all;
-use mesh::{Mesh, ZONES};
+use mesh::{Extras, Mesh, ZONES};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use ursa_harness::mesh::START;
 use ursa_harness::report::{Report, Row};
 use ursa_harness::rollout::{ROLLOUTS, settled};
 use ursa_harness::times::Times;
+use ursa_test_kit::workloads::Protocol;
 
 /// What to measure.
 #[derive(Clone, Debug)]
@@ -32,10 +34,14 @@ pub struct Options {
     pub bake: u64,
 }
 
+/// Builds the policy with this number for a service, and names its sort.
+type Policies = fn(usize, usize) -> (&'static str, Value);
+
 /// How one rollout ended.
 #[derive(Debug)]
 struct End {
     sort: &'static str,
+    protocol: Protocol,
     status: Value,
     took: Duration,
 }
@@ -58,17 +64,18 @@ async fn roll_out(mesh: &Mesh, options: &Options, number: usize, (sort, policy):
     }
     let delete = json!({"delete": [{"type": policy["type"], "name": name}]});
     api.post("/changesets?wait=10s", &delete).await?.success()?;
-    Ok(End { sort, status, took })
+    Ok(End {
+        sort,
+        protocol: mesh.protocol(service),
+        status,
+        took,
+    })
 }
 
-async fn roll_out_all(
-    mesh: &Mesh,
-    options: &Options,
-    count: usize,
-    policy: fn(usize, usize) -> (&'static str, Value),
-) -> anyhow::Result<Vec<End>> {
+async fn roll_out_all(mesh: &Mesh, options: &Options, count: usize, [for_requests, for_tcp]: [Policies; 2]) -> anyhow::Result<Vec<End>> {
     let of_service = async |service: usize| {
         let mut ends = Vec::new();
+        let policy = if mesh.protocol(service).is_tcp() { for_tcp } else { for_requests };
         for number in (service..count).step_by(options.services) {
             ends.push(roll_out(mesh, options, number, policy(number, service)).await?);
         }
@@ -87,18 +94,35 @@ async fn roll_out_all(
 /// If a program does not start, or a rollout is refused.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
     report.step(&format!("Rollouts in three zones, each wave watched for {} s", options.bake));
-    let mesh = Box::pin(Mesh::start(bin, data, &options.envoy, [127, 0, 240, 1].into(), options.services)).await?;
-    let loads = mesh.load(mesh::SLOW);
-    let good = roll_out_all(&mesh, options, options.good, policies::good).await?;
-    let bad = roll_out_all(&mesh, options, options.bad, policies::bad).await?;
+    let extras = Extras {
+        all_protocols: true,
+        ..Extras::default()
+    };
+    let mesh = Box::pin(Mesh::start_with(
+        bin,
+        data,
+        &options.envoy,
+        [127, 0, 240, 1].into(),
+        options.services,
+        extras,
+    ))
+    .await?;
+    let (loads, other_loads) = (mesh.load(mesh::SLOW), mesh.other_load().await);
+    let good = roll_out_all(&mesh, options, options.good, [policies::good, policies::good_for_tcp]).await?;
+    let bad = roll_out_all(&mesh, options, options.bad, [policies::bad, policies::bad_for_tcp]).await?;
     let (mut calls, mut hurt) = (0, 0);
     for load in loads {
         let outcome = load.stop().await;
         (calls, hurt) = (calls + outcome.total(), hurt + outcome.failed);
     }
+    for load in other_loads {
+        let outcomes = load.stop().await;
+        let bad = outcomes.iter().filter(|outcome| !outcome.is_ok() || outcome.duration >= mesh::SLOW);
+        (calls, hurt) = (calls + outcomes.len() as u64, hurt + bad.count() as u64);
+    }
     let listed = |ends: &[&End]| {
         ends.iter()
-            .map(|end| format!("; {}: {}", end.sort, end.status["message"]))
+            .map(|end| format!("; {} in {:?}: {}", end.sort, end.protocol, end.status["message"]))
             .collect::<String>()
     };
     let stopped: Vec<&End> = good.iter().filter(|end| end.status["phase"] != "Succeeded").collect();
@@ -112,6 +136,12 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         "57 of 60 bad policies are rolled back in their first wave",
         missed.len() * 20 <= bad.len(),
         detail,
+    );
+    let kept: Vec<&End> = bad.iter().filter(|end| end.status["phase"] != "TakenBack").collect();
+    report.check(
+        "every bad policy is rolled back",
+        kept.is_empty(),
+        format!("{} were not{}", kept.len(), listed(&kept)),
     );
     report.fact("calls that failed or were slow", format!("{hurt} of {calls}"));
     let mut rows = Vec::new();

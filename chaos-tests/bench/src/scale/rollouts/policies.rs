@@ -60,7 +60,7 @@ fn denial(service: usize, callers: &str) -> Value {
     )
 }
 
-/// The sort of policy number `number`. With four services, each service gets all sorts.
+/// The sort of policy number `number`. With four or six services, each protocol gets all sorts.
 fn sort(number: usize) -> usize {
     (number + number / BAD.len()) % BAD.len()
 }
@@ -142,4 +142,61 @@ pub fn good(number: usize, service: usize) -> (&'static str, Value) {
             inbound("MeshTimeout", service, json!({"http": {"requestTimeout": "8s"}})),
         ),
     }
+}
+
+fn tcp_route(service: usize, backends: Value) -> Value {
+    let rule = json!({"default": {"backendRefs": backends}});
+    policy(
+        "MeshTCPRoute",
+        service,
+        json!({"to": [{"targetRef": target(service), "rules": [rule]}]}),
+    )
+}
+
+/// A backend of a route: the service with this name in the caller's zone.
+fn backend(name: &str, service: usize, weight: u32) -> Value {
+    let port = usize::from(ursa_harness::mesh::topology::port::INBOUND) + service;
+    json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}, "port": port, "weight": weight})
+}
+
+fn connection_rate(service: usize, connections: u32) -> Value {
+    let rate = json!({"local": {"tcp": {"connectionRate": {"num": connections, "interval": "1s"}}}});
+    inbound("MeshRateLimit", service, rate)
+}
+
+/// Like [`bad`], for a TCP service. No policy delays a TCP connection, so a permission takes the place of the delay.
+#[must_use]
+pub fn bad_for_tcp(number: usize, service: usize) -> (&'static str, Value) {
+    let (own, nobody) = (backend(&service_name(service), service, 80), backend("nobody", service, 20));
+    let policy = match sort(number) {
+        0 => outbound("MeshTimeout", service, json!({"idleTimeout": "20ms"})),
+        1 => tcp_route(service, json!([nobody])),
+        3 => outbound("MeshCircuitBreaker", service, json!({"connectionLimits": {"maxConnections": 1}})),
+        4 => tcp_route(service, json!([own, nobody])),
+        5 => return bad(2, service),
+        6 => connection_rate(service, 2),
+        _ => return bad(number, service),
+    };
+    (BAD[sort(number)], policy)
+}
+
+/// Like [`good`], for a TCP service.
+#[must_use]
+pub fn good_for_tcp(number: usize, service: usize) -> (&'static str, Value) {
+    let (sort_name, for_http) = good(number, service);
+    let policy = match sort(number) {
+        0 => outbound("MeshTimeout", service, json!({"idleTimeout": "8s"})),
+        1 => {
+            return (
+                "a route to the same service",
+                tcp_route(service, json!([backend(&service_name(service), service, 1)])),
+            );
+        }
+        3 => outbound("MeshCircuitBreaker", service, json!({"connectionLimits": {"maxConnections": 500}})),
+        4 => outbound("MeshRetry", service, json!({"tcp": {"maxConnectAttempt": 2}})),
+        6 => connection_rate(service, 1000),
+        7 => inbound("MeshTimeout", service, json!({"idleTimeout": "8s"})),
+        _ => for_http,
+    };
+    (sort_name, policy)
 }

@@ -42,6 +42,8 @@ pub struct Used {
     pub dataplane_s: f64,
     /// CPU seconds of Envoy's main thread, which answers the requests for its statistics.
     pub envoy_s: f64,
+    /// CPU seconds of Envoy's other threads, which pass the calls on and count their outcomes.
+    pub workers_s: f64,
     /// Resident bytes of `dataplane`, and of Envoy.
     pub resident: [u64; 2],
 }
@@ -121,17 +123,21 @@ impl Caller {
     /// # Errors
     /// If a process has ended.
     pub fn used(&self) -> anyhow::Result<Used> {
-        let mut dataplane_s = 0.0;
-        for thread in std::fs::read_dir(format!("/proc/{}/task", self.dataplane))? {
-            // A thread may end meanwhile.
-            dataplane_s += ran(&thread?.path()).unwrap_or(0.0);
-        }
+        let envoy_s = ran(Path::new(&format!("/proc/{0}/task/{0}", self.envoy)))?;
         Ok(Used {
-            dataplane_s,
-            envoy_s: ran(Path::new(&format!("/proc/{0}/task/{0}", self.envoy)))?,
+            dataplane_s: all_ran(self.dataplane)?,
+            envoy_s,
+            workers_s: all_ran(self.envoy)? - envoy_s,
             resident: [Usage::of(self.dataplane)?.resident, Usage::of(self.envoy)?.resident],
         })
     }
+}
+
+/// Seconds that all threads of a process have run.
+fn all_ran(process: i32) -> anyhow::Result<f64> {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task"))?;
+    // A thread may end meanwhile.
+    threads.map(|thread| Ok(ran(&thread?.path()).unwrap_or(0.0))).sum()
 }
 
 /// Seconds that a thread has run, exact to a nanosecond. Source: Linux, `Documentation/scheduler/sched-stats.rst`.

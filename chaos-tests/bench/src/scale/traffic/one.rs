@@ -62,7 +62,12 @@ pub async fn run(
         anyhow::Ok((zone_cp, caller))
     };
     let ((zone_cp, on), (_other, off)) = (start("on", true).await?, start("off", false).await?);
-    let both = async |time| try_join(on.load(services, RATE, time), off.load(services, RATE, time)).await;
+    // The calls take turns. Of two calls at the same moment, the first costs a tenth more.
+    let later = async |time| {
+        pause_until(Instant::now() + Duration::from_secs(1) / RATE / 2).await;
+        off.load(services, RATE, time).await
+    };
+    let both = async |time| try_join(on.load(services, RATE, time), later(time)).await;
     // Until every service was called, and reported once.
     both(options.measured / 3).await?;
     let before = (on.used()?, off.used()?);
@@ -90,10 +95,12 @@ fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duratio
         [(before.0, now.0), (before.1, now.1)].map(|(before, now)| (of(&now) - of(&before)) / time.as_secs_f64() * 100.0)
     };
     let (dataplane, envoy) = (percent(|used| used.dataplane_s), percent(|used| used.envoy_s));
+    let workers = percent(|used| used.workers_s);
     let mib = [0, 1].map(|process| [now.0, now.1].map(|used| used.resident[process] as f64 / 1_048_576.0));
     for (what, unit, [with, without]) in [
         ("dataplane", "% of a core", dataplane),
         ("Envoy's main thread", "% of a core", envoy),
+        ("Envoy's workers", "% of a core", workers),
         ("memory of dataplane", "MiB", mib[0]),
         ("memory of Envoy", "MiB", mib[1]),
     ] {
@@ -104,7 +111,7 @@ fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duratio
     }
     report.about(
         title,
-        json!({"dataplane_percent": dataplane, "envoy_percent": envoy, "dataplane_mib": mib[0], "envoy_mib": mib[1]}),
+        json!({"dataplane_percent": dataplane, "envoy_percent": envoy, "workers_percent": workers, "dataplane_mib": mib[0], "envoy_mib": mib[1]}),
     );
 }
 

@@ -241,3 +241,11 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     }
     return (int)done;
 }
+
+/* BoringSSL checks certificates by this clock. */
+time_t time(time_t *out) {
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    if (out != NULL) *out = now.tv_sec;
+    return now.tv_sec;
+}

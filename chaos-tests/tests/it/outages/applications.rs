@@ -1,0 +1,63 @@
+//! Outages that applications cause.
+use ursa_test_kit::workloads::{Code, Fault, Protocol};
+
+use super::mesh::{Mesh, instance};
+use super::verdicts::{Expected, expect_alarms, expect_figures, expect_reports};
+
+const CLOSED: &str = "closed without an answer";
+
+fn error(protocol: Protocol) -> Fault {
+    match protocol {
+        Protocol::Grpc => Fault::GrpcStatusInTrailers(Code::Internal),
+        Protocol::Tcp | Protocol::TcpServerFirst => Fault::Close,
+        _ => Fault::Status(500),
+    }
+}
+
+#[tokio::test]
+async fn an_application_that_fails_hangs_or_dies_is_named() {
+    let Some(mut mesh) = Mesh::start().await else { return };
+    let services = [("errors", 3), ("one-errs", 3), ("one-dies", 3)];
+    for (service, instances) in services
+        .into_iter()
+        .chain(["hangs", "dies", "breaks", "last", "healthy"].map(|name| (name, 1)))
+    {
+        mesh.add_service(service, instances).await;
+    }
+    mesh.add_instance("middle", Some("last")).await;
+    let called = ["errors", "one-errs", "one-dies", "hangs", "dies", "breaks", "middle", "healthy"];
+    mesh.call(&called, 1, 5).await;
+
+    mesh.fail("errors", 3, error);
+    mesh.fail("one-errs", 1, error);
+    mesh.fail("hangs", 1, |_| Fault::Hang);
+    mesh.fail("breaks", 1, |_| Fault::CutBody);
+    mesh.fail("last", 1, error);
+    for service in ["dies", "one-dies"] {
+        for server in &mut mesh.servers.get_mut(service).unwrap()[0] {
+            server.stop().await;
+        }
+    }
+    let errs = instance("one-errs", 0);
+    let expected = [
+        Expected::new("errors", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
+        Expected::new("hangs", "application", ["gave up"; 4]),
+        Expected::new("dies", "application", ["status 503", "gRPC status UNAVAILABLE", CLOSED, CLOSED]),
+        // In TCP, an answer that ends early looks like a complete one.
+        Expected::new("breaks", "application", ["broke off", "broke off", "", ""]),
+        Expected::new("one-errs", "instance", [&errs; 4].map(String::as_str)),
+        // Retries hide this from HTTP and gRPC. A TCP caller in another zone knows only the ingress, and not the instance behind it.
+        Expected::new("one-dies", "application", ["", "", CLOSED, CLOSED]),
+        Expected::new("last", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
+        // With a greeting, the server has answered before it closes the connection.
+        Expected::new("middle", "dependency", ["last in west", "last in west", "last in west", ""]),
+    ];
+    expect_alarms(&mesh, &expected).await;
+    expect_reports(&mesh, &expected).await;
+    expect_figures(&mut mesh, |cell| match cell.service {
+        "breaks" => cell.column.protocol.is_tcp(),
+        "middle" => cell.column.protocol == Protocol::TcpServerFirst,
+        _ => false,
+    })
+    .await;
+}

@@ -1,0 +1,272 @@
+//! The mesh of the outage matrix: services in zone west, and one calling workload for each protocol in zone east.
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use ursa_harness::clouds::proxies::{identity, resource};
+use ursa_harness::clouds::{Clouds, HostApi};
+use ursa_harness::mesh::topology::port;
+use ursa_model::{Kind, Labels, Resource, ResourceKey, share::Share};
+use ursa_test_kit::workloads::{Body, Call, Caller, Failure, Fault, Outcome, Protocol, Server, SteadyCalls};
+use ursa_test_kit::{patience, wait};
+
+/// A protocol of the matrix. `name` is the name of its port, and of the workload that calls that port.
+#[derive(Clone, Copy, Debug)]
+pub struct Column {
+    pub name: &'static str,
+    pub protocol: Protocol,
+    pub port: u16,
+}
+
+const fn column(name: &'static str, protocol: Protocol, port: u16) -> Column {
+    Column { name, protocol, port }
+}
+
+pub const COLUMNS: [Column; 4] = [
+    column("http", Protocol::Http1, 80),
+    column("grpc", Protocol::Grpc, 81),
+    column("tcp", Protocol::Tcp, 82),
+    column("greeting", Protocol::TcpServerFirst, 83),
+];
+/// Added to a port of a service, this gives the port of the application.
+const APPLICATION: u16 = 9000;
+/// The time between two calls of one caller.
+const PERIOD: Duration = Duration::from_millis(500);
+
+impl Column {
+    /// The calls that its callers make: a quick one, and in HTTP also a POST. A download or stream takes 500 ms.
+    pub fn calls(self) -> Vec<Call> {
+        let download = Call::default().download(Body::chunks(2, 1024, Duration::from_millis(250)));
+        let calls = match self.protocol {
+            Protocol::Http1 => vec![Call::default(), Call::post(Body::bytes(100)), download],
+            Protocol::TcpServerFirst => vec![Call::default()],
+            _ => vec![Call::default(), download],
+        };
+        let deadline = Duration::from_secs(6);
+        calls.into_iter().map(|call| call.deadline(deadline)).collect()
+    }
+
+    fn app_protocol(self) -> &'static str {
+        if self.protocol.is_tcp() { "tcp" } else { self.name }
+    }
+}
+
+/// The calls of one column to one service.
+pub struct Cell {
+    pub service: &'static str,
+    pub column: Column,
+    /// The calling workload.
+    pub from: String,
+    pub callers: Vec<Caller>,
+    running: Vec<SteadyCalls>,
+}
+
+impl Cell {
+    pub fn new(service: &'static str, column: Column, from: &str, callers: Vec<Caller>) -> Self {
+        Self {
+            service,
+            column,
+            from: from.to_owned(),
+            callers,
+            running: Vec::new(),
+        }
+    }
+
+    /// The results of its calls. A refused connection has not reached the sidecar, which had no listener yet.
+    pub fn outcomes(&self) -> Vec<Outcome> {
+        let all = self.callers.iter().flat_map(Caller::outcomes);
+        all.filter(|outcome| outcome.failure != Some(Failure::Refused)).collect()
+    }
+
+    pub fn start(&mut self) {
+        let calls = self.column.calls();
+        let period = PERIOD * u32::try_from(calls.len()).unwrap();
+        for caller in &self.callers {
+            let steady = calls.iter().map(|call| caller.call_steadily(call.clone(), period));
+            self.running.extend(steady);
+        }
+    }
+
+    pub async fn stop(&mut self) {
+        futures::future::join_all(self.running.drain(..).map(SteadyCalls::stop)).await;
+    }
+}
+
+impl std::fmt::Display for Cell {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} in {}", self.service, self.column.name)
+    }
+}
+
+pub struct Mesh {
+    pub cells: Vec<Cell>,
+    /// For each service and instance, the servers in the order of [`COLUMNS`].
+    pub servers: BTreeMap<&'static str, Vec<Vec<Server>>>,
+    pub clouds: Clouds,
+    /// The number of sidecars that have been started. It gives each its address.
+    sidecars: u8,
+    _data: tempfile::TempDir,
+}
+
+/// Returns the name of a workload's instance. The first instance is in a wave of 10 %, and the others are not.
+pub fn instance(workload: &str, index: usize) -> String {
+    let is_in_share = |name: &String| {
+        let key = ResourceKey::new(Kind::Dataplane, "default", name).unwrap();
+        Share::In(10).contains(&Resource::unstored(key, Labels::new(), Value::Null))
+    };
+    let names = (1..).map(|number| format!("{workload}-{number}"));
+    let mut names = names.filter(|name| is_in_share(name) == (index == 0));
+    names.nth(index.saturating_sub(1)).unwrap()
+}
+
+/// A reference to a service, as policies and outbounds have it.
+pub fn service_ref(name: &str) -> Value {
+    json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}})
+}
+
+impl Mesh {
+    /// Starts the control planes and the ingress. Everybody may call everybody. Skips the test if a program is missing.
+    pub async fn start() -> Option<Self> {
+        let data = tempfile::tempdir().unwrap();
+        let mut clouds = crate::clouds::clouds(&data, 1)?;
+        clouds.start_global(port::KDS).await.unwrap();
+        let allow = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}]);
+        let permission = resource("MeshTrafficPermission", "all", json!({"rules": [{"default": {"allow": allow}}]}));
+        for resource in [identity(), permission] {
+            clouds.node(1).unwrap().put(resource).await.unwrap();
+        }
+        for zone in ["east", "west"] {
+            clouds.start_zone(zone, port::KDS, &[]).await.unwrap();
+        }
+        clouds.start_ingress(1, port::INGRESS).await.unwrap();
+        clouds.link_zones(crate::clouds::link(80));
+        Some(Self {
+            cells: Vec::new(),
+            servers: BTreeMap::new(),
+            clouds,
+            sidecars: 0,
+            _data: data,
+        })
+    }
+
+    pub fn global(&self) -> HostApi {
+        self.clouds.node(1).unwrap()
+    }
+
+    fn next_address(&mut self) -> Ipv4Addr {
+        self.sidecars += 1;
+        Ipv4Addr::new(127, 0, 1, self.sidecars)
+    }
+
+    /// Starts a service in zone west.
+    pub async fn add_service(&mut self, service: &'static str, instances: usize) {
+        for _ in 0..instances {
+            self.add_instance(service, None).await;
+        }
+    }
+
+    /// Starts one more instance of a service. With a `dependency`, it calls that service for each call that it gets.
+    pub async fn add_instance(&mut self, service: &'static str, dependency: Option<&'static str>) {
+        let ip = self.next_address();
+        let name = instance(service, self.servers.entry(service).or_default().len());
+        let (mut servers, mut inbound, mut outbound) = (Vec::new(), Vec::new(), Vec::new());
+        for column in COLUMNS {
+            let (port, application) = (column.port, APPLICATION + column.port);
+            let server = Server::start(name.clone(), column.protocol, (ip, application).into());
+            let server = self.clouds.west.run(server).await;
+            inbound.push(json!({"port": port, "servicePort": application, "name": column.name, "protocol": column.app_protocol()}));
+            if let Some(dependency) = dependency {
+                let address = SocketAddr::from((ip, 20_000 + port));
+                outbound.push(outbound_to(dependency, column, address));
+                let caller = self.clouds.west.run(Caller::start(column.protocol, address)).await;
+                server.depend_on(&caller, Call::default());
+                self.cells.push(Cell::new(dependency, column, service, vec![caller]));
+            }
+            servers.push(server);
+        }
+        let networking = json!({"inbound": inbound, "outbound": outbound});
+        self.clouds.start_sidecar("west", (&name, service), ip, networking).await.unwrap();
+        self.servers.entry(service).or_default().push(servers);
+    }
+
+    /// Starts a workload for each column in zone east, named `prefix` and the column. Returns the indexes of the new cells, which make no calls yet.
+    pub async fn add_callers(&mut self, prefix: &str, services: &[&'static str], instances: usize) -> std::ops::Range<usize> {
+        let (first, east) = (self.cells.len(), self.clouds.zone("east").unwrap());
+        for service in services {
+            let path = format!("/meshes/default/meshservices?filter[labels.kuma.io/display-name]={service}");
+            let is_ready =
+                |list: &Value| list["items"][0]["spec"]["identities"].is_array() && list["items"][0]["spec"]["state"] == "Available";
+            wait::for_state(
+                &format!("zone east knows {service}"),
+                async || east.get(&path).await.unwrap(),
+                is_ready,
+            )
+            .await;
+        }
+        for column in COLUMNS {
+            let workload = format!("{prefix}{}", column.name);
+            let mut cells = Vec::from_iter(services.iter().map(|service| Cell::new(service, column, &workload, Vec::new())));
+            for index in 0..instances {
+                let (ip, mut outbound) = (self.next_address(), Vec::new());
+                for (port, cell) in (20_000..).zip(&mut cells) {
+                    let address = SocketAddr::from((ip, port));
+                    outbound.push(outbound_to(cell.service, column, address));
+                    let caller = self.clouds.east.run(Caller::start(column.protocol, address)).await;
+                    cell.callers.push(caller);
+                }
+                let names = (&*instance(&workload, index), &*workload);
+                let started = self.clouds.start_sidecar("east", names, ip, json!({"outbound": outbound}));
+                started.await.unwrap();
+            }
+            self.cells.extend(cells);
+        }
+        first..self.cells.len()
+    }
+
+    /// Starts callers of these services, and waits until each cell has had `good` successful calls.
+    pub async fn call(&mut self, services: &[&'static str], instances: usize, good: usize) {
+        let cells = self.add_callers("", services, instances).await;
+        self.cells[cells].iter_mut().for_each(Cell::start);
+        self.wait_for_good_calls(good).await;
+    }
+
+    /// Waits until each cell has had `more` further successful calls.
+    pub async fn wait_for_good_calls(&self, more: usize) {
+        let good = |cell: &Cell| cell.outcomes().iter().filter(|outcome| outcome.is_ok()).count();
+        let before: Vec<usize> = self.cells.iter().map(good).collect();
+        for (cell, before) in self.cells.iter().zip(before) {
+            let what = format!("{cell} has {more} more successful calls");
+            let wait = wait::Wait::new(&what).deadline(patience::scaled(Duration::from_secs(120)));
+            let wait = wait.context(|| format!("{:?}", cell.outcomes().last()));
+            wait.until(async || good(cell) >= before + more).await;
+        }
+    }
+
+    /// Waits until each cell of a service has ended one more call.
+    pub async fn wait_for_a_call(&self, service: &str) {
+        for cell in self.cells_of(service) {
+            let before = cell.outcomes().len();
+            wait::until(&format!("{cell} has one more call"), async || cell.outcomes().len() > before).await;
+        }
+    }
+
+    /// Makes the first `instances` of a service fail. `fault` chooses the fault for a protocol.
+    pub fn fail(&self, service: &str, instances: usize, fault: impl Fn(Protocol) -> Fault) {
+        for servers in self.servers[service].iter().take(instances) {
+            for (server, column) in servers.iter().zip(COLUMNS) {
+                server.fail(fault(column.protocol));
+            }
+        }
+    }
+
+    pub fn cells_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Cell> {
+        self.cells.iter().filter(move |cell| cell.service == service)
+    }
+}
+
+fn outbound_to(service: &str, column: Column, address: SocketAddr) -> Value {
+    let mut backend = service_ref(service);
+    backend["port"] = column.port.into();
+    json!({"address": address.ip(), "port": address.port(), "backendRef": backend})
+}
