@@ -63,8 +63,8 @@ pub struct Scope {
     zone_proxies: BTreeMap<(String, &'static str), Group>,
     /// The proxies that the changes apply to, now or later.
     pub(crate) proxies: Vec<(Arc<Resource>, Exposure)>,
-    /// Whether this wave changes the configuration of any proxy.
-    pub(crate) changes_a_proxy: bool,
+    /// The exposures of the proxies whose configuration changes.
+    changed: BTreeSet<Exposure>,
 }
 
 /// The proxies of one workload or service.
@@ -215,8 +215,9 @@ impl Scope {
             for listener in listeners.into_iter().filter(|label| dataplane.label(label).is_some()) {
                 scope.zone_proxies.entry((zone.to_owned(), listener)).or_default().add(inbound);
             }
-            if exposure == Exposure::Now && !scope.changes_a_proxy {
-                scope.changes_a_proxy = serves || (calls && can_call(&dataplane, scope.called.as_ref(), has_routes, catalog));
+            let is_new = !scope.changed.contains(&exposure);
+            if is_new && (serves || (calls && can_call(&dataplane, scope.called.as_ref(), has_routes, catalog))) {
+                scope.changed.insert(exposure);
             }
             if calls || serves {
                 scope.proxies.push((dataplane.clone(), exposure));
@@ -225,6 +226,11 @@ impl Scope {
         }
         scope.add_services(mesh, &serving, catalog);
         scope
+    }
+
+    /// Whether only other waves change a proxy. If no wave does, nothing tests the changes, and no wave may be skipped.
+    pub(crate) fn is_empty_wave(&self) -> bool {
+        !self.changed.is_empty() && !self.changed.contains(&Exposure::Now)
     }
 
     /// Adds the services in front of these proxies.

@@ -136,7 +136,7 @@ impl Supervisor {
             return Some(Step::TakeBack(finding.text.clone()));
         }
         let watched_since = rollout.status.watched_since().filter(|_| rollout.status.phase == Phase::Running);
-        if !scope.changes_a_proxy && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {
+        if scope.is_empty_wave() && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {
             return Some(Step::Advance(format!("wave {} changes no proxy", rollout.status.wave)));
         }
         if !is_baked {

@@ -209,6 +209,17 @@ fn a_wave_that_changes_no_proxy_is_skipped() {
 }
 
 #[test]
+fn a_rollout_that_changes_no_proxy_at_all_pauses() {
+    let mut mesh = Mesh::new(8, USUAL);
+    let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "misspelt"}});
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}}]);
+    let change = put(Kind::MeshTimeout, "t", json!({"targetRef": target, "to": to}));
+    mesh.start(&request("east; rest"), &[change]).unwrap();
+    let status = mesh.finish();
+    assert_eq!((status.phase, status.wave), (Phase::Paused, 1));
+}
+
+#[test]
 fn a_caller_that_has_ended_its_work_stops_no_rollout() {
     let mut mesh = Mesh::new(9, USUAL);
     mesh.usual.rate = 0.0;
