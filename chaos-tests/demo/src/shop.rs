@@ -50,24 +50,24 @@ const fn workload(
 }
 
 const WORKLOADS: [Workload; 6] = [
-    workload(("web", "east"), [127, 0, 1, 40], None, &[Protocol::Http1; 3]),
-    workload(("cart", "east"), [127, 0, 1, 41], Some((Protocol::Http1, 4)), &[Protocol::Tcp]),
-    workload(("db", "east"), [127, 0, 1, 42], Some((Protocol::Tcp, 2)), &[]),
+    workload(("web", "east"), [127, 0, 1, 60], None, &[Protocol::Http1; 3]),
+    workload(("cart", "east"), [127, 0, 1, 61], Some((Protocol::Http1, 4)), &[Protocol::Tcp]),
+    workload(("db", "east"), [127, 0, 1, 62], Some((Protocol::Tcp, 2)), &[]),
     workload(
         ("checkout", "east"),
-        [127, 0, 1, 43],
+        [127, 0, 1, 63],
         Some((Protocol::Http1, 10)),
         &[Protocol::Grpc],
     ),
-    workload(("catalog", "west"), [127, 0, 2, 40], Some((Protocol::Http1, 15)), &[]),
-    workload(("pay", "west"), [127, 0, 2, 41], Some((Protocol::Grpc, 40)), &[]),
+    workload(("catalog", "west"), [127, 0, 2, 60], Some((Protocol::Http1, 15)), &[]),
+    workload(("pay", "west"), [127, 0, 2, 61], Some((Protocol::Grpc, 40)), &[]),
 ];
 /// The workload that the staged outage breaks.
 const BROKEN: &str = "pay";
 /// The time between two calls of `web` to cart, catalog and checkout.
 const PERIODS: [Duration; 3] = [Duration::from_millis(400), Duration::from_millis(250), Duration::from_millis(600)];
 /// The address at which the running demo takes `PUT /outage` and `DELETE /outage`.
-const CONTROL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 1, 40)), 18081);
+const CONTROL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 1, 60)), 18081);
 
 /// The shop's applications and its load. Dropping it ends them.
 pub struct Shop {
@@ -119,6 +119,9 @@ pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
     for depth in [0, 1, PERIODS.len()] {
         let group = || WORKLOADS.iter().filter(|one| one.calls.len() == depth);
         for one in group() {
+            // The demo stops and checks the proxies of its topology.
+            let zone = demo.topology.zones.iter_mut().find(|zone| zone.name == one.zone);
+            zone.context("the shop needs the zones east and west")?.sidecars.push(one.proxy());
             bring_up::start_sidecar(demo, &one.proxy()).await?;
         }
         let names: Vec<String> = group().map(|one| one.proxy().name).collect();

@@ -5,7 +5,7 @@ labels:
   kuma.io/workload: catalog
   app: shop
 networking:
-  address: 127.0.2.40
+  address: 127.0.2.60
   inbound:
     - port: 8080
       servicePort: 18080

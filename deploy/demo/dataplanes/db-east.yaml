@@ -5,7 +5,7 @@ labels:
   kuma.io/workload: db
   app: shop
 networking:
-  address: 127.0.1.42
+  address: 127.0.1.62
   inbound:
     - port: 8080
       servicePort: 18080

@@ -5,7 +5,7 @@ labels:
   kuma.io/workload: pay
   app: shop
 networking:
-  address: 127.0.2.41
+  address: 127.0.2.61
   inbound:
     - port: 8080
       servicePort: 18080
