@@ -160,6 +160,8 @@ impl Tally {
         let limit = match measure {
             // Many such calls are normal for streams, so only a rise says something.
             Measure::Inconclusive if baseline.is_none() => return None,
+            // The latency of TCP is the time of a TLS handshake. It follows the load of the machine, and no policy delays it.
+            Measure::Slow(_) if now.requests == 0 => return None,
             // Errors are often quick, so a change that repairs them would look slow.
             Measure::Slow(slow) => Some(slow.limit(baseline.filter(|calls| (calls.failed() + calls.refused()) * 3 < calls.calls())?)?),
             _ => None,

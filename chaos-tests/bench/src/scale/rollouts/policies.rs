@@ -153,7 +153,7 @@ fn tcp_route(service: usize, backends: Value) -> Value {
     )
 }
 
-/// A backend of a route: the service with this name in the caller's zone.
+/// A backend of a route: the service with this name in zone east. Other zones have no way to it.
 fn backend(name: &str, service: usize, weight: u32) -> Value {
     let port = usize::from(ursa_harness::mesh::topology::port::INBOUND) + service;
     json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}, "port": port, "weight": weight})
@@ -187,10 +187,8 @@ pub fn good_for_tcp(number: usize, service: usize) -> (&'static str, Value) {
     let policy = match sort(number) {
         0 => outbound("MeshTimeout", service, json!({"idleTimeout": "8s"})),
         1 => {
-            return (
-                "a route to the same service",
-                tcp_route(service, json!([backend(&service_name(service), service, 1)])),
-            );
+            let policy = outbound("MeshTimeout", service, json!({"connectionTimeout": "8s"}));
+            return ("a long time to connect", policy);
         }
         3 => outbound("MeshCircuitBreaker", service, json!({"connectionLimits": {"maxConnections": 500}})),
         4 => outbound("MeshRetry", service, json!({"tcp": {"maxConnectAttempt": 2}})),
