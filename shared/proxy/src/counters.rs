@@ -86,7 +86,9 @@ impl Total {
         } else if outcome::is_http(&self.outcomes) {
             outcome::count_requests(&mut counts, &outcomes);
         } else if self.outcomes.is_empty() {
-            self.counted_ahead = self.open();
+            // No connection has ended yet, so each try has counted as a call. The failed ones may be earlier tries of those that are open.
+            let failed_tries = if self.open() > 0 { counts.connect_failures } else { 0 };
+            self.counted_ahead = self.open().saturating_add(failed_tries);
         } else {
             // A connection counts when it ends, or earlier if it is seen open.
             self.counted_ahead = self.established().max(before.counted_ahead.saturating_sub(connections.opened));
@@ -308,6 +310,20 @@ cluster.kri_msvc_default_west__db_5432.upstream_cx_connect_ms:
             0,
             "an attempt whose caller has left"
         );
+    }
+
+    #[test]
+    fn the_tries_of_a_first_connection_are_no_calls_of_their_own() {
+        let reading = |tries: u64, failed: u64, outcome: &str| {
+            let counters = [("total", tries), ("destroy", failed), ("connect_fail", failed)];
+            let counters = counters.map(|(name, value)| format!("cluster.kri_a.upstream_cx_{name}: {value}\n"));
+            parse(&(counters.concat() + outcome)).remove("kri_a").unwrap()
+        };
+        let given_up = "ursa_calls.tcp.call.UF,URX tcp_initializion_failure:0 kri_a kri_a.answer.silent: 20";
+        let (mut first, mut later) = (reading(8, 6, ""), reading(100, 100, given_up));
+        let mut sum = first.since(&Total::default(), "kri_a");
+        sum.add(&later.since(&first, "kri_a"));
+        assert_eq!((sum.calls(), sum.failed()), (20, 20));
     }
 
     #[test]

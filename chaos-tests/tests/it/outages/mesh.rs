@@ -9,7 +9,7 @@ use ursa_harness::clouds::{Clouds, HostApi};
 use ursa_harness::mesh::topology::port;
 use ursa_model::{Kind, Labels, Resource, ResourceKey, share::Share};
 use ursa_test_kit::workloads::{Body, Call, Caller, Failure, Fault, Outcome, Protocol, Server, SteadyCalls};
-use ursa_test_kit::{patience, wait};
+use ursa_test_kit::wait;
 
 /// A protocol of the matrix. `name` is the name of its port, and of the workload that calls that port.
 #[derive(Clone, Copy, Debug)]
@@ -237,7 +237,7 @@ impl Mesh {
         let before: Vec<usize> = self.cells.iter().map(good).collect();
         for (cell, before) in self.cells.iter().zip(before) {
             let what = format!("{cell} has {more} more successful calls");
-            let wait = wait::Wait::new(&what).deadline(patience::scaled(Duration::from_secs(120)));
+            let wait = wait::Wait::new(&what).deadline(Duration::from_secs(60));
             let wait = wait.context(|| format!("{:?}", cell.outcomes().last()));
             wait.until(async || good(cell) >= before + more).await;
         }

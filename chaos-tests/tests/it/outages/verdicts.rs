@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use ursa_test_kit::{patience, wait::Wait};
+use ursa_test_kit::wait::Wait;
 
 use super::mesh::{Cell, Mesh};
 
@@ -33,7 +33,7 @@ pub fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {
 
 /// Waits until `problems` finds none.
 pub async fn until_right(what: &str, problems: impl AsyncFnMut() -> Vec<String>) {
-    let wait = Wait::new(what).deadline(patience::scaled(Duration::from_secs(100)));
+    let wait = Wait::new(what).deadline(Duration::from_secs(100));
     wait.for_state(problems, Vec::is_empty).await;
 }
 
