@@ -216,6 +216,15 @@ impl Tally {
         }
     }
 
+    /// The evidence that the calls are worse than `others` of the same time.
+    fn evidence_against(&self, others: &Self) -> f64 {
+        let (now, theirs) = (self.shares().0, others.shares().0);
+        match now > theirs {
+            true => evidence((self.calls, now), (others.calls, theirs)),
+            false => 0.0,
+        }
+    }
+
     fn rise(&self) -> f64 {
         (self.bad - self.expected) / self.calls
     }
@@ -316,11 +325,12 @@ impl Comparison<'_> {
             .iter()
             .filter(|(_, tally)| tally.evidence(measure) >= needed || is_suspicious(tally))
         {
-            let is_certain = tally.evidence(measure) >= needed;
             let others = match group {
                 Group::Edge(edge) => without.get(&Group::To(edge.to.name.clone())),
                 _ => without.get(group),
             };
+            // An outage that has just ended weakens the baseline. The same calls without the changes can then decide.
+            let is_certain = tally.evidence(measure) >= needed || others.is_some_and(|others| tally.evidence_against(others) >= needed);
             // A busy machine or network slows the calls to other services too.
             let all_others = without.get(&Group::All).filter(|_| measure.gate() == Gate::Slow);
             let mut others = others.into_iter().chain(all_others);

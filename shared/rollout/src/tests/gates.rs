@@ -278,3 +278,26 @@ fn a_repair_is_not_slow_because_the_errors_before_it_were_quick() {
     };
     assert_eq!(started(13, broken, USUAL).finish().phase, Phase::Succeeded);
 }
+
+#[test]
+fn a_bad_change_right_after_an_outage_is_rolled_back() {
+    let usual = Calls {
+        rate: 5.0,
+        failed: 0.0,
+        ..USUAL
+    };
+    for seed in 0..10 {
+        let mut mesh = Mesh::new(seed, usual);
+        mesh.usual.failed = 1.0;
+        mesh.pass(9);
+        (mesh.usual.failed, mesh.changed) = (0.0, Calls { failed: 0.25, ..usual });
+        mesh.pass(5);
+        let request = crate::start::Request {
+            bake: std::time::Duration::from_secs(30),
+            ..request("east; west; rest")
+        };
+        mesh.start(&request, &[timeout("t", 1)]).unwrap();
+        let status = mesh.finish();
+        assert_eq!((status.phase, status.wave), (Phase::TakenBack, 1), "{status:?}");
+    }
+}
