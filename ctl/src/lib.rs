@@ -85,7 +85,7 @@ pub enum Command {
     Traffic(traffic::Traffic),
     /// Like `traffic`, refreshed every 2 seconds
     Top(traffic::Top),
-    /// Suggest permissions or timeouts based on the last week's calls
+    /// Suggest permissions, timeouts or lists of services based on the last week's calls
     Suggest(suggest::Suggest),
     /// Show or follow events
     Events(events::Events),

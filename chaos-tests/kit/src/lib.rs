@@ -5,6 +5,7 @@
 //! - [`patience`]: the deadlines, which the environment variable `SLACK` scales.
 //! - [`envoy`] and [`programs`]: find Envoy and Ursa's own programs, or [`skip`] the test.
 //! - [`links`]: network links with delay, loss and NAT.
+//! - [`redirected`]: calls by name through a sidecar, without a user of its own.
 //! - [`workloads`]: servers and clients for HTTP, gRPC and TCP.
 //!
 //! The functions panic when they fail, because a panic fails the test.
@@ -20,6 +21,7 @@ pub mod links;
 pub mod network;
 pub mod patience;
 pub mod programs;
+pub mod redirected;
 pub mod wait;
 pub mod workloads;
 

@@ -7,6 +7,7 @@ mod clouds;
 mod gui;
 mod machines;
 mod no_timer_on_the_path;
+mod on_demand;
 mod orderly_stop;
 mod outages;
 mod providers;

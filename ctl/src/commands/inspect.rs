@@ -3,6 +3,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use ursa_ctl_client::client::{Client, PAGE};
 use ursa_ctl_client::error::{Error, Result};
+use ursa_model::on_demand::Loaded;
 
 use super::get::{ListOptions, show};
 use super::why::verdicts as verdicts_of;
@@ -82,8 +83,10 @@ impl Inspect {
         }
         let rules = client.get(&format!("{path}/_rules"))?;
         let layout = client.get(&format!("{path}/_layout"))?;
+        // An offline proxy, an older zone and a user without that access give no answer. The layout then shows what the proxy may call.
+        let loaded = client.read_as::<Loaded>(&format!("{path}/_destinations")).ok();
         if self.json {
-            return print_data(&as_json(&json!({"rules": rules, "layout": layout}))?);
+            return print_data(&as_json(&json!({"rules": rules, "layout": layout, "destinations": loaded}))?);
         }
         let paint = Paint::stdout();
         let mut out = format!("{}\n", paint.paint(Colour::Bold, &safe(title)));
@@ -110,11 +113,19 @@ impl Inspect {
             "Nobody: no MeshTrafficPermission allows any caller."
         };
         out += &section("Who may call it", callers(&rules), nobody);
-        let outbounds = items(&layout, "/outbounds");
+        let loaded = loaded.filter(|loaded| loaded.on_demand);
+        let outbounds = items(&layout, "/outbounds").iter().filter_map(|outbound| match &loaded {
+            Some(loaded) => Some((outbound, cause(loaded, text(outbound, "/kri"))?)),
+            None => Some((outbound, "")),
+        });
+        let (outbounds, causes): (Vec<&Value>, Vec<&str>) = outbounds.unzip();
         let services: Vec<&str> = outbounds.iter().map(|outbound| text(outbound, "/kri")).collect();
         let verdicts = Some(services.as_slice()).filter(|services| services.len() <= SERVICES);
         let verdicts = verdicts.and_then(|services| verdicts_of(client, &target.mesh, text(&overview, "/name"), services));
-        out += &section("Destinations", destinations(outbounds, verdicts.as_deref()), "Nothing.");
+        out += &section("Destinations", destinations(&outbounds, &causes, verdicts.as_deref()), "Nothing.");
+        if loaded.is_some() {
+            out += "It gets each other service at the first call.\n";
+        }
         out += &section("Policies that apply", policies(&rules), "None.");
         print(&out)?;
         for warning in items(&rules, "/warnings") {
@@ -229,9 +240,16 @@ fn callers(rules: &Value) -> Table {
     table
 }
 
-/// Formats a proxy's destinations. `verdicts` says for each outbound whether its calls arrive.
-fn destinations(outbounds: &[Value], verdicts: Option<&[String]>) -> Table {
-    let mut table = Table::new(["SERVICE", "ZONE", "PORT", "PROTOCOL", "WORKS"]).with_text();
+/// Says why a proxy with destinations on demand has the service of a port. `None` if it lacks it.
+fn cause(loaded: &Loaded, port: &str) -> Option<&'static str> {
+    // The KRI of a service ends in an underscore, after which that of a port has the section.
+    let service = loaded.items.iter().find(|service| port.starts_with(&service.kri))?;
+    Some(service.cause.text())
+}
+
+/// Formats a proxy's destinations. For each outbound, `causes` says why the proxy has it, and `verdicts` whether its calls arrive.
+fn destinations(outbounds: &[&Value], causes: &[&str], verdicts: Option<&[String]>) -> Table {
+    let mut table = Table::new(["SERVICE", "ZONE", "PORT", "PROTOCOL", "LOADED BECAUSE", "WORKS"]).with_text();
     for (number, outbound) in outbounds.iter().enumerate() {
         // kri_<type>_<mesh>_<zone>_<namespace>_<name>_<section>
         let kri: Vec<&str> = text(outbound, "/kri").split('_').collect();
@@ -242,6 +260,7 @@ fn destinations(outbounds: &[Value], verdicts: Option<&[String]>) -> Table {
             of(3).into(),
             outbound["port"].to_string().into(),
             text(outbound, "/protocol").into(),
+            causes.get(number).copied().unwrap_or_default().into(),
             verdict.map_or_else(Cell::default, Cell::from),
         ]);
     }

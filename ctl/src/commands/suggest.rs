@@ -29,6 +29,8 @@ enum What {
     Permissions,
     /// MeshTimeouts based on the observed latency
     Timeouts,
+    /// For each workload, the list of the services that it has called; it can then call no others
+    ReachableBackends,
 }
 
 impl Suggest {
@@ -38,6 +40,7 @@ impl Suggest {
         let what = match self.what {
             What::Permissions => "permissions",
             What::Timeouts => "timeouts",
+            What::ReachableBackends => "reachable-backends",
         };
         let window = self.window.as_secs();
         let answer = client.read_as(&format!("/meshes/{}/_suggestions/{what}?window={window}s", part(&mesh)));
@@ -48,7 +51,7 @@ impl Suggest {
         let doubts = doubts(&answer, window, text(&index, "/zone"));
         // Warn on standard error too, because the output usually goes into a file.
         doubts.iter().for_each(|doubt| warn(doubt));
-        print_data(&document(&answer, &doubts)?)
+        print_data(&document(self.what, &answer, &doubts)?)
     }
 }
 
@@ -72,7 +75,7 @@ fn doubts(answer: &SuggestionsBody, window: u64, zone: &str) -> Vec<String> {
     doubts
 }
 
-fn document(answer: &SuggestionsBody, doubts: &[String]) -> Result<String> {
+fn document(what: What, answer: &SuggestionsBody, doubts: &[String]) -> Result<String> {
     // A line break in a name must not end the comment.
     let comment = |text: &str| format!("# {}\n", line(text));
     let list = |title: &str, all: Vec<String>| match all.is_empty() {
@@ -89,6 +92,9 @@ fn document(answer: &SuggestionsBody, doubts: &[String]) -> Result<String> {
     } = &answer.suggestions;
     let seconds = in_words(answer.seconds);
     let mut out = comment(&match suggested.len() {
+        _ if what == What::ReachableBackends => {
+            format!("These lists fit the calls of the last {seconds}. A workload with a list can call nothing else.")
+        }
         0 => format!("The calls of the last {seconds} give no policy."),
         _ => format!("These policies fit the calls of the last {seconds}. Read them, then try: ursactl diff -f FILE"),
     });
@@ -121,7 +127,7 @@ mod tests {
         let answer = serde_json::from_value(answer).unwrap();
         let doubts = doubts(&answer, 7 * 86_400, "");
         assert_eq!(doubts.len(), 2);
-        let printed = document(&answer, &doubts).unwrap();
+        let printed = document(What::Timeouts, &answer, &doubts).unwrap();
         for wanted in [
             "zone west are missing: it is offline",
             "of only 2 hours",

@@ -112,6 +112,7 @@ mod tests {
 
     fn names(ip: &str) -> Names {
         Names {
+            partial: false,
             ttl: 30,
             records: vec![NameRecord {
                 name: "backend.svc.mesh.local".into(),

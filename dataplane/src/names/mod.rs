@@ -5,7 +5,8 @@
 //!                                    │              └──▶ nameservers of resolv.conf: all other names
 //!                                    └──▶ names.json: for the next start
 //! ```
-//! A table is replaced as a whole and applies from the next query. It stays in use while the control plane is unreachable.
+//! A table is replaced as a whole and applies from the next query. It stays in use while the control plane is unreachable. With destinations on
+//! demand it has only the names that the workload calls, and the resolver asks the control plane for others.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -71,6 +72,7 @@ pub(crate) fn start(settings: Settings, beside: Beside) -> BoxFuture<'static, Re
         let resolver = Arc::new(Resolver {
             table: publisher.table.subscribe(),
             forward: Forward::new(Nameservers::new(settings.resolv_conf, nameservers::PORT, sockets.addresses.clone())),
+            zone: Some(beside.names.clone()),
             metrics,
             log_limit: Throttle::default(),
         });

@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tracing::{debug, error, warn};
+use ursa_proxy::bootstrap::NamesFeed;
 use ursa_runtime::lease::within;
 use ursa_runtime::throttle::Throttle;
 use ursa_runtime::{Backoff, CancellationToken};
@@ -78,6 +79,8 @@ pub(crate) struct Resolver {
     pub table: watch::Receiver<Option<Arc<Table>>>,
     /// Forwards queries for names that are not in the table.
     pub forward: Forward,
+    /// Finds the names that a partial table lacks.
+    pub zone: Option<NamesFeed>,
     /// The resolver's metrics.
     pub metrics: Metrics,
     /// Rate limit for log messages that a client can trigger.
@@ -97,6 +100,25 @@ impl Resolver {
     fn failure(&self, query: &[u8]) -> Reply {
         self.metrics.count(Answered::BY_NOBODY);
         table::failure(query)
+    }
+
+    /// Answers a query with what the zone knows of the hostname.
+    async fn look_up(&self, hostname: &str, query: &[u8], transport: Transport) -> Reply {
+        let names = match &self.zone {
+            Some(zone) => zone.look_up(hostname).await,
+            None => None,
+        };
+        let Some(names) = names else {
+            if self.log_limit.pass("zone").is_some() {
+                warn!(
+                    hostname,
+                    "this workload has not called this name before, and the zone's control plane does not answer"
+                );
+            }
+            return self.failure(query);
+        };
+        self.metrics.count(Answered::BY_MESH);
+        table::answer(Some(&Table::new(&names)), query, transport)
     }
 
     /// Whether this resolver sent the query itself.
@@ -140,14 +162,24 @@ impl Resolver {
                         send(&socket, &answer, client).await;
                     }
                 }
-                Reply::PassOn if waiting.len() >= MAX_WAITING => {
+                Reply::PassOn | Reply::LookUp(_) if waiting.len() >= MAX_WAITING => {
                     self.metrics.count(Answered::BY_NOBODY);
                     if self.log_limit.pass("waiting").is_some() {
-                        warn!(limit = MAX_WAITING, "too many DNS queries wait for nameservers: dropping new ones");
+                        warn!(
+                            limit = MAX_WAITING,
+                            "too many DNS queries wait for nameservers or for the zone: dropping new ones"
+                        );
                     }
                 }
                 Reply::PassOn => waiting.push(self.pass_on(&socket, query.to_vec(), client).boxed()),
+                Reply::LookUp(hostname) => waiting.push(self.ask_zone(&socket, hostname, query.to_vec(), client).boxed()),
             }
+        }
+    }
+
+    async fn ask_zone(&self, socket: &UdpSocket, hostname: String, query: Vec<u8>, client: SocketAddr) {
+        if let Reply::Answer(answer) = self.look_up(&hostname, &query, Transport::Udp).await {
+            send(socket, &answer, client).await;
         }
     }
 
@@ -266,8 +298,12 @@ impl<'a> Conversation<'a> {
     }
 
     async fn query(&mut self, query: Bytes) -> Option<()> {
-        match self.resolver.reply(&query, Transport::Tcp) {
-            Reply::Ignore => return None,
+        let reply = match self.resolver.reply(&query, Transport::Tcp) {
+            Reply::LookUp(hostname) => self.resolver.look_up(&hostname, &query, Transport::Tcp).await,
+            reply => reply,
+        };
+        match reply {
+            Reply::Ignore | Reply::LookUp(_) => return None,
             Reply::Answer(answer) => return self.client.send(Bytes::from(answer)).await.ok(),
             Reply::PassOn => {}
         }

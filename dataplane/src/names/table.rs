@@ -2,7 +2,7 @@
 //!
 //! - A name that exists never gets NXDOMAIN, for any record type. musl's resolver would give up on the name, although it has an address of the other
 //!   family.
-//! - Names below `mesh.local` are never forwarded, so that no client caches another server's NXDOMAIN.
+//! - Names below `mesh.local` are never forwarded, so that no client caches another server's NXDOMAIN. If the table is partial, the zone is asked for those that it lacks.
 //! - Queries for all other names go to the nameservers of this machine.
 //!
 //! Sources: RFC 1035, RFC 2308 (negative answers), RFC 6891 (EDNS), RFC 8020 (NXDOMAIN covers the names below).
@@ -31,6 +31,8 @@ pub(crate) struct Table {
     ttl: u32,
     names: HashMap<Name, Addresses>,
     records: usize,
+    /// The zone has further names below `mesh.local`.
+    is_partial: bool,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +48,8 @@ pub(crate) enum Reply {
     Answer(Vec<u8>),
     /// Forward the query to the nameservers of this machine.
     PassOn,
+    /// Ask the zone for this hostname.
+    LookUp(String),
     /// Drop the message: it is not a query.
     Ignore,
 }
@@ -64,6 +68,7 @@ impl Table {
     pub(crate) fn new(names: &Names) -> Self {
         let mut table = Self {
             ttl: names.ttl,
+            is_partial: names.partial,
             ..Self::default()
         };
         for record in &names.records {
@@ -115,6 +120,9 @@ pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) 
     let in_zone = ZONE.zone_of(question.name());
     if found.is_none() && !in_zone {
         return Reply::PassOn;
+    }
+    if found.is_none() && table.is_some_and(|table| table.is_partial) {
+        return Reply::LookUp(question.name().to_lowercase().to_ascii().trim_end_matches('.').to_owned());
     }
     let mut response = response_to(&header.metadata, &question);
     response.metadata.authoritative = true;

@@ -79,6 +79,7 @@ impl Site {
         let resolver = Arc::new(Resolver {
             table: publisher.table.subscribe(),
             forward: Forward::new(Nameservers::new(path, port, Vec::new())),
+            zone: None,
             metrics: publisher.metrics.clone(),
             log_limit: Throttle::default(),
         });
@@ -98,6 +99,7 @@ impl Site {
 
     fn publish(&self, ips: &[&str]) {
         self.publisher.publish(Names {
+            partial: false,
             ttl: 30,
             records: vec![NameRecord {
                 name: BACKEND.to_owned(),

@@ -17,7 +17,7 @@ use ursa_model::{
     kind::{
         config::{CLUSTER_ID, Config},
         hostname_generator,
-        mesh::Mesh,
+        mesh::{Destinations, Mesh},
     },
     resource::InvalidKey,
 };
@@ -204,7 +204,11 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
         }
         let default = ResourceKey::mesh_itself("default")?;
         if options.default_mesh && catalog.get(&default).is_none() {
-            ops.push(create(site, default, serde_json::json!({}), None));
+            let mut mesh = create(site, default, serde_json::json!({}), None);
+            if let Op::Put(put) = &mut mesh {
+                Destinations::complete(&mut put.labels, None);
+            }
+            ops.push(mesh);
             ops.extend(defaults::of_mesh(site, catalog, "default", &[]).await?);
         }
     }

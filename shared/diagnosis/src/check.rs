@@ -1,7 +1,12 @@
 //! Checks zones, proxies, services, calls and rollouts, for `GET /_health` and `ursactl check`. A check that does not apply gives no finding.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
-use ursa_model::{Kind, Timestamp, kind::rollout::Phase};
+use ursa_model::{
+    Kind, Resource, Timestamp,
+    kind::{mesh::DESTINATIONS, rollout::Phase},
+};
 use ursa_rollout::Active;
 
 use crate::{
@@ -16,6 +21,8 @@ use crate::{
 const LOST_FOR: u64 = 3600 * 1000;
 /// Maximum number of incidents that get a finding of their own.
 const INCIDENTS: usize = 20;
+/// From this many services on, destinations on demand save a sidecar more than a third of its memory.
+const MANY_SERVICES: usize = 100;
 
 /// The answer of `GET /_health`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,7 +58,7 @@ pub fn of(evidence: &Evidence) -> Report {
     let Evidence { catalog, here, now, .. } = evidence;
     let incidents = incident::of(evidence).alarms;
     let zone_healths = health::of_zones(evidence);
-    let judge = |proxy: &std::sync::Arc<ursa_model::Resource>| Named {
+    let judge = |proxy: &Arc<Resource>| Named {
         name: match proxy.zone().filter(|_| here.is_none()) {
             Some(zone) => format!("{} in {zone}", proxy.display_name()),
             None => proxy.display_name().to_owned(),
@@ -72,6 +79,7 @@ pub fn of(evidence: &Evidence) -> Report {
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
         ("rollouts", rollouts(evidence)),
+        ("destinations", destinations(evidence)),
     ];
     let checks: Vec<Check> = all.into_iter().flat_map(|(name, findings)| Check::all(name, findings)).collect();
     Report {
@@ -246,4 +254,29 @@ fn rollouts(evidence: &Evidence) -> Vec<Finding> {
         Finding::new(verdict, describe_rollout(&rollout), rollout_advice(&rollout))
     };
     evidence.list(Kind::Rollout).iter().filter_map(Active::of).map(finding).collect()
+}
+
+/// Suggests destinations on demand for a large mesh whose owner has not chosen yet.
+fn destinations(evidence: &Evidence) -> Vec<Finding> {
+    let finding = |mesh: &Arc<Resource>| {
+        let (catalog, name) = (&evidence.catalog, mesh.name());
+        if mesh.label(DESTINATIONS).is_some() || evidence.mesh.as_ref().is_some_and(|wanted| wanted != name) {
+            return None;
+        }
+        let kinds = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
+        let services =
+            Some(kinds.map(|kind| catalog.list_in(kind, name).len()).iter().sum::<usize>()).filter(|all| *all >= MANY_SERVICES)?;
+        let has_all = |proxy: &&Arc<Resource>| {
+            let spec = proxy.spec.value();
+            let proxying = &spec["networking"]["transparentProxying"];
+            proxying.get("redirectPortOutbound").is_some() && proxying.get("reachableBackends").is_none()
+        };
+        let sidecars = Some(catalog.list_in(Kind::Dataplane, name).iter().filter(has_all).count()).filter(|all| *all > 0)?;
+        Some(Finding::new(
+            Verdict::Warning,
+            format!("In mesh {name}, {sidecars} sidecars each hold all {services} services, at about 180 KiB a service"),
+            format!("Give the Mesh the label `{DESTINATIONS}: on-demand` and restart them; the value `all` ends this warning"),
+        ))
+    };
+    evidence.catalog.list(Kind::Mesh).iter().filter_map(finding).collect()
 }

@@ -168,3 +168,29 @@ fn a_revision_that_only_adds_a_zone_causes_no_alarm() {
     mesh.store(Kind::MeshTimeout, "short", Labels::new(), json!({}));
     assert!(!newest(&mesh));
 }
+
+#[test]
+fn a_large_mesh_is_told_of_destinations_on_demand_until_its_owner_chooses() {
+    let mut mesh = mesh();
+    let advice = |mesh: &Mesh| {
+        Vec::from_iter(
+            check::of(&evidence(mesh))
+                .checks
+                .into_iter()
+                .filter(|check| check.check == "destinations"),
+        )
+    };
+    mesh.store(Kind::Mesh, "default", Labels::new(), json!({}));
+    assert_eq!(advice(&mesh), []);
+    for number in 0..98 {
+        mesh.store(Kind::MeshService, &format!("s{number}"), labels("east", &[]), json!({}));
+    }
+    assert!(advice(&mesh)[0].finding.message.contains("all 100 services"));
+    mesh.store(
+        Kind::Mesh,
+        "default",
+        [("ursa.io/destinations".into(), "all".into())].into(),
+        json!({}),
+    );
+    assert_eq!(advice(&mesh), []);
+}

@@ -19,6 +19,7 @@ pub mod kri;
 pub mod labels;
 pub mod log_format;
 pub mod name;
+pub mod on_demand;
 pub mod re2;
 pub mod read;
 pub mod resource;

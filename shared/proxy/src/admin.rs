@@ -191,6 +191,11 @@ impl Admin {
         })
     }
 
+    /// Sets a runtime value. It fails unless the bootstrap has an admin layer.
+    pub(crate) async fn set_runtime(&self, key: &str, value: bool) -> Result<(), Error> {
+        self.post(&format!("/runtime_modify?{key}={value}")).await
+    }
+
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, Error> {
         let (status, body) = self.call(Method::GET, path).await?;
         ok(path, status).map(|()| body)

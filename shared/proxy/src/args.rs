@@ -106,7 +106,7 @@ pub struct ProxyArgs {
     )]
     pub envoy_component_log_level: Option<String>,
 
-    /// Envoy's worker threads [default: one for each CPU that this process may use]
+    /// Envoy's worker threads; 0: one for each CPU [default: for a sidecar 2, or as many as its CPU limit; for other proxies 0]
     #[arg(long, value_name = "N", env = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY", help_heading = "Envoy")]
     pub concurrency: Option<u32>,
 

@@ -92,7 +92,7 @@ pub struct EnvoyConfig {
     pub log_level: String,
     /// Envoy's `--component-log-level`, e.g. `upstream:debug,connection:trace`.
     pub component_log_level: Option<String>,
-    /// Number of worker threads. Unset or 0: one for each CPU that the process may use.
+    /// Number of worker threads. 0: one for each CPU that the process may use. Unset: for a sidecar two, or as many as its CPU limit; else 0.
     pub concurrency: Option<u32>,
     /// When Envoy's log has grown to this size it becomes `envoy.log.1` (one is kept). Default 32 MiB.
     pub log_max_bytes: u64,

@@ -1,4 +1,4 @@
-//! Facts about this machine that the bootstrap request contains, read from the same files as kuma-dp does.
+//! Facts about this machine, for the bootstrap request and for Envoy's flags. They are read from the same files as kuma-dp does.
 use std::path::{Path, PathBuf};
 
 /// Where distributions keep the bundle of trusted CAs; the first that exists is taken.
@@ -12,6 +12,11 @@ const CA_BUNDLES: [&str; 6] = [
 ];
 /// Lists the cgroups of this process. In a container that is the root cgroup, which has the container's limit.
 const OWN_GROUPS: &str = "/proc/self/cgroup";
+/// A cgroup controller's name, and the file with its limit in version 1 and in version 2.
+type Controller = [&'static str; 3];
+const MEMORY: Controller = ["memory", "memory.limit_in_bytes", "memory.max"];
+const CPU: Controller = ["cpu", "cpu.cfs_quota_us", "cpu.max"];
+const SIDECAR_WORKERS: u32 = 2;
 /// cgroup 1 writes a number near 2^63 for "no limit".
 const NO_LIMIT: u64 = 1 << 60;
 /// One line per address; absent when the kernel has no IPv6.
@@ -26,36 +31,54 @@ pub fn system_ca_path() -> Option<&'static Path> {
 
 /// Memory that this process may use, in bytes; 0 = not limited. Envoy's overload manager works with it.
 pub fn memory_limit() -> u64 {
-    let groups = std::fs::read_to_string(OWN_GROUPS).unwrap_or_default();
-    let limits = limit_files(&groups)
-        .into_iter()
-        .filter_map(|file| std::fs::read_to_string(file).ok());
-    limits
-        .map(|text| parse_memory_limit(&text))
-        .filter(|limit| *limit > 0)
-        .min()
-        .unwrap_or(0)
+    limits(MEMORY).min().unwrap_or(0)
 }
 
-/// Returns the files with the memory limits that apply to a process: that of its cgroup, such as a systemd unit's, and those of all parents.
-/// Source: cgroups(7), "/proc/PID/cgroup"; `memory.max` of version 2, `memory.limit_in_bytes` of version 1.
-fn limit_files(groups: &str) -> Vec<PathBuf> {
+/// The workers of a sidecar's Envoy: as many as its CPU limit allows, or two without one. Each costs memory and has its own connections.
+pub fn sidecar_workers() -> u32 {
+    // This counts the CPUs that the process may run on, up to its limit.
+    let cpus = std::thread::available_parallelism().map_or(1, |cpus| u32::try_from(cpus.get()).unwrap_or(u32::MAX));
+    if limits(CPU).next().is_some() {
+        cpus
+    } else {
+        cpus.min(SIDECAR_WORKERS)
+    }
+}
+
+/// Returns the limits of a controller that apply to this process.
+fn limits(controller: Controller) -> impl Iterator<Item = u64> {
+    let groups = std::fs::read_to_string(OWN_GROUPS).unwrap_or_default();
+    let texts = limit_files(&groups, controller)
+        .into_iter()
+        .filter_map(|file| std::fs::read_to_string(file).ok());
+    texts.map(|text| parse_limit(&text)).filter(|limit| *limit > 0)
+}
+
+/// Returns the files with the limits that apply to a process: that of its cgroup, such as a systemd unit's, and those of all parents.
+/// Source: cgroups(7), "/proc/PID/cgroup".
+fn limit_files(groups: &str, [controller, file_1, file_2]: Controller) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for group in groups.lines() {
         let mut parts = group.splitn(3, ':').skip(1);
         let (root, file) = match parts.next() {
-            Some("") => ("/sys/fs/cgroup", "memory.max"),
-            Some(controllers) if controllers.split(',').any(|name| name == "memory") => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+            Some("") => ("", file_2),
+            Some(controllers) if controllers.split(',').any(|name| name == controller) => (controller, file_1),
             _ => continue,
         };
         let group = Path::new(parts.next().unwrap_or_default().trim_start_matches('/'));
-        files.extend(group.ancestors().map(|above| Path::new(root).join(above).join(file)));
+        files.extend(
+            group
+                .ancestors()
+                .map(|above| Path::new("/sys/fs/cgroup").join(root).join(above).join(file)),
+        );
     }
     files
 }
 
-fn parse_memory_limit(text: &str) -> u64 {
-    text.trim().parse().ok().filter(|limit| *limit < NO_LIMIT).unwrap_or(0)
+/// Reads the first number of a limit's file; 0 if there is no limit.
+fn parse_limit(text: &str) -> u64 {
+    let first = text.split_whitespace().next().unwrap_or_default();
+    first.parse().ok().filter(|limit| *limit < NO_LIMIT).unwrap_or(0)
 }
 
 /// Does this machine have an IPv6 loopback address?
@@ -69,16 +92,16 @@ mod tests {
 
     #[test]
     fn memory_limits_are_read_as_the_kernel_writes_them() {
-        assert_eq!(parse_memory_limit("536870912\n"), 536_870_912);
-        assert_eq!(parse_memory_limit("max\n"), 0);
-        assert_eq!(parse_memory_limit("9223372036854771712\n"), 0);
-        assert_eq!(parse_memory_limit(""), 0);
+        assert_eq!(parse_limit("536870912\n"), 536_870_912);
+        assert_eq!(parse_limit("max\n"), 0);
+        assert_eq!(parse_limit("9223372036854771712\n"), 0);
+        assert_eq!(parse_limit(""), 0);
     }
 
     #[test]
     fn the_limits_of_all_groups_around_a_process_hold() {
         let text = |groups: &str| {
-            limit_files(groups)
+            limit_files(groups, MEMORY)
                 .iter()
                 .map(|file| file.display().to_string())
                 .collect::<Vec<_>>()

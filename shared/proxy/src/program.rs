@@ -255,6 +255,9 @@ fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), fo
         folder: folder.to_owned(),
         redirected,
     });
+    tasks.spawn("zone-watch", OnExit::Ignore, |cancel| {
+        names.clone().watch_zone(phases.clone(), cancel)
+    });
     let (asked, counted) = (phases.clone(), phases.clone());
     tasks.spawn("questions", OnExit::Ignore, |cancel| questions.answer(asked, cancel));
     tasks.spawn("traffic", OnExit::Ignore, |cancel| traffic.run(counted, cancel));

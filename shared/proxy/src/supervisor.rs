@@ -198,7 +198,7 @@ impl Supervisor {
             path: log.path().to_owned(),
             source,
         })?;
-        Ok((self.launch(path, log, cpuset_threads), bootstrap))
+        Ok((self.launch(path, log, cpuset_threads, bootstrap.is_sidecar), bootstrap))
     }
 
     fn request(&self, envoy: bootstrap::EnvoyVersion) -> BootstrapRequest {
@@ -212,9 +212,10 @@ impl Supervisor {
         request
     }
 
-    fn launch(&self, bootstrap: PathBuf, log: LogFile, cpuset_threads: bool) -> Launch {
+    fn launch(&self, bootstrap: PathBuf, log: LogFile, cpuset_threads: bool, is_sidecar: bool) -> Launch {
         let settings = &self.config.envoy;
         let levels = settings.component_log_level.clone();
+        let workers = settings.concurrency.or_else(|| is_sidecar.then(crate::host::sidecar_workers));
         let is_silent = SILENT_LEVELS.contains(&settings.log_level.as_str());
         Launch {
             envoy: self.envoy.clone(),
@@ -223,7 +224,7 @@ impl Supervisor {
             drain_time: self.config.drain.time,
             log_level: settings.log_level.clone(),
             component_log_level: levels.or_else(|| is_silent.then(|| STREAM_WARNINGS.to_owned())),
-            concurrency: settings.concurrency.and_then(NonZeroU32::new),
+            concurrency: workers.and_then(NonZeroU32::new),
             cpuset_threads,
             guarded: self.guarded,
         }

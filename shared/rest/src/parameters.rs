@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 24] = [
+const OWN_ROUTES: [(&str, &[&str]); 25] = [
     (
         "/events",
         &[
@@ -44,6 +44,7 @@ const OWN_ROUTES: [(&str, &[&str]); 24] = [
         &["mesh", "zone", "service", "from", "to", "window", "step", "stale"],
     ),
     ("/meshes/{mesh}/_suggestions/permissions", &["window", "stale"]),
+    ("/meshes/{mesh}/_suggestions/reachable-backends", &["window", "stale"]),
     ("/meshes/{mesh}/_suggestions/timeouts", &["window", "stale"]),
     ("/dataplanes/_lost", &["stale"]),
     ("/meshes/{mesh}/dataplanes/_lost", &["stale"]),

@@ -9,7 +9,7 @@ use ursa_model::{
     kind::{
         Encoding,
         dataplane::Dataplane,
-        mesh::{OFFLINE_ZONES, OfflineZones},
+        mesh::{DESTINATIONS, Destinations, OFFLINE_ZONES, OfflineZones},
         mesh_external_service::EGRESS_ZONE,
         mesh_identity::MeshIdentity,
         mesh_trust::MeshTrust,
@@ -258,6 +258,11 @@ fn check_labels(site: &Site, kind: Kind, document: &Document, found: &mut Violat
         && let Err(why) = OfflineZones::of(labels)
     {
         found.add(label_field(OFFLINE_ZONES), why.to_string());
+    }
+    if kind == Kind::Mesh
+        && let Err(why) = Destinations::of(labels)
+    {
+        found.add(label_field(DESTINATIONS), why.to_string());
     }
     if kind == Kind::MeshExternalService
         && let Some(zone) = labels.get(EGRESS_ZONE)

@@ -68,6 +68,10 @@ reasons! {
     ConfigRefused: Warning,
     /// Parts of a proxy's configuration were left out, such as an outbound to a service that does not exist.
     ConfigIncomplete: Warning,
+    /// An application called a service for the first time, and its zone did not send that service in time.
+    FirstCallFailed: Warning,
+    /// An application called so many addresses without a service that its zone no longer answers for such addresses.
+    AddressesScanned: Warning,
     /// A proxy got a certificate.
     CertificateIssued: Normal,
     /// A MeshIdentity cannot issue certificates.

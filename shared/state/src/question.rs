@@ -41,6 +41,8 @@ pub enum Question {
     /// The configuration that the control plane generates, as JSON. `shadow` also applies policies with the label `kuma.io/effect: shadow`. `diff`
     /// adds the difference from the current configuration.
     Config { shadow: bool, diff: bool },
+    /// The services that the proxy has got on demand, as JSON: a [`ursa_model::on_demand::Loaded`].
+    Destinations,
     /// The zone's traffic, as JSON: a [`Window`]. This question and the following ones are about the zone, not about one proxy.
     Traffic(Query),
     /// What changes of resources would do to the zone's proxies, as JSON: a `ZonePlan` of the module `survey`.
@@ -96,7 +98,7 @@ impl Question {
                 logger: Some(logger),
                 level,
             } => ("POST", format!("/logging?{logger}={level}")),
-            Self::Config { .. } | Self::Traffic(_) | Self::Plan { .. } | Self::Authorities { .. } => return None,
+            Self::Config { .. } | Self::Destinations | Self::Traffic(_) | Self::Plan { .. } | Self::Authorities { .. } => return None,
         };
         Some(EnvoyRequest {
             method: method.to_owned(),
@@ -108,7 +110,7 @@ impl Question {
     pub fn wants_json(&self) -> bool {
         match self {
             Self::ConfigDump { .. } | Self::Certificates | Self::Config { .. } | Self::Traffic(_) => true,
-            Self::Plan { .. } | Self::Authorities { .. } => true,
+            Self::Destinations | Self::Plan { .. } | Self::Authorities { .. } => true,
             Self::Stats { json, .. } | Self::Clusters { json } => *json,
             Self::LogLevels | Self::SetLogLevel { .. } => false,
         }

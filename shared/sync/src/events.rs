@@ -11,12 +11,14 @@ use ursa_state::events::{Event, Reason, Report, Severity, Subject};
 pub const MAX_REPORTS: usize = 100;
 
 /// The reasons that zones report: as warnings, except the end of an alarm. The global detects by itself when a proxy connects or rejects its configuration.
-pub const REPORTED_REASONS: [Reason; 16] = [
+pub const REPORTED_REASONS: [Reason; 18] = [
     Reason::CaAging,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
     Reason::ProxyRefused,
     Reason::ConfigIncomplete,
+    Reason::FirstCallFailed,
+    Reason::AddressesScanned,
     Reason::CertificateNotIssued,
     Reason::CertificateExpired,
     Reason::IngressSilent,

@@ -66,6 +66,7 @@ impl Encoder {
             resources,
             fallbacks,
             names: plan.names,
+            chosen: plan.chosen,
             metrics: plan.metrics.map(|metrics| metrics.settings).unwrap_or_default(),
             warnings,
             endpoint_source: None,

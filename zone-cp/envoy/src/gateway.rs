@@ -129,6 +129,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
         tls_inspector: !is_plain,
         crosses_zones: false,
         first_bytes: None,
+        pipe: None,
         public: Some(if has_header { Transport::ProxyProtocol } else { Transport::Tcp }),
         chains,
         tags: phase::shown(&builder.dataplane.resource),

@@ -88,6 +88,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
         tls_inspector: made.is_open || asks_for_sni(&made),
         crosses_zones: true,
         first_bytes: None,
+        pipe: None,
         public: None,
         chains: chains(made.chain, made.is_open),
         tags: tags(dataplane, &name),

@@ -17,6 +17,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 use ursa_model::kind::dataplane::Dataplane;
 use ursa_policy::{Destinations, Matched, Mesh, Parsed, Shadow};
 use ursa_zone_world::{
+    demand::Demand,
     proxy::{Files, ProxyId},
     reads::Reads,
     world::{MeshWorld, World},
@@ -30,6 +31,7 @@ mod function;
 mod gateway;
 mod inbound;
 pub mod names;
+mod on_demand;
 mod outbound;
 mod outside;
 pub mod plan;
@@ -65,12 +67,18 @@ pub fn build(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<ProxyS
 
 /// Like [`build`], and also returns the parts of the mesh that it read.
 pub fn build_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(ProxySnapshot, Reads)> {
-    encoder.generate(world, proxy, None)
+    encoder.generate(world, proxy, None, None)
 }
 
 impl Generator for Encoder {
-    fn generate(&self, world: &World, proxy: &ProxyId, before: Option<&ProxySnapshot>) -> Option<(ProxySnapshot, Reads)> {
-        let planned = plan_with(world, proxy, Shadow::Ignored, self)?;
+    fn generate(
+        &self,
+        world: &World,
+        proxy: &ProxyId,
+        demand: Option<&Demand>,
+        before: Option<&ProxySnapshot>,
+    ) -> Option<(ProxySnapshot, Reads)> {
+        let planned = plan_with(world, proxy, demand, Shadow::Ignored, self)?;
         let snapshot = ProxySnapshot {
             endpoint_source: planned.endpoint_source,
             ..self.snapshot(world, planned.plan.own, &planned.plan.shared, before)
@@ -80,7 +88,7 @@ impl Generator for Encoder {
 
     fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot> {
         let encoder = Self::default();
-        plan_with(world, proxy, shadow, &encoder).map(|planned| encoder.snapshot(world, planned.plan.own, &planned.plan.shared, None))
+        plan_with(world, proxy, None, shadow, &encoder).map(|planned| encoder.snapshot(world, planned.plan.own, &planned.plan.shared, None))
     }
 
     fn scratch(&self) -> Box<dyn Generator> {
@@ -103,7 +111,7 @@ pub fn plan(world: &World, proxy: &ProxyId) -> Option<Plan> {
 
 /// Like [`plan`], and also returns the parts of the mesh that it read. `encoder` is only a cache.
 pub fn plan_tracked(world: &World, proxy: &ProxyId, encoder: &Encoder) -> Option<(SplitPlan, Reads)> {
-    plan_with(world, proxy, Shadow::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
+    plan_with(world, proxy, None, Shadow::Ignored, encoder).map(|planned| (planned.plan, planned.reads))
 }
 
 /// A proxy's plan, with the parts that it shares with other proxies kept apart.
@@ -127,7 +135,7 @@ struct Planned {
     endpoint_source: Option<Arc<dyn EndpointSource>>,
 }
 
-fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) -> Option<Planned> {
+fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Shadow, encoder: &Encoder) -> Option<Planned> {
     let mesh = world.mesh(&proxy.mesh)?;
     let dataplane = mesh.dataplanes.get(&proxy.name)?;
     let rules = Mesh {
@@ -163,18 +171,20 @@ fn plan_with(world: &World, proxy: &ProxyId, shadow: Shadow, encoder: &Encoder) 
         has_socket_options: stream.is_some_and(|stream| stream.has_socket_options),
         delays_tcp_routes: stream.is_some_and(|stream| stream.delays_tcp_routes),
         counts_outcomes: stream.is_some_and(|stream| stream.counts_outcomes),
+        demand,
         redirected,
         tracer,
         token_workload: stream.and_then(|stream| stream.workload.as_deref()),
         system_ca: stream.and_then(|stream| stream.system_ca.clone()),
         files: stream.and_then(|stream| stream.files.clone()),
     };
-    transparent::build(&mut builder);
+    let chosen = on_demand::choose(&mut builder, world);
+    transparent::build(&mut builder, chosen.as_ref());
     inbound::build(&mut builder);
     zone_ingress::build(&mut builder);
     zone_egress::build(&mut builder);
     gateway::build(&mut builder);
-    outbound::build(&mut builder);
+    outbound::build(&mut builder, chosen);
     builder.observe();
     builder.plan.patches = policy::proxy_patch::of(&matched);
     for warning in &matched.warnings {
@@ -209,6 +219,8 @@ struct Builder<'a> {
     endpoint_source: Option<Arc<dyn EndpointSource>>,
     /// Outbounds that other proxies have too. `None`: its outbounds go into its own plan.
     ports: Option<Arc<outbound::Ports>>,
+    /// What the proxy's Envoy has asked for. `None`: it cannot ask.
+    demand: Option<&'a Demand>,
     redirected: Redirected,
     /// How calls to virtual IPs reach Envoy. `None`: the proxy has no such outbounds.
     outbounds: Option<Source>,

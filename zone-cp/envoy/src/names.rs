@@ -15,6 +15,9 @@ pub const TRUST_BUNDLE: &str = "system_trust_bundle";
 /// The cluster for connections that lead nowhere.
 pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";
 
+/// The listener, and the statistics, of connections that have waited for their service.
+pub const ON_DEMAND: &str = "self_on_demand";
+
 /// Listener and cluster of redirected connections that find no other listener.
 pub fn passthrough(direction: Direction, ipv6: bool) -> String {
     let direction = if direction == Direction::Inbound { "inbound" } else { "outbound" };

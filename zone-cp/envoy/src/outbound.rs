@@ -12,7 +12,7 @@ use ursa_model::{
     labels,
 };
 use ursa_policy::{Backend, name_of_outbound, resolve_outbound};
-use ursa_zone_world::{services::scales_from_zero, world::egress_zone};
+use ursa_zone_world::{demand::Chosen, services::scales_from_zero, world::egress_zone};
 
 use super::{
     Builder, CONNECT_TIMEOUT, Plan,
@@ -40,8 +40,10 @@ pub use ports::CalledPort;
 pub(super) use ports::Ports;
 pub(super) use shared::ForAll;
 pub use shared::SharedParts;
+pub(super) use virtual_ips::own_address;
 
-pub(super) fn build(builder: &mut Builder<'_>) {
+/// Builds all outbounds. `chosen` has the services of a proxy that gets them on demand.
+pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<Chosen>) {
     let networking = &builder.dataplane.spec.networking;
     if networking.outbound.is_empty() && builder.outbounds.is_none() {
         return;
@@ -68,7 +70,10 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     for outbound in &networking.outbound {
         build_one(builder, outbound);
     }
-    builder.plan.names = virtual_ips::build(builder);
+    builder.plan.names = match chosen {
+        Some(chosen) => Some(virtual_ips::build_chosen(builder, chosen)),
+        None => virtual_ips::build(builder),
+    };
     // Outbounds that are shared with other proxies already contain their endpoints.
     if builder.shared.outbounds.is_none() {
         builder.endpoint_source = Some(eds::add_own(builder));
@@ -113,6 +118,7 @@ pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket:
         tls_inspector: false,
         crosses_zones: false,
         first_bytes: None,
+        pipe: None,
         public: None,
         chains: vec![FilterChain::new(port.handler.clone())],
         tags: names::unified(&port.name),

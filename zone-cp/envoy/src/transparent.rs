@@ -12,10 +12,13 @@ use ursa_model::{
         mesh_passthrough::{Conf, Mode},
     },
 };
-use ursa_zone_world::directory::{VIRTUAL, VIRTUAL_BITS};
+use ursa_zone_world::{
+    demand::Chosen,
+    directory::{VIRTUAL, VIRTUAL_BITS},
+};
 
 use super::{
-    Builder, names,
+    Builder, names, on_demand,
     plan::{
         Cluster, Listener, Plan, Socket,
         cluster::Members,
@@ -71,13 +74,13 @@ impl Redirected {
     }
 }
 
-/// The listeners to which connections are redirected.
-pub(super) fn build(builder: &mut Builder<'_>) {
-    let Redirected { inbound, outbound, ipv6 } = builder.redirected;
+/// The listeners to which connections are redirected. `chosen` has the services of a proxy that gets them on demand.
+pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
+    let Redirected { inbound, outbound, .. } = builder.redirected;
     if let Some(port) = inbound {
         let anywhere = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
         let is_closed = is_closed(builder);
-        redirected(builder, Direction::Inbound, port, anywhere, ipv6, |plan, family, name| {
+        redirected(builder, Direction::Inbound, port, anywhere, None, |plan, family, name| {
             if is_closed {
                 return vec![to(names::NO_DESTINATION)].into();
             }
@@ -93,7 +96,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         // Listen only on loopback: this machine's redirected packets arrive there, and other machines cannot.
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         let said = passthrough::of(builder.matched);
-        redirected(builder, Direction::Outbound, port, loopback, ipv6, |plan, family, name| {
+        redirected(builder, Direction::Outbound, port, loopback, chosen, |plan, family, name| {
             way_out(plan, &said, family, name)
         });
     } else if builder.matched.proxy.contains_key(&Kind::MeshPassthrough) && builder.dataplane.spec.networking.listeners.is_empty() {
@@ -148,10 +151,10 @@ fn redirected(
     direction: Direction,
     port: u16,
     addresses: [IpAddr; 2],
-    ipv6: bool,
+    chosen: Option<&Chosen>,
     chains: impl Fn(&mut Plan, Family, &str) -> Chains,
 ) {
-    for (family, ip) in families(ipv6).zip(addresses) {
+    for (family, ip) in families(builder.redirected.ipv6).zip(addresses) {
         let name = names::passthrough(direction, family == Family::V6);
         let Chains { mut chains, first_bytes } = chains(&mut builder.plan, family, &name);
         if direction == Direction::Outbound {
@@ -161,7 +164,8 @@ fn redirected(
         if direction == Direction::Outbound {
             chains.iter_mut().for_each(|chain| policy::passthrough(builder.matched, chain));
         }
-        let listener = Listener {
+        let mut listener = Listener {
+            pipe: None,
             crosses_zones: direction == Direction::Inbound,
             socket: Socket { ip, port },
             source: Source::Redirected,
@@ -172,6 +176,10 @@ fn redirected(
             chains,
             tags: names::unified(&name),
         };
+        // Services have only IPv4 addresses.
+        if direction == Direction::Outbound && family == Family::V4 {
+            on_demand::add_to(builder, &mut listener, chosen);
+        }
         builder.listen(&name, listener);
     }
 }

@@ -103,6 +103,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         tls_inspector: true,
         crosses_zones: false,
         first_bytes: None,
+        pipe: None,
         public: None,
         chains: chains.into_values().collect(),
         tags: phase::shown(&builder.dataplane.resource),

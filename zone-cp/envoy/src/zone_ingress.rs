@@ -159,6 +159,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
         tls_inspector: true,
         crosses_zones: true,
         first_bytes: None,
+        pipe: None,
         public: None,
         chains: chains.into_values().collect(),
         tags: phase::shown(&builder.dataplane.resource),

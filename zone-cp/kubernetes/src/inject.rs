@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{
     identity::AUDIENCE,
     patches::{self, Patches},
+    reachable,
 };
 
 pub(super) const SIDECAR: &str = "kuma-sidecar";
@@ -64,6 +65,8 @@ const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
 const SPIRE_FOLDER: &str = "/run/spire/sockets";
 /// Annotation for the CNI plugin: the flags that [`INIT`] would have, as a JSON list.
 const REDIRECT: &str = "ursa.io/redirect";
+/// Annotation: the number of Envoy's workers. 0 is one for each CPU.
+const CONCURRENCY: &str = "kuma.io/sidecar-proxy-concurrency";
 /// The arguments of [`INIT`] before its flags.
 const INSTALL: [&str; 2] = ["transparent-proxy", "install"];
 
@@ -160,6 +163,16 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     }
     let mut redirect = redirect(pod, sidecar, &not_redirected);
     let mut run = run(mesh, sidecar, probe_port, &probes);
+    if let Some(text) = annotation(pod, reachable::ANNOTATION) {
+        reachable::parse(text)?;
+    }
+    if let (Some(workers), Some(args)) = (annotation(pod, CONCURRENCY), run["args"].as_array_mut()) {
+        let workers: u16 = workers
+            .trim()
+            .parse()
+            .map_err(|_| format!("annotation {CONCURRENCY} must be a number of workers, or 0"))?;
+        args.push(format!("--concurrency={workers}").into());
+    }
     let mut volumes = list("/spec/volumes");
     volumes.extend(spire_volume(pod, sidecar, &mut run)?);
     if sidecar.cni {

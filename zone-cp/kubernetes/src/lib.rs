@@ -43,6 +43,7 @@ mod mirror;
 mod objects;
 mod patches;
 mod pods;
+mod reachable;
 mod routes;
 mod scale;
 mod service_routes;

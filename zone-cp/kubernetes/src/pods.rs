@@ -14,7 +14,11 @@ use kube::{Api, Client, ResourceExt, core::PartialObjectMeta};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::warn;
-use ursa_model::{Kind, Labels, ResourceKey, kind::dataplane::NO_SERVICE_PORT, labels};
+use ursa_model::{
+    Kind, Labels, ResourceKey,
+    kind::dataplane::{NO_SERVICE_PORT, ReachableBackends},
+    labels,
+};
 use ursa_plane::{Host, Plane};
 use ursa_runtime::{Backoff, CancellationToken, tasks::OnExit};
 use ursa_state::{
@@ -27,6 +31,7 @@ use super::{
     generated::{self, is_ours, labels_of},
     inject::{self, INJECTED, MESH, is_gateway, mesh_of},
     objects::Installation,
+    reachable,
     services::{self, is_of_mesh, ports, protocol, selects, target},
     watch::{Update, Watch},
 };
@@ -172,6 +177,13 @@ impl Cluster {
         for pod in &pods {
             match self.dataplane(pod, &services, view, place) {
                 Some(Ok(put)) => {
+                    // Admission checks the annotation, but it can be changed later.
+                    if let Some(Err(why)) = reachable_backends(pod) {
+                        wrong.insert(
+                            put.key.clone(),
+                            (Reason::ConfigIncomplete, format!("its list of services is ignored: {why}")),
+                        );
+                    }
                     if let Some(other) = inject::control_plane(pod).filter(|asked| self.addresses.iter().all(|own| own != asked)) {
                         let why = format!("its sidecar asks {other}, which is not the control plane of this zone: restart the Pod");
                         wrong.insert(put.key.clone(), (Reason::ProxyRefused, why));
@@ -247,6 +259,9 @@ impl Cluster {
             "address": address,
             "transparentProxying": {"redirectPortOutbound": OUTBOUND, "ipFamilyMode": if address.contains(':') { "DualStack" } else { "IPv4" }},
         });
+        if let Some(Ok(backends)) = reachable_backends(pod) {
+            networking["transparentProxying"]["reachableBackends"] = json!(backends);
+        }
         if is_gateway(pod) && pod.annotations().contains_key(inject::PROXY_ALONE) {
             networking = json!({"address": address, "gateway": {"type": "DELEGATED"}});
         } else if is_gateway(pod) {
@@ -312,6 +327,10 @@ fn keep_derived_labels(put: &mut Put, view: &View) {
             .filter(|(key, _)| is_derived(key))
             .map(|(key, value)| (key.clone(), value.clone())),
     );
+}
+
+fn reachable_backends(pod: &Pod) -> Option<Result<ReachableBackends, String>> {
+    pod.annotations().get(reachable::ANNOTATION).map(|text| reachable::parse(text))
 }
 
 fn is_ingress(service: &Service) -> bool {

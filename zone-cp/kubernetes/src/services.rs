@@ -14,6 +14,7 @@ use ursa_model::{
     labels,
 };
 use ursa_state::{Expect, Put, View};
+use ursa_zone_world::directory::HEADLESS;
 
 use super::{
     generated::{is_ours, labels_of},
@@ -25,9 +26,8 @@ use super::{
 const PROTOCOL: &str = ".service.kuma.io/protocol";
 /// A Service with this annotation stays out of the mesh.
 const IGNORE: &str = "kuma.io/ignore";
-/// Labels of a MeshService that name its Service, whether that is headless, and the Pod of a headless one. The mesh's host names are built from them.
+/// Labels of a MeshService that name its Service, and the Pod of a headless one. The mesh's host names are built from them.
 const NAME: &str = "k8s.kuma.io/service-name";
-const HEADLESS: &str = "k8s.kuma.io/is-headless-service";
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 

@@ -36,6 +36,7 @@ use crate::{
         hds::HdsServer,
         insight::Insights,
         load::LoadServer,
+        lookup::{self, Lookup},
         names::{self, Names},
         questions::{self, Desk, Questions},
         traffic::{self as reports, Reports},
@@ -325,6 +326,12 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         registrar: registrar.clone(),
         connections: connections.clone(),
     };
+    let lookups = Lookup {
+        registrar: registrar.clone(),
+        connections: connections.clone(),
+        worlds: worlds.clone(),
+        events: host.events.clone(),
+    };
     let questions = Questions {
         registrar: registrar.clone(),
         connections: connections.clone(),
@@ -386,6 +393,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         .merge(more)
         .merge(drain::router(drain))
         .merge(names::router(callable))
+        .merge(lookup::router(lookups))
         .merge(questions::router(questions))
         .merge(reports::router(counted))
         .merge(bootstrap::router(Bootstrap {

@@ -4,7 +4,7 @@
 //! affected streams, each proxy's hostnames, and a wait until all proxies run a revision.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     mem,
     net::IpAddr,
     sync::{
@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use ursa_runtime::{lease::within, throttle::Throttle};
 use ursa_state::GlobalRevision;
 use ursa_zone_world::{
+    called::{Called, WorkloadId},
     changes::Topic,
     directory::Records,
     proxy::{NewStream, ProxyId, ProxyProcess, Stream, Streams as WorldStreams},
@@ -31,6 +32,7 @@ use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
 
 mod admin_access;
 pub mod admin_listener;
+mod calls;
 mod contests;
 mod interests;
 mod program;
@@ -147,7 +149,9 @@ struct Inner {
     /// The streams that were notified of a world since the global revision last changed.
     told: Mutex<Streams>,
     contests: Mutex<Contests>,
-    /// Notified when a stream begins to serve.
+    /// The calls that the store must still learn of.
+    calls: Mutex<BTreeMap<WorkloadId, Called>>,
+    /// Notified when a stream begins to serve, and when there are new `calls`.
     hint: Notify,
     refusals: Throttle,
 }
@@ -238,7 +242,7 @@ impl Connections {
         &self.0.refusals
     }
 
-    /// Completes when some stream began to serve since the last call completed. Cancel-safe.
+    /// Completes when, since the last call completed, some stream began to serve or a workload called something new. Cancel-safe.
     pub async fn served(&self) {
         self.0.hint.notified().await;
     }
@@ -373,6 +377,11 @@ impl Registration {
     /// Completes when a new world affects the proxy. Cancel-safe.
     pub async fn news(&self) {
         self.state.news.notified().await;
+    }
+
+    /// Marks the configuration for a rebuild, because the proxy needs other services.
+    pub(crate) fn needs_services(&self) {
+        self.state.mark(Stale::Destinations);
     }
 
     /// Returns and clears the part of the configuration that must be rebuilt.

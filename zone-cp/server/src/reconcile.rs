@@ -13,6 +13,7 @@ use ursa_model::{Timestamp, ZoneName};
 use ursa_runtime::{backoff::Backoff, lease::Deadline};
 use ursa_state::{Changeset, Observed, Op, OpResult, RequestId, View, events::Recorder, pieces};
 use ursa_zone_world::{
+    called::day,
     proxy::ProxyId,
     world::{Inputs, World},
 };
@@ -20,7 +21,7 @@ use ursa_zone_world::{
 use crate::{
     aging::Aging,
     connections::{Connected, Connections},
-    derive::{given, pending::Pending},
+    derive::{called, given, pending::Pending},
     dp::zone_acks::OtherZones,
     id_tokens::{self, Renewer},
     ingresses::{ProbeResults, Reachability},
@@ -118,7 +119,8 @@ impl Reconciler {
                 problems.extend(id_tokens.problems());
                 let moved = touched.clone();
                 touched.extend(concerned(&world, &now_connected));
-                if all_due.has_passed() {
+                let checks_all = all_due.has_passed();
+                if checks_all {
                     all_due.renew(GRACE_CHECK);
                     touched.extend(now_connected.keys().cloned());
                     world.meshes.values().for_each(|mesh| pending.note_all(mesh));
@@ -139,9 +141,13 @@ impl Reconciler {
                 let mut ops = pending.ops(&world, &view, &now_connected, &mut problems);
                 ops.extend(signing.look(&world, &view, OffsetDateTime::now_utc()));
                 ops.extend(leases.expired(&view, &now_connected, &touched));
+                let calls = self.connections.take_calls();
+                ops.extend(called::ops(&world, &calls, day(Timestamp::now()), checks_all));
                 self.tell_new(problems, &mut known_problems);
                 let failed = !ops.is_empty() && !self.store_derived(ops).await;
-                if !failed {
+                if failed {
+                    self.connections.return_calls(calls);
+                } else {
                     backoff.reset();
                 }
                 let renewal = issuer

@@ -203,7 +203,7 @@ proptest! {
         }
         // The same for what a snapshot takes over from the one before.
         let before = all_snapshots(&first, &encoder);
-        let after = |name| Some((name, encoder.generate(&second, &ProxyId::new(MESH, name), before.get(name))?.0));
+        let after = |name| Some((name, encoder.generate(&second, &ProxyId::new(MESH, name), None, before.get(name))?.0));
         let followed = PROXIES.into_iter().filter_map(after).collect();
         prop_assert_eq!(content(&followed), content(&all_snapshots(&anew, &Encoder::default())));
     }

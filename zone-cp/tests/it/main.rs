@@ -14,6 +14,7 @@ mod build_demo;
 mod build_external;
 mod build_gateway;
 mod build_metrics;
+mod build_on_demand;
 mod build_remote;
 mod build_security;
 mod build_transparent;

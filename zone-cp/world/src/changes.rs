@@ -2,7 +2,7 @@
 //! depends on what it touches, not on the size of the zone.
 //! Invariant: a proxy that read none of the topics of a change would be built the same again (property test in `tests/it/build_worlds.rs`).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 /// A part of a mesh that a proxy's configuration can depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,6 +25,16 @@ pub enum Topic {
     Ingresses(Arc<str>),
     /// The tokens with which egresses call functions.
     IdTokens,
+    /// Which destination has this address.
+    Address(Ipv4Addr),
+    /// The ranges that hold the cluster IPs and Pod addresses of all destinations.
+    Ranges,
+    /// The hostnames outside of `mesh.local`.
+    CustomNames,
+    /// What a workload has called, by the name of its Config.
+    Called(Arc<str>),
+    /// The services whose permissions name this SPIFFE ID.
+    Permitted(Arc<str>),
 }
 
 /// The changes in one mesh.
@@ -53,11 +63,17 @@ impl Topic {
         matches!(self, Self::Behind(_) | Self::AnyEndpoint)
     }
 
-    /// Whether the topic is about individual proxies of this zone: their Dataplanes, endpoints, policies or tokens.
+    /// Whether the topic is about individual proxies of this zone: their Dataplanes, endpoints, policies, tokens or calls.
     pub fn is_of_proxies(&self) -> bool {
         matches!(
             self,
-            Self::Dataplane(_) | Self::Behind(_) | Self::AnyEndpoint | Self::Policies(_) | Self::IdTokens
+            Self::Dataplane(_)
+                | Self::Behind(_)
+                | Self::AnyEndpoint
+                | Self::Policies(_)
+                | Self::IdTokens
+                | Self::Called(_)
+                | Self::Permitted(_)
         )
     }
 }

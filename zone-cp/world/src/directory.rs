@@ -12,7 +12,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use rpds::RedBlackTreeMapSync;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use sha2::{Digest, Sha256};
 use ursa_model::labels::OF_CLUSTER;
 use ursa_model::{
@@ -27,9 +27,11 @@ use ursa_policy::{Destination, Parsed};
 
 use crate::services::is_local;
 
+mod ranges;
 mod records;
 pub mod status;
 
+pub use ranges::Range;
 pub use records::Records;
 
 /// First octet of the virtual IPs of a kind. Source: Kuma, `ipam` in `pkg/config/app/kuma-cp/config.go`.
@@ -49,6 +51,15 @@ pub const VIRTUAL_BITS: u32 = 8;
 /// The first and the last addresses of a range are never given: programs that probe whether they are redirected connect to one of them.
 const MARGIN: u32 = 256;
 const USABLE: u32 = (1 << 24) - 2 * MARGIN;
+/// The end of the default hostnames. A sidecar asks the zone for such a name, and never a nameserver.
+const DOMAIN: &str = ".mesh.local";
+/// Label of a MeshService. With the value `true`, the service is one Pod behind a headless Service.
+pub const HEADLESS: &str = "k8s.kuma.io/is-headless-service";
+
+/// Whether an address is in one of the ranges [`VIRTUAL`].
+pub fn is_virtual(address: Ipv4Addr) -> bool {
+    RANGES.iter().any(|(_, octet)| *octet == address.octets()[0])
+}
 
 /// HostnameGenerators in the order in which they choose names.
 pub type Generators = Arc<[Arc<Parsed<HostnameGenerator>>]>;
@@ -94,6 +105,12 @@ pub struct Directory {
     addresses: RedBlackTreeMapSync<Kri, Ipv4Addr>,
     taken: RedBlackTreeMapSync<Ipv4Addr, Kri>,
     claims: RedBlackTreeMapSync<Arc<str>, BTreeSet<Claim>>,
+    /// The addresses in `taken` that are those of Pods.
+    pods: RedBlackTreeSetSync<Ipv4Addr>,
+    /// The hostnames outside of [`DOMAIN`].
+    custom: RedBlackTreeSetSync<Arc<str>>,
+    /// The number of changes of destinations with such hostnames.
+    pub(crate) custom_changes: u64,
     /// All records, built on first use.
     all: Arc<OnceLock<Arc<Records>>>,
 }
@@ -106,8 +123,8 @@ impl Directory {
             generators,
             addresses: self.addresses.clone(),
             taken: self.taken.clone(),
-            claims: RedBlackTreeMapSync::default(),
-            all: Arc::default(),
+            pods: self.pods.clone(),
+            ..Self::default()
         };
         for destination in destinations {
             next.change(None, Some(destination.resource()));
@@ -130,6 +147,13 @@ impl Directory {
                 } else {
                     claims.remove(&claim);
                 }
+                if !hostname.ends_with(DOMAIN) {
+                    self.custom_changes += 1;
+                    match claims.is_empty() {
+                        true => drop(self.custom.remove_mut(hostname.as_str())),
+                        false => self.custom.insert_mut(hostname.as_str().into()),
+                    }
+                }
                 if claims.is_empty() {
                     self.claims.remove_mut(hostname.as_str());
                 } else {
@@ -138,7 +162,7 @@ impl Directory {
             }
         }
         if let Some((kri, after)) = after.and_then(|after| Some((Kri::of(after)?, after))) {
-            self.give_address(kri, of_cluster(after));
+            self.give_address(kri, of_cluster(after), after.label(HEADLESS) == Some("true"));
         }
         let moved = owners.iter().filter_map(|(hostname, before)| {
             let now = self.owner(hostname);
@@ -159,14 +183,19 @@ impl Directory {
         if let Some(address) = self.addresses.get(kri).copied() {
             self.addresses.remove_mut(kri);
             self.taken.remove_mut(&address);
+            self.pods.remove_mut(&address);
             self.all = Arc::default();
         }
     }
 
-    fn give_address(&mut self, kri: Kri, of_cluster: Option<Ipv4Addr>) {
+    fn give_address(&mut self, kri: Kri, of_cluster: Option<Ipv4Addr>, is_pod: bool) {
         if let Some(address) = of_cluster.filter(|address| !self.taken.contains_key(address)) {
             if let Some(before) = self.addresses.get(&kri).copied() {
                 self.taken.remove_mut(&before);
+                self.pods.remove_mut(&before);
+            }
+            if is_pod {
+                self.pods.insert_mut(address);
             }
             self.addresses.insert_mut(kri.clone(), address);
             self.taken.insert_mut(address, kri);
@@ -199,9 +228,24 @@ impl Directory {
         self.addresses.get(&kri.clone().with_section("")).copied()
     }
 
-    /// Whether a destination has this address.
-    pub fn is_taken(&self, address: Ipv4Addr) -> bool {
-        self.taken.contains_key(&address)
+    /// Returns the KRI of the destination that has this address.
+    pub fn at(&self, address: Ipv4Addr) -> Option<&Kri> {
+        self.taken.get(&address)
+    }
+
+    /// Whether a Pod behind a headless Service has this address.
+    pub fn is_of_pod(&self, address: Ipv4Addr) -> bool {
+        self.pods.contains(&address)
+    }
+
+    /// Returns the addresses of all destinations, sorted.
+    pub fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        self.taken.keys().copied()
+    }
+
+    /// Returns the address of a hostname in lower case.
+    pub fn resolve(&self, hostname: &str) -> Option<Ipv4Addr> {
+        self.address(&self.owner(hostname)?.kri)
     }
 
     /// The hostnames that generators want to give a destination, each with its claim.
@@ -229,17 +273,34 @@ impl Directory {
 
     /// Every hostname with its address.
     pub fn all(&self) -> Arc<Records> {
-        self.all.get_or_init(|| Arc::new(self.records(|_| true))).clone()
+        self.all.get_or_init(|| Arc::new(self.records(self.claims.keys(), false))).clone()
     }
 
-    /// Returns the records of the destinations for which `is_called` is true.
-    pub fn records(&self, is_called: impl Fn(&Kri) -> bool) -> Records {
-        let owners = self
-            .claims
-            .iter()
-            .filter_map(|(hostname, claims)| Some((hostname, claims.first()?)));
-        let called = owners.filter(|(_, owner)| is_called(&owner.kri));
-        Records::new(called.filter_map(|(hostname, owner)| Some((hostname.clone(), self.address(&owner.kri)?))))
+    /// Returns the records of these destinations.
+    pub fn records_of<'a>(&self, destinations: impl Iterator<Item = &'a Destination>) -> Records {
+        self.records(self.hostnames(destinations).iter(), false)
+    }
+
+    /// Returns the records for a resolver that asks the zone for further names. It cannot tell custom names from those of the internet, so it gets
+    /// all of these.
+    pub fn partial_records<'a>(&self, destinations: impl Iterator<Item = &'a Destination>) -> Records {
+        let mut hostnames = self.hostnames(destinations);
+        hostnames.extend(self.custom.iter().cloned());
+        self.records(hostnames.iter(), true)
+    }
+
+    /// Returns the hostnames that these destinations own.
+    fn hostnames<'a>(&self, destinations: impl Iterator<Item = &'a Destination>) -> BTreeSet<Arc<str>> {
+        let wanted = destinations.flat_map(|destination| self.wanted(destination.resource()));
+        let owned = wanted.filter(|(hostname, claim)| self.owner(hostname).is_some_and(|owner| owner.kri == claim.kri));
+        owned.map(|(hostname, _)| hostname.into()).collect()
+    }
+
+    fn records<'a>(&self, sorted: impl Iterator<Item = &'a Arc<str>>, is_partial: bool) -> Records {
+        Records::new(
+            sorted.filter_map(|hostname| Some((hostname.clone(), self.resolve(hostname)?))),
+            is_partial,
+        )
     }
 }
 

@@ -7,7 +7,9 @@
 
 pub mod addresses;
 pub mod authority;
+pub mod called;
 pub mod changes;
+pub mod demand;
 pub mod directory;
 pub mod given;
 pub mod identity;

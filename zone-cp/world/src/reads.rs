@@ -33,7 +33,7 @@ impl Reads {
     /// Adds a topic, unless a wider one covers it.
     pub fn add(&mut self, topic: &Topic) {
         let is_covered = match topic {
-            Topic::Destination(_) => self.0.contains(&Topic::AnyDestination),
+            Topic::Destination(_) | Topic::Address(_) => self.0.contains(&Topic::AnyDestination),
             Topic::Behind(_) => self.0.contains(&Topic::AnyEndpoint),
             _ => false,
         };

@@ -7,7 +7,7 @@ use ursa_model::{
     Kind, Origin, Resource, ResourceKey, ZoneName,
     kind::{
         hostname_generator::{self, HostnameGenerator},
-        mesh::{OFFLINE_ZONES, OfflineZones},
+        mesh::{Destinations, OFFLINE_ZONES, OfflineZones},
         mesh_identity::MeshIdentity,
     },
     labels,
@@ -17,6 +17,7 @@ use ursa_state::{GlobalRevision, HistoryId, View};
 
 use crate::{
     addresses::{Distances, Names, Silent},
+    called::Memory,
     changes::{Changes, Topic},
     directory::{self, Generators},
     given::{Given, IdTokens, KeySets},
@@ -30,6 +31,7 @@ mod gateway_secrets;
 mod in_force;
 mod material;
 mod mesh;
+mod permitted;
 mod selection;
 mod sockets;
 mod stamps;
@@ -40,6 +42,7 @@ pub use gateway_secrets::GatewaySecrets;
 pub use material::{Material, Materials};
 pub use mesh::{ByName, List, MeshWorld};
 use mesh::{NOTHING, Touched};
+pub use permitted::Permitted;
 pub use selection::Selection;
 pub use stamps::{Stamp, Stamps};
 
@@ -80,6 +83,8 @@ pub struct World {
     pub inputs: Inputs,
     /// The generators that give destinations their hostnames.
     pub generators: Generators,
+    /// What each workload has called.
+    pub memory: Memory,
 }
 
 impl World {
@@ -96,6 +101,7 @@ impl World {
             svids: Arc::default(),
             inputs: Inputs::default(),
             generators: Arc::new([]),
+            memory: Memory::default(),
         }
     }
 
@@ -121,8 +127,10 @@ impl World {
                 ));
                 OfflineZones::default()
             });
+            let is_on_demand = Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand);
+            let has_same_labels = |old: &MeshWorld| (old.offline, old.is_on_demand) == (offline, is_on_demand);
             let next = match (old, of_mesh) {
-                (Some(old), Some(touched)) if touched.is_empty() && old.offline == offline && old.is_beside(&inputs, &generators) => {
+                (Some(old), Some(touched)) if touched.is_empty() && has_same_labels(old) && old.is_beside(&inputs, &generators) => {
                     old.clone()
                 }
                 _ => {
@@ -134,6 +142,7 @@ impl World {
                         next.offline = offline;
                         found.topics.insert(Topic::Everything);
                     }
+                    next.follow_demand(is_on_demand, old.map(Arc::as_ref), &mut found);
                     next.differs(&found);
                     if found != Changes::default() {
                         changes.insert(name.clone(), found);
@@ -147,6 +156,9 @@ impl World {
         }
         let gone = self.meshes.iter().filter(|(name, _)| !meshes.contains_key(*name));
         changes.extend(gone.map(|(name, mesh)| (name.clone(), mesh.gone())));
+        let mut memory = self.memory.clone();
+        let configs = of_none.map(|touched| touched.get(&Kind::Config).into_iter().flatten().cloned().collect());
+        memory.follow(view, configs, &mut changes);
         Self {
             zone: self.zone.clone(),
             number: self.number + 1,
@@ -158,6 +170,7 @@ impl World {
             svids,
             inputs,
             generators,
+            memory,
         }
     }
 

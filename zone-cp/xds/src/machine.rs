@@ -114,6 +114,17 @@ impl Machine {
         self.standing == Some(Standing::RunsAll)
     }
 
+    /// Whether the client has answered all listeners and routes of the newest snapshot. Later changes of endpoints do not delay this.
+    pub fn has_listeners(&self) -> bool {
+        let Some(snapshot) = &self.snapshot else { return false };
+        let has_routes = self.types[&XdsType::Route].untold(snapshot.of(XdsType::Route)).next().is_none();
+        self.types[&XdsType::Listener].subscribed
+            && self.is_settled(XdsType::Listener, snapshot)
+            && self.is_settled(XdsType::Route, snapshot)
+            // The client never asks for the routes of a listener that it has refused.
+            && (has_routes || self.refuses_any(XdsType::Listener, snapshot))
+    }
+
     /// Whether a listener was rejected only because its socket is in use. The caller should then send [`Event::Retry`], with back-off.
     pub fn wants_retry(&self) -> bool {
         let listeners = &self.types[&XdsType::Listener];

@@ -9,6 +9,7 @@ use std::{
 
 use ursa_state::GlobalRevision;
 use ursa_zone_world::{
+    demand::Chosen,
     directory::Records,
     world::{MeshWorld, World},
 };
@@ -98,6 +99,8 @@ pub struct ProxySnapshot {
     pub fallbacks: Fallbacks,
     /// Names for the resolver beside the proxy. `None`: its application's connections are not redirected.
     pub names: Option<Arc<Records>>,
+    /// The services that the proxy gets on demand. `None`: it has all that it may call.
+    pub chosen: Option<Arc<Chosen>>,
     /// The metrics settings for the sidecar process.
     pub metrics: Arc<Settings>,
     /// A message for each part that could not be built, for the proxy's insight and the log.

@@ -8,8 +8,8 @@ use ursa_harness::clouds::proxies::{identity, resource};
 use ursa_harness::clouds::{Clouds, HostApi};
 use ursa_harness::mesh::topology::port;
 use ursa_model::{Kind, Labels, Resource, ResourceKey, share::Share};
-use ursa_test_kit::workloads::{Body, Call, Caller, Failure, Fault, Outcome, Protocol, Server, SteadyCalls};
 use ursa_test_kit::wait;
+use ursa_test_kit::workloads::{Body, Call, Caller, Failure, Fault, Outcome, Protocol, Server, SteadyCalls};
 
 /// A protocol of the matrix. `name` is the name of its port, and of the workload that calls that port.
 #[derive(Clone, Copy, Debug)]
@@ -190,9 +190,9 @@ impl Mesh {
         self.servers.entry(service).or_default().push(servers);
     }
 
-    /// Starts a workload for each column in zone east, named `prefix` and the column. Returns the indexes of the new cells, which make no calls yet.
-    pub async fn add_callers(&mut self, prefix: &str, services: &[&'static str], instances: usize) -> std::ops::Range<usize> {
-        let (first, east) = (self.cells.len(), self.clouds.zone("east").unwrap());
+    /// Waits until zone east can call these services.
+    pub async fn wait_for_services(&self, services: &[&'static str]) {
+        let east = self.clouds.zone("east").unwrap();
         for service in services {
             let path = format!("/meshes/default/meshservices?filter[labels.kuma.io/display-name]={service}");
             let is_ready =
@@ -204,6 +204,12 @@ impl Mesh {
             )
             .await;
         }
+    }
+
+    /// Starts a workload for each column in zone east, named `prefix` and the column. Returns the indexes of the new cells, which make no calls yet.
+    pub async fn add_callers(&mut self, prefix: &str, services: &[&'static str], instances: usize) -> std::ops::Range<usize> {
+        self.wait_for_services(services).await;
+        let first = self.cells.len();
         for column in COLUMNS {
             let workload = format!("{prefix}{}", column.name);
             let mut cells = Vec::from_iter(services.iter().map(|service| Cell::new(service, column, &workload, Vec::new())));

@@ -6,7 +6,7 @@
 mod applications;
 mod changes;
 mod harmless;
-mod mesh;
+pub mod mesh;
 mod network;
 mod support_bundle;
-mod verdicts;
+pub mod verdicts;

@@ -11,6 +11,7 @@ fn names(records: &[(&str, &[&str])]) -> Names {
         ips: ips.iter().map(|ip| ip.parse().unwrap()).collect(),
     });
     Names {
+        partial: false,
         ttl: 30,
         records: records.collect(),
     }

@@ -1,4 +1,4 @@
-//! Suggests policies that fit the calls that were seen: [`permissions()`] and [`timeouts()`]. Pure.
+//! Suggests settings that fit the calls that were seen: [`permissions()`], [`timeouts()`] and [`reachable_backends`]. Pure.
 //! In: the flows of a mesh, and its resources. Out: resources that `apply` takes, with notes for the person who reads them first.
 
 use serde::{Deserialize, Serialize};
@@ -10,11 +10,13 @@ use ursa_traffic::{Callee, Edge, picture::Missing};
 use crate::{evidence::callee, why::MeshState};
 
 mod permissions;
+mod reachable;
 #[cfg(test)]
 mod tests;
 mod timeouts;
 
 pub use permissions::permissions;
+pub use reachable::reachable_backends;
 pub use timeouts::timeouts;
 
 /// Longest name of a suggested policy. Its display name is a label, and Kubernetes takes no longer value.
@@ -29,7 +31,7 @@ pub struct Suggestions {
     pub unused: Vec<Unused>,
 }
 
-/// The answer of `GET /meshes/MESH/_suggestions/permissions` and `timeouts`.
+/// The answer of `GET /meshes/MESH/_suggestions/…`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SuggestionsBody {
     /// The shortest time that the numbers of a zone cover.

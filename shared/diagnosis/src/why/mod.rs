@@ -29,6 +29,7 @@ mod way;
 pub(crate) use called::{member_port, stands_for};
 pub use mesh::MeshState;
 pub(crate) use permission::{allows, is_about};
+pub use way::add_loading;
 
 /// The steps of a call, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use ursa_model::{Kind, kind::dataplane::Dataplane, labels};
+use ursa_model::{Kind, Kri, kind::dataplane::Dataplane, labels, on_demand::Loaded};
 use ursa_policy::{Parsed, callable, resolve_outbound};
 
 use super::{
-    Finding, Step,
+    Ends, Finding, Step,
     called::Target,
     mesh::{Connection, MeshState, listed},
     name::Found,
 };
+
+const BY_NAME: &str = "calls it by name";
 
 /// Checks that the caller's proxy has an outbound for the service. The finding also names the routes that apply to it.
 pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found<'_>) -> Finding {
@@ -30,6 +32,17 @@ pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, f
         message: format!("{}; {}", finding.message, routes.join("; ")),
         ..finding
     }
+}
+
+/// Adds to the step [`Step::Outbound`] whether a caller with destinations on demand has the service, and why.
+pub fn add_loading(steps: &mut [Finding], ends: &Ends, loaded: &Loaded) {
+    let service = ends.cluster.parse::<Kri>().map(|port| port.with_section("").to_string());
+    let text = match loaded.items.iter().find(|item| Ok(&item.kri) == service.as_ref()) {
+        Some(item) => format!("; its proxy has the service, because {}", item.cause.text()),
+        None => "; its proxy gets the service at the first call, which needs the zone's control plane".to_owned(),
+    };
+    let is_by_name = |finding: &&mut Finding| finding.step == Step::Outbound && finding.message.contains(BY_NAME);
+    steps.iter_mut().filter(is_by_name).for_each(|finding| finding.message += &text);
 }
 
 fn way_out(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found<'_>) -> Finding {
@@ -53,7 +66,7 @@ fn way_out(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found
     let has_names = is_redirected || state.binds_outbounds(&caller.resource);
     let is_listed = callable(caller, destinations).contains_key(&kri);
     match own {
-        _ if has_names && is_listed => Finding::ok(Step::Outbound, format!("{name} calls it by name")),
+        _ if has_names && is_listed => Finding::ok(Step::Outbound, format!("{name} {BY_NAME}")),
         Some(outbound) => {
             let address = if outbound.address.is_empty() {
                 "127.0.0.1"

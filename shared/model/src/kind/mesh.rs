@@ -10,6 +10,8 @@ use crate::{labels::Labels, validate::Violations};
 
 /// Label of a Mesh with an [`OfflineZones`].
 pub const OFFLINE_ZONES: &str = "ursa.io/offline-zones";
+/// Label of a Mesh with a [`Destinations`].
+pub const DESTINATIONS: &str = "ursa.io/destinations";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -61,5 +63,45 @@ impl OfflineZones {
     /// The label has an unknown value.
     pub fn of(labels: &Labels) -> Result<Self, UnknownOfflineZones> {
         labels.get(OFFLINE_ZONES).map_or(Ok(Self::default()), |text| text.parse())
+    }
+}
+
+/// Which services a sidecar with redirected traffic gets, unless its Dataplane lists them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Destinations {
+    /// Every service of the mesh. A Mesh without the label [`DESTINATIONS`] has this.
+    #[default]
+    All,
+    /// Each service at its first call. A new Mesh gets this.
+    OnDemand,
+}
+
+/// The label [`DESTINATIONS`] has an unknown value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("must be on-demand or all")]
+pub struct UnknownDestinations;
+
+impl Destinations {
+    /// The value of the label [`DESTINATIONS`] for [`Self::OnDemand`].
+    pub const ON_DEMAND: &str = "on-demand";
+
+    /// Reads the setting from a Mesh's labels.
+    ///
+    /// # Errors
+    /// The label has an unknown value.
+    pub fn of(labels: &Labels) -> Result<Self, UnknownDestinations> {
+        match labels.get(DESTINATIONS).map(String::as_str) {
+            None | Some("all") => Ok(Self::All),
+            Some(Self::ON_DEMAND) => Ok(Self::OnDemand),
+            Some(_) => Err(UnknownDestinations),
+        }
+    }
+
+    /// Completes the labels of a Mesh that is written without [`DESTINATIONS`]. A new Mesh gets `on-demand`, and a `stored` one keeps what it has.
+    pub fn complete(labels: &mut Labels, stored: Option<&Labels>) {
+        let value = stored.map_or(Some(Self::ON_DEMAND), |stored| stored.get(DESTINATIONS).map(String::as_str));
+        if let Some(value) = value {
+            labels.entry(DESTINATIONS.to_owned()).or_insert_with(|| value.to_owned());
+        }
     }
 }

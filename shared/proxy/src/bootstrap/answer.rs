@@ -24,6 +24,8 @@ pub struct Bootstrap {
     pub control_planes: Vec<(String, u16)>,
     /// Requested features of the proxy that will not work, each with what to do about it. Empty from a stock control plane.
     pub warnings: Vec<String>,
+    /// The proxy serves one application, and is no gateway, ingress or egress. A stock control plane does not say so.
+    pub is_sidecar: bool,
 }
 
 /// Why a 200 response of the control plane is not a valid bootstrap.
@@ -51,6 +53,8 @@ struct Answer {
     kuma_sidecar_configuration: SidecarConfiguration,
     #[serde(default)]
     warnings: Vec<String>,
+    #[serde(default)]
+    is_sidecar: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -133,6 +137,7 @@ impl Bootstrap {
         let bootstrap = Self::from_yaml(yaml, Some(address).filter(|address| !address.is_empty()))?;
         Ok(Self {
             warnings: answer.warnings,
+            is_sidecar: answer.is_sidecar,
             ..bootstrap
         })
     }
@@ -158,6 +163,7 @@ impl Bootstrap {
             admin,
             address,
             warnings: Vec::new(),
+            is_sidecar: false,
         })
     }
 }

@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tracing::{debug, info, warn};
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::{Deadline, within};
@@ -26,6 +26,8 @@ use ursa_runtime::{Backoff, CancellationToken};
 
 use super::client::{Client, ControlPlane, Failure, reason};
 use crate::token::Token;
+
+mod on_demand;
 
 /// A long-polling route of the control plane.
 pub(crate) struct Topic {
@@ -67,6 +69,9 @@ pub struct Names {
     pub ttl: u32,
     /// One record for each name.
     pub records: Vec<NameRecord>,
+    /// The mesh has further names below `mesh.local`: [`NamesFeed::look_up`] finds them.
+    #[serde(default)]
+    pub partial: bool,
 }
 
 /// A name and its addresses.
@@ -124,6 +129,9 @@ pub struct NamesFeed {
     name: String,
     token: Token,
     declined: Arc<Notify>,
+    /// No control plane has answered the last round of requests.
+    is_away: watch::Sender<bool>,
+    lookups: Arc<on_demand::Lookups>,
 }
 
 impl NamesFeed {
@@ -135,6 +143,8 @@ impl NamesFeed {
             name: name.into(),
             token,
             declined: Arc::default(),
+            is_away: watch::Sender::new(false),
+            lookups: Arc::default(),
         }
     }
 
@@ -181,6 +191,7 @@ impl NamesFeed {
                     };
                     pauses.tell(control_plane, &interruption);
                 }
+                self.note_away(topic, true);
                 if !pauses.wait(refused, cancel).await {
                     return;
                 }
@@ -203,11 +214,20 @@ impl NamesFeed {
         };
         loop {
             let hold = Deadline::after(SHORTEST_HOLD);
-            let asked = within(
+            let asking = within(
                 ANSWER_DEADLINE,
                 session.post(pauses.topic.path, self.request(version.as_deref()), MAX_ANSWER),
-            )
-            .await;
+            );
+            // A control plane that holds the request is there.
+            let held = async {
+                hold.passed().await;
+                self.note_away(pauses.topic, false);
+                std::future::pending().await
+            };
+            let asked = tokio::select! {
+                asked = asking => asked,
+                never = held => never,
+            };
             let (status, body) = match asked.unwrap_or(Err(Failure::Timeout(ANSWER_DEADLINE))) {
                 Ok(answer) => answer,
                 Err(failure) => {
@@ -233,6 +253,13 @@ impl NamesFeed {
                 Err(interruption) => return interruption,
             }
             pauses.reset(control_plane);
+        }
+    }
+
+    /// Records whether the zone is unreachable. Only the watch of the metrics settings decides that, because every proxy has it.
+    fn note_away(&self, topic: &Topic, is_away: bool) {
+        if topic.path == METRICS.path {
+            self.is_away.send_if_modified(|known| std::mem::replace(known, is_away) != is_away);
         }
     }
 
@@ -325,6 +352,7 @@ mod tests {
         let body = br#"{"version": "9f", "ttl": 60, "records": [{"name": "a.mesh.local", "ips": ["241.0.1.1", "fd00::1"]}], "new": 1}"#;
         let answer = judge::<Names>(StatusCode::OK, body).unwrap().unwrap();
         let names = Names {
+            partial: false,
             ttl: 60,
             records: vec![NameRecord {
                 name: "a.mesh.local".into(),

@@ -12,6 +12,8 @@ const STRICT_INBOUND_PORTS: &str = "feature-strict-inbound-ports";
 const REUSE_PORT: &str = "feature-reuse-port";
 /// An extension of Ursa: the program logs why the control plane refuses the proxy.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
+/// An extension of Ursa: the program asks the zone for names that it lacks, and tells Envoy when the zone is unreachable.
+const ON_DEMAND: &str = "feature-destinations-on-demand";
 /// Key in the dynamic metadata: tells runs of one proxy apart, so that a late request of an ended run cannot end the next one.
 const INSTANCE: &str = "ursa.io/instance";
 /// The request says how traffic is redirected here; otherwise the control plane looks for it in the Dataplane.
@@ -85,6 +87,7 @@ impl ProxySpec {
             (BIND_OUTBOUNDS, self.bind_outbounds),
             (TRANSPARENT_PROXY, self.transparent_proxy.is_some()),
             (TELLS_REFUSALS, true),
+            (ON_DEMAND, !self.bind_outbounds),
             (token::FEATURE, true),
             (ursa_traffic::outcome::FEATURE, true),
         ]

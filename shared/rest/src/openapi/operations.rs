@@ -235,6 +235,11 @@ pub(super) const OPERATIONS: &[Operation] = &[
         INSPECT,
         "Timeouts that fit the latency that was seen",
     ),
+    get(
+        "/meshes/{mesh}/_suggestions/reachable-backends",
+        INSPECT,
+        "For each workload, the list of the services that it was seen to call",
+    ),
     get("/dataplanes/_lost", INSPECT, "Proxies of all meshes that died in the last day"),
     get("/meshes/{mesh}/dataplanes/_lost", INSPECT, "Proxies that died in the last day"),
     get("/events", CHANGES, "Recorded events, or with `follow` a stream of new ones"),
@@ -357,7 +362,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         ..get(
             "/meshes/{mesh}/dataplanes/{name}/{question}",
             INSPECT,
-            "Query an Envoy (`xds`, `stats`, `clusters`, `certs`), or get the configuration generated for it (`_config`)",
+            "Query an Envoy (`xds`, `stats`, `clusters`, `certs`), get the configuration generated for it (`_config`), or the services that it has got on demand (`_destinations`)",
         )
     },
     get("/cluster", NODES, "The nodes of this control plane"),

@@ -3,7 +3,11 @@
 
 use axum::body::Body;
 use http::{HeaderName, StatusCode, header};
-use ursa_model::{Kind, Origin, Resource, ResourceKey, Scope, Violations, kind::mesh::Mesh, labels};
+use ursa_model::{
+    Kind, Origin, Resource, ResourceKey, Scope, Violations,
+    kind::mesh::{Destinations, Mesh},
+    labels,
+};
 use ursa_state::{Catalog, Expect, Op, Put};
 
 use super::{Answer, watch};
@@ -207,8 +211,11 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     }
     let title = if existing.is_some() { check::UPDATE } else { check::CREATE };
     let credentials = credentials(kind, mesh, name, document).await?;
-    let labels = check::document(&api.site, kind, mesh, name, document, existing.as_deref(), credentials)
+    let mut labels = check::document(&api.site, kind, mesh, name, document, existing.as_deref(), credentials)
         .map_err(|refused| Error::invalid(refused.title, refused.found))?;
+    if kind == Kind::Mesh {
+        Destinations::complete(&mut labels, existing.as_ref().map(|stored| &stored.labels));
+    }
     let subject = ResourceKey::new(kind, mesh, name).map_err(|why| Error::invalid_field(rules::PROCESS, "name", why.to_string()))?;
 
     let owner = (kind.descriptor().scope == Scope::Mesh)

@@ -102,6 +102,10 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/traffic/alarms", get(traffic::alarms))
         .route("/traffic/history", get(traffic::history))
         .route("/meshes/{mesh}/_suggestions/permissions", get(suggestions::permissions))
+        .route(
+            "/meshes/{mesh}/_suggestions/reachable-backends",
+            get(suggestions::reachable_backends),
+        )
         .route("/meshes/{mesh}/_suggestions/timeouts", get(suggestions::timeouts))
         .route("/dataplanes/_lost", get(lost::get))
         .route("/meshes/{mesh}/dataplanes/_lost", get(lost::get))

@@ -1,5 +1,5 @@
-//! `GET /meshes/{mesh}/_suggestions/permissions` and `…/timeouts`: policies that fit the calls of the last `window` ([`ursa_diagnosis::suggest`]). Nothing is
-//! changed.
+//! `GET /meshes/{mesh}/_suggestions/permissions`, `…/timeouts` and `…/reachable-backends`: settings that fit the calls of the last `window`
+//! ([`ursa_diagnosis::suggest`]). Nothing is changed.
 
 use http::StatusCode;
 use ursa_model::{Timestamp, ZoneName};
@@ -17,6 +17,10 @@ use ursa_diagnosis::{
 
 pub(super) async fn permissions(call: Call) -> Answer {
     answer(call, suggest::permissions).await
+}
+
+pub(super) async fn reachable_backends(call: Call) -> Answer {
+    answer(call, suggest::reachable_backends).await
 }
 
 pub(super) async fn timeouts(call: Call) -> Answer {

@@ -6,6 +6,7 @@ use http::StatusCode;
 use ursa_model::{
     Kind, Resource, Timestamp,
     kind::access_role::{Access, Action},
+    on_demand::Loaded,
 };
 use ursa_state::question::Question;
 use ursa_traffic::Query;
@@ -32,6 +33,9 @@ pub(super) async fn get(call: Call) -> Answer {
             to: Some(ends.edge.to.clone().into()),
             ..Query::default()
         };
+        if let Some(loaded) = loaded(&call, &ends.caller).await {
+            why::add_loading(&mut explanation.steps, &ends, &loaded);
+        }
         let evidence = health::gather(&call, Some(&ends.edge.mesh), Some(calls)).await?;
         // Envoy's counters are sums since its start. If the last minute was good, they would only show old trouble.
         if calls::last_minute(&ends, &evidence).is_none_or(|minute| minute.failed + minute.refused > 0) {
@@ -42,6 +46,13 @@ pub(super) async fn get(call: Call) -> Answer {
             .extend(health::judge(move || calls::findings(&ends, &evidence)).await?);
     }
     Ok(json(StatusCode::OK, &explanation.answer()))
+}
+
+/// Asks the caller's zone which services it has. `None` if it has all, or the zone does not say.
+async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
+    proxy.spec.value().pointer("/networking/transparentProxying")?;
+    let answer = call.api().backend.respondent()?.ask(proxy, Question::Destinations).await.ok()?;
+    serde_json::from_slice(&answer).ok().filter(|loaded: &Loaded| loaded.on_demand)
 }
 
 async fn counted(call: &Call, ends: &Ends) -> Vec<Finding> {

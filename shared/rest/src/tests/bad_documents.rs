@@ -307,3 +307,21 @@ async fn sizes_and_formats() {
     });
     t.check().await;
 }
+
+#[tokio::test]
+async fn a_new_mesh_gets_destinations_on_demand_and_keeps_what_was_chosen() {
+    let server = Server::global().await;
+    for (labels, status, expected) in [
+        (json!({}), 201, "on-demand"),
+        (json!({}), 200, "on-demand"),
+        (json!({"ursa.io/destinations": "all"}), 200, "all"),
+        (json!({}), 200, "all"),
+        (json!({"ursa.io/destinations": "some"}), 400, "all"),
+    ] {
+        server
+            .put(MESHES, json!({"type": "Mesh", "name": "m-1", "labels": labels}))
+            .await
+            .is(status);
+        assert_eq!(server.get(MESHES).await.json()["labels"]["ursa.io/destinations"], expected);
+    }
+}

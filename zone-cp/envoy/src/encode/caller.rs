@@ -49,7 +49,7 @@ fn after_handshake(values: Vec<FilterStateValue>) -> Any {
     })
 }
 
-fn value(key: &str, format: &str) -> FilterStateValue {
+pub(super) fn value(key: &str, format: &str) -> FilterStateValue {
     FilterStateValue {
         key: Some(Key::ObjectKey(key.into())),
         skip_if_empty: true,

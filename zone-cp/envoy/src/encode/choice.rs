@@ -36,7 +36,7 @@ use super::{
     common::range,
     predicate::{act, custom, join, single},
 };
-use crate::plan::listener::{FilterChain, Ports, Speaks, Traffic};
+use crate::plan::listener::{FilterChain, Ports, Prefix, Speaks, Traffic};
 
 /// The values that Envoy's HTTP inspector reports for plaintext HTTP. The quotes are part of the value.
 const HTTP: [&str; 3] = ["'http/1.0'", "'http/1.1'", "'h2c'"];
@@ -58,15 +58,21 @@ pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
     })
 }
 
+/// The condition that the destination address is in one of these ranges; `None` if there are none.
+fn is_within(ranges: &[Prefix]) -> Option<Predicate> {
+    let networks = Ip {
+        cidr_ranges: ranges.iter().map(|prefix| range(&prefix.ip.to_string(), prefix.bits)).collect(),
+        stat_prefix: "destination".into(),
+    };
+    (!ranges.is_empty()).then(|| custom("ip", pack_any(DestinationIpInput {}), "networks", pack_any(networks)))
+}
+
 fn conditions(traffic: &Traffic) -> Vec<Predicate> {
     let mut all = Vec::new();
-    if !traffic.to.is_empty() {
-        let networks = Ip {
-            cidr_ranges: traffic.to.iter().map(|prefix| range(&prefix.ip.to_string(), prefix.bits)).collect(),
-            stat_prefix: "destination".into(),
-        };
-        all.push(custom("ip", pack_any(DestinationIpInput {}), "networks", pack_any(networks)));
-    }
+    all.extend(is_within(&traffic.to));
+    all.extend(is_within(&traffic.except).map(|within| Predicate {
+        match_type: Some(MatchType::NotMatcher(Box::new(within))),
+    }));
     if let Some(port) = traffic.port {
         all.push(single(
             "port",

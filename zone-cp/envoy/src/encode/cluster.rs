@@ -38,7 +38,7 @@ use ursa_zone_world::addresses::Socket;
 use super::{
     balancer,
     common::{address, ads, duration, ip_and_port, mesh_tls, pipe, uint},
-    crossing, health_check, outside,
+    crossing, health_check, on_demand, outside,
 };
 use crate::plan::{
     Cluster, TextMatch,
@@ -136,7 +136,8 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             .tls
             .as_ref()
             .map(|plan| tls(plan, cluster.leg == Some(Leg::ToIngress)))
-            .or_else(|| cluster.server_tls.as_ref().map(outside::tls)),
+            .or_else(|| cluster.server_tls.as_ref().map(outside::tls))
+            .or_else(|| cluster.sends_addresses.then(on_demand::send_addresses)),
         ..Message::default()
     };
     if let Some(leg) = cluster.leg {

@@ -57,7 +57,7 @@ use super::{
     caller, choice,
     cluster::ALPN,
     common::{address, ads, boolean, duration, mesh_tls, metadata, range, text, uint},
-    gateway, handshake, outcomes, rbac,
+    gateway, handshake, on_demand, outcomes, rbac,
     route::header_options,
 };
 use crate::plan::{
@@ -114,6 +114,9 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
         metadata: (!listener.tags.is_empty()).then(|| metadata(&["io.kuma.tags"], &listener.tags)),
         ..Message::default()
     };
+    if let Some(path) = &listener.pipe {
+        on_demand::listen_at_pipe(&mut message, path);
+    }
     if listener.crosses_zones {
         super::crossing::listener(&mut message, listener.source != Source::HandedOver);
     }
@@ -415,6 +418,7 @@ fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
             UpstreamConnectMode::Immediate
         }
         .into(),
+        on_demand: tcp.waits_for_cluster.map(on_demand::wait_for_cluster),
         max_early_data_bytes: tcp.decides_at_handshake.then(|| uint(0)),
         ..TcpMessage::default()
     }

@@ -29,6 +29,7 @@ mod health_check;
 mod listener;
 mod metrics;
 mod names;
+pub(crate) mod on_demand;
 mod outcomes;
 mod outside;
 mod predicate;

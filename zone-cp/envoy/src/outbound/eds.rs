@@ -19,7 +19,7 @@ use crate::{
 /// A cluster, and what its endpoints are made from. Proxies with the same policies share it.
 #[derive(Debug)]
 pub(crate) struct EdsCluster {
-    name: String,
+    pub(super) name: String,
     destination: Destination,
     port: Port,
     reach: Reach,

@@ -1,10 +1,10 @@
 //! The outbounds that applications call by name: a listener at the virtual IP of each destination.
 
-use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use ursa_model::{Kind, Kri};
 use ursa_policy::{Backend, callable, names_of_callable};
-use ursa_zone_world::{directory::Records, world::MeshWorld};
+use ursa_zone_world::{changes::Topic, demand::Chosen, directory::Records, world::MeshWorld};
 
 use super::{all, build_to};
 use crate::{
@@ -30,12 +30,7 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
         Some(names) => names.iter().for_each(|name| builder.reads.looked_for(name.as_deref())),
     }
     let networking = &builder.dataplane.spec.networking;
-    // A Pod behind a headless Service is a destination at its own address. There it has its inbounds, and Envoy takes no second listener.
-    let own = networking
-        .address
-        .parse::<Ipv4Addr>()
-        .ok()
-        .filter(|own| mesh.directory.is_taken(*own));
+    let own = own_address(builder);
     // A proxy with a MeshProxyPatch cannot share its outbounds.
     let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
     if listed.is_none() && networking.outbound.is_empty() && own.is_none() && !is_patched && source == Source::HandedOver {
@@ -45,16 +40,46 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
         builder.shared.outbounds = Some(outbounds);
         return Some(mesh.directory.all());
     }
-    let mut called = BTreeSet::new();
+    let mut called = BTreeMap::new();
     for (kri, backend) in callable(builder.dataplane, destinations) {
         let socket = virtual_socket(mesh, &kri, &backend).filter(|socket| own.is_none_or(|own| socket.ip != own));
         if let Some(socket) = socket {
             build_to(builder, &backend, socket, source);
-            called.insert(kri.with_section(""));
+            called.insert(kri.with_section(""), backend.destination);
         }
     }
     Some(match listed {
         None => mesh.directory.all(),
-        Some(_) => Arc::new(mesh.directory.records(|kri| called.contains(kri))),
+        Some(_) => Arc::new(mesh.directory.records_of(called.into_values())),
     })
+}
+
+/// Builds a listener at each port of the services that a proxy gets on demand. Returns the names for its resolver.
+pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc<Records> {
+    let (mesh, own) = (builder.mesh, own_address(builder));
+    let mut destinations = Vec::new();
+    for (kri, service) in &mut chosen.services {
+        let Some(destination) = mesh.destinations.get(kri) else { continue };
+        destinations.push(destination);
+        let earlier_clusters = builder.eds_clusters.len();
+        for port in destination.ports() {
+            let backend = Backend { destination, port };
+            if let Some(socket) = virtual_socket(mesh, kri, &backend).filter(|socket| own.is_none_or(|own| socket.ip != own)) {
+                build_to(builder, &backend, socket, Source::HandedOver);
+            }
+        }
+        let clusters = builder.eds_clusters.iter().skip(earlier_clusters);
+        service.counted_as.extend(clusters.map(|cluster| cluster.name.clone()));
+    }
+    builder.plan.chosen = Some(Arc::new(chosen));
+    builder.reads.add(&Topic::CustomNames);
+    Arc::new(mesh.directory.partial_records(destinations.into_iter()))
+}
+
+/// Returns the proxy's address if it is a destination too, as a Pod behind a headless Service is. Its inbounds are there, and Envoy takes no second
+/// listener.
+pub(crate) fn own_address(builder: &mut Builder<'_>) -> Option<Ipv4Addr> {
+    let own = builder.dataplane.spec.networking.address.parse().ok()?;
+    builder.reads.add(&Topic::Address(own));
+    builder.mesh.directory.at(own).map(|_| own)
 }

@@ -40,6 +40,9 @@ pub struct Cluster {
     /// The name in its statistics. `None`: its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stat_name: Option<String>,
+    /// Each connection begins with a PROXY header that has the caller's addresses. Never set together with TLS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sends_addresses: bool,
     /// TLS to proxies of the mesh.
     pub tls: Option<UpstreamTls>,
     /// TLS to servers outside of the mesh. Never set together with `tls`.
@@ -102,6 +105,7 @@ impl Cluster {
             weighs_localities: false,
             leg: None,
             stat_name: None,
+            sends_addresses: false,
             tls: None,
             server_tls: None,
         }

@@ -24,6 +24,9 @@ use super::{
 pub struct Listener {
     /// One only: Envoy cannot take over a socket from a listener that has other sockets too.
     pub socket: Socket,
+    /// A Unix socket at which it listens in place of `socket`. Each connection begins with a PROXY header that has its true addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pipe: Option<String>,
     /// Where its connections come from.
     #[serde(skip_serializing_if = "Source::is_own_socket")]
     pub source: Source,
@@ -90,6 +93,9 @@ pub enum Ports {
 pub struct Traffic {
     /// The destination address must be in one of these ranges. Empty: any address.
     pub to: Vec<Prefix>,
+    /// The destination address must be in none of these ranges.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub except: Vec<Prefix>,
     pub port: Option<u16>,
     pub speaks: Option<Speaks>,
 }
@@ -273,6 +279,7 @@ impl TcpProxy {
             hashed_state: None,
             permissions: None,
             decides_at_handshake: false,
+            waits_for_cluster: None,
             logs: Vec::new(),
             counted_as: None,
         }
@@ -338,6 +345,9 @@ pub struct TcpProxy {
     /// The permissions apply as soon as the TLS handshake has ended, and not only at the caller's first byte.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub decides_at_handshake: bool,
+    /// If a filter names a cluster that Envoy lacks, Envoy asks the zone for it and waits this long.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for_cluster: Option<Duration>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<AccessLog>,
     /// Counts the outcome of each call, under this name of the listener.

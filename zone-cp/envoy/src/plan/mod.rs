@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::Serialize;
 use ursa_model::kind::mesh_proxy_patch::Modification;
-use ursa_zone_world::directory::Records;
+use ursa_zone_world::{demand::Chosen, directory::Records};
 
 pub mod balancer;
 pub mod check;
@@ -52,6 +52,9 @@ pub struct Plan {
     /// Names that the application beside the proxy may call, where its connections are redirected.
     #[serde(skip)]
     pub names: Option<Arc<Records>>,
+    /// The services that the proxy gets on demand.
+    #[serde(skip)]
+    pub chosen: Option<Arc<Chosen>>,
     /// A message for each part that could not be built, in a stable order.
     pub warnings: Vec<String>,
 }

@@ -90,6 +90,7 @@ impl<'a> Way<'a> {
 
     fn traffic(&self, speaks: Option<Speaks>) -> Traffic {
         Traffic {
+            except: Vec::new(),
             to: self.network.into_iter().collect(),
             port: self.port,
             speaks,
@@ -191,6 +192,7 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
             .copied()
             .collect();
         let traffic = Traffic {
+            except: Vec::new(),
             to: Vec::new(),
             port,
             speaks: Some(Speaks::Http),

@@ -224,3 +224,17 @@ fn with_the_cni_plugin_the_flags_of_the_init_container_are_an_annotation() {
         "{flags}"
     );
 }
+
+#[test]
+fn annotations_for_workers_and_services_are_checked_at_admission() {
+    let admit = |key: &str, text: &str| {
+        let pod = json!({"metadata": {"annotations": {key: text}}, "spec": {"containers": [{"name": "web"}]}});
+        let patch = patch(&pod, "default", &sidecar(), &Patches::default());
+        patch.map(|patch| value(&patch.unwrap(), "/spec/initContainers")[1]["args"].to_string())
+    };
+    assert!(admit(CONCURRENCY, "4").unwrap().contains("--concurrency=4"));
+    assert!(!admit(reachable::ANNOTATION, "refs: []").unwrap().contains("--concurrency"));
+    for key in [CONCURRENCY, reachable::ANNOTATION] {
+        assert!(admit(key, "many").unwrap_err().contains(key));
+    }
+}

@@ -182,3 +182,18 @@ fn a_pod_that_asks_another_control_plane_is_told_of() {
         assert_eq!((wanted.ops.len(), told), (1, is_wrong), "{wanted:?}");
     }
 }
+
+#[test]
+fn a_pod_lists_what_it_may_call_and_a_wrong_list_leaves_it_in_the_mesh() {
+    let with_list = |text: &str| {
+        let (mut cluster, mut pod) = (Cluster::default(), pod("web-1", true));
+        pod.annotations_mut().insert(reachable::ANNOTATION.into(), text.into());
+        cluster.hear(Heard::Pods(Update::Applied(Box::new(pod))));
+        cluster
+    };
+    let spec = dataplane(&with_list("refs: [{kind: MeshService, name: cart}]")).spec;
+    let list = &spec["networking"]["transparentProxying"]["reachableBackends"];
+    assert_eq!(list["refs"], json!([{"kind": "MeshService", "name": "cart"}]));
+    let wanted = with_list("cart").wanted("shop", State::default().view(), &place());
+    assert_eq!((wanted.ops.len(), wanted.wrong.len()), (1, 1));
+}

@@ -11,16 +11,18 @@ pub(crate) enum Stale {
     Endpoints {
         world: u64,
     },
+    /// All of it, but only because the proxy or its workload has called another service. No alarm may blame that on a change.
+    Destinations,
     All,
 }
 
 impl Stale {
     /// Returns what the readers of a topic must rebuild when it changes in the world with this number.
     pub(super) fn by(topic: &Topic, world: u64) -> Self {
-        if topic.is_of_endpoints() {
-            Self::Endpoints { world }
-        } else {
-            Self::All
+        match topic {
+            _ if topic.is_of_endpoints() => Self::Endpoints { world },
+            Topic::Called(_) => Self::Destinations,
+            _ => Self::All,
         }
     }
 }

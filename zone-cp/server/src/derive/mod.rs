@@ -2,6 +2,7 @@
 //! CAs and MeshTrusts. Everything here is pure, except that [`trust`] and [`rotation`] make keys and [`given`] reads files.
 
 pub mod addresses;
+pub mod called;
 pub mod given;
 pub(crate) mod pending;
 pub mod rotation;

@@ -37,8 +37,10 @@ use super::{
 };
 use crate::{connections::Connections, metrics::XdsMetrics, traffic::Traffic};
 
+mod on_demand;
 mod stream;
 
+use on_demand::OnDemand;
 use stream::StreamTask;
 
 /// Maximum number of queued responses to one client: one per type, plus what one step adds.
@@ -127,7 +129,8 @@ impl AdsServer {
         self.insights.connected(&proxy, &subscription, meta.version, &meta.all.take());
         // Ursa's sidecars ask this control plane for these settings, not their Envoy.
         let told_at = meta.files.filter(|_| meta.instance.is_none());
-        let stream = StreamTask::new(self, &proxy, responses, &registration, told_at);
+        let on_demand = meta.is_on_demand.then(OnDemand::default);
+        let stream = StreamTask::new(self, &proxy, responses, &registration, told_at, on_demand);
         self.metrics.connected(1);
         self.tell(
             &proxy,

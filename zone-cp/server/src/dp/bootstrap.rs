@@ -1,6 +1,6 @@
 //! `POST /bootstrap`: the static configuration that a proxy's Envoy starts with. Source: Kuma, `pkg/xds/bootstrap`.
 //! It already reports any reason to refuse the proxy, because a refused stream is visible only to Envoy. Settings that will not work are listed in
-//! `warnings`, an Ursa extension that kuma-dp ignores.
+//! `warnings`, and `isSidecar` says that two workers are enough. Both are Ursa extensions that kuma-dp ignores.
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
@@ -28,6 +28,7 @@ use ursa_zone_xds::Generator;
 use super::{admission, ads::Registrar, auth, metadata};
 
 mod envoy;
+mod overload;
 mod stats_tags;
 
 /// Largest request, in bytes: a Dataplane and a CA bundle.
@@ -80,6 +81,7 @@ struct Request {
     /// The name says the opposite of the meaning: true = the probe proxy is on.
     app_probe_proxy_disabled: bool,
     features: Vec<String>,
+    resources: Resources,
     workdir: String,
     metrics_resources: MetricsResources,
     system_ca_path: String,
@@ -88,6 +90,13 @@ struct Request {
     ipv6_enabled: bool,
     /// Which of the machine's traffic is redirected to the proxy.
     dataplane_config: Option<Redirection>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Resources {
+    /// The memory limit of the proxy's container; 0 if it has none.
+    max_heap_size_bytes: u64,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -353,6 +362,7 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
             "metrics": {"aggregate": null},
         },
         "warnings": warnings,
+        "isSidecar": registered.spec.networking.gateway.is_none() && !registered.spec.is_zone_proxy(),
     });
     Ok(([(header::CONTENT_TYPE, "application/json")], answer.to_string()).into_response())
 }

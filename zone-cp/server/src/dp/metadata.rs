@@ -23,6 +23,8 @@ const BINDS_OUTBOUNDS: &str = "feature-bind-outbounds";
 pub(super) const SOCKET_OPTIONS: &str = "ursa.socketOptions";
 /// Key in the node metadata of an Envoy whose bootstrap has the runtime flag `tcp_proxy_delay_route_selection`.
 pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
+/// Key in the node metadata of an Envoy that gets its destinations on demand. It is decided at Envoy's start: a running one would lose listeners.
+pub(super) const ON_DEMAND: &str = "ursa.onDemand";
 /// Longest id of a run, in bytes.
 const MAX_INSTANCE: usize = 128;
 
@@ -52,6 +54,8 @@ pub struct NodeMetadata {
     pub counts_outcomes: bool,
     /// Its bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,
+    /// Its bootstrap has [`ON_DEMAND`].
+    pub is_on_demand: bool,
     /// The versions of the sidecar and of Envoy.
     pub version: Option<DpVersion>,
     /// The whole metadata as JSON, for the proxy's insight. It is cut at [`MAX_KEPT`] bytes.
@@ -120,6 +124,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         binds_outbounds: has_feature(BINDS_OUTBOUNDS),
         counts_outcomes: has_feature(ursa_traffic::outcome::FEATURE) && version.as_ref().is_some_and(is_envoy_1_40),
         delays_tcp_routes: text(fields, DELAYS_TCP_ROUTES).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
+        is_on_demand: text(fields, ON_DEMAND).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         has_socket_options: text(fields, SOCKET_OPTIONS).is_some(),
         version,
         all: struct_to_json(fields, 0, &mut left),

@@ -11,6 +11,7 @@ pub mod hds;
 pub mod insight;
 pub mod load;
 mod long_poll;
+pub mod lookup;
 pub mod metadata;
 pub mod names;
 mod progress;

@@ -1,7 +1,7 @@
 //! `POST /names`: a long poll for the hostnames that an application may call, for its sidecar's DNS resolver. `POST /meshmetric` works the same way
 //! for the sidecar's metrics settings. Both are Ursa extensions; a stock control plane answers 404.
 //! In: the proxy's name, its dataplane token, and the version that it has. Out: the names, as soon as they differ from that version.
-//! Invariant: a name is served only while the proxy's Envoy has a listener for it.
+//! Invariant: a name is served only while the proxy's Envoy has a listener for it, or can ask for one.
 //!
 //! ```text
 //! POST /names                                                                           200 {"version": "9f..", "ttl": 30, "records": [

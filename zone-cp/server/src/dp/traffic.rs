@@ -48,8 +48,11 @@ impl Reports {
             return Some(NEVER_MIND);
         }
         let connection = self.connections.now().get(proxy)?.clone();
-        let identity = self.worlds.borrow().spiffe_id(proxy);
-        let proxies = self.traffic.take(dataplane, identity, &connection, report)?;
+        let world = self.worlds.borrow().clone();
+        let proxies = self.traffic.take(dataplane, world.spiffe_id(proxy), &connection, report)?;
+        if let Some(chosen) = &connection.served()?.chosen {
+            self.connections.note_report(&world, dataplane, chosen, report);
+        }
         Some(
             u64::try_from(proxies / PROXIES_PER_SECOND)
                 .unwrap_or(PAUSE.1)

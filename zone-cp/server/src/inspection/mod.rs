@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use time::OffsetDateTime;
 use tokio::sync::{Semaphore, watch};
 use tracing::{error, info};
-use ursa_model::Resource;
+use ursa_model::{
+    Resource,
+    on_demand::{Loaded, LoadedService},
+};
 use ursa_state::{
     View,
     question::{self, Answer, MAX_QUESTIONS, NoAnswer, Question, Respondent},
@@ -69,6 +72,9 @@ impl Inspection {
     }
 
     async fn answer(&self, proxy: &ProxyId, question: Question) -> Result<Bytes, NoAnswer> {
+        if question == Question::Destinations {
+            return self.destinations(proxy);
+        }
         let Some(request) = question.to_envoy() else {
             let (generator, world, proxy) = (self.generator.clone(), self.worlds.borrow().clone(), proxy.clone());
             let built = tokio::task::spawn_blocking(move || config::answer(generator.as_ref(), &world, &proxy, &question)).await;
@@ -79,11 +85,7 @@ impl Inspection {
                 ))
             });
         };
-        let Some(connection) = self.connections.now().get(proxy).cloned() else {
-            return Err(NoAnswer::unanswered(format_args!(
-                "proxy {proxy} is offline: its Envoy is not connected to the control plane of its zone"
-            )));
-        };
+        let connection = self.connection(proxy)?;
         if let Question::SetLogLevel { logger, level } = &question {
             let logger = logger.as_ref().map_or_else(|| "all".to_owned(), ToString::to_string);
             info!(%proxy, logger, %level, "the level of the proxy's log is changed");
@@ -96,6 +98,30 @@ impl Inspection {
             Question::ConfigDump { .. } => redact::tokens(said),
             _ => Ok(said),
         }
+    }
+
+    fn connection(&self, proxy: &ProxyId) -> Result<Connection, NoAnswer> {
+        self.connections.now().get(proxy).cloned().ok_or_else(|| {
+            NoAnswer::unanswered(format_args!(
+                "proxy {proxy} is offline: its Envoy is not connected to the control plane of its zone"
+            ))
+        })
+    }
+
+    /// The answer to [`Question::Destinations`].
+    fn destinations(&self, proxy: &ProxyId) -> Result<Bytes, NoAnswer> {
+        let served = self.connection(proxy)?.served();
+        let served = served.ok_or_else(|| NoAnswer::unanswered(format_args!("proxy {proxy} has no configuration yet")))?;
+        let services = served.chosen.iter().flat_map(|chosen| &chosen.services);
+        let items = services.map(|(kri, service)| LoadedService {
+            kri: kri.to_string(),
+            cause: service.cause,
+        });
+        let loaded = Loaded {
+            on_demand: served.chosen.is_some(),
+            items: items.collect(),
+        };
+        serde_json::to_vec(&loaded).map(Bytes::from).map_err(NoAnswer::unanswered)
     }
 
     /// The answer to a question about all proxies, as JSON.

@@ -1,7 +1,7 @@
 //! Computes how planned changes would alter each proxy's configuration. Nothing is stored or served.
 //!
 //! In: the world, the store's view, the changes. Out: a [`ZonePlan`]. Listeners, routes and clusters are compared. Endpoints and certificates are
-//! not: they change all the time by themselves.
+//! not: they change all the time by themselves. Each proxy is built with all that it may call, also if it gets its destinations on demand.
 //! Time: two builds for each class of proxies that policies cannot tell apart, and one comparison for each pair of versions of a resource.
 
 use std::{
@@ -64,7 +64,12 @@ pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, chan
             }
             let Some(first) = class.first() else { continue };
             let proxy = ProxyId::new(mesh, first.name());
-            let build = |at: usize, world| generators.get(at)?.generate(world, &proxy, None).map(|(snapshot, _)| snapshot);
+            let build = |at: usize, world| {
+                generators
+                    .get(at)?
+                    .generate(world, &proxy, None, None)
+                    .map(|(snapshot, _)| snapshot)
+            };
             let Some((group, hash)) = comparer.group(mesh, build(0, &before).as_ref(), build(1, &after).as_ref()) else {
                 continue;
             };

@@ -235,3 +235,24 @@ async fn what_will_not_work_as_asked_for_is_said_in_the_answer() {
         ]
     );
 }
+
+#[tokio::test]
+async fn only_a_sidecar_that_can_ask_gets_destinations_on_demand() {
+    let zone = TestZone::start().await;
+    let mut dataplane: Value = serde_json::from_str(&backend("dp-1")).unwrap();
+    dataplane["networking"]["transparentProxying"] = json!({"redirectPortOutbound": 15001});
+    let is_on_demand = async |features: &[&str]| {
+        let request =
+            json!({"dataplaneToken": zone.token_for("dp-1", "backend"), "dataplaneResource": dataplane.to_string(), "features": features});
+        let (_, text) = zone.post_for("application/json", "/bootstrap", request.to_string()).await;
+        let bootstrap = ursa_proxy::bootstrap::Bootstrap::from_answer(text.as_bytes()).unwrap();
+        assert!(bootstrap.is_sidecar);
+        bootstrap.yaml.contains("ursa.onDemand")
+    };
+    let ours = [ursa_model::on_demand::FEATURE];
+    assert!(!is_on_demand(&ours).await, "a mesh without the label");
+    let label = [("ursa.io/destinations", "on-demand")];
+    zone.store.put(vec![put(Kind::Mesh, "", MESH, &label, json!({}))]);
+    assert!(is_on_demand(&ours).await);
+    assert!(!is_on_demand(&[]).await, "kuma-dp");
+}

@@ -142,7 +142,7 @@ impl Zone {
         self.apply(Op::delete(ResourceKey::new(Kind::Mesh, "", MESH).unwrap()));
     }
 
-    fn apply(&mut self, op: Op) {
+    pub fn apply(&mut self, op: Op) {
         self.index += 1;
         let set = Changeset::atomic(RequestId::default(), Timestamp(self.index), vec![op]);
         let applied = self.state.apply(self.index, &Command::Change(set));

@@ -15,13 +15,15 @@ pub struct Records {
     pub version: Arc<str>,
     /// Sorted by hostname, each once.
     pub all: Vec<(Arc<str>, Ipv4Addr)>,
+    /// The mesh has further names below `mesh.local`, for which the resolver asks the zone.
+    pub is_partial: bool,
 }
 
 impl Records {
     /// `all`: sorted by hostname.
-    pub(super) fn new(all: impl Iterator<Item = (Arc<str>, Ipv4Addr)>) -> Self {
+    pub fn new(all: impl Iterator<Item = (Arc<str>, Ipv4Addr)>, is_partial: bool) -> Self {
         let all: Vec<_> = all.collect();
-        let mut hash = Sha256::new();
+        let mut hash = Sha256::new_with_prefix(if is_partial { "partial" } else { "" });
         for (hostname, address) in &all {
             hash.update(hostname.as_bytes());
             hash.update([0]);
@@ -31,6 +33,7 @@ impl Records {
         Self {
             version: format!("{:016x}", u64::from_be_bytes([a, b, c, d, e, f, g, h])).into(),
             all,
+            is_partial,
         }
     }
 
@@ -40,12 +43,16 @@ impl Records {
             return self.clone();
         }
         let is_there = |record: &&(Arc<str>, Ipv4Addr)| other.all.binary_search(record).is_ok();
-        Self::new(self.all.iter().filter(is_there).cloned())
+        Self::new(self.all.iter().filter(is_there).cloned(), self.is_partial)
     }
 
     /// Kuma's form, with the version. Source: Kuma, `pkg/dns/dpapi`.
     pub fn json(&self) -> Value {
         let records = self.all.iter().map(|(name, address)| json!({"name": name, "ips": [address]}));
-        json!({"version": self.version, "ttl": TTL, "records": records.collect::<Vec<_>>()})
+        let mut table = json!({"version": self.version, "ttl": TTL, "records": records.collect::<Vec<_>>()});
+        if self.is_partial {
+            table["partial"] = true.into();
+        }
+        table
     }
 }

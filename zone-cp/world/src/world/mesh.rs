@@ -20,12 +20,12 @@ use ursa_model::{
 use ursa_policy::{Destinations, Parsed, Policies, Policy, SharedRules};
 use ursa_state::View;
 
-use super::{Egresses, GatewaySecrets, Inputs, Materials, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material};
+use super::{Egresses, GatewaySecrets, Inputs, Materials, Permitted, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material};
 use crate::{
     addresses::{Distances, Names, Silent},
     authority::{Authority, Known, Surroundings},
     changes::{Changes, Topic},
-    directory::{Directory, Generators},
+    directory::{Directory, Generators, Range, is_virtual},
     given::{Given, IdTokens, KeySets},
     services::{is_local, scales_from_zero, takes_tls},
     trusted::Trusted,
@@ -76,6 +76,12 @@ pub struct MeshWorld {
     pub trusted: Arc<Trusted>,
     /// The virtual IPs and hostnames of the destinations.
     pub directory: Directory,
+    /// The ranges that hold the cluster IPs and Pod addresses of the destinations.
+    pub cluster_ranges: Arc<[Range]>,
+    /// Whether sidecars get their destinations on demand.
+    pub is_on_demand: bool,
+    /// The callers that permissions name. Empty unless sidecars get their destinations on demand.
+    pub permitted: Arc<Permitted>,
     pub generators: Generators,
     /// IP addresses of names.
     pub names: Arc<Names>,
@@ -207,7 +213,9 @@ impl MeshWorld {
             }
             self.index(&before, &after, &mut changes);
         }
+        let custom_changes = self.directory.custom_changes;
         self.follow_destinations(view, touched, &mut changes);
+        self.follow_directory(custom_changes, &mut changes);
         if is_touched(Kind::MeshExternalService) || is_touched(Kind::Secret) {
             let next = material::all(&self.external_services, view);
             if next != *self.materials {
@@ -401,7 +409,9 @@ impl MeshWorld {
 
     /// Assigns the address and names of a new or changed destination, and frees those of a deleted one. Returns the display names of other
     /// destinations whose hostnames changed as a result.
-    fn call_by_name(&mut self, before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>) -> BTreeSet<String> {
+    fn call_by_name(&mut self, before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>, changes: &mut Changes) -> BTreeSet<String> {
+        let addresses = |mesh: &Self| [before, after].map(|resource| mesh.directory.address(&Kri::of(resource?)?));
+        let earlier = addresses(self);
         let others = self.directory.change(before.map(Arc::as_ref), after.map(Arc::as_ref));
         // Two services may have one KRI, and then one address.
         if let Some(kri) = before
@@ -410,7 +420,40 @@ impl MeshWorld {
         {
             self.directory.release(&kri);
         }
+        let now = addresses(self);
+        if now != earlier {
+            changes.topics.extend(earlier.into_iter().chain(now).flatten().map(Topic::Address));
+        }
         others
+    }
+
+    /// Records changes of what all sidecars have although they get their destinations on demand.
+    fn follow_directory(&mut self, custom_changes: u64, changes: &mut Changes) {
+        if self.directory.custom_changes != custom_changes {
+            changes.topics.insert(Topic::CustomNames);
+        }
+        let is_of_cluster = |topic: &Topic| matches!(topic, Topic::Address(address) if !is_virtual(*address));
+        if changes.topics.iter().any(is_of_cluster) {
+            let ranges = self.directory.cluster_ranges();
+            if *ranges != *self.cluster_ranges {
+                self.cluster_ranges = ranges.into();
+                changes.topics.insert(Topic::Ranges);
+            }
+        }
+    }
+
+    /// Applies the Mesh's choice of destinations, and indexes the permissions if they have changed since `before`.
+    pub(super) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut Changes) {
+        let is_switched = std::mem::replace(&mut self.is_on_demand, is_on_demand) != is_on_demand;
+        if is_switched {
+            changes.topics.insert(Topic::Everything);
+        }
+        let permissions = |mesh: &Self| mesh.policies.of(Kind::MeshTrafficPermission).as_ptr();
+        if is_on_demand && (is_switched || before.map(permissions) != Some(permissions(self))) {
+            let permitted = Permitted::new(&self.policies);
+            changes.topics.extend(permitted.differences(&self.permitted));
+            self.permitted = Arc::new(permitted);
+        }
     }
 
     fn destinations_changed(&mut self, names: impl IntoIterator<Item = String>, changes: &mut Changes) {
@@ -444,7 +487,7 @@ impl MeshWorld {
                 (Some(before), Some(after)) if differs_at_most_in_state(before, after) => self.follow_state(before, after, changes),
                 _ => {
                     let mut names = self.destinations.change(before.as_ref(), after.as_ref());
-                    names.extend(self.call_by_name(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource)));
+                    names.extend(self.call_by_name(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));
                     self.destinations_changed(names, changes);
                 }
             }
@@ -457,10 +500,10 @@ impl MeshWorld {
                 let mut names: BTreeSet<String> = all.map(|multi| multi.resource.display_name().to_owned()).collect();
                 self.destinations.set_multi_zone(next.to_vec());
                 for gone in before.iter() {
-                    names.extend(self.call_by_name(Some(&gone.resource), None));
+                    names.extend(self.call_by_name(Some(&gone.resource), None, changes));
                 }
                 for multi in next.iter() {
-                    names.extend(self.call_by_name(None, Some(&multi.resource)));
+                    names.extend(self.call_by_name(None, Some(&multi.resource), changes));
                 }
                 self.destinations_changed(names, changes);
             }
@@ -468,7 +511,7 @@ impl MeshWorld {
         for (before, after) in self.update(view, Kind::MeshExternalService, touched, |mesh| &mut mesh.external_services) {
             self.destinations.change_external(before.as_ref(), after.as_ref());
             let (before, after) = (before.map(|s| s.resource.clone()), after.map(|s| s.resource.clone()));
-            let mut names = self.call_by_name(before.as_ref(), after.as_ref());
+            let mut names = self.call_by_name(before.as_ref(), after.as_ref(), changes);
             names.extend(before.iter().chain(&after).map(|resource| resource.display_name().to_owned()));
             self.destinations_changed(names, changes);
         }

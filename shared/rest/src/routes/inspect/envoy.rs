@@ -1,4 +1,4 @@
-//! Endpoints that query a proxy's Envoy or its zone: Kuma's `dataplanes/{name}/{xds,stats,clusters}` and `_config`, and Ursa's `certs` and `logging`.
+//! Endpoints that query a proxy's Envoy or its zone: Kuma's `dataplanes/{name}/{xds,stats,clusters}` and `_config`, and Ursa's `certs`, `logging` and `_destinations`.
 //! They require a permission. A global control plane forwards the query to the zone.
 //!
 //! Source: Kuma, `pkg/api-server/{inspect_envoy_admin_endpoints,resource_inspect_endpoints}.go`. Unlike there, a global control plane answers `_config`
@@ -27,6 +27,7 @@ pub(super) async fn get(call: Call) -> Answer {
         },
         "clusters" => Question::Clusters { json: is_json(&call)? },
         "certs" => Question::Certificates,
+        "_destinations" => Question::Destinations,
         "_config" => Question::Config {
             shadow: flag(&call, "shadow", false)?,
             diff: includes_diff(&call)?,
@@ -57,7 +58,7 @@ pub(super) async fn set_log_level(call: Call, body: Body) -> Answer {
 async fn ask(call: &Call, question: Question) -> Answer {
     let own = match question {
         Question::Stats { .. } => Access::ViewStats,
-        Question::Clusters { .. } => Access::ViewClusters,
+        Question::Clusters { .. } | Question::Destinations => Access::ViewClusters,
         _ => Access::ViewConfigDump,
     };
     let allowed = [Access::ViewConfigDump, own].map(|access| call.on_path(access, Kind::Dataplane));

@@ -32,6 +32,7 @@ fn plan(modifications: Value) -> Plan {
         tls_inspector: false,
         crosses_zones: false,
         first_bytes: None,
+        pipe: None,
         public: None,
         chains: vec![inbound.chain],
         tags: BTreeMap::from([("a".into(), "b".into())]),

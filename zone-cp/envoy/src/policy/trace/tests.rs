@@ -40,6 +40,7 @@ fn tracing(tracer: &Tracer, direction: Direction, name: &str) -> Value {
         tls_inspector: false,
         crosses_zones: false,
         first_bytes: None,
+        pipe: None,
         public: None,
         chains: vec![FilterChain::new(Handler::Http(HttpManager::new("a")))],
         tags: BTreeMap::new(),

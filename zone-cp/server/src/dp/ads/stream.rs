@@ -23,7 +23,7 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsType},
 };
 
-use super::{AdsServer, Left};
+use super::{AdsServer, Left, OnDemand};
 use crate::{
     connections::{Registration, Stale},
     dp::{
@@ -32,6 +32,8 @@ use crate::{
     },
     traffic,
 };
+
+mod first_calls;
 
 /// Maximum number of configuration warnings in one report.
 const MAX_LEFT_OUT_SHOWN: usize = 10;
@@ -44,6 +46,8 @@ pub(super) struct StreamTask<'a> {
     registration: &'a Registration,
     /// The files of a stock `kuma-dp`: where it polls its Envoy for hostnames and metrics settings, and where Envoy's admin socket is.
     told_at: Option<Arc<Files>>,
+    /// `None`: the proxy gets all that it may call.
+    on_demand: Option<OnDemand>,
     machine: Machine,
     built: Option<Built>,
     /// Names of the listeners of the proxy's inbounds.
@@ -78,6 +82,7 @@ impl<'a> StreamTask<'a> {
         responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
         registration: &'a Registration,
         told_at: Option<Arc<Files>>,
+        on_demand: Option<OnDemand>,
     ) -> Self {
         Self {
             server,
@@ -85,6 +90,7 @@ impl<'a> StreamTask<'a> {
             responses,
             registration,
             told_at,
+            on_demand,
             machine: Machine::new(),
             built: None,
             inbounds: Vec::new(),
@@ -102,7 +108,7 @@ impl<'a> StreamTask<'a> {
         cancel: &CancellationToken,
     ) -> Result<Left, Status> {
         info!("proxy connected");
-        self.handle(Event::Request(first)).await?;
+        self.request(first).await?;
         loop {
             tokio::select! {
                 biased;
@@ -114,7 +120,7 @@ impl<'a> StreamTask<'a> {
                     self.handle(Event::Retry).await?;
                 }
                 request = requests.message() => match request {
-                    Ok(Some(request)) => self.handle(Event::Request(request)).await?,
+                    Ok(Some(request)) => self.request(request).await?,
                     Ok(None) => {
                         info!("proxy left");
                         return Ok(Left::Orderly("the proxy left"));
@@ -131,6 +137,15 @@ impl<'a> StreamTask<'a> {
                 },
             }
         }
+    }
+
+    async fn request(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), Status> {
+        // The machine would remove the listeners that this request shows and the configuration lacks.
+        if self.hear(&mut request) {
+            self.registration.needs_services();
+            self.news().await?;
+        }
+        self.handle(Event::Request(request)).await
     }
 
     /// Brings the proxy up to the newest world, if something of it concerns the proxy.
@@ -163,9 +178,10 @@ impl<'a> StreamTask<'a> {
         // Without its mesh a proxy keeps what it has.
         let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
         // A newer world may have changed more than endpoints, and not have marked this stream yet.
+        let is_marked = (world.zone_revision, world.global) == (revision, global);
         let only_endpoints = match stale {
-            Stale::Endpoints { world: marked } => marked == world.number || (world.zone_revision, world.global) == (revision, global),
-            Stale::Nothing | Stale::All => false,
+            Stale::Endpoints { world: marked } => marked == world.number || is_marked,
+            Stale::Nothing | Stale::Destinations | Stale::All => false,
         };
         let before = self.built.as_ref().filter(|_| only_endpoints);
         let snapshot = match before.and_then(|built| built.snapshot.with_endpoints_of(&world, mesh)) {
@@ -182,6 +198,7 @@ impl<'a> StreamTask<'a> {
         let change = self.built.as_ref().and_then(|old| match only_endpoints {
             // Envoy may not have been sent all of the earlier change yet.
             true => old.change.clone(),
+            false if stale == Stale::Destinations && is_marked => old.change.clone().filter(|_| !self.machine.has_listeners()),
             false => {
                 let before = current_until.unwrap_or((old.snapshot.zone_revision, old.snapshot.global));
                 Some(traffic::revision(&mesh.zone, before, &snapshot))
@@ -197,10 +214,14 @@ impl<'a> StreamTask<'a> {
     /// Builds the whole configuration, and reports what is new in it.
     fn build(&mut self, world: &World, mesh: &MeshWorld) -> Result<ProxySnapshot, Status> {
         let before = self.built.as_ref().map(|built| &*built.snapshot);
-        let Some((mut snapshot, reads)) = self.server.generator.generate(world, self.proxy, before) else {
+        let demand = self.on_demand.as_ref().map(OnDemand::demand);
+        let Some((mut snapshot, reads)) = self.server.generator.generate(world, self.proxy, demand, before) else {
             // The Dataplane was deleted while its proxy was connected. The next stream registers it again, if it may.
             return Err(Status::unavailable("the Dataplane of this proxy is gone, connect again"));
         };
+        if let Some(on_demand) = &mut self.on_demand {
+            on_demand.built(snapshot.chosen.as_deref());
+        }
         if let Some(files) = &self.told_at {
             self.server.generator.tell_program(&mut snapshot, &files.workdir);
             if let Some(Err(why)) = self
@@ -390,6 +411,7 @@ impl<'a> StreamTask<'a> {
             }
         }
         self.progress.plan_retry(&self.machine);
+        self.release();
         self.look();
         Ok(())
     }

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use ursa_model::{Kind, Kri, labels};
+use ursa_model::{Kind, Kri, ResourceKey, kind::mesh::Destinations, labels, on_demand};
 use ursa_state::View;
 use ursa_zone_world::proxy::{PROXY, ProxyId};
 use ursa_zone_xds::quotas::cluster;
 
-use super::{Bootstrap, Request, stats_tags};
+use super::{Bootstrap, Request, overload, stats_tags};
 use crate::dp::{ads::Registered, metadata};
 
 /// Feature of a sidecar that keeps Envoy's token in a file, and updates it there.
@@ -164,9 +164,6 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     })
 }
 
-/// Connection limit of a gateway, from Envoy's own example of an edge proxy.
-const MAX_GATEWAY_CONNECTIONS: u32 = 50_000;
-
 /// Builds Envoy's bootstrap. Clients expect YAML, and JSON is valid YAML.
 ///
 /// `hosts` are the control plane's hosts, beginning with the one that this request called.
@@ -255,16 +252,18 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
             "clusters": [ads, quotas],
         },
     });
-    // Anybody can connect to a gateway. Past this limit Envoy closes new connections, instead of running out of memory or file descriptors.
-    if registered.spec.networking.gateway.is_some() {
+    if let Some(manager) = overload::manager(registered.spec.networking.gateway.is_some(), request.resources.max_heap_size_bytes) {
         config["admin"]["ignore_global_conn_limit"] = true.into();
-        config["overload_manager"] = json!({"resource_monitors": [{
-            "name": "envoy.resource_monitors.global_downstream_max_connections",
-            "typed_config": {
-                "@type": "type.googleapis.com/envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
-                "max_active_downstream_connections": MAX_GATEWAY_CONNECTIONS,
-            },
-        }]});
+        config["overload_manager"] = manager;
+    }
+    let view = bootstrap.registrar.view();
+    let is_on_demand = is_on_demand(&view, request, registered);
+    if is_on_demand {
+        config["node"]["metadata"][metadata::ON_DEMAND] = "1".into();
+        // The sidecar sets `on_demand::ZONE_IS_AWAY` in this layer.
+        if let Some(layers) = config["layered_runtime"]["layers"].as_array_mut() {
+            layers.push(json!({"name": "admin", "admin_layer": {}}));
+        }
     }
     match hds {
         Some(stream) => {
@@ -273,12 +272,19 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
             }
             config["hds_config"] = stream;
         }
-        None if bootstrap.counts_calls && calls_few(&bootstrap.registrar.view(), registered) => {
-            config["stats_flush_interval"] = json!("1s")
-        }
+        None if bootstrap.counts_calls && (is_on_demand || calls_few(&view, registered)) => config["stats_flush_interval"] = json!("1s"),
         None => {}
     }
     config
+}
+
+/// Whether a sidecar with redirected traffic can get its destinations on demand, and its mesh asks for that.
+fn is_on_demand(view: &View, request: &Request, registered: &Registered) -> bool {
+    let mesh = ResourceKey::mesh_itself(&registered.proxy.mesh).ok().and_then(|key| view.get(&key));
+    let proxying = registered.spec.networking.transparent_proxying.as_ref();
+    request.features.iter().any(|feature| feature == on_demand::FEATURE)
+        && proxying.is_some_and(|proxying| proxying.redirect_port_outbound != 0 && proxying.reachable_backends.is_none())
+        && mesh.is_some_and(|mesh| Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand))
 }
 
 /// Whether a proxy has so few destinations that its Envoy can merge its histograms each second, in place of every five. Latency is seen that much

@@ -1,0 +1,287 @@
+//! Destinations on demand, with real sidecars: workload `web` in zone east calls services of zone west by name. The callers' results are the truth.
+//! Cluster IPs and Pod addresses: `zone-cp/tests/it/build_on_demand.rs`, and `make test-kubernetes`.
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use futures::future::join_all;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use ursa_harness::client::{Api, Target};
+use ursa_harness::clouds::proxies::resource;
+use ursa_harness::mesh::topology::port;
+use ursa_test_kit::redirected::{redirect_virtual_ips, resolve};
+use ursa_test_kit::workloads::{Call, Caller, Failure};
+use ursa_test_kit::{patience, wait};
+
+use crate::outages::mesh::{COLUMNS, Column, Mesh, service_ref};
+use crate::outages::verdicts::{items, until_right};
+
+const HTTP: Column = COLUMNS[0];
+
+/// One instance of `web`, by its number.
+#[derive(Clone, Copy)]
+struct Web(u8);
+
+impl Web {
+    async fn start(mesh: &mut Mesh, number: u8) -> Self {
+        let web = Self(number);
+        mesh.clouds.proxy_environment = vec![
+            ("KUMA_DNS_ENABLED", "true".to_owned()),
+            ("KUMA_DNS_PROXY_PORT", web.port(15_300).to_string()),
+            ("KUMA_DATAPLANE_RESOURCES_MAX_MEMORY_BYTES", (128 << 20).to_string()),
+        ];
+        let networking = json!({"transparentProxying": {"redirectPortOutbound": web.port(15_100), "ipFamilyMode": "IPv4"}});
+        let (name, address) = (web.name(), Ipv4Addr::new(127, 0, 2, number));
+        mesh.clouds
+            .start_sidecar("east", (&name, "web"), address, networking)
+            .await
+            .unwrap();
+        mesh.clouds.proxy_environment.clear();
+        web.take_calls(mesh).await;
+        web
+    }
+
+    fn name(self) -> String {
+        format!("web-{}", self.0)
+    }
+
+    fn port(self, first: u16) -> u16 {
+        first + u16::from(self.0)
+    }
+
+    /// Makes the new connections of zone east go through this instance.
+    async fn take_calls(self, mesh: &Mesh) {
+        mesh.clouds.east.run(async move { redirect_virtual_ips(self.port(15_100)) }).await;
+    }
+
+    async fn resolve(self, mesh: &Mesh, service: &str) -> Result<Ipv4Addr, &'static str> {
+        let hostname = format!("{service}.svc.west.mesh.local");
+        mesh.clouds.east.run(resolve(self.port(15_300), hostname)).await
+    }
+
+    async fn caller(self, mesh: &Mesh, service: &str, column: Column) -> Caller {
+        caller_at(mesh, self.resolve(mesh, service).await.unwrap(), column).await
+    }
+
+    /// Returns the services that it has, each with its cause.
+    async fn services(self, mesh: &Mesh) -> Vec<String> {
+        let path = format!("/meshes/default/dataplanes/{}/_destinations", self.name());
+        let answer = mesh.clouds.zone("east").unwrap().get(&path).await.unwrap_or_default();
+        let text = |item: &Value| Some(format!("{} {}", item["kri"].as_str()?.split('_').nth(5)?, item["cause"].as_str()?));
+        items(&answer, "items").iter().filter_map(text).collect()
+    }
+
+    async fn expect_services(self, mesh: &Mesh, expected: &[&str]) {
+        let what = format!("{} has {expected:?}", self.name());
+        wait::for_state(&what, async || self.services(mesh).await, |found| found == expected).await;
+    }
+
+    /// Reads one of Envoy's counters or gauges.
+    async fn number(self, mesh: &Mesh, name: &str) -> u64 {
+        let admin = Api::new(Target::Unix(mesh.clouds.paths.data.join(self.name()).join("kuma-envoy-admin.sock")));
+        let text = admin.get(&format!("/stats?filter={name}$")).await.unwrap().text();
+        text.trim().rsplit(' ').next().unwrap().parse().unwrap_or(0)
+    }
+}
+
+async fn caller_at(mesh: &Mesh, address: Ipv4Addr, column: Column) -> Caller {
+    mesh.clouds
+        .east
+        .run(Caller::start(column.protocol, (address, column.port).into()))
+        .await
+}
+
+async fn start(services: &[&'static str]) -> Option<Mesh> {
+    let mut mesh = Mesh::start().await?;
+    for service in services {
+        mesh.add_service(service, 1).await;
+    }
+    mesh.wait_for_services(services).await;
+    let east = mesh.clouds.zone("east").unwrap();
+    let has_ingress = |list: &Value| !items(list, "items").is_empty();
+    let addresses = async || east.get("/meshes/default/meshzoneaddresses").await.unwrap();
+    wait::for_state("zone east knows the ingress of west", addresses, has_ingress).await;
+    Some(mesh)
+}
+
+fn call() -> Call {
+    Call::default().deadline(patience::deadline())
+}
+
+async fn expect_success(caller: &Caller) {
+    let outcome = caller.call(call()).await;
+    assert!(outcome.is_ok(), "{outcome:?}");
+}
+
+async fn expect_event(mesh: &Mesh, reason: &str, words: &str) {
+    let path = format!("/events?reason={reason}");
+    let events = async || mesh.global().get(&path).await.unwrap().to_string();
+    wait::for_state(&format!("{reason} names {words}"), events, |text| text.contains(words)).await;
+}
+
+#[tokio::test]
+async fn fifty_first_calls_succeed_and_each_policy_sees_them_once() {
+    const CALLED: [&str; 4] = ["a", "b", "c", "d"];
+    let Some(mut mesh) = start(&["a", "b", "c", "d", "named", "routed"]).await else {
+        return;
+    };
+    let log = mesh.clouds.paths.data.join("calls.log");
+    let format = json!({"type": "Plain", "plain": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT% %DOWNSTREAM_LOCAL_ADDRESS%"});
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"backends": [{"type": "File", "file": {"path": log, "format": format}}]}}]);
+    let mut backend = service_ref("a");
+    backend["port"] = 80.into();
+    let rules = json!([{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": {"backendRefs": [backend]}}]);
+    let web = json!([{"spiffeID": {"type": "Exact", "value": "spiffe://default.east.mesh.local/workload/web"}}]);
+    let named = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "named"}});
+    for policy in [
+        resource("MeshAccessLog", "calls", json!({"to": to})),
+        resource(
+            "MeshHTTPRoute",
+            "to-a",
+            json!({"to": [{"targetRef": service_ref("routed"), "rules": rules}]}),
+        ),
+        resource(
+            "MeshTrafficPermission",
+            "web",
+            json!({"targetRef": named, "rules": [{"default": {"allow": web}}]}),
+        ),
+    ] {
+        mesh.global().put(policy).await.unwrap();
+    }
+    let web = Web::start(&mut mesh, 1).await;
+    web.expect_services(&mesh, &["named permitted"]).await;
+    assert_eq!(web.resolve(&mesh, "nobody").await, Err("NXDOMAIN"));
+    let (_, why) = mesh.clouds.ursactl(&["why", "web", "b:81"]).await.unwrap();
+    assert!(why.contains("at the first call"), "{why}");
+
+    let mut expected = Vec::new();
+    let bursts = CALLED.iter().zip(COLUMNS).map(async |(service, column)| {
+        let caller = web.caller(&mesh, service, column).await;
+        join_all((0..50).map(|_| expect_success(&caller))).await;
+        vec![format!("127.0.0.1 {}:{}", web.resolve(&mesh, service).await.unwrap(), column.port); 50]
+    });
+    expected.extend(join_all(bursts).await.concat());
+    expected.sort();
+    let lines = async || {
+        let mut lines = Vec::from_iter(std::fs::read_to_string(&log).unwrap_or_default().lines().map(str::to_owned));
+        lines.sort();
+        lines
+    };
+    wait::for_state("each call is logged once", lines, |lines| *lines == expected).await;
+    until_right("each call is counted once", async || {
+        let picture = mesh.global().get("/traffic?window=1h").await.unwrap();
+        let calls = Vec::from_iter(items(&picture, "edges").iter().map(|edge| &edge["calls"]));
+        Vec::from_iter((calls != [50; 4]).then(|| picture.to_string()))
+    })
+    .await;
+    assert_eq!(web.number(&mesh, "cluster_manager.active_clusters").await, 2 + 2 + 5 * 4 + 4);
+
+    let heap = web.number(&mesh, "fixed_heap.pressure").await;
+    assert!((1..90).contains(&heap), "{heap} % of the memory limit");
+
+    let first = web.caller(&mesh, "routed", HTTP).await.call(call()).await;
+    assert!(first.instance.as_ref().is_some_and(|name| name.starts_with("a-")), "{first:?}");
+    let (_, shown) = mesh.clouds.ursactl(&["inspect", "proxy", "web-1"]).await.unwrap();
+    assert!(
+        shown.contains("it has called it") && shown.contains("a permission names it"),
+        "{shown}"
+    );
+    let (_, lists) = mesh.clouds.ursactl(&["suggest", "reachable-backends"]).await.unwrap();
+    let is_listed = |service: &str| lists.contains(&format!("display-name: {service}\n"));
+    assert!(
+        CALLED.into_iter().chain(["routed"]).all(is_listed) && !is_listed("named"),
+        "{lists}"
+    );
+}
+
+#[tokio::test]
+async fn what_a_workload_has_called_works_without_the_zone_and_is_remembered() {
+    let Some(mut mesh) = start(&["a", "b", "c"]).await else { return };
+    let (second, first) = (Web::start(&mut mesh, 2).await, Web::start(&mut mesh, 1).await);
+    let lasting = first.caller(&mesh, "a", COLUMNS[2]).await.reuse_connections();
+    expect_success(&lasting).await;
+    let never_called = caller_at(&mesh, first.resolve(&mesh, "b").await.unwrap(), HTTP).await;
+    second.expect_services(&mesh, &["a remembered"]).await;
+    let has_names = |number: &u64| *number >= 4;
+    wait::for_state(
+        "web-2 has the listeners",
+        async || second.number(&mesh, "total_listeners_active").await,
+        has_names,
+    )
+    .await;
+    let names = mesh.clouds.paths.data.join("web-2/names.json");
+    wait::until("web-2 has the name", async || {
+        std::fs::read_to_string(&names).is_ok_and(|text| text.contains("a.svc"))
+    })
+    .await;
+
+    mesh.clouds.signal("east", Signal::SIGKILL).unwrap().wait().await.unwrap();
+    second.take_calls(&mesh).await;
+    for column in COLUMNS {
+        expect_success(&second.caller(&mesh, "a", column).await).await;
+    }
+    let (refused, name) = tokio::join!(never_called.call(call()), second.resolve(&mesh, "c"));
+    assert!(!refused.is_ok() && refused.failure != Some(Failure::Timeout), "{refused:?}");
+    assert_eq!(name, Err("SERVFAIL"));
+
+    mesh.clouds.start_zone("east", port::KDS, &[]).await.unwrap();
+    expect_event(&mesh, "FirstCallFailed", "calls to b (241.").await;
+    expect_event(&mesh, "FirstCallFailed", "c.svc.west.mesh.local").await;
+    expect_success(&never_called).await;
+    first.expect_services(&mesh, &["a called", "b remembered"]).await;
+    Web::start(&mut mesh, 3)
+        .await
+        .expect_services(&mesh, &["a remembered", "b remembered"])
+        .await;
+
+    let all = json!({"type": "Mesh", "name": "default", "labels": {"ursa.io/destinations": "all"}});
+    mesh.global().put(all).await.unwrap();
+    first.expect_services(&mesh, &[]).await;
+    let has_all = async || first.number(&mesh, "total_listeners_active").await == 2 + 3 * 4;
+    wait::until("the label gives web-1 all services", has_all).await;
+    // Envoy would close the connections of a changed listener or chain only after the drain time.
+    for gauge in ["total_listeners_draining", "total_filter_chains_draining"] {
+        assert_eq!(first.number(&mesh, gauge).await, 0, "{gauge}");
+    }
+    expect_success(&lasting).await;
+    assert_eq!(first.number(&mesh, "tcp.self_on_demand.downstream_cx_total").await, 1);
+}
+
+/// Opens and closes a connection to each of 3,000 virtual IPs without a service.
+async fn scan(mesh: &Mesh, first: [u8; 4]) {
+    let addresses = (0..3000).map(move |step| SocketAddr::from((Ipv4Addr::from_bits(u32::from_be_bytes(first) + step), 80)));
+    let scanning = async move {
+        for address in addresses {
+            drop(tokio::time::timeout(Duration::from_secs(5), TcpStream::connect(address)).await);
+        }
+    };
+    mesh.clouds.east.run(scanning).await;
+}
+
+#[tokio::test]
+async fn a_scan_of_addresses_meets_a_limit_with_and_without_the_zone() {
+    let Some(mut mesh) = start(&["a", "b"]).await else { return };
+    let first = Web::start(&mut mesh, 1).await;
+    scan(&mesh, [242, 1, 0, 0]).await;
+    expect_event(&mesh, "AddressesScanned", "web-1").await;
+    expect_success(&first.caller(&mesh, "a", HTTP).await).await;
+    let waited = first.number(&mesh, "tcp.self_on_demand.downstream_cx_total").await;
+    scan(&mesh, [242, 2, 0, 0]).await;
+    assert_eq!(first.number(&mesh, "tcp.self_on_demand.downstream_cx_total").await, waited);
+    assert!(first.number(&mesh, "cluster_manager.active_clusters").await <= 256 + 10);
+
+    let second = Web::start(&mut mesh, 2).await;
+    mesh.clouds.signal("east", Signal::SIGKILL).unwrap().wait().await.unwrap();
+    wait::until("Envoy knows that the zone is away", async || {
+        second.number(&mesh, "runtime.admin_overrides_active").await == 1
+    })
+    .await;
+    scan(&mesh, [242, 3, 0, 0]).await;
+    let refused = async || second.number(&mesh, "self_on_demand_without_zone.rate_limited").await;
+    wait::for_state("all but 1,000 connections are closed at once", refused, |count| *count >= 2000).await;
+    mesh.clouds.start_zone("east", port::KDS, &[]).await.unwrap();
+    expect_event(&mesh, "AddressesScanned", "web-2").await;
+    let caller = second.caller(&mesh, "b", HTTP).await;
+    wait::until("a first call works again", async || caller.call(call()).await.is_ok()).await;
+}

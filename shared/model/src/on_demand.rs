@@ -1,0 +1,51 @@
+//! Destinations on demand: what zones and sidecars agree on, and the answer of `GET /meshes/MESH/dataplanes/NAME/_destinations`.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The feature by which a sidecar says that it asks the zone for names, and sets [`ZONE_IS_AWAY`].
+pub const FEATURE: &str = "feature-destinations-on-demand";
+/// The runtime value by which a sidecar tells its Envoy that the zone's control plane is unreachable.
+pub const ZONE_IS_AWAY: &str = "ursa.zone_is_away";
+/// Longest time that a first connection waits for its service.
+pub const FIRST_CALL: Duration = Duration::from_secs(5);
+
+/// The services that one proxy has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Loaded {
+    /// `false`: the proxy has all that it may call, and `items` is empty.
+    pub on_demand: bool,
+    pub items: Vec<LoadedService>,
+}
+
+/// A service that a proxy has got on demand, with all its ports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadedService {
+    /// The service's KRI, without a section.
+    pub kri: String,
+    pub cause: Cause,
+}
+
+/// Why a proxy has a service. If several causes apply, the first of them is shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Cause {
+    Called,
+    Remembered,
+    Permitted,
+    Kept,
+}
+
+impl Cause {
+    /// Says the cause in words.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::Called => "it has called it",
+            Self::Remembered => "its workload has called it",
+            Self::Permitted => "a permission names it as a caller",
+            Self::Kept => "it has had it before",
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The sidecar's part of destinations on demand. It asks the zone for names that it lacks (`POST /names/lookup`), and tells Envoy while the zone is
+//! unreachable, so that Envoy stops collecting addresses to ask for.
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use http::StatusCode;
+use serde_json::json;
+use tokio::sync::{Mutex, watch};
+use tracing::debug;
+use ursa_runtime::error::Chain;
+use ursa_runtime::lease::{Deadline, within};
+use ursa_runtime::{Backoff, CancellationToken};
+
+use super::{Names, NamesFeed};
+use crate::bootstrap::client::Session;
+use crate::readiness::Phase;
+
+/// The runtime value that Envoy's configuration reads.
+const ZONE_IS_AWAY: &str = "ursa.zone_is_away";
+/// Time limit of a lookup. glibc and musl wait 5 s for an answer.
+const LOOKUP: Duration = Duration::from_secs(3);
+/// Time limit of one request on an open connection, which a firewall may have forgotten.
+const REQUEST: Duration = Duration::from_secs(1);
+/// Shortest and longest pause after all control planes have failed.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
+/// How long an answer is used again. A client asks for both IP families, and many ask before each call.
+const CACHED: Duration = Duration::from_secs(1);
+const MAX_CACHED: usize = 1024;
+/// Most hostnames of failed lookups that the zone is told of.
+const MAX_MISSED: usize = 20;
+/// Largest answer, in bytes. It has one record.
+const MAX_ANSWER: usize = 64 * 1024;
+
+/// The state of all lookups of a proxy. They take turns on one connection, which also limits their rate.
+#[derive(Default)]
+pub(super) struct Lookups {
+    turn: Mutex<Turn>,
+    /// The hostnames whose lookups have failed since the zone last answered one.
+    missed: parking_lot::Mutex<BTreeSet<String>>,
+}
+
+#[derive(Default)]
+struct Turn {
+    session: Option<Session>,
+    answers: HashMap<String, (Deadline, Names)>,
+}
+
+impl NamesFeed {
+    /// Asks the zone for a hostname in lower case. The answer has no record if there is no such name. `None`: the zone has not answered in time.
+    pub async fn look_up(&self, hostname: &str) -> Option<Names> {
+        let answer = within(LOOKUP, Box::pin(self.look_up_until_answered(hostname))).await.ok();
+        let mut missed = self.lookups.missed.lock();
+        if answer.is_none() && missed.len() < MAX_MISSED {
+            missed.insert(hostname.to_owned());
+        }
+        answer
+    }
+
+    async fn look_up_until_answered(&self, hostname: &str) -> Names {
+        let mut turn = self.lookups.turn.lock().await;
+        if let Some((_, names)) = turn.answers.get(hostname).filter(|(end, _)| !end.has_passed()) {
+            return names.clone();
+        }
+        let (mut pause, never) = (Backoff::new(PAUSE.0, PAUSE.1), CancellationToken::new());
+        let mut answer = match turn.session.take() {
+            Some(session) => self.ask(session, hostname).await,
+            None => None,
+        };
+        let (session, names) = loop {
+            for control_plane in self.client.control_planes_of_envoy() {
+                if answer.is_none()
+                    && let Ok(Ok(session)) = within(REQUEST, self.client.connect(control_plane)).await
+                {
+                    answer = self.ask(session, hostname).await;
+                }
+            }
+            match answer.take() {
+                Some(answer) => break answer,
+                None => drop(pause.wait(&never).await),
+            }
+        };
+        turn.session = Some(session);
+        if turn.answers.len() >= MAX_CACHED {
+            turn.answers.clear();
+        }
+        turn.answers.insert(hostname.to_owned(), (Deadline::after(CACHED), names.clone()));
+        names
+    }
+
+    /// Sends one request. Returns the connection too, because it is usable only after a success.
+    async fn ask(&self, mut session: Session, hostname: &str) -> Option<(Session, Names)> {
+        let missed = self.lookups.missed.lock().clone();
+        let request =
+            json!({"mesh": self.mesh, "name": self.name, "dataplaneToken": self.token.get(), "hostname": hostname, "missed": missed});
+        let asked = within(REQUEST, session.post("/names/lookup", request.to_string().into(), MAX_ANSWER)).await;
+        let (_, body) = asked.ok()?.ok().filter(|(status, _)| *status == StatusCode::OK)?;
+        self.lookups.missed.lock().retain(|hostname| !missed.contains(hostname));
+        Some((session, serde_json::from_slice(&body).ok()?))
+    }
+
+    /// Tells Envoy when the zone becomes unreachable, and when it is back. Then it tells the zone which lookups have failed. Runs until `cancel`.
+    pub(crate) async fn watch_zone(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) {
+        let mut changes = self.is_away.subscribe();
+        while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
+            let (is_away, phase) = (*changes.borrow_and_update(), phases.borrow().clone());
+            if let Phase::Running(admin) = phase
+                && let Err(error) = admin.set_runtime(ZONE_IS_AWAY, is_away).await
+            {
+                debug!(error = %Chain(&error), "Envoy takes no runtime value; it needs none unless it gets its destinations on demand");
+            }
+            let missed = self.lookups.missed.lock().first().filter(|_| !is_away).cloned();
+            if let Some(hostname) = missed {
+                cancel.run_until_cancelled(self.look_up(&hostname)).await;
+            }
+        }
+    }
+}

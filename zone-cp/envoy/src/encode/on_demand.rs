@@ -1,0 +1,120 @@
+//! Envoy's messages for a connection that waits for its service ([`crate::on_demand`]).
+//! Source: Envoy, `on_demand` in `extensions/filters/network/tcp_proxy/v3/tcp_proxy.proto`, and its pages "Proxy Protocol" and "Well Known Filter
+//! State Objects".
+
+use std::time::Duration;
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::{
+                core::v3::{
+                    Address, Pipe, ProxyProtocolConfig, RuntimeFeatureFlag, TransportSocket, address, proxy_protocol_config::Version,
+                    transport_socket,
+                },
+                listener::v3::{Listener, ListenerFilter, listener_filter},
+            },
+            extensions::{
+                filters::{
+                    listener::proxy_protocol::v3::ProxyProtocol,
+                    network::{local_ratelimit::v3::LocalRateLimit, set_filter_state::v3::Config, tcp_proxy::v3::tcp_proxy::OnDemand},
+                },
+                transport_sockets::{proxy_protocol::v3::ProxyProtocolUpstreamTransport, raw_buffer::v3::RawBuffer},
+            },
+            r#type::v3::TokenBucket,
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+use serde::Serialize;
+use ursa_zone_xds::names::WANTED;
+
+use super::{
+    caller,
+    common::{ads, boolean, duration, uint},
+};
+use crate::plan::Extension;
+
+/// Builds the filter that names a connection's cluster after its destination address.
+pub(crate) fn name_cluster() -> Extension {
+    Extension::new("envoy.filters.network.set_filter_state", WANTED, |prefix| {
+        let name = format!("{prefix}%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%");
+        pack_any(Config {
+            on_new_connection: vec![caller::value("envoy.tcp_proxy.cluster", &name)],
+            ..Config::default()
+        })
+    })
+}
+
+/// A limit on new connections: `burst` at once, and `more` in each `interval`. Further ones are closed.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Limit {
+    pub(crate) stat_prefix: &'static str,
+    pub(crate) burst: u32,
+    pub(crate) more: u32,
+    pub(crate) interval: Duration,
+    /// The limit applies only while this runtime value is true.
+    pub(crate) only_while: Option<&'static str>,
+}
+
+impl Limit {
+    pub(crate) fn filter(self) -> Extension {
+        Extension::new("envoy.filters.network.local_ratelimit", self, |limit| {
+            pack_any(LocalRateLimit {
+                stat_prefix: limit.stat_prefix.into(),
+                token_bucket: Some(TokenBucket {
+                    max_tokens: limit.burst,
+                    tokens_per_fill: Some(uint(limit.more)),
+                    fill_interval: Some(duration(limit.interval)),
+                }),
+                runtime_enabled: limit.only_while.map(|key| RuntimeFeatureFlag {
+                    default_value: Some(boolean(false)),
+                    runtime_key: key.into(),
+                }),
+                ..LocalRateLimit::default()
+            })
+        })
+    }
+}
+
+pub(super) fn wait_for_cluster(timeout: Duration) -> OnDemand {
+    OnDemand {
+        odcds_config: Some(ads()),
+        timeout: Some(duration(timeout)),
+        ..OnDemand::default()
+    }
+}
+
+/// Moves a listener to a Unix socket, and makes it read a PROXY header first. Only Envoy's user may connect, because the header is believed.
+pub(super) fn listen_at_pipe(listener: &mut Listener, path: &str) {
+    let pipe = Pipe {
+        path: path.into(),
+        mode: 0o600,
+    };
+    listener.address = Some(Address {
+        address: Some(address::Address::Pipe(pipe)),
+    });
+    let read_header = ListenerFilter {
+        name: "envoy.filters.listener.proxy_protocol".into(),
+        config_type: Some(listener_filter::ConfigType::TypedConfig(pack_any(ProxyProtocol::default()))),
+        ..ListenerFilter::default()
+    };
+    listener.listener_filters.insert(0, read_header);
+}
+
+pub(super) fn send_addresses() -> TransportSocket {
+    let socket = |name: &str, config: Any| TransportSocket {
+        name: name.into(),
+        config_type: Some(transport_socket::ConfigType::TypedConfig(config)),
+    };
+    let transport = ProxyProtocolUpstreamTransport {
+        config: Some(ProxyProtocolConfig {
+            version: Version::V2.into(),
+            ..ProxyProtocolConfig::default()
+        }),
+        transport_socket: Some(socket("envoy.transport_sockets.raw_buffer", pack_any(RawBuffer {}))),
+        ..ProxyProtocolUpstreamTransport::default()
+    };
+    socket("envoy.transport_sockets.upstream_proxy_protocol", pack_any(transport))
+}

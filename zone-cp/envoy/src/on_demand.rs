@@ -1,0 +1,170 @@
+//! Holds a sidecar's first connection to a service until the zone has sent that service.
+//!
+//! ```text
+//! application ─▶ outbound listener ─▶ waits for the cluster `wanted:ADDRESS` ─▶ Unix socket of this Envoy ─▶ the service's new listener
+//! ```
+//! Envoy's request for that cluster tells the zone what is called. The zone sends the service, and then the cluster. Later connections go to the
+//! service's listener directly. The waiting chain has no policy, log or counter, so each of those sees the connection once.
+//!
+//! Invariant: the waiting chain never changes, because Envoy would close the connections that have come through it. The listener's matcher says which
+//! addresses wait, and a change of that closes nothing. Source: Envoy, `filterChainOnlyChange` in `source/common/listener_manager/listener_impl.cc`.
+
+use std::{net::Ipv4Addr, time::Duration};
+
+use ursa_model::on_demand::{FIRST_CALL, ZONE_IS_AWAY};
+use ursa_model::{Kind, kind::mesh_circuit_breaker::ConnectionLimits};
+use ursa_zone_world::{
+    changes::Topic,
+    demand::{Chosen, Demand},
+    directory::{Range, VIRTUAL, VIRTUAL_BITS},
+    world::World,
+};
+use ursa_zone_xds::names::WANTED;
+
+use crate::{
+    Builder, CONNECT_TIMEOUT,
+    encode::on_demand::{Limit, name_cluster},
+    names,
+    outbound::own_address,
+    plan::{
+        Cluster, Listener, Socket,
+        cluster::Members,
+        listener::{FilterChain, Handler, Prefix, Source, TcpProxy, Traffic},
+    },
+};
+
+/// Envoy keeps each address that it has asked for. The zone stops a scan of addresses, and these limits do so while it is unreachable. The first
+/// lasts until the sidecar has noticed that, and has set the runtime value of the second.
+const LIMITS: [Limit; 2] = [
+    Limit {
+        stat_prefix: names::ON_DEMAND,
+        burst: 10_000,
+        more: 500,
+        interval: Duration::from_secs(1),
+        only_while: None,
+    },
+    Limit {
+        stat_prefix: "self_on_demand_without_zone",
+        burst: 1_000,
+        more: 1,
+        interval: Duration::from_secs(3600),
+        only_while: Some(ZONE_IS_AWAY),
+    },
+];
+
+/// Chooses the services of a sidecar. `None`: it gets all that it may call. A MeshProxyPatch may name any cluster, so it needs all.
+pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen> {
+    let demand = builder.demand.filter(|demand| !demand.has_all)?;
+    let spec = &builder.dataplane.spec;
+    let has_list = spec.networking.transparent_proxying.as_ref()?.reachable_backends.is_some();
+    let is_sidecar = !spec.is_zone_proxy() && builder.matched.gateway.is_none() && builder.outbounds == Some(Source::HandedOver);
+    let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
+    let is_on_demand = builder.mesh.is_on_demand && is_sidecar && builder.files.is_some() && !has_list && !is_patched;
+    is_on_demand.then(|| demand.choose(world, builder.mesh, &builder.dataplane.resource, &mut builder.reads))
+}
+
+/// Adds the waiting chain to the outbound listener for IPv4, and the listener and clusters through which its connections go on.
+pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen: Option<&Chosen>) {
+    let (Some(demand), Some(files)) = (builder.demand, &builder.files) else {
+        return;
+    };
+    let path = names::socket(&files.workdir, "on-demand");
+    listener.chains.iter_mut().for_each(choose_by_matcher);
+    // A connection to an address without a service gets the same chains as it would have got at once.
+    let second_pass = Listener {
+        socket: Socket {
+            port: 0,
+            ..listener.socket
+        },
+        pipe: Some(path.clone()),
+        tags: names::unified(names::ON_DEMAND),
+        ..listener.clone()
+    };
+    builder.listen(names::ON_DEMAND, second_pass);
+    let cluster = |address| (format!("{WANTED}{address}"), to_second_pass(&path));
+    builder.plan.clusters.extend(demand.released.iter().map(cluster));
+    let takes = match chosen {
+        Some(chosen) => waiting_addresses(builder, demand, chosen),
+        // No connection has port 0. The chain stays for those that have come through it.
+        None => Traffic {
+            port: Some(0),
+            ..Traffic::default()
+        },
+    };
+    listener.chains.insert(0, waiting_chain(takes));
+}
+
+/// Lets the listener's matcher choose this chain, with the same result as before.
+fn choose_by_matcher(chain: &mut FilterChain) {
+    if chain.takes.is_some() {
+        return;
+    }
+    let mut to = std::mem::take(&mut chain.addresses);
+    if to.is_empty() {
+        to.push(prefix((Ipv4Addr::UNSPECIFIED, 0)));
+    }
+    chain.name.get_or_insert_with(|| "blocked".into());
+    chain.takes = Some(Traffic {
+        to,
+        port: chain.port.take(),
+        ..Traffic::default()
+    });
+}
+
+fn waiting_addresses(builder: &mut Builder<'_>, demand: &Demand, chosen: &Chosen) -> Traffic {
+    builder.reads.add(&Topic::Ranges);
+    let exact = |address: Ipv4Addr| prefix((address, 32));
+    let to: Vec<Prefix> = if demand.scans {
+        // The list must not be empty, because that would mean any address.
+        builder.mesh.directory.addresses().chain([VIRTUAL[0]]).map(exact).collect()
+    } else {
+        let virtual_ips = VIRTUAL.map(|address| (address, VIRTUAL_BITS));
+        virtual_ips
+            .iter()
+            .chain(&*builder.mesh.cluster_ranges)
+            .copied()
+            .map(prefix)
+            .collect()
+    };
+    let own = own_address(builder);
+    Traffic {
+        to,
+        except: chosen.vacant.iter().copied().chain(own).map(exact).collect(),
+        ..Traffic::default()
+    }
+}
+
+fn waiting_chain(takes: Traffic) -> FilterChain {
+    let proxy = TcpProxy {
+        stat_prefix: names::ON_DEMAND.into(),
+        // The service's own listener has the timeouts.
+        idle_timeout: Some(Duration::ZERO),
+        waits_for_cluster: Some(FIRST_CALL),
+        ..TcpProxy::to(names::NO_DESTINATION)
+    };
+    FilterChain {
+        name: Some("on-demand".into()),
+        takes: Some(takes),
+        filters: LIMITS.map(Limit::filter).into_iter().chain([name_cluster()]).collect(),
+        ..FilterChain::new(Handler::Tcp(proxy))
+    }
+}
+
+fn to_second_pass(path: &str) -> Cluster {
+    let mut cluster = Cluster {
+        stat_name: Some(names::ON_DEMAND.into()),
+        sends_addresses: true,
+        ..Cluster::new(Members::Pipe(path.to_owned()), CONNECT_TIMEOUT)
+    };
+    // Envoy's default is 1,024. The service's own cluster has the limits.
+    cluster.breaker.limits = ConnectionLimits {
+        max_connections: Some(u32::MAX),
+        max_pending_requests: Some(u32::MAX),
+        ..ConnectionLimits::default()
+    };
+    cluster
+}
+
+fn prefix((address, bits): Range) -> Prefix {
+    Prefix { ip: address.into(), bits }
+}

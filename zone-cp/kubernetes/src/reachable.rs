@@ -1,0 +1,78 @@
+//! The Pod annotation that lists the services which its application may call.
+//! Source: Kuma, `ReachableBackendRefs` in `pkg/plugins/runtime/k8s/controllers/pod_converter.go`.
+
+use serde::Deserialize;
+use serde_json::json;
+use ursa_model::{
+    Kind, Labels,
+    kind::dataplane::{ReachableBackendRef, ReachableBackends},
+};
+
+pub(super) const ANNOTATION: &str = "kuma.io/reachable-backends";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct List {
+    refs: Option<Vec<Item>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Item {
+    kind: String,
+    name: String,
+    namespace: String,
+    port: Option<u32>,
+    labels: Labels,
+}
+
+/// Parses the annotation, which is YAML. An empty one lists no service, as in Kuma.
+///
+/// # Errors
+/// A message for the user.
+pub(super) fn parse(text: &str) -> Result<ReachableBackends, String> {
+    let wrong =
+        |why: &dyn std::fmt::Display| format!("annotation {ANNOTATION} must be like `refs: [{{kind: MeshService, name: backend}}]`: {why}");
+    let options = serde_saphyr::options! { with_snippet: false };
+    let list: Option<List> = serde_saphyr::from_str_with_options(text, options).map_err(|why| wrong(&why))?;
+    let refs = list
+        .and_then(|list| list.refs)
+        .into_iter()
+        .flatten()
+        .map(|item| ReachableBackendRef {
+            kind: item.kind,
+            name: item.name,
+            namespace: item.namespace,
+            port: item.port,
+            labels: item.labels,
+        });
+    let backends = ReachableBackends { refs: refs.collect() };
+    // A Dataplane's own rules decide what is valid.
+    let networking =
+        json!({"address": "10.0.0.1", "gateway": {"type": "DELEGATED"}, "transparentProxying": {"reachableBackends": backends}});
+    (Kind::Dataplane.descriptor().canonical)(json!({"networking": networking})).map_err(|found| wrong(&found))?;
+    Ok(backends)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kumas_forms_are_read_and_a_mistake_is_named() {
+        let text = "\u{feff}refs:\r\n- kind: MeshService\r\n  name: redis\r\n  namespace: shop\r\n  port: 6379\r\n- {kind: MeshMultiZoneService, labels: {team: a}}\r\n";
+        let refs = parse(text).unwrap().refs;
+        assert_eq!((&*refs[0].namespace, refs[0].port, refs[1].labels.len()), ("shop", Some(6379), 1));
+        for empty in ["", "{}", "refs: []", "refs:"] {
+            assert_eq!(parse(empty), Ok(ReachableBackends::default()), "{empty:?}");
+        }
+        for (text, word) in [
+            ("backend", ANNOTATION),
+            ("ref: []", "ref"),
+            ("refs: [{kind: MeshService, nmae: a}]", "nmae"),
+            ("refs: [{kind: Service, name: a}]", "kind"),
+        ] {
+            assert!(parse(text).unwrap_err().contains(word), "{text}");
+        }
+    }
+}

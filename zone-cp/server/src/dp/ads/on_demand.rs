@@ -1,0 +1,167 @@
+//! Follows the requests by which an Envoy asks for the services that its application calls, and says when their connections may go on.
+//!
+//! In: Envoy's requests, and its progress. Out: the [`Demand`] from which its configuration is built, and what its workload has called.
+//! Invariant: an address is released only after Envoy has answered a configuration that was built with it.
+
+use std::{collections::BTreeMap, mem, net::Ipv4Addr};
+
+use ursa_model::{Kri, on_demand::FIRST_CALL};
+use ursa_proto::discovery::DeltaDiscoveryRequest;
+use ursa_runtime::lease::Deadline;
+use ursa_zone_world::{
+    demand::{Chosen, Demand},
+    directory::Directory,
+};
+use ursa_zone_xds::{names::WANTED, snapshot::XdsType};
+
+/// Most addresses without a service that one Envoy is answered for. Each costs it a cluster.
+pub(super) const MAX_VACANT: usize = 256;
+/// Most addresses that are remembered for one Envoy. A scan can ask for more than [`MAX_VACANT`] before the zone has stopped it, and a service may
+/// appear at any of them.
+const MAX_ASKED: usize = 50_000;
+
+/// The destinations on demand of one stream.
+#[derive(Debug, Default)]
+pub(super) struct OnDemand {
+    demand: Demand,
+    /// The addresses that are not released yet, each with the time at which its first connection gives up.
+    waiting: BTreeMap<Ipv4Addr, Deadline>,
+    /// The number of addresses that had no service when Envoy asked for them.
+    vacant: usize,
+    /// The newest configuration was built from an older demand.
+    is_stale: bool,
+    /// A request for clusters has come on this stream.
+    has_asked_for_clusters: bool,
+}
+
+/// What one request has changed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct News {
+    /// The configuration must be built again before the request is answered.
+    pub(super) needs_build: bool,
+    /// The addresses that the application has just called for the first time.
+    pub(super) called: Vec<Ipv4Addr>,
+    /// Envoy has asked for `called` while it had no stream.
+    pub(super) was_unreachable: bool,
+    /// This request has exceeded [`MAX_VACANT`].
+    pub(super) begins_scan: bool,
+}
+
+fn address(cluster: &str) -> Option<Ipv4Addr> {
+    cluster.strip_prefix(WANTED)?.parse().ok()
+}
+
+impl OnDemand {
+    pub(super) fn demand(&self) -> &Demand {
+        &self.demand
+    }
+
+    /// Reads a request, and removes the waiting clusters from it: they are served like all others, to Envoy's wildcard subscription.
+    pub(super) fn hear(&mut self, request: &mut DeltaDiscoveryRequest, directory: &Directory) -> News {
+        let mut news = News::default();
+        match XdsType::by_type_url(&request.type_url) {
+            Some(XdsType::Cluster) => self.hear_of_clusters(request, directory, &mut news),
+            // An Envoy that reconnects keeps its services, also if the zone has not stored the calls to them.
+            Some(XdsType::Listener) => {
+                let listeners = request.initial_resource_versions.keys().filter_map(|name| name.parse::<Kri>().ok());
+                for service in listeners.map(|port| port.with_section("")) {
+                    news.needs_build |= self.demand.kept.insert(service);
+                }
+            }
+            _ => {}
+        }
+        self.is_stale |= news.needs_build;
+        news
+    }
+
+    fn hear_of_clusters(&mut self, request: &mut DeltaDiscoveryRequest, directory: &Directory, news: &mut News) {
+        news.was_unreachable = !mem::replace(&mut self.has_asked_for_clusters, true);
+        let held = request.initial_resource_versions.keys().filter_map(|name| address(name));
+        self.demand.released.extend(held.take(MAX_ASKED));
+        let asked: Vec<Ipv4Addr> = request.resource_names_subscribe.iter().filter_map(|name| address(name)).collect();
+        request.resource_names_subscribe.retain(|name| !name.starts_with(WANTED));
+        for address in asked {
+            let is_vacant = directory.at(address).is_none();
+            if (is_vacant && self.demand.asked.len() >= MAX_ASKED) || !self.demand.asked.insert(address) {
+                continue;
+            }
+            self.vacant += usize::from(is_vacant);
+            if is_vacant && self.vacant > MAX_VACANT {
+                news.begins_scan |= !mem::replace(&mut self.demand.scans, true);
+                continue;
+            }
+            news.needs_build = true;
+            if !self.demand.released.contains(&address) {
+                self.waiting.insert(address, Deadline::after(FIRST_CALL));
+                news.called.push(address);
+            }
+        }
+        news.needs_build |= news.begins_scan;
+    }
+
+    /// Records the services of the newest configuration. `None`: it has all that the proxy may call.
+    pub(super) fn built(&mut self, chosen: Option<&Chosen>) {
+        self.is_stale = false;
+        let Some(chosen) = chosen else {
+            self.demand.has_all = true;
+            return;
+        };
+        if !self.demand.kept.iter().eq(chosen.services.keys()) {
+            self.demand.kept = chosen.services.keys().cloned().collect();
+        }
+        let Demand { asked, released, .. } = &mut self.demand;
+        released.retain(|address| asked.contains(address) || chosen.pods.contains(address));
+    }
+
+    /// Whether [`Self::release`] has something to release. `chosen` is that of the newest configuration.
+    pub(super) fn is_waiting(&self, chosen: Option<&Chosen>) -> bool {
+        let has_new_pods = chosen.is_some_and(|chosen| !chosen.pods.is_subset(&self.demand.released));
+        !self.is_stale && (!self.waiting.is_empty() || has_new_pods)
+    }
+
+    /// Releases all addresses. Call it when Envoy has the listeners of the newest configuration. Returns those whose connections have given up.
+    pub(super) fn release(&mut self, chosen: Option<&Chosen>) -> Vec<Ipv4Addr> {
+        let waiting = mem::take(&mut self.waiting);
+        let pods = chosen.into_iter().flat_map(|chosen| &chosen.pods);
+        self.demand.released.extend(waiting.keys().chain(pods));
+        self.is_stale = true;
+        let late = waiting.into_iter().filter(|(_, deadline)| deadline.has_passed());
+        late.map(|(address, _)| address).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn asks(addresses: impl IntoIterator<Item = u32>) -> DeltaDiscoveryRequest {
+        let name = |number: u32| format!("{WANTED}{}", Ipv4Addr::from_bits((241 << 24) + number));
+        DeltaDiscoveryRequest {
+            type_url: XdsType::Cluster.type_url().into(),
+            resource_names_subscribe: addresses.into_iter().map(name).collect(),
+            ..DeltaDiscoveryRequest::default()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_waits_for_a_build_and_a_late_one_is_named() {
+        let (mut stream, chosen) = (OnDemand::default(), Chosen::default());
+        let news = stream.hear(&mut asks([1]), &Directory::default());
+        assert!(news.needs_build && !stream.is_waiting(Some(&chosen)));
+        tokio::time::advance(FIRST_CALL).await;
+        stream.hear(&mut asks([1, 2]), &Directory::default());
+        stream.built(Some(&chosen));
+        assert!(stream.is_waiting(Some(&chosen)) && stream.demand.released.is_empty());
+        assert_eq!(stream.release(Some(&chosen)), news.called);
+        assert_eq!(stream.demand.released.len(), 2);
+    }
+
+    #[tokio::test]
+    async fn a_scan_is_answered_up_to_the_limit() {
+        let (mut stream, mut request) = (OnDemand::default(), asks(0..10 * 50_000));
+        let news = stream.hear(&mut request, &Directory::default());
+        assert!(news.begins_scan && request.resource_names_subscribe.is_empty());
+        assert_eq!((stream.waiting.len(), stream.demand.asked.len()), (MAX_VACANT, MAX_ASKED));
+        assert_eq!(stream.hear(&mut asks([600_000]), &Directory::default()), News::default());
+    }
+}

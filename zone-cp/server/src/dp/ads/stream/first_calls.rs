@@ -1,0 +1,86 @@
+//! Connects a stream's [`OnDemand`](super::OnDemand) with the rest of the zone: the memory of calls, and events.
+
+use std::net::Ipv4Addr;
+
+use ursa_model::Timestamp;
+use ursa_proto::discovery::DeltaDiscoveryRequest;
+use ursa_state::events::Reason;
+use ursa_zone_world::{
+    called::{Called, WorkloadId, day},
+    directory::{Directory, is_virtual},
+    world::{MeshWorld, World},
+};
+
+use super::StreamTask;
+use crate::dp::{ads::on_demand::MAX_VACANT, lookup::missed_calls};
+
+impl StreamTask<'_> {
+    /// Reads what a request asks for on demand. Returns whether the configuration must be built again.
+    pub(super) fn hear(&mut self, request: &mut DeltaDiscoveryRequest) -> bool {
+        let Some(on_demand) = &mut self.on_demand else { return false };
+        let world = self.server.worlds.borrow().clone();
+        let Some(mesh) = world.mesh(&self.proxy.mesh) else {
+            return on_demand.hear(request, &Directory::default()).needs_build;
+        };
+        let news = on_demand.hear(request, &mesh.directory);
+        let scans = on_demand.demand().scans;
+        if news.begins_scan {
+            let message = format!(
+                "its application has called more than {MAX_VACANT} addresses of the mesh's ranges that have no service; until it restarts, \
+                 this proxy gets the list of all services' addresses, and each change of it"
+            );
+            self.server.tell(self.proxy, Reason::AddressesScanned, message);
+        }
+        if news.was_unreachable {
+            self.tell_missed(&news.called, "was unreachable");
+        }
+        if !news.called.is_empty() && !scans {
+            self.remember(&world, mesh, &news.called);
+        }
+        news.needs_build
+    }
+
+    fn remember(&self, world: &World, mesh: &MeshWorld, addresses: &[Ipv4Addr]) {
+        let Some(dataplane) = mesh.dataplanes.get(&self.proxy.name) else {
+            return;
+        };
+        let mut calls = Called {
+            workload: WorkloadId::of(&dataplane.resource),
+            ..Called::default()
+        };
+        let today = day(Timestamp::now());
+        for address in addresses {
+            match mesh.directory.at(*address) {
+                Some(service) => drop(calls.services.insert(service.clone(), today)),
+                None if is_virtual(*address) => {}
+                None => drop(calls.addresses.insert(*address, today)),
+            }
+        }
+        self.server.connections.note_calls(world, calls);
+    }
+
+    /// Lets waiting connections go on, once Envoy has the listeners for them.
+    pub(super) fn release(&mut self) {
+        let (Some(on_demand), Some(built)) = (&mut self.on_demand, &self.built) else {
+            return;
+        };
+        let chosen = built.snapshot.chosen.as_deref();
+        if on_demand.is_waiting(chosen) && self.machine.has_listeners() {
+            let late = on_demand.release(chosen);
+            self.registration.needs_services();
+            self.tell_missed(&late, "was too slow");
+        }
+    }
+
+    fn tell_missed(&self, addresses: &[Ipv4Addr], cause: &str) {
+        let world = self.server.worlds.borrow().clone();
+        let directory = world.mesh(&self.proxy.mesh).map(|mesh| &mesh.directory);
+        let name = |address: &Ipv4Addr| match directory.and_then(|directory| directory.at(*address)) {
+            Some(service) => format!("{} ({address})", service.name),
+            None => address.to_string(),
+        };
+        if let Some(report) = missed_calls(self.proxy, addresses.iter().map(name), cause) {
+            self.server.events.record(report);
+        }
+    }
+}

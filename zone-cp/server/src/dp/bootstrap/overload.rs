@@ -1,0 +1,44 @@
+//! The limits at which an Envoy refuses new work, before the kernel kills it with all its connections.
+//! Source: Envoy, "Overload manager", and "Configuring Envoy as an edge proxy".
+
+use serde_json::{Value, json};
+
+/// Connection limit of a gateway, from Envoy's own example of an edge proxy.
+const MAX_GATEWAY_CONNECTIONS: u32 = 50_000;
+/// Percent of the container's memory for Envoy's heap. The sidecar process and the stacks need the rest.
+const HEAP_PERCENT: u64 = 95;
+/// What Envoy does from which share of that heap on.
+const ACTIONS: [(&str, f64); 3] = [
+    ("shrink_heap", 0.9),
+    ("stop_accepting_connections", 0.98),
+    ("stop_accepting_requests", 0.98),
+];
+const HEAP: &str = "envoy.resource_monitors.fixed_heap";
+
+/// Builds the field `overload_manager` of the bootstrap; `None` if nothing is limited. `memory` is in bytes, and 0 means no limit.
+pub(super) fn manager(is_gateway: bool, memory: u64) -> Option<Value> {
+    let (mut monitors, mut actions) = (Vec::new(), Vec::new());
+    // Anybody can connect to a gateway, and could use up its file descriptors.
+    if is_gateway {
+        monitors.push(json!({
+            "name": "envoy.resource_monitors.global_downstream_max_connections",
+            "typed_config": {
+                "@type": "type.googleapis.com/envoy.extensions.resource_monitors.downstream_connections.v3.DownstreamConnectionsConfig",
+                "max_active_downstream_connections": MAX_GATEWAY_CONNECTIONS,
+            },
+        }));
+    }
+    if let heap @ 1.. = memory / 100 * HEAP_PERCENT {
+        monitors.push(json!({
+            "name": HEAP,
+            "typed_config": {
+                "@type": "type.googleapis.com/envoy.extensions.resource_monitors.fixed_heap.v3.FixedHeapConfig",
+                "max_heap_size_bytes": heap.to_string(),
+            },
+        }));
+        actions.extend(ACTIONS.map(|(action, share)| {
+            json!({"name": format!("envoy.overload_actions.{action}"), "triggers": [{"name": HEAP, "threshold": {"value": share}}]})
+        }));
+    }
+    (!monitors.is_empty()).then(|| json!({"resource_monitors": monitors, "actions": actions}))
+}

@@ -1,0 +1,102 @@
+//! `POST /names/lookup`: resolves one hostname for a sidecar that gets its destinations on demand, and so lacks most names. An Ursa extension.
+//!
+//! ```text
+//! {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "hostname": "backend.svc.mesh.local", "missed": []}
+//! 200 {"version": "9f..", "ttl": 30, "records": [{"name": "backend.svc.mesh.local", "ips": ["241.7.9.4"]}]}      no record: no such name
+//! ```
+//! `missed` has the hostnames that the sidecar could not resolve while the zone was unreachable. A lookup gives the proxy no service.
+
+use std::sync::Arc;
+
+use axum::{
+    Json, Router,
+    body::Bytes,
+    extract::{DefaultBodyLimit, State},
+    http::StatusCode,
+    response::{IntoResponse, Response},
+    routing::post,
+};
+use serde::Deserialize;
+use time::OffsetDateTime;
+use tokio::sync::watch;
+use ursa_diagnosis::listed;
+use ursa_model::{Kind, on_demand::FIRST_CALL};
+use ursa_state::events::{Reason, Recorder, Report, Subject};
+use ursa_zone_world::{directory::Records, proxy::ProxyId, world::World};
+
+use super::{long_poll, registrar::Registrar};
+use crate::connections::Connections;
+
+/// Largest request, in bytes: a token and some hostnames.
+const MAX_BODY: usize = 64 * 1024;
+
+/// State of the handler for `POST /names/lookup`.
+#[derive(Clone)]
+pub struct Lookup {
+    pub registrar: Registrar,
+    pub connections: Connections,
+    pub worlds: watch::Receiver<Arc<World>>,
+    pub events: Recorder,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Request {
+    mesh: String,
+    name: String,
+    dataplane_token: Option<String>,
+    hostname: String,
+    #[serde(default)]
+    missed: Vec<String>,
+}
+
+/// Builds the router for `POST /names/lookup`.
+pub fn router(lookup: Lookup) -> Router {
+    Router::new()
+        .route("/names/lookup", post(answer))
+        .layer(DefaultBodyLimit::max(MAX_BODY))
+        .with_state(lookup)
+}
+
+async fn answer(State(lookup): State<Lookup>, body: Bytes) -> Response {
+    let request: Request = match long_poll::read(&body) {
+        Ok(request) => request,
+        Err(answer) => return answer,
+    };
+    let (proxy, world) = (ProxyId::new(&request.mesh, &request.name), lookup.worlds.borrow().clone());
+    let mesh = world.mesh(&proxy.mesh);
+    let (tokens, token, now) = (
+        &lookup.registrar.tokens,
+        request.dataplane_token.as_deref(),
+        OffsetDateTime::now_utc(),
+    );
+    let dataplane = mesh.and_then(|mesh| mesh.dataplanes.get(&proxy.name));
+    let allowed = match dataplane {
+        Some(dataplane) => tokens.may_speak_for(&proxy, &dataplane.resource, token, now),
+        None => tokens.is_of_mesh(&proxy, token, now),
+    };
+    if let Err(denied) = allowed {
+        return long_poll::refuse(&lookup.connections, "the lookup of a name", &proxy, &denied);
+    }
+    let Some(mesh) = mesh.filter(|_| dataplane.is_some()) else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "this proxy is not known here now").into_response();
+    };
+    let missed = request.missed.into_iter().filter(|name| mesh.directory.resolve(name).is_some());
+    if let Some(report) = missed_calls(&proxy, missed, "was unreachable") {
+        lookup.events.record(report);
+    }
+    let found = mesh.directory.resolve(&request.hostname);
+    let record = found.map(|address| (request.hostname.into(), address));
+    Json(Records::new(record.into_iter(), false).json()).into_response()
+}
+
+/// Builds the event for first calls that the zone has not served in time. `None` if there are no `services`.
+pub(super) fn missed_calls(proxy: &ProxyId, services: impl Iterator<Item = String>, cause: &str) -> Option<Report> {
+    let services = Some(listed(services)).filter(|services| !services.is_empty())?;
+    let message = format!(
+        "its first calls to {services} needed the zone's control plane, which {cause}; such a call fails after at most {} s",
+        FIRST_CALL.as_secs()
+    );
+    let subject = Subject::named(Kind::Dataplane, &proxy.mesh, &proxy.name);
+    Some(Report::new(Reason::FirstCallFailed, subject, message))
+}

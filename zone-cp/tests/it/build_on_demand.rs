@@ -1,0 +1,255 @@
+//! Which services a sidecar gets on demand, which addresses wait for the zone, and which changes concern it.
+
+use std::net::Ipv4Addr;
+
+use serde_json::{Value, json};
+use ursa_model::{Kind, Kri, labels};
+use ursa_state::Op;
+use ursa_zone_envoy::{
+    Encoder,
+    snapshot::{ProxySnapshot, XdsType},
+};
+use ursa_zone_server::{derive::called, inspection::without_keys};
+use ursa_zone_world::{
+    called::{Called, WorkloadId},
+    demand::Demand,
+    directory::HEADLESS,
+    proxy::{Files, ProxyId},
+    reads::Reads,
+    world::World,
+};
+use ursa_zone_xds::Generator;
+
+use crate::{
+    ads::Ads,
+    envoy::{Envoy, binary},
+    support::{Addresses, MESH, Zone, east, labels as label_map, spiffe_id},
+};
+
+const OUTBOUND: &str = "self_transparentproxy_passthrough_outbound_ipv4";
+
+fn zone(workdir: &str) -> Zone {
+    let mut zone = east(&Addresses::default());
+    zone.put_raw(
+        Kind::Mesh,
+        "",
+        MESH,
+        label_map([("ursa.io/destinations", "on-demand")]),
+        json!({}),
+        None,
+    );
+    let proxying = json!({"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});
+    zone.put_dataplane("web-1", "web", json!({"address": "10.244.0.2", "transparentProxying": proxying}));
+    zone.issue("web-1", "web");
+    let files = Files {
+        workdir: workdir.into(),
+        ..Files::default()
+    };
+    zone.connect("web-1", files);
+    zone
+}
+
+/// Stores the MeshService of a Kubernetes Service, or of a Pod behind a headless one.
+fn put_service(zone: &mut Zone, name: &str, address: &str, is_pod: bool) {
+    let labels = label_map([
+        (labels::DISPLAY_NAME, name),
+        (labels::ORIGIN, "zone"),
+        (labels::ZONE, "east"),
+        (labels::MANAGED_BY, labels::OF_CLUSTER),
+        (HEADLESS, if is_pod { "true" } else { "false" }),
+    ]);
+    let spec = json!({"ports": [{"port": 80, "name": "http", "appProtocol": "http"}], "selector": {}});
+    zone.put_raw(
+        Kind::MeshService,
+        MESH,
+        name,
+        labels,
+        spec,
+        Some(json!({"vips": [{"ip": address}]})),
+    );
+}
+
+fn build(world: &World, asked: &[&str]) -> (ProxySnapshot, Reads) {
+    let asked = asked.iter().map(|address| address.parse().unwrap());
+    let demand = Demand {
+        asked: asked.clone().collect(),
+        released: asked.collect(),
+        ..Demand::default()
+    };
+    let proxy = ProxyId::new(MESH, "web-1");
+    Encoder::default().generate(world, &proxy, Some(&demand), None).unwrap()
+}
+
+fn services(snapshot: &ProxySnapshot) -> Vec<String> {
+    let listeners = snapshot.of(XdsType::Listener).keys().filter_map(|name| name.parse::<Kri>().ok());
+    listeners.map(|kri| kri.name).collect()
+}
+
+/// Returns the ranges that wait, and those that are excepted.
+fn waiting(snapshot: &ProxySnapshot) -> [Vec<String>; 2] {
+    let listener = without_keys(XdsType::Listener, &snapshot.of(XdsType::Listener)[OUTBOUND]).unwrap();
+    let condition = &listener["filterChainMatcher"]["matcherList"]["matchers"][0]["predicate"];
+    let both = &condition["andMatcher"]["predicate"];
+    let within = if both.is_null() { condition } else { &both[0] };
+    [within, &both[1]["notMatcher"]].map(|condition: &Value| {
+        let ranges = condition["singlePredicate"]["customMatch"]["typedConfig"]["cidrRanges"].as_array();
+        let text = |range: &Value| format!("{}/{}", range["addressPrefix"].as_str().unwrap(), range["prefixLen"]);
+        ranges
+            .into_iter()
+            .flatten()
+            .map(text)
+            .filter(|range| !range.starts_with("24"))
+            .collect()
+    })
+}
+
+#[test]
+fn only_addresses_of_the_mesh_wait_until_there_are_many() {
+    let mut zone = zone("/run/web");
+    put_service(&mut zone, "cart", "10.96.3.7", false);
+    put_service(&mut zone, "db-0", "10.244.1.5", true);
+    put_service(&mut zone, "web-1", "10.244.0.2", true);
+    let (snapshot, _) = build(&zone.world(), &[]);
+    assert_eq!(
+        waiting(&snapshot),
+        [vec!["10.96.3.7/32", "10.244.0.2/32", "10.244.1.5/32"], vec!["10.244.0.2/32"]]
+    );
+    assert!(services(&snapshot).is_empty());
+
+    for number in 0..300 {
+        put_service(
+            &mut zone,
+            &format!("s{number}"),
+            &Ipv4Addr::from_bits(0x0a60_0100 + number).to_string(),
+            false,
+        );
+    }
+    let (snapshot, _) = build(&zone.world(), &["10.96.3.7", "10.244.1.5", "10.96.0.1"]);
+    let [ranges, excepted] = waiting(&snapshot);
+    assert_eq!(ranges, ["10.96.0.0/22", "10.244.0.2/32", "10.244.1.5/32"]);
+    assert_eq!(excepted, ["10.96.0.1/32", "10.244.0.2/32"]);
+    assert_eq!(services(&snapshot), ["cart", "db-0"]);
+    assert_eq!(Vec::from_iter(&snapshot.chosen.unwrap().pods), [&Ipv4Addr::new(10, 244, 1, 5)]);
+}
+
+#[test]
+fn a_change_concerns_only_a_sidecar_that_holds_what_it_touches() {
+    let mut zone = zone("/run/web");
+    for number in 0..300 {
+        put_service(
+            &mut zone,
+            &format!("s{number}"),
+            &Ipv4Addr::from_bits(0x0a60_0100 + 2 * number).to_string(),
+            false,
+        );
+    }
+    let (first, asked) = (zone.world(), ["10.96.1.0", "10.96.1.1"]);
+    let (before, reads) = build(&first, &asked);
+    let concerns = |change: &dyn Fn(&mut Zone)| {
+        let mut zone = zone.clone();
+        change(&mut zone);
+        let second = zone.next_world(&first);
+        let versions = |snapshot: &ProxySnapshot| {
+            let resources = snapshot.resources.values().flat_map(|resources| resources.values());
+            (
+                Vec::from_iter(resources.map(|resource| resource.version.clone())),
+                snapshot.names.clone(),
+            )
+        };
+        let is_concerned = second.changes.get(MESH).is_some_and(|changes| reads.is_concerned(changes));
+        assert_eq!(is_concerned, versions(&before) != versions(&build(&second, &asked).0));
+        is_concerned
+    };
+    let permit = |zone: &mut Zone, caller: &str| {
+        let allow = json!([{"spiffeID": {"type": "Exact", "value": spiffe_id("east", caller)}}]);
+        let target = json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "s9"}});
+        zone.put_policy(
+            Kind::MeshTrafficPermission,
+            "s9",
+            json!({"targetRef": target, "rules": [{"default": {"allow": allow}}]}),
+        );
+    };
+    assert!(!concerns(&|zone| put_service(zone, "new", "10.96.1.3", false)));
+    assert!(!concerns(&|zone| zone.delete(Kind::MeshService, "s7")));
+    assert!(!concerns(&|zone| permit(zone, "other")));
+    assert!(!concerns(&|zone| remember(zone, "other", "s9", 100)));
+    assert!(
+        concerns(&|zone| put_service(zone, "new", "10.96.1.1", false)),
+        "at an address that was asked for"
+    );
+    assert!(
+        concerns(&|zone| put_service(zone, "new", "10.96.9.1", false)),
+        "outside of the range"
+    );
+    assert!(concerns(&|zone| put_service(zone, "db-0", "10.244.1.5", true)));
+    assert!(concerns(&|zone| zone.delete(Kind::MeshService, "s0")));
+    assert!(concerns(&|zone| permit(zone, "web")));
+    assert!(concerns(&|zone| remember(zone, "web", "s9", 100)));
+}
+
+fn remember(zone: &mut Zone, workload: &str, service: &str, day: u64) {
+    let calls = Called {
+        workload: WorkloadId {
+            mesh: MESH.into(),
+            name: workload.into(),
+            ..WorkloadId::default()
+        },
+        services: [(format!("kri_msvc_{MESH}_east__{service}_").parse().unwrap(), day)].into(),
+        ..Called::default()
+    };
+    store(called::ops(&zone.world(), &[calls], day, false), zone);
+}
+
+fn store(ops: Vec<Op>, zone: &mut Zone) {
+    ops.into_iter().for_each(|op| zone.apply(op));
+}
+
+#[test]
+fn a_service_is_forgotten_thirty_days_after_its_last_call() {
+    let mut zone = zone("/run/web");
+    put_service(&mut zone, "cart", "10.96.3.7", false);
+    put_service(&mut zone, "stock", "10.96.3.8", false);
+    remember(&mut zone, "web", "cart", 100);
+    remember(&mut zone, "web", "stock", 100);
+    remember(&mut zone, "web", "cart", 110);
+    for (day, expected) in [(130, &["cart", "stock"][..]), (131, &["cart"]), (141, &[])] {
+        store(called::ops(&zone.world(), &[], day, true), &mut zone);
+        assert_eq!(services(&build(&zone.world(), &[]).0), expected, "day {day}");
+    }
+    assert_eq!(zone.view().list(Kind::Config).count(), 0);
+}
+
+#[test]
+fn a_sidecar_with_a_patch_or_a_list_gets_all_that_it_may_call() {
+    let mut patched = zone("/run/web");
+    let remove = json!([{"cluster": {"operation": "Remove", "match": {"name": "nothing"}}}]);
+    patched.put_policy(Kind::MeshProxyPatch, "patch", json!({"default": {"appendModifications": remove}}));
+    let mut listed = zone("/run/web");
+    let proxying = json!({"redirectPortOutbound": 15001, "reachableBackends": {"refs": [{"kind": "MeshService", "name": "backend"}]}});
+    listed.put_dataplane("web-1", "web", json!({"address": "10.244.0.2", "transparentProxying": proxying}));
+    for mut zone in [patched, listed] {
+        let (snapshot, _) = build(&zone.world(), &[]);
+        assert_eq!((services(&snapshot).len(), snapshot.chosen), (2, None));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn envoy_takes_the_waiting_chain_with_each_mode_of_passthrough() {
+    let Some(binary) = binary() else { return };
+    let (dir, ads) = (tempfile::tempdir().unwrap(), Ads::start().await);
+    let mut zone = zone(dir.path().to_str().unwrap());
+    put_service(&mut zone, "cart", "10.96.3.7", false);
+    let matched = json!([{"type": "Domain", "value": "example.com", "port": 443, "protocol": "tls"}]);
+    for conf in [
+        json!({"passthroughMode": "All"}),
+        json!({"passthroughMode": "None"}),
+        json!({"passthroughMode": "Matched", "appendMatch": matched}),
+    ] {
+        zone.put_policy(Kind::MeshPassthrough, "out", json!({"default": conf}));
+        let node = format!("default.{}", conf["passthroughMode"].as_str().unwrap());
+        ads.serve(&node, build(&zone.world(), &["10.96.3.7", "241.0.1.1"]).0);
+        let envoy = Envoy::start(&binary, &node, ads.address);
+        assert_eq!(ads.settled(&node).await, Vec::<String>::new());
+        assert_eq!(envoy.complaints().await, Vec::<String>::new());
+    }
+}

@@ -1,0 +1,191 @@
+//! What each workload of this zone has called, so that its new instances start with those services.
+//!
+//! The zone's store has one Config for each workload. That kind stays in its zone, and older nodes can read it.
+
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
+
+use rpds::HashTrieMapSync;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use ursa_model::{Kind, Kri, Resource, ResourceKey, Timestamp, hash::hashed, kind::config::Config, labels};
+use ursa_state::View;
+
+use crate::changes::{Changes, Topic};
+
+/// A service is forgotten after this many days without a call.
+pub const REMEMBERED_DAYS: u64 = 30;
+/// Most services that are remembered for a workload, and most other addresses. Those with the oldest calls are forgotten first.
+pub const MAX_REMEMBERED: usize = 500;
+/// The start of the names of these Configs.
+const PREFIX: &str = "ursa-called";
+
+/// Days since the Unix epoch. A call is stored at most once a day.
+pub type Day = u64;
+
+/// Returns the day of a time.
+pub fn day(time: Timestamp) -> Day {
+    time.0 / 86_400_000
+}
+
+/// A workload of this zone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WorkloadId {
+    pub mesh: String,
+    pub namespace: String,
+    pub name: String,
+}
+
+impl WorkloadId {
+    pub fn of(dataplane: &Resource) -> Self {
+        Self {
+            mesh: dataplane.mesh().to_owned(),
+            namespace: dataplane.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
+            name: dataplane.workload().to_owned(),
+        }
+    }
+
+    /// The name of the workload's Config.
+    pub fn config_name(&self) -> String {
+        hashed(&self.mesh, PREFIX, &["/", &self.namespace, "/", &self.name])
+    }
+}
+
+/// The calls of one workload, each with the day of the last one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Called {
+    pub workload: WorkloadId,
+    /// Services, by their KRIs without a section.
+    pub services: BTreeMap<Kri, Day>,
+    /// Cluster IPs at which the mesh has no service. Calls to them then need no control plane either.
+    pub addresses: BTreeMap<Ipv4Addr, Day>,
+}
+
+/// A [`Called`] as the text of a Config.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    workload: WorkloadId,
+    services: BTreeMap<String, Day>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    addresses: BTreeMap<Ipv4Addr, Day>,
+}
+
+impl Called {
+    pub fn is_empty(&self) -> bool {
+        self.services.is_empty() && self.addresses.is_empty()
+    }
+
+    /// Adds newer calls.
+    pub fn add(&mut self, mut newer: Self) {
+        self.services.append(&mut newer.services);
+        self.addresses.append(&mut newer.addresses);
+    }
+
+    /// Forgets calls that are older than [`REMEMBERED_DAYS`], and those beyond [`MAX_REMEMBERED`].
+    pub fn forget(&mut self, today: Day) {
+        forget(&mut self.services, today);
+        forget(&mut self.addresses, today);
+    }
+
+    /// Whether [`Self::forget`] would find a call that is too old.
+    pub fn has_expired_calls(&self, today: Day) -> bool {
+        self.services
+            .values()
+            .chain(self.addresses.values())
+            .any(|day| is_expired(*day, today))
+    }
+
+    /// Returns the spec of its Config.
+    pub fn spec(&self) -> Value {
+        let stored = Stored {
+            workload: self.workload.clone(),
+            services: self.services.iter().map(|(kri, day)| (kri.to_string(), *day)).collect(),
+            addresses: self.addresses.clone(),
+        };
+        json!({"config": json!(stored).to_string()})
+    }
+
+    /// Reads a Config. `None` if it is damaged: the workload's calls are then learned again.
+    fn read(config: &Resource) -> Option<Self> {
+        let stored: Stored = serde_json::from_str(&config.spec::<Config>().ok()?.config).ok()?;
+        let services = stored.services.into_iter().filter_map(|(kri, day)| Some((kri.parse().ok()?, day)));
+        Some(Self {
+            workload: stored.workload,
+            services: services.collect(),
+            addresses: stored.addresses,
+        })
+    }
+
+    fn has_same_targets(&self, other: &Self) -> bool {
+        self.services.keys().eq(other.services.keys()) && self.addresses.keys().eq(other.addresses.keys())
+    }
+}
+
+fn is_expired(day: Day, today: Day) -> bool {
+    today.saturating_sub(day) > REMEMBERED_DAYS
+}
+
+fn forget<K: Ord>(calls: &mut BTreeMap<K, Day>, today: Day) {
+    calls.retain(|_, day| !is_expired(*day, today));
+    if calls.len() > MAX_REMEMBERED {
+        let mut all = Vec::from_iter(std::mem::take(calls));
+        all.sort_by_key(|(_, day)| std::cmp::Reverse(*day));
+        calls.extend(all.into_iter().take(MAX_REMEMBERED));
+    }
+}
+
+/// The calls of all workloads, by the names of their Configs. A copy is cheap.
+#[derive(Clone, Debug, Default)]
+pub struct Memory(HashTrieMapSync<Arc<str>, Arc<Called>>);
+
+impl Memory {
+    /// Returns the calls in the Config of this name.
+    pub fn get(&self, config_name: &str) -> Option<&Called> {
+        self.0.get(config_name).map(Arc::as_ref)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Called> {
+        self.0.values().map(Arc::as_ref)
+    }
+
+    /// Reads the Configs with the `touched` names again, or all if that is `None`. A newer day alone is no change for proxies.
+    pub(crate) fn follow(&mut self, view: &View, touched: Option<Vec<Arc<str>>>, changes: &mut BTreeMap<Arc<str>, Changes>) {
+        let all = || {
+            let stored = view.list(Kind::Config).map(|config| config.name().into());
+            stored.chain(self.0.keys().cloned()).collect()
+        };
+        for name in touched.unwrap_or_else(all).into_iter().filter(|name| name.starts_with(PREFIX)) {
+            let key = ResourceKey::new(Kind::Config, "", &name).ok();
+            let after = key.and_then(|key| Called::read(view.get(&key)?)).map(Arc::new);
+            let before = self.0.get(&name);
+            let is_same = before
+                .zip(after.as_ref())
+                .is_some_and(|(before, after)| before.has_same_targets(after));
+            if let Some(called) = before.or(after.as_ref()).filter(|_| !is_same) {
+                let of_mesh = changes.entry(called.workload.mesh.as_str().into()).or_default();
+                of_mesh.topics.insert(Topic::Called(name.clone()));
+            }
+            match after {
+                Some(after) => self.0.insert_mut(name, after),
+                None => drop(self.0.remove_mut(&name)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_calls_are_forgotten_and_the_newest_fit_the_limit() {
+        let kri = |number: u64| format!("kri_msvc_default_east__s{number}_").parse::<Kri>().unwrap();
+        let mut called = Called::default();
+        called.services.extend([(kri(0), 69), (kri(1), 70)]);
+        assert!(!called.has_expired_calls(99) && called.has_expired_calls(100));
+        called.forget(100);
+        assert_eq!(Vec::from_iter(called.services.keys()), [&kri(1)]);
+        called.services.extend((2..502).map(|number| (kri(number), 100)));
+        called.forget(100);
+        assert_eq!((called.services.len(), called.services.get(&kri(1))), (MAX_REMEMBERED, None));
+    }
+}

@@ -1,0 +1,100 @@
+//! Chooses the services of a sidecar that gets them on demand: those that it has asked for, that its workload has called, and whose permissions
+//! name it.
+//!
+//! Invariant: a running Envoy loses no service that exists. It asks only once for an address, so its next call would wait in vain.
+//! Source: Envoy, `addSubscription` in `source/common/upstream/od_cds_api_impl.cc`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
+
+use ursa_model::{Kri, Resource, on_demand::Cause};
+
+use crate::{
+    called::{MAX_REMEMBERED, WorkloadId},
+    changes::Topic,
+    proxy::ProxyId,
+    reads::Reads,
+    world::{MeshWorld, World},
+};
+
+/// What one running Envoy has asked for and has got.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The addresses for which a connection has waited.
+    pub asked: BTreeSet<Ipv4Addr>,
+    /// The addresses whose connections may go on, because Envoy has their listeners or they have no service.
+    pub released: BTreeSet<Ipv4Addr>,
+    /// The services that Envoy has, by their KRIs without a section.
+    pub kept: BTreeSet<Kri>,
+    /// It has asked for too many addresses without a service. Only connections to the exact addresses of services wait from now on.
+    pub scans: bool,
+    /// It has once got all that it may call, and so it keeps that.
+    pub has_all: bool,
+}
+
+/// The services that a sidecar gets on demand.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Chosen {
+    /// By KRI without a section. All of them exist.
+    pub services: BTreeMap<Kri, ChosenService>,
+    /// Addresses that are known to have no service, so that connections to them need not wait.
+    pub vacant: BTreeSet<Ipv4Addr>,
+    /// The Pod addresses among the services. A Pod has other ports too, and calls to those must not need the control plane.
+    pub pods: BTreeSet<Ipv4Addr>,
+}
+
+/// One service that a sidecar gets on demand.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChosenService {
+    pub cause: Cause,
+    /// The names under which Envoy counts calls to it. Routes may lead them to the clusters of other services.
+    pub counted_as: Vec<String>,
+}
+
+impl Demand {
+    /// Chooses the services for the proxy of a Dataplane, and records what the choice depends on.
+    pub fn choose(&self, world: &World, mesh: &MeshWorld, dataplane: &Resource, reads: &mut Reads) -> Chosen {
+        let mut chosen = Chosen::default();
+        let mut wanted: Vec<(Kri, Cause)> = Vec::new();
+        let config = WorkloadId::of(dataplane).config_name();
+        let called = world.memory.get(&config);
+        reads.add(&Topic::Called(config.into()));
+        if self.scans {
+            reads.add(&Topic::AnyDestination);
+        }
+        let remembered = called.into_iter().flat_map(|called| called.addresses.keys());
+        let asked = self.asked.iter().map(|address| (address, Cause::Called));
+        for (address, cause) in asked.chain(remembered.map(|address| (address, Cause::Remembered))) {
+            reads.add(&Topic::Address(*address));
+            match mesh.directory.at(*address) {
+                Some(kri) => wanted.push((kri.clone(), cause)),
+                None if self.scans => {}
+                None => drop(chosen.vacant.insert(*address)),
+            }
+        }
+        let remembered = called.into_iter().flat_map(|called| called.services.keys());
+        wanted.extend(remembered.map(|kri| (kri.clone(), Cause::Remembered)));
+        if let Some(id) = world.spiffe_id(&ProxyId::new(dataplane.mesh(), dataplane.name())) {
+            for target in mesh.permitted.of(&id).take(MAX_REMEMBERED) {
+                reads.looked_for(Some(&target.name));
+                wanted.extend(target.services(&mesh.destinations).map(|kri| (kri, Cause::Permitted)));
+            }
+            reads.add(&Topic::Permitted(id.into()));
+        }
+        wanted.extend(self.kept.iter().map(|kri| (kri.clone(), Cause::Kept)));
+        for (kri, cause) in wanted {
+            if chosen.services.contains_key(&kri) {
+                continue;
+            }
+            reads.looked_for(Some(&kri.name));
+            if let Some(address) = mesh.directory.address(&kri) {
+                chosen.pods.extend(mesh.directory.is_of_pod(address).then_some(address));
+                let counted_as = Vec::new();
+                chosen.services.insert(kri, ChosenService { cause, counted_as });
+            }
+        }
+        chosen
+    }
+}

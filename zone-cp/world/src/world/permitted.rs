@@ -1,0 +1,88 @@
+//! Indexes the MeshTrafficPermissions by the callers that they name, so that a sidecar starts with the services that it is expected to call.
+//!
+//! This is a guess, and it grants nothing. The proxies of other zones are not known here, so a policy is taken to be about the services whose name
+//! is the value of a label in its target. A policy for the whole mesh is about no service.
+
+use std::collections::{BTreeSet, HashMap};
+
+use serde_json::Value;
+use ursa_model::{Kind, Kri, labels};
+use ursa_policy::{Destinations, Policies, Policy};
+
+use crate::changes::Topic;
+
+/// The services that a permission may be about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Target {
+    pub name: String,
+    namespace: Option<String>,
+    zone: Option<String>,
+}
+
+impl Target {
+    /// Returns the KRIs of the services. A MeshMultiZoneService has no namespace or zone that could differ.
+    pub fn services<'a>(&'a self, destinations: &'a Destinations) -> impl Iterator<Item = Kri> + 'a {
+        let fits = |wanted: &Option<String>, found: &String| wanted.as_ref().is_none_or(|wanted| wanted == found);
+        let named = destinations
+            .named(&self.name)
+            .iter()
+            .map(|service| (service.spans_zones(), service.kri()));
+        named.filter_map(move |(spans, kri)| (spans || fits(&self.namespace, &kri.namespace) && fits(&self.zone, &kri.zone)).then_some(kri))
+    }
+}
+
+/// The targets of permissions, by the SPIFFE IDs that they allow.
+#[derive(Debug, Default)]
+pub struct Permitted(HashMap<String, BTreeSet<Target>>);
+
+impl Permitted {
+    pub(super) fn new(policies: &Policies) -> Self {
+        let mut all: HashMap<String, BTreeSet<Target>> = HashMap::new();
+        for policy in policies.of(Kind::MeshTrafficPermission) {
+            let targets = targets(policy);
+            for id in allowed(policy).filter(|_| !targets.is_empty()) {
+                all.entry(id.to_owned()).or_default().extend(targets.iter().cloned());
+            }
+        }
+        Self(all)
+    }
+
+    /// Returns the targets of the permissions that name this SPIFFE ID in full.
+    pub fn of(&self, spiffe_id: &str) -> impl Iterator<Item = &Target> {
+        self.0.get(spiffe_id).into_iter().flatten()
+    }
+
+    /// Returns a topic for each SPIFFE ID whose targets differ.
+    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Topic> + 'a {
+        let ids = self.0.keys().chain(other.0.keys());
+        let changed = ids.filter(|id| self.0.get(*id) != other.0.get(*id));
+        changed.map(|id| Topic::Permitted(id.as_str().into()))
+    }
+}
+
+fn allowed(policy: &Policy) -> impl Iterator<Item = &str> {
+    let lists = policy
+        .rules
+        .iter()
+        .flat_map(|rule| ["allow", "allowWithShadowDeny"].map(|list| rule.conf.get(list)));
+    let callers = lists.flatten().filter_map(Value::as_array).flatten();
+    callers.filter_map(|caller| caller.pointer("/spiffeID/value")?.as_str())
+}
+
+fn targets(policy: &Policy) -> Vec<Target> {
+    let Some(selected) = policy.target.as_ref().and_then(|target| target.labels.as_ref()) else {
+        return Vec::new();
+    };
+    // The policy of an application's namespace selects only proxies there.
+    let is_of_application = policy.resource.label(labels::POLICY_ROLE).is_some_and(|role| role != "system");
+    let home = policy.resource.label(labels::K8S_NAMESPACE).filter(|_| is_of_application);
+    let target = |name: &String| Target {
+        name: name.clone(),
+        namespace: selected.get(labels::K8S_NAMESPACE).cloned().or_else(|| home.map(str::to_owned)),
+        zone: selected.get(labels::ZONE).cloned(),
+    };
+    let names = selected
+        .iter()
+        .filter(|(label, _)| ![labels::K8S_NAMESPACE, labels::ZONE].contains(&label.as_str()));
+    names.map(|(_, name)| target(name)).collect()
+}
