@@ -145,14 +145,14 @@ bench-store: prerequisites ## bench: the store beside the bare disk and etcd, if
 
 # PROXIES=1000,10000 SERVICES=5000 BY_NAME=1 ZONES=100,1000 POLICIES=10000 WATCHERS=1000
 # One connection for each proxy, zone and client that watches. Whether there may be so many is looked at first, because the build takes minutes.
-bench-scale: prerequisites ## bench: control planes with thousands of simulated sidecars, zones and clients | PROXIES=n,n SERVICES=n BY_NAME=1 ZONES=n,n POLICIES=n WATCHERS=n
+bench-scale: prerequisites ## bench: control planes with thousands of simulated sidecars, zones and clients | PROXIES=n,n SERVICES=n,n BY_NAME=1 ZONES=n,n POLICIES=n WATCHERS=n
 	@need=$$(( $$(tr , '\n' <<< "$(or $(PROXIES),10000),$(or $(ZONES),1000),$(or $(WATCHERS),1000)" | sort -n | tail -1) + 300 )); may=$$(ulimit -Hn); \
 	  [ "$$may" = unlimited ] || [ "$$may" -ge "$$need" ] || { echo "make bench-scale needs $$need file descriptors, and at most $$may are allowed here:" \
 	  "raise nofile in /etc/security/limits.conf (of a container: --ulimit nofile=$$need), or take fewer: PROXIES=1000 ZONES=100"; exit 1; }
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin bench
 	@ulimit -Sn hard; failed=0; \
-	  $(TARGET)/release/bench scale proxies --out $(TARGET)/bench $(if $(PROXIES),--proxies $(PROXIES)) $(if $(SERVICES),--services $(SERVICES)) \
-	    $(if $(filter-out 0,$(BY_NAME)),--by-name) || failed=1; \
+	  $(TARGET)/release/bench scale proxies --out $(TARGET)/bench $(if $(PROXIES),--proxies $(PROXIES)) \
+	    $(if $(filter-out 0,$(BY_NAME)),--by-name $(if $(SERVICES),,--services 20 --services 5000)) $(if $(SERVICES),--services $(SERVICES)) || failed=1; \
 	  $(TARGET)/release/bench scale zones --out $(TARGET)/bench $(if $(ZONES),--zones $(ZONES)) $(if $(POLICIES),--policies $(POLICIES)) || failed=1; \
 	  $(TARGET)/release/bench scale watchers --out $(TARGET)/bench $(if $(WATCHERS),--watchers $(WATCHERS)) || failed=1; \
 	  exit $$failed
@@ -184,8 +184,8 @@ bench-clouds: prerequisites envoy ## bench: writes, fail-over and calls at round
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
 	@exec $(TARGET)/release/bench scale clouds --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ROUND_TRIPS),--round-trips $(ROUND_TRIPS))
 
-bench-start: prerequisites envoy ## bench: the start time of an Envoy with 20, 200 and 1,000 services
-	$(CARGO) build --locked --bin zone-cp
+bench-start: prerequisites envoy ## bench: memory, start and first calls of a real sidecar among 20, 1,000 and 5,000 services
+	$(CARGO) build --locked --bin zone-cp --bin dataplane
 	@ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --lib -- --ignored --nocapture start_of_an_envoy
 
 # PROFILE=debug for tests: minutes less to build, larger and slower.

@@ -50,13 +50,13 @@ enum Scale {
         /// Numbers of sidecars, measured one after another
         #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [1000, 10_000])]
         proxies: Vec<usize>,
-        /// Number of services that the sidecars belong to and call
-        #[arg(long, value_name = "N", default_value_t = 5000)]
-        services: usize,
+        /// Numbers of services that the sidecars belong to and call, measured one after another
+        #[arg(long, value_name = "N,N", value_delimiter = ',', default_values_t = [5000])]
+        services: Vec<usize>,
         /// Number of changes of each kind
         #[arg(long, value_name = "N", default_value_t = 5)]
         rounds: usize,
-        /// Let every sidecar call every service by name. Otherwise each sidecar lists five services
+        /// Let every sidecar call ten services by name, and get them on demand. Otherwise each lists five
         #[arg(long)]
         by_name: bool,
     },

@@ -18,7 +18,8 @@ pub const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 pub const ENDPOINT: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 /// Type URL of secrets: certificates and trusted CAs.
 pub const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
-const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
+/// Type URL of listeners.
+pub const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 const ROUTE: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
 
 /// All types, in the order in which an Envoy requests them.
@@ -73,6 +74,8 @@ pub struct Envoy {
     held: BTreeMap<&'static str, TypeState>,
     /// What each cluster and listener refers to.
     references: BTreeMap<(&'static str, Box<str>), Arc<References>>,
+    /// The clusters that it has asked for on demand.
+    on_demand: BTreeSet<Box<str>>,
 }
 
 impl Envoy {
@@ -83,6 +86,7 @@ impl Envoy {
             known,
             held: TYPES.into_iter().map(|kind| (kind, TypeState::default())).collect(),
             references: BTreeMap::new(),
+            on_demand: BTreeSet::new(),
         }
     }
 
@@ -91,7 +95,10 @@ impl Envoy {
         let mut node = Some(node);
         let mut requests = Vec::new();
         for kind in TYPES {
-            let wanted = self.wanted(kind);
+            let mut wanted = self.wanted(kind);
+            if kind == CLUSTER && !self.on_demand.is_empty() {
+                wanted.extend(self.on_demand.iter().cloned().chain(["*".into()]));
+            }
             let is_due = match kind {
                 CLUSTER => true,
                 LISTENER => self.has_clusters(),
@@ -144,7 +151,25 @@ impl Envoy {
     /// Whether the Envoy has every resource that it needs.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        TYPES.into_iter().all(|kind| self.has_all(kind))
+        TYPES.into_iter().all(|kind| self.has_all(kind)) && self.on_demand.iter().all(|name| self.has(CLUSTER, name))
+    }
+
+    /// Whether the Envoy has the resource of this type and name.
+    #[must_use]
+    pub fn has(&self, kind: &str, name: &str) -> bool {
+        let versions = self.held.get(kind).and_then(|held| held.versions.as_ref());
+        versions.is_some_and(|versions| versions.contains_key(name))
+    }
+
+    /// Returns the request that a first connection to this address causes.
+    pub fn ask_for(&mut self, address: &str) -> DeltaDiscoveryRequest {
+        let name = format!("wanted:{address}");
+        self.on_demand.insert(name.as_str().into());
+        DeltaDiscoveryRequest {
+            type_url: CLUSTER.to_owned(),
+            resource_names_subscribe: vec![name],
+            ..DeltaDiscoveryRequest::default()
+        }
     }
 
     /// Whether the Envoy has all clusters and what they refer to, so that it can request listeners.

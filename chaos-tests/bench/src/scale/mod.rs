@@ -6,7 +6,7 @@
 //! - [`proxies`]: a zone control plane with many sidecars; [`zones`]: a global control plane with many zones
 //! - [`watchers`]: a global control plane with many clients that watch a list
 //! - [`growth`]: a quick check that a single change costs no more in a larger zone
-//! - [`start`]: how long a real Envoy takes to start with many services
+//! - [`start`]: what a real sidecar costs among many services
 //! - [`traffic`]: the cost of counting calls, and how exact and fresh the numbers are
 //! - [`calls`]: what a call from zone to zone costs, with real Envoys
 //! - [`clouds`]: what distance between nodes and zones costs
@@ -69,7 +69,7 @@ pub enum Part {
     Growth,
     /// The comparison with Kuma ([`cost`]).
     Cost(cost::Options),
-    /// The start time of an Envoy with many services ([`start`]).
+    /// The cost of a sidecar among many services ([`start`]).
     Start(start::Options),
     /// The cost of counting calls ([`traffic`]).
     Traffic(traffic::Options),

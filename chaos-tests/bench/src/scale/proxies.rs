@@ -39,11 +39,11 @@ const REASONS: usize = 5;
 pub struct Options {
     /// Numbers of proxies, one after another, each with a control plane of its own.
     pub proxies: Vec<usize>,
-    /// Services.
-    pub services: usize,
+    /// Numbers of services, each measured with each number of proxies and compared with the first.
+    pub services: Vec<usize>,
     /// Changes of each kind.
     pub rounds: usize,
-    /// Every proxy may call every service by its name; otherwise each names five.
+    /// Every proxy calls ten services by name, and gets them on demand; otherwise each lists five.
     pub by_name: bool,
 }
 
@@ -74,22 +74,38 @@ pub fn tell_problems(sidecars: &Sidecars, zone_cp: &ControlPlane, report: &mut R
 /// # Errors
 /// If a control plane does not start, or ends.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
-    let size = |proxies: &usize| Size {
+    let size = |(proxies, services): (&usize, &usize)| Size {
         proxies: *proxies,
-        services: options.services,
+        services: *services,
         callers: CALLERS.min(*proxies),
         by_name: options.by_name,
     };
-    let sizes: Vec<Size> = options.proxies.iter().map(size).collect();
+    let pairs = options
+        .proxies
+        .iter()
+        .flat_map(|proxies| std::iter::repeat(proxies).zip(&options.services));
+    let sizes: Vec<Size> = pairs.map(size).collect();
     // Validate all sizes first, because each measurement takes minutes.
     sizes.iter().try_for_each(Size::check)?;
+    let mut first: BTreeMap<usize, (usize, Value)> = BTreeMap::new();
     for size in sizes {
-        let calls = if size.by_name { ", all called by name" } else { "" };
+        let calls = if size.by_name { ", called by name" } else { "" };
         let title = format!("{} proxies, {} services{calls}", size.proxies, size.services);
-        let figures = Run::start(bin, &data.join(size.proxies.to_string()), size, title.clone(), report)
-            .await?
-            .all(options.rounds)
-            .await?;
+        let figures = Run::start(
+            bin,
+            &data.join(format!("{}-{}", size.proxies, size.services)),
+            size,
+            title.clone(),
+            report,
+        )
+        .await?
+        .all(options.rounds)
+        .await?;
+        let (services, base) = first.entry(size.proxies).or_insert_with(|| (size.services, figures.clone()));
+        for what in ["joined", "a policy for all"].into_iter().filter(|_| *services != size.services) {
+            let [now, base] = [&figures, &*base].map(|figures| figures[what]["cpu_s"].as_f64().unwrap_or(f64::NAN));
+            report.fact(&format!("{what}: CPU against {services} services"), format!("{:.2}", now / base));
+        }
         report.about(&title, figures);
     }
     Ok(())

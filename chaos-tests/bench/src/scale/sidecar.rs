@@ -21,9 +21,10 @@ use ursa_harness::times::Times;
 use ursa_proto::discovery::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 
 use super::bootstrap::Bootstrap;
-use super::envoy::{CLUSTER, ENDPOINT, Envoy, Known, SECRET};
+use super::envoy::{CLUSTER, ENDPOINT, Envoy, Known, LISTENER, SECRET};
 use super::grpc;
 use super::process::{ControlPlane, MESH};
+use super::topology::{ZONE, hostname, service_name};
 
 /// Capacity of the request queue: one request for each type, plus those that one response causes.
 const REQUESTS: usize = 16;
@@ -136,6 +137,8 @@ pub struct Sidecar {
     token: String,
     /// Its Dataplane, JSON.
     dataplane: String,
+    /// The services that its application calls by name.
+    called: Vec<usize>,
     progress: Mutex<Progress>,
 }
 
@@ -148,8 +151,15 @@ impl Sidecar {
             name,
             token,
             dataplane,
+            called: Vec::new(),
             progress: Mutex::default(),
         }
+    }
+
+    /// Lets the sidecar get its destinations on demand. Its configuration is complete only when it has these services.
+    #[must_use]
+    pub fn calling(self, called: Vec<usize>) -> Self {
+        Self { called, ..self }
     }
 
     /// Returns the sidecar's current progress.
@@ -234,11 +244,32 @@ impl Sidecar {
             "workdir": format!("/tmp/{}", self.name),
             "readinessPort": port::READINESS,
         });
+        if !self.called.is_empty() {
+            request["features"] = json!(["feature-destinations-on-demand"]);
+        }
         if let Some(ca) = &self.shared.ca {
             request["caCert"] = ca.as_str().into();
         }
         let answer = self.shared.bootstraps.post("/bootstrap", &request).await.and_then(Answer::success);
         Bootstrap::parse(&answer.context("bootstrap")?.text())
+    }
+
+    /// Resolves the names of the called services that the Envoy lacks, and returns their addresses.
+    async fn lacking(&self, envoy: &Envoy) -> anyhow::Result<Vec<String>> {
+        let (api, mut addresses) = (self.shared.bootstraps.fork().with_mode(Mode::KeptAlive), Vec::new());
+        let is_there = |service: usize| envoy.has(LISTENER, &format!("kri_msvc_{MESH}_{ZONE}__{}_http", service_name(service)));
+        for service in self.called.iter().copied().filter(|service| !is_there(*service)) {
+            let request = json!({"mesh": MESH, "name": self.name, "dataplaneToken": self.token, "hostname": hostname(service)});
+            // The service may be that of a sidecar which has not joined yet.
+            loop {
+                let answer: Value = api.post("/names/lookup", &request).await.and_then(Answer::success)?.json()?;
+                match answer["records"][0]["ips"][0].as_str() {
+                    Some(address) => break addresses.push(address.to_owned()),
+                    None => pause_until(Instant::now() + AGAIN).await,
+                }
+            }
+        }
+        Ok(addresses)
     }
 
     /// One connection with its stream. Returns when the control plane ends it.
@@ -262,9 +293,16 @@ impl Sidecar {
             .await
             .map_err(|status| ended(&status))?
             .into_inner();
+        let mut has_called = self.called.is_empty();
         while let Some(response) = responses.message().await.map_err(|status| ended(&status))? {
             for request in envoy.take(&response)? {
                 requests.send(request).await?;
+            }
+            if !has_called && envoy.is_complete() {
+                has_called = true;
+                for address in self.lacking(envoy).await? {
+                    requests.send(envoy.ask_for(&address)).await?;
+                }
             }
             let now = Instant::now();
             let mut progress = self.progress.lock();

@@ -125,7 +125,8 @@ impl Sidecars {
             let claims = json!({"mesh": MESH, "name": name, "workload": service_name(service), "validFor": "24h"});
             let token = token(api, "dataplane", &claims).await?;
             let dataplane = dataplane(&self.zone, &name, n, service, size.named_by(n).as_ref().map(<[_; _]>::as_slice));
-            anyhow::Ok(Arc::new(Sidecar::new(self.shared.clone(), name, token, dataplane.to_string())))
+            let sidecar = Sidecar::new(self.shared.clone(), name, token, dataplane.to_string());
+            anyhow::Ok(Arc::new(sidecar.calling(size.called_by_name(n))))
         };
         let new = zone_cp.each(size.proxies.saturating_sub(have), make).await?;
         self.all.extend(new);

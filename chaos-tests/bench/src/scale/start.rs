@@ -1,123 +1,207 @@
-//! Measures the time and CPU that an Envoy needs to start in a mesh with many services. Each service gives it 250 metrics:
-//! `zone-cp/server/src/dp/bootstrap/stats_tags.rs` says what makes their names slow.
+//! Measures a real sidecar that calls ten services by name, in meshes of several sizes: its memory, its start, and its first calls.
 //!
-//! The result is the time until the Envoy is ready for traffic, for each number of services.
-//! The Envoy is started as `dataplane` starts it, with the bootstrap that the control plane gives, and may call every service by name.
+//! It needs a network namespace of its own, in which it redirects the virtual IPs. The ten services have real sidecars too, with mutual TLS, and
+//! one server in this process is the application behind them all.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use axum::Router;
+use futures::future::try_join_all;
+use nix::sys::signal::Signal;
 use serde_json::json;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
-use ursa_harness::client::{Answer, Api, Mode, Target};
-use ursa_harness::envoy_admin::SOCKET;
+use ursa_harness::client::{Answer, Api, Target};
 use ursa_harness::mesh::topology::port;
-use ursa_harness::processes::Spec;
 use ursa_harness::processes::wait::{Poll, wait_until};
-use ursa_harness::report::Report;
+use ursa_harness::report::{Report, milliseconds};
+use ursa_harness::times::Times;
+use ursa_test_kit::redirected::{redirect_virtual_ips, resolve};
 
-use super::process::{ControlPlane, MESH, token};
+use super::process::{ControlPlane, MESH, put};
 use super::proxies;
-use super::sidecars::Sidecars;
-use super::topology::{Size, ZONE, dataplane, service_name};
-use crate::store::usage::Usage;
+use super::topology::{CALLED_BY_NAME, REDIRECTED, ZONE, dataplane, hostname};
+use super::traffic::caller::{all_ran, pids, sidecar};
+use crate::store::usage::own_memory;
 
-/// The name of the Envoy's Dataplane and process.
-const NAME: &str = "measured";
-/// Time limit for the services to appear, and for the Envoy to be ready.
+/// Time limit for the services to appear, and for a sidecar to be ready.
 const LIMIT: Duration = Duration::from_secs(300);
 /// Poll interval.
-const STEP: Duration = Duration::from_millis(10);
+const STEP: Duration = Duration::from_millis(50);
+const RESOLVER: u16 = 15053;
+/// Starts of a sidecar whose workload has made its calls. The best one counts.
+const STARTS: usize = 5;
 
 /// What to measure.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Numbers of services, measured one after another; at least 2 each.
+    /// Numbers of services, measured one after another and compared with the first; more than ten each.
     pub services: Vec<usize>,
     /// The Envoy binary.
     pub envoy: PathBuf,
 }
 
-/// Measures the start with each number of services.
+/// What a sidecar and its Envoy need together.
+#[derive(Clone, Copy, Debug)]
+struct Cost {
+    /// Processor seconds until it was ready.
+    cpu_s: f64,
+    /// Its own memory after the calls, in MiB.
+    mib: f64,
+}
+
+/// One mesh, in which sidecars start one after another.
+struct Mesh<'a> {
+    zone_cp: ControlPlane,
+    bin: &'a Path,
+    envoy: &'a Path,
+    started: usize,
+}
+
+/// Measures with each number of services.
 ///
 /// # Errors
-/// If the control plane or the Envoy does not start.
+/// If the control plane or a sidecar does not start, or a call fails.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+    redirect_virtual_ips(REDIRECTED);
+    let listener = TcpListener::bind(("0.0.0.0", port::APPLICATION)).await?;
+    let mut server = JoinSet::new();
+    server.spawn(async { axum::serve(listener, Router::new().fallback(async || "ok")).await });
+    let mut smallest = None;
     for services in &options.services {
-        report.step(&format!("An Envoy that may call {services} services"));
-        let zone_cp = proxies::start(bin, &data.join(services.to_string())).await?;
-        let size = Size {
-            proxies: 0,
-            services: *services,
-            callers: 0,
-            by_name: true,
+        report.step(&format!("A sidecar that calls {CALLED_BY_NAME} of {services} services"));
+        let mut mesh = Mesh {
+            zone_cp: start_zone(bin, &options.envoy, &data.join(services.to_string()), *services).await?,
+            bin,
+            envoy: &options.envoy,
+            started: 0,
         };
-        size.check()?;
-        Sidecars::new(&zone_cp)?.prepare(&zone_cp, size).await?;
-        wait_until("all services", LIMIT, STEP, async || {
-            let list = zone_cp.api().get_json(&format!("/meshes/{MESH}/meshservices?size=1")).await?;
-            let total = list["total"].as_u64().unwrap_or_default();
-            anyhow::Ok(Poll::when(total >= *services as u64, (), || format!("{total} are there")))
-        })
-        .await?;
-        measure(options, &zone_cp, *services, report).await?;
+        mesh.first_calls(report).await?;
+        let mut cost = mesh.cost().await?;
+        for _ in 1..STARTS {
+            let next = mesh.cost().await?;
+            (cost.cpu_s, cost.mib) = (cost.cpu_s.min(next.cpu_s), cost.mib.min(next.mib));
+        }
+        let labels = json!({"type": "Mesh", "name": MESH, "labels": {"ursa.io/destinations": "all"}});
+        put(mesh.zone_cp.api(), &format!("/meshes/{MESH}"), &labels).await?;
+        let with_all = mesh.cost().await?;
+        for (what, Cost { cpu_s, mib }) in [("on demand", cost), ("with all services", with_all)] {
+            report.fact(what, format!("{mib:.1} MiB, {cpu_s:.2} s of processor time until it is ready"));
+            report.about(&format!("{what}, {services} services"), json!({"mib": mib, "cpu_s": cpu_s}));
+        }
+        let (fewest, base) = *smallest.get_or_insert((services, cost));
+        for (what, ratio, limit) in [
+            ("memory", cost.mib / base.mib, 1.3),
+            ("processor time", cost.cpu_s / base.cpu_s, 1.5),
+        ] {
+            report.check(
+                &format!("at most {limit} times the {what} among {fewest}"),
+                ratio <= limit,
+                format!("{ratio:.2}"),
+            );
+        }
     }
     Ok(())
 }
 
-async fn measure(options: &Options, zone_cp: &ControlPlane, services: usize, report: &mut Report) -> anyhow::Result<()> {
-    let dir = zone_cp.fleet().dir();
-    let config = dir.join("bootstrap.json");
-    std::fs::write(&config, bootstrap(zone_cp, dir).await?).with_context(|| format!("cannot write {}", config.display()))?;
-    let began = Instant::now();
-    let envoy = Spec::new(NAME, &options.envoy)
-        .opt("--config-path", config.display())
-        .opt("--concurrency", 2)
-        .arg("--disable-hot-restart");
-    zone_cp.fleet().start(envoy)?;
-    let pids = zone_cp.fleet().pids();
-    let (_, pid) = pids.iter().find(|(name, _)| name == NAME).context("the Envoy was not started")?;
-    let admin = Api::new(Target::Unix(dir.join(SOCKET))).with_mode(Mode::NewConnection);
-    wait_until("the Envoy to be ready", LIMIT, STEP, async || {
-        let ready = admin.get("/ready").await.and_then(Answer::success);
-        let why = || format!("see {}", zone_cp.fleet().log(NAME).display());
-        anyhow::Ok(Poll::when(ready.is_ok(), (), why))
+async fn start_zone(bin: &Path, envoy: &Path, data: &Path, services: usize) -> anyhow::Result<ControlPlane> {
+    let zone_cp = proxies::start(bin, data).await?;
+    let allow = json!([{"spiffeID": {"type": "Prefix", "value": format!("spiffe://{MESH}")}}]);
+    let permission =
+        json!({"type": "MeshTrafficPermission", "mesh": MESH, "name": "all", "spec": {"rules": [{"default": {"allow": allow}}]}});
+    put(zone_cp.api(), &format!("/meshes/{MESH}/meshtrafficpermissions/all"), &permission).await?;
+    for (n, readiness) in (0..CALLED_BY_NAME).zip(port::READINESS + 1..) {
+        let name = format!("called-{n}");
+        let own = dataplane(ZONE, &name, n + 1, n, Some(&[]));
+        zone_cp.fleet().start(sidecar(&zone_cp, &own, readiness, bin, envoy).await?)?;
+        zone_cp.fleet().wait_ready(&name, LIMIT).await?;
+    }
+    let store = async |api: &Api, n: usize| {
+        let n = CALLED_BY_NAME + n;
+        let name = format!("still-{n}");
+        put(
+            api,
+            &format!("/meshes/{MESH}/dataplanes/{name}"),
+            &dataplane(ZONE, &name, n + 1, n, Some(&[])),
+        )
+        .await
+    };
+    zone_cp.each(services.saturating_sub(CALLED_BY_NAME), store).await?;
+    wait_until("all services", LIMIT, STEP, async || {
+        let list = zone_cp.api().get_json(&format!("/meshes/{MESH}/meshservices?size=1")).await?;
+        let total = list["total"].as_u64().unwrap_or_default();
+        anyhow::Ok(Poll::when(total >= services as u64, (), || format!("{total} are there")))
     })
     .await?;
-    let (took, cpu_s) = (began.elapsed(), Usage::of(*pid)?.cpu_s);
-    let metrics = admin.get("/stats").await.and_then(Answer::success)?.text();
-    let clusters = metrics
-        .lines()
-        .find_map(|line| line.strip_prefix("cluster_manager.active_clusters: "));
-    let clusters: usize = clusters.and_then(|count| count.parse().ok()).unwrap_or_default();
-    report.check(
-        &format!("it knows {services} services"),
-        clusters >= services,
-        format!("{clusters} clusters"),
-    );
-    report.did("until it was ready", took);
-    let metrics = metrics.lines().count();
-    report.fact("processor time until then", format!("{cpu_s:.2} s, with {metrics} metrics"));
-    report.about(
-        &format!("with {services} services"),
-        json!({"cpu_s": cpu_s, "ready_s": took.as_secs_f64(), "metrics": metrics}),
-    );
-    Ok(())
+    Ok(zone_cp)
 }
 
-/// The configuration that the control plane gives to a new proxy.
-async fn bootstrap(zone_cp: &ControlPlane, dir: &Path) -> anyhow::Result<String> {
-    let workload = service_name(1);
-    let claims = json!({"mesh": MESH, "name": NAME, "workload": workload, "validFor": "1h"});
-    let request = json!({
-        "mesh": MESH, "name": NAME, "proxyType": "dataplane",
-        "dataplaneToken": token(zone_cp.api(), "dataplane", &claims).await?,
-        "dataplaneResource": dataplane(ZONE, NAME, 0, 1, None).to_string(),
-        "workdir": dir, "readinessPort": port::READINESS,
-    });
-    let target = Target::Tls((zone_cp.ip, port::DP_SERVER).into(), zone_cp.trust.of_many("http/1.1"));
-    let answer = Api::new(target).post("/bootstrap", &request).await.and_then(Answer::success);
-    Ok(answer.context("bootstrap")?.text())
+/// Resolves a service's name and calls it over a new connection. Returns how long both took.
+async fn call(service: usize) -> anyhow::Result<Duration> {
+    let began = Instant::now();
+    let address = resolve(RESOLVER, hostname(service)).await.map_err(anyhow::Error::msg)?;
+    let answer = Api::new(Target::Tcp((address, port::INBOUND).into())).get("/").await;
+    answer.and_then(Answer::success).with_context(|| hostname(service))?;
+    Ok(began.elapsed())
+}
+
+impl Mesh<'_> {
+    /// Starts another instance of the calling workload, and returns its name once it is ready.
+    async fn start_sidecar(&mut self) -> anyhow::Result<String> {
+        self.started += 1;
+        let name = format!("measured-{}", self.started);
+        let mut own = dataplane(ZONE, &name, 0, 0, None);
+        (own["labels"]["kuma.io/workload"], own["networking"]["inbound"]) = (json!("measured"), json!([]));
+        let spec = sidecar(&self.zone_cp, &own, port::READINESS, self.bin, self.envoy).await?;
+        self.zone_cp.fleet().start(spec.arg("--dns-enabled"))?;
+        self.zone_cp.fleet().wait_ready(&name, LIMIT).await?;
+        Ok(name)
+    }
+
+    async fn stop_sidecar(&self, name: &str) -> anyhow::Result<()> {
+        self.zone_cp.fleet().signal(name, Signal::SIGKILL)?;
+        self.zone_cp.fleet().wait_gone(name, LIMIT).await.map(drop)
+    }
+
+    /// Measures the calls of the workload's first instance.
+    async fn first_calls(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        let name = self.start_sidecar().await?;
+        let (mut first, mut later) = (Times::default(), Times::default());
+        for service in 1..CALLED_BY_NAME {
+            first.record(call(service).await?);
+            later.record(call(service).await?);
+        }
+        let at_once = try_join_all((0..50).map(|_| call(0))).await?;
+        let [median, longest, later] = [first.quantile(0.5), first.max(), later.quantile(0.5)];
+        let detail = format!(
+            "{}, at most {}; a later one {}",
+            milliseconds(median),
+            milliseconds(longest),
+            milliseconds(later)
+        );
+        report.check(
+            "a first call takes at most 50 ms longer",
+            longest <= later + Duration::from_millis(50),
+            detail,
+        );
+        report.fact(
+            "the last of fifty first calls at once",
+            milliseconds(at_once.into_iter().max().unwrap_or_default()),
+        );
+        self.stop_sidecar(&name).await
+    }
+
+    async fn cost(&mut self) -> anyhow::Result<Cost> {
+        let name = self.start_sidecar().await?;
+        let (launcher, envoy) = pids(&self.zone_cp, &name)?;
+        let cpu_s = all_ran(launcher)? + all_ran(envoy)?;
+        try_join_all((0..CALLED_BY_NAME).map(call)).await?;
+        let mib = (own_memory(launcher)? + own_memory(envoy)?) as f64 / f64::from(1 << 20);
+        self.stop_sidecar(&name).await?;
+        Ok(Cost { cpu_s, mib })
+    }
 }
 
 #[cfg(test)]
@@ -127,15 +211,16 @@ mod tests {
 
     /// The measurement itself; `docs/reference/benchmarks.md` has the command.
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "it measures, and needs Envoy and the built zone-cp"]
+    #[ignore = "it measures, and needs Envoy and the built zone-cp and dataplane"]
     async fn start_of_an_envoy() {
+        ursa_test_kit::network::isolate();
         let envoy = ursa_test_kit::envoy::find().expect("an Envoy");
         // This program is in the folder `deps` of the built programs.
         let here = std::env::current_exe().unwrap();
         let bin = here.ancestors().nth(2).unwrap().to_owned();
         let out = bin.with_file_name("bench");
         let options = Options {
-            services: vec![20, 200, 1000],
+            services: vec![20, 1000, 5000],
             envoy,
         };
         assert!(run(&Part::Start(options), &Places { out, bin }).await.unwrap());

@@ -1,6 +1,6 @@
 //! The services and sidecars of the simulated zone, and which services each sidecar calls.
 //!
-//! Every sidecar belongs to one service and calls five. Service 0 is the one whose endpoints change. Its instances are not connected, and it has a
+//! Every sidecar belongs to one service and calls five, or ten by name. Service 0 is the one whose endpoints change. Its instances are not connected, and it has a
 //! fixed number of callers in a zone of any size. The other services and the calls are spread evenly over the sidecars.
 use std::net::Ipv4Addr;
 
@@ -13,12 +13,14 @@ use super::process::MESH;
 pub const ZONE: &str = "scale";
 /// Services that a sidecar calls.
 const OUTBOUNDS: usize = 5;
+/// Services that a sidecar calls by name.
+pub const CALLED_BY_NAME: usize = 10;
 /// Instances of service 0 that stay.
 pub const INSTANCES: usize = 10;
 /// The first address. Nobody listens there.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// The redirect port for applications that call by name.
-const REDIRECTED: u16 = 15001;
+pub const REDIRECTED: u16 = 15001;
 /// The most Dataplanes with an address of their own, in 127.1.0.0/16.
 pub const MOST: usize = 65_000;
 
@@ -31,7 +33,7 @@ pub struct Size {
     pub services: usize,
     /// Sidecars that call service 0: the first ones.
     pub callers: usize,
-    /// Every sidecar may call every service by name, and names none itself.
+    /// Every sidecar calls by name, and gets its destinations on demand.
     pub by_name: bool,
 }
 
@@ -65,6 +67,16 @@ impl Size {
         (!self.by_name).then(|| self.called_by(proxy))
     }
 
+    /// Returns the services that a sidecar calls by name. The instances of a service call the same ones, except service 0.
+    #[must_use]
+    pub fn called_by_name(&self, proxy: usize) -> Vec<usize> {
+        let called = |n: usize| match n {
+            0 if proxy < self.callers => 0,
+            n => 1 + (self.service_of(proxy) * CALLED_BY_NAME + n) % (self.services - 1),
+        };
+        (0..CALLED_BY_NAME).filter(|_| self.by_name).map(called).collect()
+    }
+
     fn called_by(&self, proxy: usize) -> [usize; OUTBOUNDS] {
         let mut called = std::array::from_fn(|n| 1 + (proxy * OUTBOUNDS + n) % (self.services - 1));
         if proxy < self.callers {
@@ -84,6 +96,12 @@ impl Size {
 #[must_use]
 pub fn service_name(service: usize) -> String {
     format!("svc-{service}")
+}
+
+/// Returns the name by which applications call a service of their zone.
+#[must_use]
+pub fn hostname(service: usize) -> String {
+    format!("{}.svc.mesh.local", service_name(service))
 }
 
 /// A Dataplane of a service that calls others of its zone; `None`: all, by name. `number` gives its address.

@@ -61,8 +61,20 @@ impl Usage {
 /// # Errors
 /// If it is gone.
 pub fn proportional(pid: i32) -> anyhow::Result<u64> {
+    rollup(pid, "Pss:")
+}
+
+/// Returns the memory of a process in bytes that no other can share: its heap and stacks, without its program's file.
+///
+/// # Errors
+/// If it is gone.
+pub fn own_memory(pid: i32) -> anyhow::Result<u64> {
+    rollup(pid, "Anonymous:")
+}
+
+fn rollup(pid: i32, field: &str) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).with_context(|| format!("process {pid} is gone"))?;
-    let line = text.lines().find_map(|line| line.strip_prefix("Pss:"));
+    let line = text.lines().find_map(|line| line.strip_prefix(field));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
     Ok(kib.with_context(|| format!("/proc/{pid}/smaps_rollup is not as expected"))? * 1024)
 }

@@ -134,7 +134,10 @@ impl Caller {
 }
 
 /// Seconds that all threads of a process have run.
-fn all_ran(process: i32) -> anyhow::Result<f64> {
+///
+/// # Errors
+/// If it has ended.
+pub fn all_ran(process: i32) -> anyhow::Result<f64> {
     let threads = std::fs::read_dir(format!("/proc/{process}/task"))?;
     // A thread may end meanwhile.
     threads.map(|thread| Ok(ran(&thread?.path()).unwrap_or(0.0))).sum()
