@@ -5,11 +5,11 @@ use std::net::Ipv4Addr;
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, labels};
 use ursa_state::Op;
+use ursa_zone_cp::{derive::called, inspection::without_keys};
 use ursa_zone_envoy::{
     Encoder,
     snapshot::{ProxySnapshot, XdsType},
 };
-use ursa_zone_server::{derive::called, inspection::without_keys};
 use ursa_zone_world::{
     called::{Called, WorkloadId},
     demand::Demand,
