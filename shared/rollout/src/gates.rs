@@ -19,6 +19,8 @@ const EVIDENCE: f64 = 10.0;
 const SUSPICION: (f64, f64) = (0.10, 3.0);
 /// Minimum number of bad calls for a finding.
 const LEAST_BAD: f64 = 5.0;
+/// Calls that must be quick to show that slow ones were a brief stall.
+const LEAST_QUICK: f64 = 20.0;
 /// Calls that a baseline needs.
 const LEAST_BASELINE: u64 = 10;
 /// Without a baseline, calls are compared with this many assumed good calls.
@@ -265,20 +267,7 @@ pub struct Comparison<'a> {
 impl Comparison<'_> {
     /// Returns what got worse according to `gates`. Findings that blame the rollout come first, then single edges, then those with the most evidence.
     pub fn findings(&self, gates: &BTreeSet<Gate>) -> Vec<Finding> {
-        // A route may send calls to a service that had none. Compare those with all earlier calls of the same caller.
-        let mut by_caller: BTreeMap<&Caller, Counts> = BTreeMap::new();
-        for (edge, counts) in self
-            .before
-            .wave
-            .edges
-            .iter()
-            .filter(|(edge, _)| self.scope.of_caller(edge).has_changes())
-        {
-            by_caller
-                .entry(&edge.from)
-                .or_default()
-                .add_calls(self.before.of(edge).unwrap_or(counts));
-        }
+        let by_caller = self.baselines_of_callers();
         let mut findings = Vec::new();
         let slow = [SLOW_TAIL, SLOW_TYPICAL].map(Measure::Slow);
         for measure in [Measure::Failed, Measure::Refused, Measure::Inconclusive].into_iter().chain(slow) {
@@ -296,7 +285,35 @@ impl Comparison<'_> {
         findings
     }
 
-    fn bad_calls(&self, measure: Measure, by_caller: &BTreeMap<&Caller, Counts>) -> Vec<Finding> {
+    /// Whether enough calls of a group show that they are as quick as before.
+    pub(crate) fn is_quick(&self, group: &Group) -> bool {
+        let by_caller = self.baselines_of_callers();
+        [SLOW_TAIL, SLOW_TYPICAL].map(Measure::Slow).into_iter().all(|measure| {
+            let is_quick = |tally: &Tally| tally.calls >= LEAST_QUICK && tally.rise() < measure.least_rise(0.0);
+            self.tallies(measure, &by_caller).0.get(group).is_some_and(is_quick)
+        })
+    }
+
+    /// A route may send calls to a service that had none. These are compared with all earlier calls of the same caller.
+    fn baselines_of_callers(&self) -> BTreeMap<&Caller, Counts> {
+        let mut by_caller: BTreeMap<&Caller, Counts> = BTreeMap::new();
+        for (edge, counts) in self
+            .before
+            .wave
+            .edges
+            .iter()
+            .filter(|(edge, _)| self.scope.of_caller(edge).has_changes())
+        {
+            by_caller
+                .entry(&edge.from)
+                .or_default()
+                .add_calls(self.before.of(edge).unwrap_or(counts));
+        }
+        by_caller
+    }
+
+    /// Counts the bad calls of each group: those with the changes, and those without.
+    fn tallies(&self, measure: Measure, by_caller: &BTreeMap<&Caller, Counts>) -> (BTreeMap<Group, Tally>, BTreeMap<Group, Tally>) {
         let (mut with, mut without) = (BTreeMap::<Group, Tally>::new(), BTreeMap::<Group, Tally>::new());
         for (edge, counts) in &self.now.edges {
             let has_changes = self.scope.of_edge(edge).has_changes();
@@ -315,6 +332,11 @@ impl Comparison<'_> {
                 with.insert(Group::Edge(Box::new(edge.clone())), tally);
             }
         }
+        (with, without)
+    }
+
+    fn bad_calls(&self, measure: Measure, by_caller: &BTreeMap<&Caller, Counts>) -> Vec<Finding> {
+        let (with, without) = self.tallies(measure, by_caller);
         let needed = EVIDENCE + float(with.len() as u64).ln();
         let mut findings = Vec::new();
         let is_suspicious = |tally: &Tally| {

@@ -30,6 +30,10 @@ const PROXIES_KNOWN: u64 = 2;
 const BASELINE_AGAIN: u64 = 30;
 /// Maximum pause in seconds between two checks, and between a first finding and the calls that must confirm it.
 const LONGEST_PAUSE: u64 = 5;
+/// Seconds from the first report of slow calls until those of a brief stall are all reported.
+const STALL: u64 = 2;
+/// Seconds for which a wave with a short bake time may wait for the calls after a stall.
+const AFTER_STALL: u64 = 8;
 /// Seconds before the volume gate applies. A sidecar with many services may report only every 30 s.
 const VOLUME_AFTER: u64 = 45;
 /// Seconds after which the volume gate stops. A bad change cuts calls at once; later drops come from the time of day.
@@ -67,6 +71,8 @@ pub struct Supervisor {
     watched_since: Option<Timestamp>,
     /// When calls were first seen to be worse, plus a pause. Calls after that time must confirm it.
     confirm_from: Option<Timestamp>,
+    /// When calls were first seen to be slow, plus [`STALL`].
+    stall_end: Option<Timestamp>,
 }
 
 impl Supervisor {
@@ -132,6 +138,7 @@ impl Supervisor {
         }
         let mut sample = Sample::of_wave(rollout, zones, now).await;
         let mut findings = self.findings(&scope, &sample, &gates(rollout, &sample, now));
+        let is_undecided = pause(rollout) == 0 && Box::pin(self.excuse_stall(rollout, &scope, &mut findings, zones, now)).await;
         if let Some(finding) = self.confirm(rollout, &scope, &findings, zones, now).await {
             return Some(Step::TakeBack(finding.text.clone()));
         }
@@ -139,7 +146,7 @@ impl Supervisor {
         if scope.is_empty_wave() && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {
             return Some(Step::Advance(format!("wave {} changes no proxy", rollout.status.wave)));
         }
-        if !is_baked {
+        if !is_baked || is_undecided {
             return None;
         }
         // The history has whole minutes, so subtract one minute to exclude calls from before the wave.
@@ -174,6 +181,36 @@ impl Supervisor {
     fn findings(&self, scope: &Scope, now: &Sample, gates: &BTreeSet<Gate>) -> Vec<Finding> {
         let before = &self.baseline;
         Comparison { scope, before, now }.findings(gates)
+    }
+
+    /// A busy machine may stop a proxy for a second, and that is a large part of a short bake time. So this removes the slow findings whose later
+    /// calls are quick, and lets only those blame the rollout that later calls confirm. Returns whether it needs more calls to decide.
+    async fn excuse_stall(
+        &mut self,
+        rollout: &Active,
+        scope: &Scope,
+        findings: &mut Vec<Finding>,
+        zones: &dyn Respondent,
+        now: Timestamp,
+    ) -> bool {
+        let is_slow = |finding: &Finding| finding.gate == Gate::Slow;
+        if !findings.iter().any(is_slow) {
+            self.stall_end = None;
+            return false;
+        }
+        let since = seconds(*self.stall_end.get_or_insert(Timestamp(now.0 + STALL * 1000)), now);
+        let later = match since {
+            0 => Sample::default(),
+            _ => Sample::last(since.min(RECENT), rollout, zones).await,
+        };
+        let (before, now) = (&self.baseline, &later);
+        let later = Comparison { scope, before, now };
+        let again = later.findings(&[Gate::Slow].into());
+        findings.retain(|finding| !is_slow(finding) || !later.is_quick(&finding.group));
+        for finding in findings.iter_mut().filter(|finding| is_slow(finding)) {
+            finding.blames_rollout &= again.iter().any(|again| again.group == finding.group);
+        }
+        since < AFTER_STALL && findings.iter().any(is_slow)
     }
 
     /// Returns the finding that causes a rollback. A restart of one instance fails calls briefly, so later calls must confirm the finding. A bake

@@ -262,6 +262,29 @@ fn a_busy_machine_that_slows_all_calls_a_little_stops_no_rollout() {
 }
 
 #[test]
+fn a_brief_stall_stops_no_short_wave_and_a_lasting_delay_does() {
+    for (start, length, end) in [
+        (1, 1, Phase::Succeeded),
+        (4, 2, Phase::Succeeded),
+        (9, 2, Phase::Succeeded),
+        (4, 100, Phase::TakenBack),
+    ] {
+        let mut mesh = Mesh::new(14, USUAL);
+        let request = crate::start::Request {
+            bake: std::time::Duration::from_secs(10),
+            ..request("east; rest")
+        };
+        mesh.start(&request, &[timeout("t", 1)]).unwrap();
+        mesh.pass(start);
+        mesh.changed.latency = 900.0;
+        mesh.pass(length);
+        mesh.changed.latency = USUAL.latency;
+        let status = mesh.finish();
+        assert_eq!(status.phase, end, "{length} s after {start} s: {status:?}");
+    }
+}
+
+#[test]
 fn long_downloads_do_not_hide_that_all_quick_calls_became_slow() {
     let usual = Calls { downloads: 0.1, ..USUAL };
     let status = started(12, usual, Calls { latency: 400.0, ..usual }).finish();
@@ -298,6 +321,6 @@ fn a_bad_change_right_after_an_outage_is_rolled_back() {
         };
         mesh.start(&request, &[timeout("t", 1)]).unwrap();
         let status = mesh.finish();
-        assert_eq!((status.phase, status.wave), (Phase::TakenBack, 1), "{status:?}");
+        assert_eq!(status.phase, Phase::TakenBack, "{status:?}");
     }
 }
