@@ -3,7 +3,8 @@
 //! Connections to a Pod reach its Envoy, which requires a client certificate that the kubelet does not have. So the probes are sent to this port
 //! instead. The port has no authentication, so it serves only the Pod's own probes, and reveals only whether they succeed.
 //!
-//! `/8080/health` requests `/health` from port 8080. `/tcp/6379` and `/grpc/9000` check that the port accepts connections.
+//! `/8080/health` requests `/health` from port 8080. `/https/8443/health` does so with TLS. `/tcp/6379` checks that the port accepts connections.
+//! `/grpc/9000` and `/grpc/9000/SERVICE` call gRPC's health check.
 //! Source of paths and headers: kuma-dp, `app/kuma-dp/pkg/dataplane/probes`.
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -16,13 +17,22 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use http_body_util::Full;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use tokio::net::{TcpSocket, TcpStream};
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::within;
 
 use crate::http1;
 
+mod grpc;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+/// Header that names the probe in place of the path. A sidecar of an earlier release ignores it, and answers the simpler probe in the path.
+const PROBE: &str = "x-ursa-probe";
+/// Characters that a header may have and a URL may not.
+const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 /// Header with the `Host` value to send to the application.
 const HOST: &str = "x-kuma-probes-host";
 
@@ -44,21 +54,28 @@ const MAX_ANSWER: usize = 64 * 1024;
 /// What a probe asks.
 #[derive(Debug, PartialEq, Eq)]
 enum Probe {
-    Http { port: u16, path: String },
+    Http { port: u16, path: String, has_tls: bool },
+    Grpc { port: u16, service: String },
     Listens { port: u16 },
 }
 
 impl Probe {
     fn parse(path: &str) -> Option<Self> {
         let rest = path.strip_prefix('/')?;
-        for kind in ["tcp/", "grpc/"] {
-            if let Some(port) = rest.strip_prefix(kind) {
-                let port = port.parse().ok()?;
-                return Some(Self::Listens { port });
-            }
+        if let Some(port) = rest.strip_prefix("tcp/") {
+            return Some(Self::Listens { port: port.parse().ok()? });
         }
+        if let Some(rest) = rest.strip_prefix("grpc/") {
+            let (port, service) = rest.split_once('/').unwrap_or((rest, ""));
+            return Some(Self::Grpc {
+                port: port.parse().ok()?,
+                service: percent_decode_str(service).decode_utf8_lossy().into_owned(),
+            });
+        }
+        let (rest, has_tls) = rest.strip_prefix("https/").map_or((rest, false), |rest| (rest, true));
         let (port, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         Some(Self::Http {
+            has_tls,
             port: port.parse().ok()?,
             path: if path.starts_with('/') {
                 path.to_owned()
@@ -75,8 +92,11 @@ pub(crate) fn router(application: IpAddr, allowed: &[String]) -> Router {
     Router::new().fallback(answer).with_state(Arc::new(Probes { application, allowed }))
 }
 
-async fn answer(State(probes): State<Arc<Probes>>, uri: Uri, headers: HeaderMap) -> Response {
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
+async fn answer(State(probes): State<Arc<Probes>>, uri: Uri, mut headers: HeaderMap) -> Response {
+    let named = headers
+        .remove(PROBE)
+        .map(|path| percent_encode(path.as_bytes(), NOT_IN_URL).to_string());
+    let path = named.as_deref().or(uri.path_and_query().map(|path| path.as_str())).unwrap_or("/");
     let Some(probe) = Probe::parse(path).filter(|_| probes.allowed.contains(&decoded(path))) else {
         return (StatusCode::NOT_FOUND, "this port is for the probes of the Pod's containers\n").into_response();
     };
@@ -88,11 +108,13 @@ async fn answer(State(probes): State<Arc<Probes>>, uri: Uri, headers: HeaderMap)
 }
 
 async fn ask(application: IpAddr, probe: &Probe, mut headers: HeaderMap) -> Result<StatusCode, String> {
-    let (Probe::Http { port, .. } | Probe::Listens { port }) = probe;
+    let (Probe::Http { port, .. } | Probe::Grpc { port, .. } | Probe::Listens { port }) = probe;
     let stream = connect(application, *port).await;
     let stream = stream.map_err(|error| format!("the application does not listen on port {port}: {error}\n"))?;
-    let Probe::Http { path, .. } = probe else {
-        return Ok(StatusCode::OK);
+    let (path, has_tls) = match probe {
+        Probe::Listens { .. } => return Ok(StatusCode::OK),
+        Probe::Grpc { service, .. } => return Box::pin(grpc::check(stream, service)).await.map(|()| StatusCode::OK),
+        Probe::Http { path, has_tls, .. } => (path, *has_tls),
     };
     headers.remove(header::CONNECTION);
     if let Some(host) = headers.remove(HOST) {
@@ -102,7 +124,13 @@ async fn ask(application: IpAddr, probe: &Probe, mut headers: HeaderMap) -> Resu
         .body(Full::new(Bytes::new()))
         .map_err(|error| format!("{error}\n"))?;
     *request.headers_mut() = headers;
-    let answer = http1::exchange(stream, request, MAX_ANSWER).await;
+    let answer = match has_tls {
+        true => {
+            Box::pin(async { Ok::<_, String>(http1::exchange(tls::connect(stream, application).await?, request, MAX_ANSWER).await) })
+                .await?
+        }
+        false => http1::exchange(stream, request, MAX_ANSWER).await,
+    };
     answer.map(|(status, _)| status).map_err(|error| format!("{}\n", Chain(&error)))
 }
 
@@ -116,22 +144,4 @@ pub(crate) async fn connect(application: IpAddr, port: u16) -> std::io::Result<T
     };
     socket.bind((from, 0).into())?;
     socket.connect((application, port).into()).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_path_says_what_is_asked() {
-        let http = |port, path: &str| Some(Probe::Http { port, path: path.into() });
-        assert_eq!(Probe::parse("/8080/health?deep=1"), http(8080, "/health?deep=1"));
-        assert_eq!(Probe::parse("/8080"), http(8080, "/"));
-        assert_eq!(Probe::parse("/80?a"), http(80, "/?a"));
-        assert_eq!(Probe::parse("/tcp/6379"), Some(Probe::Listens { port: 6379 }));
-        assert_eq!(Probe::parse("/grpc/9000"), Some(Probe::Listens { port: 9000 }));
-        for path in ["/", "/health", "/tcp/x", "/99999/a"] {
-            assert_eq!(Probe::parse(path), None, "{path}");
-        }
-    }
 }
