@@ -11,6 +11,8 @@ use ursa_runtime::{document, text};
 
 use crate::kinds::{Kind, Kinds};
 
+mod kubernetes;
+
 /// Largest file. A control plane takes 2 MiB for one resource.
 const MAX_FILE: u64 = 64 * 1024 * 1024;
 /// Maximum number of resources per command.
@@ -269,10 +271,8 @@ fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Doc
             "found no resource: the document has no fields such as `type` and `name`",
         ));
     };
-    if map.contains_key("apiVersion") && map.contains_key("kind") {
-        let told = document::for_kubernetes("`type`, `mesh`, `name`", "`spec` stays as it is");
-        return Err(Error::usage(format!("{told}; or use kubectl")));
-    }
+    let is_object = map.contains_key("apiVersion") && map.contains_key("kind");
+    let map = if is_object { kubernetes::to_resource(map)? } else { map };
     let mut map: Map<String, Value> = map.into_iter().map(|(key, value)| (as_known(key), value)).collect();
     let text = |map: &Map<String, Value>, field: &str| match map.get(field) {
         None | Some(Value::Null) => Ok(String::new()),
@@ -345,6 +345,16 @@ mod tests {
     }
 
     #[test]
+    fn objects_for_kubernetes_are_the_same_resources() {
+        let objects = "apiVersion: kuma.io/v1alpha1\nkind: Mesh\nmetadata: {name: a}\nspec: {skipCreatingInitialPolicies: ['*']}\n---\n\
+            apiVersion: kuma.io/v1alpha1\nkind: MeshTimeout\nmetadata: {name: b, namespace: ursa-system, labels: {kuma.io/mesh: a}}\nspec: {to: []}\n";
+        let resources = "type: Mesh\nname: a\nskipCreatingInitialPolicies: ['*']\n---\n\
+            type: MeshTimeout\nmesh: a\nname: b\nlabels: {kuma.io/mesh: a}\nspec: {to: []}\n";
+        let values = |text| Vec::from_iter(read(text, &[]).unwrap().into_iter().map(|document| document.value));
+        assert_eq!(values(objects), values(resources));
+    }
+
+    #[test]
     fn mistakes_are_named_with_file_and_line() {
         for (text, wanted) in [
             ("", "no resource"),
@@ -353,7 +363,11 @@ mod tests {
             ("type: Mesh\nname: 12\n", "write \"12\", with quotes"),
             ("type: Mesh\nname: x\n---\ntype: Mesh\nname: x\n", "is there twice: in"),
             ("type: Mesh\nname: x\n---\ntype: Mesh\nname: [\n", "line 5"),
-            ("apiVersion: kuma.io/v1alpha1\nkind: Mesh\n", "kubectl"),
+            ("apiVersion: v1\nkind: Secret\n", "kubectl"),
+            (
+                "apiVersion: kuma.io/v1alpha1\nkind: MeshTimeout\nmetadata: {name: a, namespace: shop}\n",
+                "whole mesh",
+            ),
             ("just text", "no resource"),
         ] {
             let error = read(text, &[]).unwrap_err().to_string();

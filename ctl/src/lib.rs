@@ -21,6 +21,7 @@ mod moment;
 mod plan;
 mod report;
 mod resource;
+mod sets;
 mod table;
 mod terminal;
 mod text;

@@ -14,6 +14,7 @@ use crate::documents::{Document, Files};
 use crate::kinds::{Kinds, Target, part};
 use crate::plan;
 use crate::resource::{items, text, written};
+use crate::sets::{Pruned, Set};
 use crate::terminal::{Colour, Paint, note, print, print_step, safe, warn};
 use crate::wait::Wait;
 
@@ -34,6 +35,8 @@ pub struct Apply {
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
+    set: Set,
+    #[command(flatten)]
     waves: InWaves,
     #[command(flatten)]
     pub place: InMesh,
@@ -52,6 +55,8 @@ pub struct Diff {
     /// With --from: only this type, or this resource
     #[arg(value_name = "TYPE [NAME]", requires = "from")]
     words: Vec<String>,
+    #[command(flatten)]
+    set: Set,
     #[command(flatten)]
     pub place: InMesh,
 }
@@ -98,19 +103,23 @@ impl Step {
 /// All resources from the files, paired with their stored versions.
 struct Steps {
     all: Vec<Step>,
+    /// The resources that `--prune` deletes.
+    pruned: Vec<Pruned>,
     /// The result of a dry run. `None` if the control plane has no dry runs, or the user may not request one.
     preview: Option<Result<Value>>,
 }
 
 /// Compares the files with the stored resources. `is_dry` also previews new resources and their warnings. `force` lets the write abort rollouts.
-fn steps(client: &mut Client, files: &Files, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
+fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
     if files.files.is_empty() {
         return Err(Error::usage("name the files: -f FILE, a folder, or - for standard input"));
     }
     let kinds = Kinds::read(client)?;
     let documents = files.in_order(&kinds, mesh)?;
-    let step = |document: Document| {
+    let pruned = set.pruned(client, &kinds, documents.iter())?;
+    let step = |mut document: Document| {
         let before = client.find(&document.kind.item(&document.mesh, &document.name))?;
+        set.claim(&mut document, before.as_ref());
         Ok(Step {
             document,
             before,
@@ -126,7 +135,7 @@ fn steps(client: &mut Client, files: &Files, mesh: &str, is_dry: bool, force: bo
         .iter_mut()
         .filter(|step| step.needs_write() && (is_dry || step.before.is_some()));
     let preview = preview(client, asked.collect(), force)?;
-    Ok(Steps { all, preview })
+    Ok(Steps { all, pruned, preview })
 }
 
 /// Sets [`Step::rollout`] for each stored resource that a rollout changes.
@@ -177,17 +186,26 @@ impl Apply {
         let (mut client, mesh) = self.place.open()?;
         let shows_plan = self.plan.as_deref() == Some("");
         let is_dry = shows_plan || self.dry_run.as_deref().is_some_and(|how| how == "client");
-        let Steps { all: steps, preview } = steps(&mut client, &self.files, &mesh, is_dry, self.waves.force)?;
+        let Steps {
+            all: steps,
+            pruned,
+            preview,
+        } = steps(&mut client, &self.files, &self.set, &mesh, is_dry, self.waves.force)?;
         // Without a dry run, the write itself reports the errors.
         if let Some(preview) = preview.filter(|_| is_dry) {
             warnings(&preview?);
         }
         let new: Vec<&Document> = steps.iter().filter(|step| step.needs_write()).map(|step| &step.document).collect();
-        if let Some(first) = new.first().filter(|_| !is_dry && self.waves.rollout.is_some()) {
-            let mesh = if first.mesh.is_empty() { &mesh } else { &first.mesh };
-            return self.waves.start(&mut client, mesh, json!({"put": values(&new), "plan": self.plan}));
+        let changes = Changes {
+            put: &new,
+            delete: &pruned,
+        };
+        if let Some(first) = changes.first_mesh().filter(|_| !is_dry && self.waves.rollout.is_some()) {
+            let mut request = changes.request();
+            request["plan"] = json!(self.plan);
+            return self.waves.start(&mut client, if first.is_empty() { &mesh } else { first }, request);
         }
-        let together = if is_dry { None } else { self.together(&mut client, &new)? };
+        let together = if is_dry { None } else { self.together(&mut client, &changes)? };
         let is_written = together.is_some();
         let mut last = together.unwrap_or_default();
         let mut failed = Vec::new();
@@ -214,8 +232,15 @@ impl Apply {
                 Err(error) => failed.push(error.about(format!("{} ({})", step.title(), step.document.origin))),
             }
         }
-        if shows_plan && !new.is_empty() {
-            show_plan(&mut client, &new, self.waves.force)?;
+        for one in &pruned {
+            print_step(&format!(
+                "{} {}\n",
+                one.title(),
+                if is_dry { "would be deleted" } else { "deleted" }
+            ))?;
+        }
+        if shows_plan && changes.first_mesh().is_some() {
+            show_plan(&mut client, &changes, self.waves.force)?;
         }
         if last.revision > 0 && !is_dry {
             self.wait.after(&mut client, &last)?;
@@ -235,31 +260,57 @@ impl Apply {
     }
 
     /// Writes resources atomically, in one revision. Returns `None` for a single resource, or if this control plane has no changesets.
-    fn together(&self, client: &mut Client, new: &[&Document]) -> Result<Option<Answer>> {
+    fn together(&self, client: &mut Client, changes: &Changes<'_>) -> Result<Option<Answer>> {
+        let only_puts = changes.delete.is_empty();
         let path = match &self.plan {
-            _ if new.is_empty() => return Ok(None),
-            None if new.len() == 1 => return Ok(None),
+            _ if changes.first_mesh().is_none() => return Ok(None),
+            None if changes.put.len() == 1 && only_puts => return Ok(None),
             None => format!("/changesets{}", self.waves.query()),
             Some(hash) => format!("/changesets?plan={}&force={}", part(hash), self.waves.force),
         };
-        match client.call(Method::POST, &path, Some(&values(new))) {
+        match client.call(Method::POST, &path, Some(&changes.body())) {
             Ok(answer) => {
                 warnings(&answer.body);
                 Ok(Some(answer))
             }
-            Err(error) if error.exit() == Exit::NotFound && self.plan.is_none() => Ok(None),
+            Err(error) if error.exit() == Exit::NotFound && self.plan.is_none() && only_puts => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
-fn values(documents: &[&Document]) -> Value {
-    documents.iter().map(|document| document.value.clone()).collect()
+/// The resources that one command writes and deletes.
+struct Changes<'a> {
+    put: &'a [&'a Document],
+    delete: &'a [Pruned],
 }
 
-fn show_plan(client: &mut Client, new: &[&Document], force: bool) -> Result<()> {
+impl Changes<'_> {
+    /// The mesh of the first resource, which is empty for a type without one. `None` if there is nothing to do.
+    fn first_mesh(&self) -> Option<&str> {
+        let put = self.put.first().map(|document| document.mesh.as_str());
+        put.or(self.delete.first().map(Pruned::mesh))
+    }
+
+    /// The resources as a rollout takes them.
+    fn request(&self) -> Value {
+        let mut request = json!({"put": Value::from_iter(self.put.iter().map(|document| document.value.clone()))});
+        if !self.delete.is_empty() {
+            request["delete"] = self.delete.iter().map(Pruned::reference).collect();
+        }
+        request
+    }
+
+    /// The body of a changeset.
+    fn body(&self) -> Value {
+        let mut request = self.request();
+        if self.delete.is_empty() { request["put"].take() } else { request }
+    }
+}
+
+fn show_plan(client: &mut Client, changes: &Changes<'_>, force: bool) -> Result<()> {
     let path = format!("/changesets?plan=true{}", and_force(force));
-    let answer = client.call(Method::POST, &path, Some(&values(new)))?.body;
+    let answer = client.call(Method::POST, &path, Some(&changes.body()))?.body;
     let hash = safe(text(&answer, "/plan/hash"));
     print(&format!(
         "{}\nPlan: {hash}\n",
@@ -364,7 +415,7 @@ impl Diff {
             }
         } else {
             // Use force, so that an active rollout does not block the preview.
-            let Steps { all, preview } = steps(&mut client, &self.files, &mesh, false, true)?;
+            let Steps { all, pruned, preview } = steps(&mut client, &self.files, &self.set, &mesh, false, true)?;
             for step in &all {
                 if let Some(rollout) = &step.rollout {
                     warn(&format!(
@@ -378,6 +429,10 @@ impl Diff {
             }
             for step in all.iter().filter(|step| !step.is_same()) {
                 out += &format!("{}\n{}", paint.paint(Colour::Bold, &step.title()), step.difference(paint)?);
+            }
+            for one in &pruned {
+                let lines = difference::lines(Some(&written(&one.stored, None)), None, paint)?;
+                out += &format!("{}\n{lines}", paint.paint(Colour::Bold, &one.title()));
             }
         }
         if out.is_empty() {
