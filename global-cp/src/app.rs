@@ -17,7 +17,7 @@ use ursa_runtime::{
 use ursa_state::Role;
 use ursa_sync::{KdsServer, Metrics, ServerConfig, ServerParts, TokenAuth};
 
-use crate::config::Config;
+use crate::{config::Config, multi_zone};
 
 /// How often zones should report their state. The connections are checked by HTTP/2 keepalive; this only updates the time that is shown.
 const HEALTH_CHECK: Duration = Duration::from_secs(10);
@@ -80,6 +80,10 @@ async fn serve(host: &Host, config: &Config, gui: GuiFiles, serving: ReadinessGu
     host.show_pending_deletions(kds.deletions());
     host.ask_zones(kds.zone_lines());
     host.supervise_rollouts();
+    let (plane, events) = (host.plane.clone(), host.events.clone());
+    host.tasks.spawn("multi-zone-services", OnExit::Shutdown, |cancel| {
+        multi_zone::run(plane, events, cancel)
+    });
     kds.share_quotas(host.quotas());
     kds.keep_events(host.events_of_zones());
     let draining = kds.clone();

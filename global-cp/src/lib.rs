@@ -13,6 +13,7 @@ pub mod config;
 pub mod encryption;
 pub mod kubernetes;
 pub mod member;
+mod multi_zone;
 pub mod pending_deletions;
 pub mod pki;
 pub mod recover;

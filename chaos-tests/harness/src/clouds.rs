@@ -94,6 +94,8 @@ pub struct Clouds {
     pub paths: Paths,
     /// The environment variables of the proxies that start from now on.
     pub proxy_environment: Vec<(&'static str, String)>,
+    /// Further labels of the sidecars that start from now on.
+    pub sidecar_labels: Vec<(&'static str, &'static str)>,
 }
 
 impl Clouds {
@@ -109,6 +111,7 @@ impl Clouds {
             network,
             paths,
             proxy_environment: Vec::new(),
+            sidecar_labels: Vec::new(),
         }
     }
 

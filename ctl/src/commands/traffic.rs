@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_diagnosis::incident::{Incident, Incidents};
-use ursa_traffic::picture::{EdgeFigures, Figures, Missing, Picture};
+use ursa_traffic::picture::{EdgeFigures, Figures, Missing, Picture, ZoneFigures};
 use ursa_traffic::{alarms::percent, timeline::History};
 
 use crate::access::InMesh;
@@ -171,7 +171,39 @@ fn shown(picture: &Value, alarms: &Value, paint: Paint) -> Result<String> {
     if let Some(more @ 1..) = picture.edge_count.checked_sub(picture.edges.len()) {
         out += &format!("and {more} more: --limit N shows more of them\n");
     }
+    out += &between_zones(&picture.zones, paint);
     Ok(out)
+}
+
+/// Formats the calls and bytes from each zone to each other zone. Empty if no call has left its zone.
+fn between_zones(zones: &[ZoneFigures], paint: Paint) -> String {
+    let crossing = Vec::from_iter(zones.iter().filter(|pair| !pair.to.is_empty() && pair.from != pair.to));
+    if crossing.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(["FROM ZONE", "TO ZONE", "CALLS/S", "SENT", "RECEIVED"]);
+    for ZoneFigures { from, to, figures } in crossing {
+        table.row(
+            [
+                from.clone(),
+                to.clone(),
+                rate(figures),
+                bytes(figures.sent_bytes),
+                bytes(figures.received_bytes),
+            ]
+            .map(Cell::from),
+        );
+    }
+    format!("\n{}", table.render(width(), paint))
+}
+
+/// Formats a number of bytes in decimal units, as clouds bill them.
+fn bytes(count: u64) -> String {
+    let units = [(1_000_000_000_000, "TB"), (1_000_000_000, "GB"), (1_000_000, "MB"), (1000, "kB")];
+    match units.into_iter().find(|(size, _)| count >= *size) {
+        Some((size, unit)) => format!("{}.{} {unit}", count / size, count % size / (size / 10)),
+        None => format!("{count} B"),
+    }
 }
 
 /// Names the zones whose numbers an answer lacks.
@@ -265,6 +297,18 @@ fn milliseconds(time: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bytes_are_shown_for_calls_that_leave_their_zone() {
+        let pair = |to: &str| json!({"from": "east", "to": to, "callsPerSecond": 2.0, "sentBytes": 999, "receivedBytes": 12_340_000});
+        let shown = |pairs: Value| between_zones(&typed::<Vec<ZoneFigures>>(&pairs).unwrap(), Paint(false));
+        assert_eq!(shown(json!([pair("east"), pair("")])), "");
+        let words = shown(json!([pair("east"), pair("west")]))
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
+        assert_eq!(words, "FROM ZONE TO ZONE CALLS/S SENT RECEIVED east west 2.0 999 B 12.3 MB");
+    }
 
     #[test]
     fn the_worst_is_told_in_words_before_the_table() {

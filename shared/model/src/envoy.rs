@@ -60,6 +60,37 @@ pub fn to_json(message: &DynamicMessage) -> Result<Value, String> {
         .map_err(|error| error.to_string())
 }
 
+/// Like [`to_json`], for people. Envoy gives a meaning to an `Any` without a type, which JSON cannot express: it is shown as `google.protobuf.Empty`.
+///
+/// # Errors
+/// The message contains a type that is not known.
+pub fn to_shown_json(mut message: DynamicMessage) -> Result<Value, String> {
+    to_json(&message).or_else(|_| {
+        type_empty_ones(&mut message);
+        to_json(&message)
+    })
+}
+
+/// Gives each `Any` without a type the type `google.protobuf.Empty`.
+fn type_empty_ones(message: &mut DynamicMessage) {
+    fn within(field: &mut Field) {
+        match field {
+            Field::Message(message) => type_empty_ones(message),
+            Field::List(items) => items.iter_mut().for_each(within),
+            Field::Map(entries) => entries.values_mut().for_each(within),
+            _ => {}
+        }
+    }
+    if message.descriptor().full_name() != ANY {
+        message.fields_mut().for_each(|(_, field)| within(field));
+    } else if !message.has_field_by_name("type_url") {
+        message.set_field_by_name("type_url", Field::String("type.googleapis.com/google.protobuf.Empty".to_owned()));
+    } else if let Ok(mut inner) = unpack(message) {
+        type_empty_ones(&mut inner);
+        message.set_field_by_name("value", Field::Bytes(inner.encode_to_vec().into()));
+    }
+}
+
 /// # Errors
 /// The bytes are not a message of this type.
 pub fn decode(name: &str, bytes: &[u8]) -> Result<DynamicMessage, String> {
@@ -92,6 +123,19 @@ pub fn pack(message: &DynamicMessage) -> Result<DynamicMessage, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A gateway with a login has such routes.
+    #[test]
+    fn a_filter_that_is_switched_on_by_an_empty_configuration_is_shown() {
+        let switch = decode("envoy.config.route.v3.FilterConfig", &[0x0a, 0]).unwrap();
+        let mut filter = DynamicMessage::new(descriptor(HTTP_FILTER).unwrap());
+        filter.set_field_by_name("typed_config", Field::Message(pack(&switch).unwrap()));
+        to_json(&filter).unwrap_err();
+        assert_eq!(
+            to_shown_json(filter).unwrap()["typedConfig"]["config"]["@type"],
+            "type.googleapis.com/google.protobuf.Empty"
+        );
+    }
 
     #[test]
     fn messages_are_read_with_what_is_packed_in_them() {

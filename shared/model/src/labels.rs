@@ -34,6 +34,12 @@ pub const UNIVERSAL: &str = "universal";
 pub const KUBERNETES: &str = "kubernetes";
 pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
 pub const DELETION_GRACE: &str = "kuma.io/deletion-grace-period-started-at";
+/// The namespace in which a service joins others. In a cluster it is always the service's own. A machine chooses it; the default is `default`.
+pub const MULTI_ZONE_NAMESPACE: &str = "ursa.io/multi-zone-namespace";
+/// Label of the MeshMultiZoneService that the global control plane generates for joined services. Its value is their name.
+pub const MULTI_ZONE_SERVICE: &str = "ursa.io/multi-zone-service";
+/// Value of `kuma.io/managed-by` on a generated MeshMultiZoneService.
+pub const MULTI_ZONE_GENERATOR: &str = "multi-zone-generator";
 
 /// Maximum number of labels a resource may carry, and so the bound on what a peer can make us keep.
 pub const MAX_LABELS: usize = 256;

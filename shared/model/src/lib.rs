@@ -25,6 +25,7 @@ pub mod read;
 pub mod resource;
 pub mod role;
 mod schema;
+pub mod service_labels;
 pub mod share;
 pub mod sni;
 pub mod template;

@@ -1,36 +1,35 @@
-//! Where a proxy's requests can go, and the resolution of references to it.
+//! Where a proxy's requests can go.
 //! In: the services of a mesh. Out: [`Destination`]s, by KRI, labels or name. Invariant: whoever builds configuration asks a destination for
 //! its ports, identities and members, and never which kind it is.
-//! Source: Kuma, `pkg/xds/context/{destination_index,backendref_normalization}.go`.
+//! Source: Kuma, `pkg/xds/context/destination_index.go`.
 
-use std::{
-    borrow::{Borrow, Cow},
-    collections::{BTreeMap, BTreeSet},
-    hash::Hash,
-    slice,
-    sync::Arc,
-};
+use std::{borrow::Borrow, collections::BTreeSet, hash::Hash, slice, sync::Arc};
 
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use ursa_model::{
-    Kind, Kri, Labels, Resource, Timestamp,
+    Kind, Kri, Labels, Origin, Resource, Timestamp,
     kind::{
-        dataplane::{Dataplane, OutboundRef, ReachableBackendRef, ReachableBackends},
         mesh_external_service::MeshExternalService,
-        mesh_http_route::BackendRef,
         mesh_multi_zone_service::MeshMultiZoneService,
         mesh_service::{IdentityType, MeshService, Port},
     },
     labels,
+    service_labels::{Group, TOPOLOGY, preferred_topology},
+    sni::sni,
 };
 
+pub use self::references::{
+    callable, labels_of_backend, name_of_outbound, names_of_callable, reachable, resolve_backend, resolve_outbound,
+};
 use crate::parsed::Parsed;
+
+mod references;
 
 /// Something that requests can go to.
 #[derive(Clone, Debug)]
 pub enum Destination {
-    /// A service of one zone.
-    Service(Arc<Parsed<MeshService>>),
+    /// A service of one zone. If it is in this zone and has joined the services of other zones, calls to it fail over to these.
+    Service(Arc<Parsed<MeshService>>, Option<MultiZone>),
     /// Services of several zones as one.
     MultiZone(MultiZone),
     /// A server outside of the mesh.
@@ -56,7 +55,7 @@ impl Destination {
     /// The resource that defines the destination.
     pub fn resource(&self) -> &Arc<Resource> {
         match self {
-            Self::Service(service) => &service.resource,
+            Self::Service(service, _) => &service.resource,
             Self::MultiZone(multi) => &multi.resource,
             Self::External(external) => &external.service.resource,
         }
@@ -69,7 +68,7 @@ impl Destination {
 
     pub fn ports(&self) -> &[Port] {
         match self {
-            Self::Service(service) => &service.spec.ports,
+            Self::Service(service, _) => &service.spec.ports,
             Self::MultiZone(multi) => &multi.ports,
             Self::External(external) => slice::from_ref(&external.port),
         }
@@ -77,14 +76,33 @@ impl Destination {
 
     /// Whether other zones can serve it when the caller's zone cannot.
     pub fn spans_zones(&self) -> bool {
-        matches!(self, Self::MultiZone(_))
+        matches!(self, Self::MultiZone(_) | Self::Service(_, Some(_)))
+    }
+
+    /// The MeshService, if the destination is one.
+    pub fn service(&self) -> Option<&Arc<Parsed<MeshService>>> {
+        match self {
+            Self::Service(service, _) => Some(service),
+            Self::MultiZone(_) | Self::External(_) => None,
+        }
+    }
+
+    /// Whether it is a MeshService whose calls fail over to other zones.
+    pub fn is_joined(&self) -> bool {
+        matches!(self, Self::Service(_, Some(_)))
+    }
+
+    /// The labels that say how it wants to be called ([`ursa_model::service_labels`]). A MeshMultiZoneService has those of its oldest service.
+    pub fn service_labels(&self) -> &Labels {
+        let service = self.service().or(self.members().first());
+        &service.map_or(self.resource(), |service| &service.resource).labels
     }
 
     /// The services whose proxies answer. They have the destination's ports by number.
     pub fn members(&self) -> &[Arc<Parsed<MeshService>>] {
         match self {
-            Self::Service(service) => slice::from_ref(service),
-            Self::MultiZone(multi) => &multi.members,
+            Self::Service(service, None) => slice::from_ref(service),
+            Self::MultiZone(multi) | Self::Service(_, Some(multi)) => &multi.members,
             Self::External(_) => &[],
         }
     }
@@ -93,7 +111,7 @@ impl Destination {
     pub fn outside(&self) -> Option<&Arc<Parsed<MeshExternalService>>> {
         match self {
             Self::External(external) => Some(&external.service),
-            Self::Service(_) | Self::MultiZone(_) => None,
+            Self::Service(..) | Self::MultiZone(_) => None,
         }
     }
 
@@ -172,6 +190,8 @@ pub struct Destinations {
     by_display_name: Index<String>,
     /// The MeshMultiZoneServices.
     multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>,
+    /// For each label of [`TOPOLOGY`], the number of services that prefer instances with the caller's value.
+    preferring: [usize; TOPOLOGY.len()],
 }
 
 /// A destination's port.
@@ -186,6 +206,20 @@ impl Backend<'_> {
     pub fn kri(&self) -> Kri {
         self.destination.kri().with_section(self.port.section())
     }
+
+    /// The SNI under which the ingress of the destination's zone offers the port.
+    pub fn sni(&self) -> Option<String> {
+        sni(self.destination.resource(), &self.port.section())
+    }
+
+    /// The SNI that a caller sends. For a joined service it is that of the MeshMultiZoneService, which the ingresses of all zones know.
+    pub fn sent_sni(&self) -> Option<String> {
+        let Destination::Service(_, Some(multi)) = self.destination else {
+            return self.sni();
+        };
+        let port = multi.ports.iter().find(|port| port.port == self.port.port)?;
+        sni(&multi.resource, &port.section())
+    }
 }
 
 impl Destinations {
@@ -195,9 +229,9 @@ impl Destinations {
     ) -> Self {
         let mut out = Self::default();
         for service in services {
-            out.add(Destination::Service(service));
+            out.change(None, Some(&service));
         }
-        out.set_multi_zone(multi_zone.into_iter().collect());
+        out.change_multi_zone(&[], &Vec::from_iter(multi_zone));
         out
     }
 
@@ -207,7 +241,13 @@ impl Destinations {
             self.remove(&before.resource);
         }
         if let Some(after) = after {
-            self.add(Destination::Service(after.clone()));
+            self.add(Destination::Service(after.clone(), None));
+        }
+        for (label, count) in TOPOLOGY.iter().zip(&mut self.preferring) {
+            let prefers = |service: Option<&Arc<Parsed<MeshService>>>| {
+                usize::from(service.is_some_and(|service| preferred_topology(&service.resource.labels).contains(label)))
+            };
+            *count = (*count + prefers(after)).saturating_sub(prefers(before));
         }
         let both = || before.into_iter().chain(after);
         let mut names: BTreeSet<String> = both().map(|service| service.resource.display_name().to_owned()).collect();
@@ -245,26 +285,79 @@ impl Destinations {
         }
     }
 
-    /// Replaces all MeshMultiZoneServices.
-    pub fn set_multi_zone(&mut self, multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>) {
-        for before in std::mem::take(&mut self.multi_zone) {
-            self.remove(&before.resource);
+    /// Removes and adds MeshMultiZoneServices. Returns the display names of the destinations that changed.
+    pub fn change_multi_zone(
+        &mut self,
+        gone: &[Arc<Parsed<MeshMultiZoneService>>],
+        new: &[Arc<Parsed<MeshMultiZoneService>>],
+    ) -> BTreeSet<String> {
+        for multi in gone {
+            self.remove(&multi.resource);
+            self.multi_zone.retain(|kept| kept.resource.key != multi.resource.key);
+            let Some(group) = Group::of_generated(&multi.resource) else {
+                continue;
+            };
+            let joined = self.named(group.name).iter().filter_map(Destination::service);
+            for service in Vec::from_iter(
+                joined
+                    .filter(|service| Group::of_service(&service.resource) == Some(group))
+                    .cloned(),
+            ) {
+                self.add(Destination::Service(service, None));
+            }
         }
-        for multi in &multi_zone {
+        for multi in new {
             self.join_zones(multi);
+            self.multi_zone.push(multi.clone());
         }
-        self.multi_zone = multi_zone;
+        let resources = gone.iter().chain(new).map(|multi| &multi.resource);
+        let names = resources.flat_map(|resource| [Some(resource.display_name()), Group::of_generated(resource).map(|group| group.name)]);
+        names.flatten().map(str::to_owned).collect()
     }
 
+    /// Finds the services of a MeshMultiZoneService. If it is a generated one, those of this zone then fail over to the others.
     fn join_zones(&mut self, multi: &Parsed<MeshMultiZoneService>) {
-        let wanted = &multi.spec.selector.mesh_service.match_labels;
+        let (wanted, group) = (&multi.spec.selector.mesh_service.match_labels, Group::of_generated(&multi.resource));
+        let ports: Vec<Port> = multi.spec.ports.iter().map(Port::from).collect();
+        let has_joined = |service: &&Arc<Parsed<MeshService>>| {
+            let is_shared = |own: &Port| {
+                ports
+                    .iter()
+                    .any(|port| port.port == own.port && port.app_protocol == own.app_protocol)
+            };
+            Group::of_service(&service.resource) == group && service.spec.ports.iter().all(is_shared)
+        };
         let selected = self.with_labels(Kind::MeshService, wanted).filter(|_| !wanted.is_empty());
-        let members = selected.flat_map(Destination::members).cloned().collect();
-        self.add(Destination::MultiZone(MultiZone {
+        let selected = selected.filter_map(Destination::service);
+        let all = MultiZone {
             resource: multi.resource.clone(),
-            ports: multi.spec.ports.iter().map(Port::from).collect(),
-            members,
-        }));
+            members: selected.filter(|service| group.is_none() || has_joined(service)).cloned().collect(),
+            ports,
+        };
+        for service in all.members.iter().filter(|_| group.is_some()) {
+            if service.resource.origin() != Some(Origin::Global) {
+                self.add(Destination::Service(service.clone(), Some(all.clone())));
+            }
+        }
+        self.add(Destination::MultiZone(all));
+    }
+
+    /// The labels of [`TOPOLOGY`] by which some service prefers the instances near a caller.
+    pub fn preferred_topology(&self) -> impl Iterator<Item = &'static str> {
+        let used = TOPOLOGY.into_iter().zip(self.preferring).filter(|(_, count)| *count > 0);
+        used.map(|(label, _)| label)
+    }
+
+    /// Returns the namespace in which a reference without one looks. A service looks in `home`. Other kinds belong to the whole mesh, so they look
+    /// everywhere, unless `home` has one of that name.
+    fn namespace_for<'h>(&self, kind: Kind, name: &str, home: &'h str) -> &'h str {
+        let is_at_home =
+            |other: &Destination| other.resource().kind() == kind && other.resource().label(labels::K8S_NAMESPACE) == Some(home);
+        if kind == Kind::MeshService || self.named(name).iter().any(is_at_home) {
+            home
+        } else {
+            ""
+        }
     }
 
     fn add(&mut self, destination: Destination) {
@@ -348,143 +441,6 @@ fn find_port<'a>(destination: &'a Destination, section: &str) -> Option<&'a Port
         };
     }
     destination.ports().iter().find(|p| destination.is_called(p, section))
-}
-
-/// Adds the referrer's namespace to a selector that has a name but no namespace.
-fn in_namespace<'a>(wanted: &'a Labels, namespace: &str) -> Cow<'a, Labels> {
-    let named = wanted.get(labels::DISPLAY_NAME).is_some_and(|n| !n.is_empty());
-    let placed = wanted.get(labels::K8S_NAMESPACE).is_some_and(|n| !n.is_empty());
-    if namespace.is_empty() || !named || placed {
-        return Cow::Borrowed(wanted);
-    }
-    let mut wanted = wanted.clone();
-    wanted.insert(labels::K8S_NAMESPACE.into(), namespace.into());
-    Cow::Owned(wanted)
-}
-
-/// The port that a route's backend means; `None` when there is none. `namespace`: of the route, empty outside Kubernetes.
-pub fn resolve_backend<'a>(backend: &BackendRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
-    let wanted = in_namespace(backend.labels.as_ref()?, namespace);
-    destinations.resolve(backend.kind.kind()?, &wanted, backend.section().as_deref().unwrap_or_default())
-}
-
-/// The display name by which an outbound of a Dataplane finds its destination; `None` if it goes by other labels alone.
-pub fn name_of_outbound(outbound: &OutboundRef) -> Option<String> {
-    let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, "")?;
-    wanted.labels.get(labels::DISPLAY_NAME).cloned()
-}
-
-/// The port that an outbound of a Dataplane means; `None` when there is none. `namespace`: of the Dataplane.
-pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
-    let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, namespace)?;
-    destinations.resolve(outbound.kind.parse().ok()?, &wanted.labels, &wanted.section)
-}
-
-/// What a reference in a Dataplane selects. Labels win over the name; a name `service_namespace_svc_port` is Kuma's old tag.
-struct BackendSelector<'a> {
-    /// Never empty.
-    labels: Cow<'a, Labels>,
-    /// The port's number as text; empty when none is named.
-    section: String,
-}
-
-impl<'a> BackendSelector<'a> {
-    /// `None`: it has neither labels nor a name. `home`: the namespace of the Dataplane, for a name without one.
-    /// Source: Kuma, `pkg/xds/context/backendref_normalization.go`.
-    fn new(labels: &'a Labels, name: &'a str, namespace: &'a str, port: u32, home: &'a str) -> Option<Self> {
-        let mut section = if port > 0 { port.to_string() } else { String::new() };
-        if !labels.is_empty() {
-            return Some(Self {
-                labels: Cow::Borrowed(labels),
-                section,
-            });
-        }
-        let (mut name, mut namespace) = (name, namespace);
-        if namespace.is_empty()
-            && let [service, ns, "svc", number] = name.split('_').collect::<Vec<_>>().as_slice()
-            && let Ok(number) = number.parse::<u32>()
-        {
-            (name, namespace) = (service, ns);
-            if section.is_empty() && number > 0 {
-                section = number.to_string();
-            }
-        }
-        if namespace.is_empty() {
-            namespace = home;
-        }
-        if name.is_empty() {
-            return None;
-        }
-        let named = Labels::from([(labels::DISPLAY_NAME.into(), name.into())]);
-        Some(Self {
-            labels: Cow::Owned(in_namespace(&named, namespace).into_owned()),
-            section,
-        })
-    }
-}
-
-/// The ports that a proxy may call, by their KRIs: those that its outbounds name; if none of these exists, those of its
-/// `reachableBackends`; all of the mesh if it has no such list.
-/// Source: Kuma, `GetReachableBackends` in `pkg/xds/context/destination_index.go`.
-pub fn reachable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
-    let net = &dataplane.spec.networking;
-    let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
-    let named: BTreeMap<Kri, Backend<'a>> = net
-        .outbound
-        .iter()
-        .filter_map(|o| resolve_outbound(o.backend_ref.as_ref()?, home, destinations))
-        .map(|backend| (backend.kri(), backend))
-        .collect();
-    if named.is_empty() {
-        callable(dataplane, destinations)
-    } else {
-        named
-    }
-}
-
-/// The ports that an application may call by name, by their KRIs: those of its proxy's `reachableBackends`; all of the mesh if it has no such
-/// list.
-pub fn callable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
-    let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
-    let backends: Vec<Backend<'a>> = match listed(dataplane) {
-        Some(listed) => listed.refs.iter().flat_map(|r| listed_ports(r, home, destinations)).collect(),
-        None => destinations.iter().flat_map(|d| ports(d, "")).collect(),
-    };
-    backends.into_iter().map(|backend| (backend.kri(), backend)).collect()
-}
-
-fn listed(dataplane: &Parsed<Dataplane>) -> Option<&ReachableBackends> {
-    dataplane.spec.networking.transparent_proxying.as_ref()?.reachable_backends.as_ref()
-}
-
-/// The display names that [`callable`] looks up. An entry is `None` if it selects by other labels. Returns `None` if the proxy has no
-/// `reachableBackends`, and so may call everything.
-pub fn names_of_callable(dataplane: &Parsed<Dataplane>) -> Option<Vec<Option<String>>> {
-    let name = |listed: &ReachableBackendRef| {
-        let wanted = BackendSelector::new(&listed.labels, &listed.name, &listed.namespace, 0, "")?;
-        wanted.labels.get(labels::DISPLAY_NAME).cloned()
-    };
-    Some(listed(dataplane)?.refs.iter().map(name).collect())
-}
-
-/// The ports that one of a proxy's `reachableBackends` means: of every destination that it selects, not only of the oldest.
-fn listed_ports<'a>(listed: &ReachableBackendRef, home: &str, destinations: &'a Destinations) -> Vec<Backend<'a>> {
-    let Ok(kind) = listed.kind.parse() else {
-        return Vec::new();
-    };
-    let port = listed.port.unwrap_or_default();
-    let Some(wanted) = BackendSelector::new(&listed.labels, &listed.name, &listed.namespace, port, home) else {
-        return Vec::new();
-    };
-    let selected = destinations.with_labels(kind, &wanted.labels);
-    selected.flat_map(|d| ports(d, &wanted.section)).collect()
-}
-
-/// The ports of a destination with this name or number; all of them when none is named.
-fn ports<'a>(destination: &'a Destination, section: &str) -> Vec<Backend<'a>> {
-    let wanted = |port: &&Port| destination.is_called(port, section);
-    let found = destination.ports().iter().filter(wanted);
-    found.map(|port| Backend { destination, port }).collect()
 }
 
 #[cfg(test)]

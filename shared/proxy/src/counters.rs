@@ -2,7 +2,7 @@
 //!
 //! Source: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin#get--stats>; the form of the text is Envoy's `source/server/admin/stats_render.cc`, its
 //! order is `stats_request.cc`. The text has half the size of the JSON, and is read line by line: with 1,000 services it has 1 MB.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ursa_traffic::Counts;
@@ -43,8 +43,8 @@ pub struct Total {
     /// Connections that have ended, or that failed. Source: Envoy, `onConnectionEvent` in `source/common/conn_pool/conn_pool_base.cc`.
     pub closed: u64,
     pub counts: Counts,
-    /// Counters per endpoint. Empty unless the cluster is a MeshMultiZoneService.
-    pub hosts: hosts::Hosts,
+    /// Counters per endpoint. `None` unless the cluster is known to span zones.
+    pub hosts: Option<hosts::Hosts>,
     /// Calls that have ended, by outcome. Empty if the zone has not configured these counters, or the cluster gets only mirrored requests.
     pub outcomes: Outcomes,
     /// Connections that this Envoy closed. Of a TCP connection, that is the one whose other side had ended first, or that timed out.
@@ -68,7 +68,11 @@ impl Total {
     /// What was counted since an earlier state of the same cluster. Keeps in `self` what the next difference needs.
     pub fn since(&mut self, before: &Self, name: &str) -> Counts {
         let mut counts = self.counts.since(&before.counts);
-        hosts::add_since(&mut counts, &self.hosts, &before.hosts, self.counts.requests > 0);
+        // Without the earlier counters of the endpoints, their tries would include those of calls that are already reported.
+        let none = hosts::Hosts::new();
+        if let (Some(now), Some(then)) = (&self.hosts, before.hosts.as_ref().or(before.counts.is_empty().then_some(&none))) {
+            hosts::add_since(&mut counts, now, then, self.counts.requests > 0);
+        }
         let since = |now: u64, then: u64| now.checked_sub(then).unwrap_or(now);
         let new = |(outcome, now): (&Outcome, &u64)| (outcome.clone(), since(*now, before.outcomes.get(outcome).copied().unwrap_or(0)));
         let outcomes: Outcomes = self.outcomes.iter().map(new).collect();
@@ -102,22 +106,23 @@ impl Total {
 /// Totals by cluster name.
 pub type Totals = BTreeMap<String, Total>;
 
-/// What Envoy has counted of its calls to services.
+/// What Envoy has counted of its calls to services. `joined` has the clusters that span zones, beside those of MeshMultiZoneServices.
 ///
 /// # Errors
 /// Envoy does not answer, answers with an error, or writes a line in an unknown form.
-pub async fn read(admin: &Admin) -> Result<Totals, Error> {
+pub async fn read(admin: &Admin, joined: &BTreeSet<String>) -> Result<Totals, Error> {
     let mut reading = Reading::default();
     for question in QUESTIONS {
         admin.lines(&path(question), |line| reading.line(line)).await?;
     }
     let mut totals = reading.finish()?;
-    if let Some(path) = hosts::path(totals.keys()) {
+    let spans_zones = |name: &String| name.starts_with(hosts::MULTI_ZONE) || joined.contains(name);
+    if let Some(path) = hosts::path(totals.keys().filter(|name| spans_zones(name))) {
         let text = admin.get(&path).await?;
-        for (cluster, hosts) in hosts::parse(&String::from_utf8_lossy(&text)) {
-            if let Some(total) = totals.get_mut(cluster) {
-                total.hosts = hosts;
-            }
+        let text = String::from_utf8_lossy(&text);
+        let mut clusters = hosts::parse(&text);
+        for (name, total) in totals.iter_mut().filter(|(name, _)| spans_zones(name)) {
+            total.hosts = Some(clusters.remove(name.as_str()).unwrap_or_default());
         }
     }
     Ok(totals)

@@ -9,7 +9,7 @@ use ursa_model::{
     kind::{
         Encoding,
         dataplane::Dataplane,
-        mesh::{DESTINATIONS, Destinations, OFFLINE_ZONES, OfflineZones},
+        mesh::{DESTINATIONS, Destinations, OFFLINE_ZONES, OUTBOUND, OfflineZones},
         mesh_external_service::EGRESS_ZONE,
         mesh_identity::MeshIdentity,
         mesh_trust::MeshTrust,
@@ -227,7 +227,7 @@ fn check_labels(site: &Site, kind: Kind, document: &Document, found: &mut Violat
     if site.is_global() && origin.is_some_and(|o| o != "global") {
         found.add(label_field(labels::ORIGIN), "the origin label must be set to 'global'");
     }
-    if site.is_federated() && is_spec_kind(kind) && origin != Some("zone") {
+    if site.is_federated() && is_spec_kind(kind) && origin.is_some_and(|o| o != "zone") {
         found.add(label_field(labels::ORIGIN), "the origin label must be set to 'zone'");
     }
     if let Some(zone) = site.zone()
@@ -263,6 +263,13 @@ fn check_labels(site: &Site, kind: Kind, document: &Document, found: &mut Violat
         && let Err(why) = Destinations::of(labels)
     {
         found.add(label_field(DESTINATIONS), why.to_string());
+    }
+    if kind == Kind::Mesh
+        && labels
+            .get(OUTBOUND)
+            .is_some_and(|value| !matches!(value.as_str(), "open" | "closed"))
+    {
+        found.add(label_field(OUTBOUND), "must be open or closed");
     }
     if kind == Kind::MeshExternalService
         && let Some(zone) = labels.get(EGRESS_ZONE)

@@ -99,7 +99,7 @@ reasons! {
     ResourceCreated: Normal,
     ResourceChanged: Normal,
     ResourceRemoved: Normal,
-    /// The other end of zone sync rejected resources.
+    /// A resource is not used: the other end of zone sync rejected it, or it is invalid where it is.
     ResourceRefused: Warning,
     /// In a zone: the zone's store rejected resources that the zone generates itself.
     ResourceNotStored: Warning,

@@ -62,7 +62,7 @@ pub struct Counts {
     /// For HTTP, the time until the response was complete. For other protocols, the time to connect.
     #[serde(skip_serializing_if = "Latency::is_empty")]
     pub latency: Latency,
-    /// Attempts by destination zone. Set only for a MeshMultiZoneService.
+    /// Attempts by destination zone. Set only for a service of several zones.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, Tries>,
     /// Calls whose proxy counts outcomes. For the other calls, only HTTP statuses and failed connection attempts are known.

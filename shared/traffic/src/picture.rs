@@ -150,7 +150,7 @@ pub struct EdgeFigures {
     pub edge: Edge,
     #[serde(flatten)]
     pub figures: Figures,
-    /// Attempts by destination zone. Set only for a MeshMultiZoneService.
+    /// Attempts by destination zone. Set only for a service of several zones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, Tries>,
 }
@@ -171,7 +171,8 @@ pub struct ServiceFigures {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ZoneFigures {
     pub from: String,
-    /// Empty for servers outside the mesh. Calls to a MeshMultiZoneService count in the zones that they went to, without latency and bytes.
+    /// Empty for servers outside the mesh. Calls to a service of several zones count in the zones that they went to, without latency. Their bytes
+    /// are divided by the number of tries, because Envoy counts no bytes for an endpoint.
     pub to: String,
     #[serde(flatten)]
     pub figures: Figures,
@@ -311,10 +312,15 @@ impl Sum {
         self.open = self.open.saturating_add(flow.open);
     }
 
-    fn add_tries(&mut self, tries: Tries) {
+    /// Adds the tries of `whole` that went to one zone, and their share of its bytes.
+    fn add_tries(&mut self, tries: Tries, whole: &Counts) {
+        let all: u128 = whole.zones.values().map(|tries| u128::from(tries.calls)).sum();
+        let share = |bytes: u64| u64::try_from(u128::from(bytes) * u128::from(tries.calls) / all.max(1)).unwrap_or(u64::MAX);
         self.counts.add(&Counts {
             requests: tries.calls,
             status_5xx: tries.failed,
+            sent_bytes: share(whole.sent_bytes),
+            received_bytes: share(whole.received_bytes),
             ..Counts::default()
         });
     }
@@ -352,7 +358,7 @@ impl Picture {
                 zones.entry((&from.zone, &to.zone)).or_default().add(flow, seconds);
             }
             for (zone, tries) in &flow.counts.zones {
-                zones.entry((&from.zone, zone)).or_default().add_tries(*tries);
+                zones.entry((&from.zone, zone)).or_default().add_tries(*tries, &flow.counts);
             }
         }
         let edges: Vec<EdgeFigures> = flows()

@@ -14,6 +14,8 @@ use crate::counts::Counts;
 pub const MAX_BYTES: usize = 1024 * 1024;
 /// Maximum services per report. Above it, the services with the fewest calls are summed.
 pub const MAX_CLUSTERS: usize = 1000;
+/// Maximum number of clusters in [`Received::joined`]. A launcher reads answers of up to 64 KiB.
+pub const MAX_JOINED: usize = 200;
 /// The name of the entry that sums everything beyond a limit.
 pub const OTHERS: &str = "others";
 
@@ -45,10 +47,13 @@ pub struct Cluster {
 }
 
 /// The control plane's answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Received {
     /// Seconds until the next report is due.
     pub next: u64,
+    /// The reported clusters of MeshServices that fail over to other zones. Further reports should count their tries by zone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joined: Vec<String>,
 }
 
 /// Limits a report to [`MAX_CLUSTERS`]: keeps the clusters with the most calls and sums the rest.

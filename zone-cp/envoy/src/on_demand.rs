@@ -56,7 +56,7 @@ const LIMITS: [Limit; 2] = [
 pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen> {
     let demand = builder.demand.filter(|demand| !demand.has_all)?;
     let spec = &builder.dataplane.spec;
-    let has_list = spec.networking.transparent_proxying.as_ref()?.reachable_backends.is_some();
+    let has_list = spec.networking.transparent_proxying.as_ref()?.reachable_backends.is_some() || builder.mesh.is_closed;
     let is_sidecar = !spec.is_zone_proxy() && builder.matched.gateway.is_none() && builder.outbounds == Some(Source::HandedOver);
     let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
     let is_on_demand = builder.mesh.is_on_demand && is_sidecar && builder.files.is_some() && !has_list && !is_patched;

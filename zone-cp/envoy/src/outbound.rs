@@ -9,7 +9,7 @@ use std::{
 use ursa_model::{
     Kind, Kri,
     kind::dataplane::{ListenerType, Outbound},
-    labels,
+    labels, service_labels,
 };
 use ursa_policy::{Backend, name_of_outbound, resolve_outbound};
 use ursa_zone_world::{demand::Chosen, services::scales_from_zero, world::egress_zone};
@@ -170,6 +170,9 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
         (Handler::Http(manager), Some(routes::build(builder, backend, &http)))
     };
     policy::outbound(matched, kri, &mut handler);
+    if let (Handler::Tcp(tcp), true) = (&mut handler, backend.destination.is_joined()) {
+        policy::failover::connect(tcp);
+    }
     (handler, routes)
 }
 
@@ -240,6 +243,7 @@ pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
         // HTTP/2 between proxies whatever the application speaks; a TCP proxy takes no notice of it.
         http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
         tls,
+        slow_start: service_labels::slow_start(backend.destination.service_labels()),
         ..Cluster::new(Members::Eds, CONNECT_TIMEOUT)
     };
     far::set_defaults(builder.mesh, backend, &mut cluster);

@@ -73,6 +73,7 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
         if let Some(to) = to {
             policy::route(builder.matched, to, route.policy.as_ref(), &mut forward);
         }
+        forward.timeout = route.timeout.or(forward.timeout);
         out.push(Route {
             filters: hold.iter().cloned().collect(),
             ..make(None, Action::Forward(Box::new(forward)), &edits)

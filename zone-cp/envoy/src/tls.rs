@@ -7,7 +7,6 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use ursa_model::{
     kind::{dataplane::Dataplane, mesh_identity::MeshIdentity},
     labels::K8S_NAMESPACE,
-    sni::sni,
 };
 use ursa_policy::{Backend, Matched, Parsed, identity::selecting};
 use ursa_zone_world::{
@@ -280,7 +279,7 @@ fn to_egress(security: &Security, egresses: Result<Vec<String>, String>, to: &Ba
 }
 
 fn mutual(own: &MeshTls, sans: Vec<String>, to: &Backend<'_>) -> Upstream {
-    let Some(sni) = sni(to.destination.resource(), &to.port.section()) else {
+    let Some(sni) = to.sent_sni() else {
         return Upstream::Closed("its name cannot be an SNI".into());
     };
     Upstream::Tls(own.upstream(sni, sans))

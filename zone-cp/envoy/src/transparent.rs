@@ -95,7 +95,7 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
     if let Some(port) = outbound.filter(|_| builder.outbounds == Some(Source::HandedOver)) {
         // Listen only on loopback: this machine's redirected packets arrive there, and other machines cannot.
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-        let said = passthrough::of(builder.matched);
+        let said = passthrough::of(builder.matched, builder.mesh.is_closed);
         redirected(builder, Direction::Outbound, port, loopback, chosen, |plan, family, name| {
             way_out(plan, &said, family, name)
         });

@@ -16,6 +16,7 @@ use ursa_model::{
         dataplane::{Listener as ModelListener, ListenerType},
         mesh_external_service::{EGRESS_ZONE, MeshExternalService},
     },
+    service_labels,
     sni::sni as sni_of,
 };
 use ursa_policy::{Backend, Destination, Parsed};
@@ -99,7 +100,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
         for port in destination.ports() {
             let to = Backend { destination, port };
             let cluster_name = to.kri().to_string();
-            let Some(sni) = sni_of(resource, &port.section()) else {
+            let Some(sni) = to.sni() else {
                 builder.plan.warn(format!(
                     "{cluster_name} cannot be reached from other zones: its name cannot be an SNI"
                 ));
@@ -123,6 +124,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
             };
             let mut cluster = Cluster::new(Members::Eds, CONNECT_TIMEOUT);
             cluster.leg = Some(Leg::FromIngress);
+            cluster.slow_start = service_labels::slow_start(destination.service_labels());
             policy::ingress(builder.matched, &section, &sni, &mut chain, &mut cluster);
             by_number.extend(sni_of(resource, &port.port.to_string()).map(|number| (number, sni.clone())));
             if lane_suffix(&to).is_some() {

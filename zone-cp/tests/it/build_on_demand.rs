@@ -133,6 +133,31 @@ fn only_addresses_of_the_mesh_wait_until_there_are_many() {
 }
 
 #[test]
+fn in_a_closed_mesh_a_sidecar_calls_only_what_it_lists() {
+    let mut zone = zone("/run/web");
+    put_service(&mut zone, "cart", "10.96.3.7", false);
+    let reaches = |world: &World| {
+        let (snapshot, _) = build(world, &["10.96.3.7"]);
+        let listener = without_keys(XdsType::Listener, &snapshot.of(XdsType::Listener)[OUTBOUND]).unwrap();
+        (
+            services(&snapshot).join(" "),
+            listener.to_string().contains(&format!("\"cluster\":\"{OUTBOUND}\"")),
+        )
+    };
+    let open = zone.world();
+    assert_eq!(reaches(&open), ("cart".into(), true));
+    let labels = label_map([("ursa.io/destinations", "on-demand"), ("ursa.io/outbound", "closed")]);
+    zone.put_raw(Kind::Mesh, "", MESH, labels, json!({}), None);
+    let closed = zone.next_world(&open);
+    assert!(build(&open, &[]).1.is_concerned(&closed.changes[MESH]));
+    assert_eq!(reaches(&closed), (String::new(), false));
+    let listed = json!({"refs": [{"kind": "MeshService", "name": "cart"}]});
+    let proxying = json!({"redirectPortOutbound": 15001, "ipFamilyMode": "IPv4", "reachableBackends": listed});
+    zone.put_dataplane("web-1", "web", json!({"address": "10.244.0.2", "transparentProxying": proxying}));
+    assert_eq!(reaches(&zone.world()), ("cart".into(), false));
+}
+
+#[test]
 fn a_change_concerns_only_a_sidecar_that_holds_what_it_touches() {
     let mut zone = zone("/run/web");
     for number in 0..300 {

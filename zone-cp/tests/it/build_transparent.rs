@@ -50,7 +50,14 @@ fn called(plan: &Plan) -> Vec<String> {
 #[test]
 fn every_service_has_a_listener_at_its_virtual_ip_and_a_name() {
     let plan = redirected(json!({})).plan("frontend-1");
-    assert_eq!(called(&plan), ["backend.svc.mesh.local", "backend.svc.west.mesh.local"]);
+    assert_eq!(
+        called(&plan),
+        [
+            "backend.svc.east.mesh.local",
+            "backend.svc.mesh.local",
+            "backend.svc.west.mesh.local"
+        ]
+    );
     assert_eq!(
         names(&plan.listeners),
         [
@@ -132,7 +139,7 @@ fn all_services_are_the_same_as_each_of_them() {
         plan.secrets.clear();
         plan
     });
-    assert_eq!(called(&each).len(), 2);
+    assert_eq!(called(&each).len(), 3);
     assert_eq!(all, each);
 }
 
@@ -233,7 +240,14 @@ fn a_delegated_gateway_calls_services_and_takes_its_own_callers() {
         "to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "7s"}}]});
     zone.put_policy(Kind::MeshTimeout, "patient", to_all);
     let plan = zone.plan("edge-1");
-    assert_eq!(called(&plan), ["backend.svc.mesh.local", "backend.svc.west.mesh.local"]);
+    assert_eq!(
+        called(&plan),
+        [
+            "backend.svc.east.mesh.local",
+            "backend.svc.mesh.local",
+            "backend.svc.west.mesh.local"
+        ]
+    );
     let inbound = "self_transparentproxy_passthrough_inbound_ipv4";
     let own = format!("{BACKEND_EAST}@");
     let listeners: Vec<&str> = plan
@@ -264,4 +278,19 @@ fn without_redirection_nothing_is_called_by_name() {
         warnings.len() == 1 && warnings[0].starts_with("MeshPassthrough has no effect"),
         "{warnings:?}"
     );
+}
+
+#[test]
+fn a_rule_of_a_route_has_its_own_timeout() {
+    use ursa_zone_envoy::plan::route::Action;
+    let mut zone = redirected(json!({}));
+    let rules = json!([{"matches": [{"path": {"type": "Exact", "value": "/slow"}}], "default": {"requestTimeout": "90s"}}]);
+    let to = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend"}});
+    zone.put_policy(Kind::MeshHTTPRoute, "slow", json!({"to": [{"targetRef": to, "rules": rules}]}));
+    let plan = zone.plan("frontend-1");
+    let seconds = plan.routes[BACKEND_EAST].routes.iter().map(|route| match &route.action {
+        Action::Forward(forward) => forward.timeout.map(|timeout| timeout.as_secs()),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(seconds), [Some(90), Some(15)]);
 }

@@ -44,8 +44,8 @@ async fn a_stock_program_is_told_the_names_by_its_envoy() {
     let mut client = Connection::new(UnixStream::connect(&socket).await.unwrap());
     let answer = client.get("/dns", &[]).await.unwrap();
     let said: Value = serde_json::from_str(&answer.body).unwrap();
-    assert_eq!(said["records"][0]["name"], "backend.svc.mesh.local");
-    assert_eq!(said["records"][1]["name"], "backend.svc.west.mesh.local");
+    assert_eq!(said["records"][1]["name"], "backend.svc.mesh.local");
+    assert_eq!(said["records"][2]["name"], "backend.svc.west.mesh.local");
     let etag = answer
         .headers
         .iter()

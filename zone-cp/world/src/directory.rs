@@ -53,6 +53,8 @@ const MARGIN: u32 = 256;
 const USABLE: u32 = (1 << 24) - 2 * MARGIN;
 /// The end of the default hostnames. A sidecar asks the zone for such a name, and never a nameserver.
 const DOMAIN: &str = ".mesh.local";
+/// Value of `kuma.io/managed-by` on the generators of [`hostname_generator::built_in`].
+pub(crate) const BUILT_IN: &str = "built-in";
 /// Label of a MeshService. With the value `true`, the service is one Pod behind a headless Service.
 pub const HEADLESS: &str = "k8s.kuma.io/is-headless-service";
 

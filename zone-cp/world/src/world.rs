@@ -7,7 +7,7 @@ use ursa_model::{
     Kind, Origin, Resource, ResourceKey, ZoneName,
     kind::{
         hostname_generator::{self, HostnameGenerator},
-        mesh::{Destinations, OFFLINE_ZONES, OfflineZones},
+        mesh::{Destinations, OFFLINE_ZONES, OfflineZones, is_closed},
         mesh_identity::MeshIdentity,
     },
     labels,
@@ -128,7 +128,8 @@ impl World {
                 OfflineZones::default()
             });
             let is_on_demand = Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand);
-            let has_same_labels = |old: &MeshWorld| (old.offline, old.is_on_demand) == (offline, is_on_demand);
+            let is_closed = is_closed(&mesh.labels);
+            let has_same_labels = |old: &MeshWorld| (old.offline, old.is_on_demand, old.is_closed) == (offline, is_on_demand, is_closed);
             let next = match (old, of_mesh) {
                 (Some(old), Some(touched)) if touched.is_empty() && has_same_labels(old) && old.is_beside(&inputs, &generators) => {
                     old.clone()
@@ -138,8 +139,8 @@ impl World {
                     next.mesh = name.clone();
                     next.zone = self.zone.as_str().into();
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
-                    if next.offline != offline {
-                        next.offline = offline;
+                    if (next.offline, next.is_closed) != (offline, is_closed) {
+                        (next.offline, next.is_closed) = (offline, is_closed);
                         found.topics.insert(Topic::Everything);
                     }
                     next.follow_demand(is_on_demand, old.map(Arc::as_ref), &mut found);
@@ -258,19 +259,25 @@ fn generators(view: &View, problems: &mut Vec<String>) -> Generators {
             all.extend(
                 defaults
                     .into_iter()
-                    .filter_map(|(name, spec)| implied(name, origin, spec))
+                    .filter_map(|(name, spec)| implied(name, (labels::ORIGIN, origin.as_str()), spec))
                     .map(Arc::new),
             );
         }
     }
-    directory::ordered(all)
+    let is_stored = |name: &str| all.iter().any(|generator| generator.resource.display_name() == name);
+    let built_in = hostname_generator::built_in().into_iter().filter(|(name, _)| !is_stored(name));
+    let built_in: Vec<_> = built_in
+        .filter_map(|(name, spec)| implied(name, (labels::MANAGED_BY, directory::BUILT_IN), spec))
+        .map(Arc::new)
+        .collect();
+    directory::ordered(all).iter().cloned().chain(built_in).collect()
 }
 
-/// Builds a default generator that is not stored.
-fn implied(name: &str, origin: Origin, spec: serde_json::Value) -> Option<Parsed<HostnameGenerator>> {
+/// Builds a default generator that is not stored, with one label.
+fn implied(name: &str, (label, value): (&str, &str), spec: serde_json::Value) -> Option<Parsed<HostnameGenerator>> {
     let resource = Resource::unstored(
         ResourceKey::new(Kind::HostnameGenerator, "", name).ok()?,
-        [(labels::ORIGIN.to_owned(), origin.as_str().to_owned())].into(),
+        [(label.to_owned(), value.to_owned())].into(),
         spec,
     );
     Parsed::parse(Arc::new(resource)).ok()

@@ -132,7 +132,8 @@ impl Clouds {
         mut networking: Value,
     ) -> anyhow::Result<()> {
         networking["address"] = json!(ip);
-        let labels = json!({"kuma.io/workload": workload});
+        let labels = self.sidecar_labels.iter().copied().chain([("kuma.io/workload", workload)]);
+        let labels: Value = labels.map(|(key, value)| (key, json!(value))).collect();
         let dataplane = json!({"type": "Dataplane", "mesh": crate::MESH, "name": name, "labels": labels, "networking": networking});
         let mut command = self.command("dataplane");
         command.args(["run", "--dataplane-file"]);

@@ -168,25 +168,31 @@ impl Mesh {
 
     /// Starts one more instance of a service. With a `dependency`, it calls that service for each call that it gets.
     pub async fn add_instance(&mut self, service: &'static str, dependency: Option<&'static str>) {
+        self.add_instance_in("west", service, dependency).await;
+    }
+
+    /// Like [`Mesh::add_instance`], in either zone.
+    pub async fn add_instance_in(&mut self, zone: &str, service: &'static str, dependency: Option<&'static str>) {
         let ip = self.next_address();
+        let host = if zone == "west" { &self.clouds.west } else { &self.clouds.east };
         let name = instance(service, self.servers.entry(service).or_default().len());
         let (mut servers, mut inbound, mut outbound) = (Vec::new(), Vec::new(), Vec::new());
         for column in COLUMNS {
             let (port, application) = (column.port, APPLICATION + column.port);
             let server = Server::start(name.clone(), column.protocol, (ip, application).into());
-            let server = self.clouds.west.run(server).await;
+            let server = host.run(server).await;
             inbound.push(json!({"port": port, "servicePort": application, "name": column.name, "protocol": column.app_protocol()}));
             if let Some(dependency) = dependency {
                 let address = SocketAddr::from((ip, 20_000 + port));
                 outbound.push(outbound_to(dependency, column, address));
-                let caller = self.clouds.west.run(Caller::start(column.protocol, address)).await;
+                let caller = host.run(Caller::start(column.protocol, address)).await;
                 server.depend_on(&caller, Call::default());
                 self.cells.push(Cell::new(dependency, column, service, vec![caller]));
             }
             servers.push(server);
         }
         let networking = json!({"inbound": inbound, "outbound": outbound});
-        self.clouds.start_sidecar("west", (&name, service), ip, networking).await.unwrap();
+        self.clouds.start_sidecar(zone, (&name, service), ip, networking).await.unwrap();
         self.servers.entry(service).or_default().push(servers);
     }
 

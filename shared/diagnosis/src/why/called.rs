@@ -78,7 +78,9 @@ pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, b
         state.proxies.iter().filter(is_behind).cloned().collect()
     };
     let is_online = |proxy: &Arc<Parsed<Dataplane>>| state.connection(&proxy.resource) == Connection::Online;
-    let members = destination.members().iter();
+    // A joined service fails over only for the callers in its own zone.
+    let of_other_zone = destination.service().filter(|service| state.zone(&service.resource) != own);
+    let members = of_other_zone.map_or(destination.members(), std::slice::from_ref).iter();
     let members = members.filter_map(|service| Some((service.as_ref(), member_port(service, backend.port)?, behind(service))));
     let is_other = |service: &Parsed<MeshService>| state.zone(&service.resource) != own;
     let chosen = members.min_by_key(|(service, _, proxies)| {

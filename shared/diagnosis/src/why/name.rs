@@ -90,7 +90,7 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
         return (None, missing(state, caller, &written));
     };
     // A Pod resolves the short names of its own cluster only.
-    let is_remote = matches!(destination, Destination::Service(_)) && state.zone(destination.resource()) != state.zone(&caller.resource);
+    let is_remote = matches!(destination, Destination::Service(..)) && state.zone(destination.resource()) != state.zone(&caller.resource);
     if is_pod(caller) && is_remote && !is_hostname && (text.contains("://") || written.host.contains(".svc")) {
         return (None, missing(state, caller, &written));
     }
@@ -138,7 +138,7 @@ pub(super) fn title(state: &MeshState<'_>, destination: &Destination) -> String 
     let resource = destination.resource();
     let name = format!("{} {}", resource.kind(), resource.display_name());
     match destination {
-        Destination::Service(_) => format!("{name} of zone {}", state.zone(resource)),
+        Destination::Service(..) => format!("{name} of zone {}", state.zone(resource)),
         Destination::MultiZone(_) | Destination::External(_) => name,
     }
 }
@@ -209,6 +209,7 @@ fn generators(state: &MeshState<'_>) -> Vec<HostnameGenerator> {
     stored.sort_by_key(|generator| (generator.zone().is_none(), generator.created));
     let stored = stored.iter().filter_map(|generator| generator.spec().ok());
     let defaults = [false, true].into_iter().flat_map(hostname_generator::defaults);
+    let defaults = defaults.chain(hostname_generator::built_in());
     stored
         .chain(defaults.filter_map(|(_, spec)| serde_json::from_value(spec).ok()))
         .collect()
@@ -274,10 +275,10 @@ fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &W
     let distance = |destination: &&Destination| {
         let resource = destination.resource();
         let place = match destination {
-            Destination::Service(_) if (state.zone(resource), resource.label(labels::K8S_NAMESPACE)) == own => 0,
-            Destination::Service(_) if state.zone(resource) == own.0 => 1,
+            Destination::Service(..) if (state.zone(resource), resource.label(labels::K8S_NAMESPACE)) == own => 0,
+            Destination::Service(..) if state.zone(resource) == own.0 => 1,
             Destination::MultiZone(_) => 2,
-            Destination::Service(_) => 3,
+            Destination::Service(..) => 3,
             Destination::External(_) => 4,
         };
         (!reachable.contains(&destination.kri()), place)

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use ursa_model::{Kind, Kri, kind::dataplane::Dataplane, labels, on_demand::Loaded};
-use ursa_policy::{Parsed, callable, resolve_outbound};
+use ursa_model::{ResourceKey, kind::mesh};
+use ursa_policy::{Parsed, callable, names_of_callable, resolve_outbound};
 
 use super::{
     Ends, Finding, Step,
@@ -64,7 +65,9 @@ fn way_out(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found
         .as_ref()
         .is_some_and(|settings| settings.redirect_port_outbound != 0);
     let has_names = is_redirected || state.binds_outbounds(&caller.resource);
-    let is_listed = callable(caller, destinations).contains_key(&kri);
+    let mesh = ResourceKey::mesh_itself(state.mesh).ok().and_then(|key| state.catalog.get(&key));
+    let lacks_list = mesh.is_some_and(|mesh| mesh::is_closed(&mesh.labels)) && names_of_callable(caller).is_none();
+    let is_listed = !lacks_list && callable(caller, destinations).contains_key(&kri);
     match own {
         _ if has_names && is_listed => Finding::ok(Step::Outbound, format!("{name} {BY_NAME}")),
         Some(outbound) => {
@@ -84,6 +87,11 @@ fn way_out(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found
             }
             Finding::ok(Step::Outbound, message)
         }
+        None if has_names && lacks_list => Finding::failed(
+            Step::Outbound,
+            format!("{name} lists no services, and the Mesh has the label {}: closed", mesh::OUTBOUND),
+            "List the service in the Pod's annotation `kuma.io/reachable-backends`, or in `reachableBackends` of the Dataplane",
+        ),
         None if has_names => Finding::failed(
             Step::Outbound,
             format!("{name} may not call it: `reachableBackends` of its Dataplane does not list it"),

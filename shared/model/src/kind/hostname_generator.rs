@@ -101,6 +101,7 @@ impl Spec for HostnameGenerator {
     }
 
     fn warn(&self, out: &mut Vec<String>) {
+        out.extend(self.extension.as_ref().map(|_| "extension has no effect".to_owned()));
         let Selector {
             mesh_service,
             mesh_external_service,
@@ -117,12 +118,52 @@ impl Spec for HostnameGenerator {
     }
 }
 
+/// A default generator's spec, for the destinations of a kind that have these labels.
+fn generator(kind: &str, wanted: &[(&str, &str)], template: &str) -> Value {
+    let wanted: Labels = wanted.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+    json!({"selector": {kind: {"matchLabels": wanted}}, "template": template})
+}
+
+/// Templates of the names that contain the service's zone: for a Kubernetes Service, a Pod behind a headless Service, and a service on machines.
+const OF_SERVICE: &str = "{{ .DisplayName }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local";
+const OF_POD: &str = "{{ label \"statefulset.kubernetes.io/pod-name\" }}.{{ label \"k8s.kuma.io/service-name\" }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local";
+const OF_MACHINES: &str = "{{ .DisplayName }}.svc.{{ .Zone }}.mesh.local";
+
+/// The generators that are never stored, by name. They apply after all others, unless a stored one has their name. With them a service has the same
+/// name in its own zone as in all others, which the members of a database need.
+pub fn built_in() -> [(&'static str, Value); 4] {
+    let (own, kubernetes) = ((labels::ORIGIN, "zone"), (labels::ENV, labels::KUBERNETES));
+    let joined = format!(
+        "{{{{ label \"{}\" }}}}.{{{{ label \"{}\" }}}}.mzsvc.mesh.local",
+        labels::MULTI_ZONE_SERVICE,
+        labels::MULTI_ZONE_NAMESPACE
+    );
+    [
+        (
+            "own-zone-kube-mesh-service",
+            generator("meshService", &[own, (HEADLESS, "false"), kubernetes], OF_SERVICE),
+        ),
+        (
+            "own-zone-headless-kube-mesh-service",
+            generator("meshService", &[own, (HEADLESS, "true"), kubernetes], OF_POD),
+        ),
+        (
+            "own-zone-universal-mesh-service",
+            generator("meshService", &[own, (labels::ENV, labels::UNIVERSAL)], OF_MACHINES),
+        ),
+        (
+            "joined-mesh-service",
+            generator(
+                "meshMultiZoneService",
+                &[(labels::MANAGED_BY, labels::MULTI_ZONE_GENERATOR)],
+                &joined,
+            ),
+        ),
+    ]
+}
+
 /// The default generators of a control plane, by name. The global ones name resources that are synced into a zone; a zone's name its own resources.
 pub fn defaults(is_global: bool) -> Vec<(&'static str, Value)> {
-    let generator = |kind: &str, wanted: &[(&str, &str)], template: &str| {
-        let wanted: Labels = wanted.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        json!({"selector": {kind: {"matchLabels": wanted}}, "template": template})
-    };
     let (global, zone) = ((labels::ORIGIN, "global"), (labels::ORIGIN, "zone"));
     let (kubernetes, universal) = ((labels::ENV, "kubernetes"), (labels::ENV, labels::UNIVERSAL));
     let headless = |is: &'static str| (HEADLESS, is);
@@ -134,23 +175,15 @@ pub fn defaults(is_global: bool) -> Vec<(&'static str, Value)> {
             ),
             (
                 "synced-kube-mesh-service",
-                generator(
-                    "meshService",
-                    &[global, headless("false"), kubernetes],
-                    "{{ .DisplayName }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local",
-                ),
+                generator("meshService", &[global, headless("false"), kubernetes], OF_SERVICE),
             ),
             (
                 "synced-headless-kube-mesh-service",
-                generator(
-                    "meshService",
-                    &[global, headless("true"), kubernetes],
-                    "{{ label \"statefulset.kubernetes.io/pod-name\" }}.{{ label \"k8s.kuma.io/service-name\" }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local",
-                ),
+                generator("meshService", &[global, headless("true"), kubernetes], OF_POD),
             ),
             (
                 "synced-universal-mesh-service",
-                generator("meshService", &[global, universal], "{{ .DisplayName }}.svc.{{ .Zone }}.mesh.local"),
+                generator("meshService", &[global, universal], OF_MACHINES),
             ),
             (
                 "synced-mesh-external-service",
@@ -223,6 +256,38 @@ mod tests {
                 named(&service(Kind::MeshExternalService, &[name, origin])),
                 ["backend.extsvc.mesh.local"]
             );
+        }
+    }
+
+    #[test]
+    fn a_name_with_a_zone_is_the_same_in_that_zone() {
+        let pod = [
+            ("statefulset.kubernetes.io/pod-name", "db-0"),
+            ("k8s.kuma.io/service-name", "db"),
+            (labels::K8S_NAMESPACE, "shop"),
+        ];
+        for (env, headless, name) in [
+            ("kubernetes", "true", "db-0.db.shop.svc.east.mesh.local"),
+            ("kubernetes", "false", "backend.shop.svc.east.mesh.local"),
+            ("universal", "false", "backend.svc.east.mesh.local"),
+        ] {
+            for (origin, caller) in [("zone", "east"), ("global", "west")] {
+                let own = [
+                    (labels::DISPLAY_NAME, "backend"),
+                    (labels::ZONE, "east"),
+                    (labels::ORIGIN, origin),
+                    (labels::ENV, env),
+                    (HEADLESS, headless),
+                ];
+                let service = service(Kind::MeshService, &[&own[..], &pod].concat());
+                let all = defaults(true).into_iter().chain(built_in());
+                let generators = all.map(|(_, spec)| serde_json::from_value::<HostnameGenerator>(spec).unwrap());
+                let selecting = generators.filter(|generator| generator.selects(&service));
+                assert_eq!(
+                    Vec::from_iter(selecting.map(|generator| generator.hostname(&service, caller).unwrap())),
+                    [name]
+                );
+            }
         }
     }
 

@@ -12,6 +12,14 @@ use crate::{labels::Labels, validate::Violations};
 pub const OFFLINE_ZONES: &str = "ursa.io/offline-zones";
 /// Label of a Mesh with a [`Destinations`].
 pub const DESTINATIONS: &str = "ursa.io/destinations";
+/// Label of a Mesh: `open`, the default, or `closed`. See [`is_closed`].
+pub const OUTBOUND: &str = "ursa.io/outbound";
+
+/// Whether a Mesh has the defaults of Kuma 3.0: a sidecar calls only what its Dataplane lists, and nothing outside of the mesh without a
+/// MeshPassthrough. An unknown value counts as `closed`.
+pub fn is_closed(labels: &Labels) -> bool {
+    labels.get(OUTBOUND).is_some_and(|value| value != "open")
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

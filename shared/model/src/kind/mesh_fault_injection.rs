@@ -1,6 +1,5 @@
 //! MeshFaultInjection: an inbound aborts, delays or throttles some requests, to test how callers cope.
-//! Source: Kuma, `pkg/plugins/policies/meshfaultinjection`. As there, `to` is accepted with kind Mesh, where it has no effect, and violations
-//! name a fault by its index in `http` behind its type: `default.http.abort[0]`.
+//! Source: Kuma, `pkg/plugins/policies/meshfaultinjection`. As there, `to` is accepted with kind Mesh, where it has no effect.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -90,7 +89,7 @@ impl Conf {
     fn validate(&self, at: &str, out: &mut Violations) {
         for (i, fault) in self.http.iter().flatten().enumerate() {
             if let Some(abort) = &fault.abort {
-                let at = format!("{at}.http.abort[{i}]");
+                let at = format!("{at}.http[{i}].abort");
                 // Kuma takes 1xx too, which Envoy refuses.
                 if !(200..600).contains(&abort.http_status) {
                     out.add(format!("{at}.httpStatus"), "must be in inclusive range [200, 599]");
@@ -100,10 +99,10 @@ impl Conf {
             if let Some(delay) = &fault.delay {
                 delay
                     .percentage
-                    .validate_percentage(&format!("{at}.http.delay[{i}].percentage"), out);
+                    .validate_percentage(&format!("{at}.http[{i}].delay.percentage"), out);
             }
             if let Some(bandwidth) = &fault.response_bandwidth {
-                let at = format!("{at}.http.responseBandwidth[{i}]");
+                let at = format!("{at}.http[{i}].responseBandwidth");
                 if bandwidth.kibibytes().is_none() {
                     out.add(
                         format!("{at}.limit"),
@@ -187,17 +186,17 @@ mod tests {
     fn bad_ones_name_their_field() {
         let abort = |status: u32, percentage: Value| http(json!([{}, {"abort": {"httpStatus": status, "percentage": percentage}}]));
         for (spec, want) in [
-            (abort(199, json!(1)), "rules[0].default.http.abort[1].httpStatus"),
-            (abort(600, json!(1)), "rules[0].default.http.abort[1].httpStatus"),
-            (abort(503, json!(101)), "rules[0].default.http.abort[1].percentage"),
-            (abort(503, json!("half")), "rules[0].default.http.abort[1].percentage"),
+            (abort(199, json!(1)), "rules[0].default.http[1].abort.httpStatus"),
+            (abort(600, json!(1)), "rules[0].default.http[1].abort.httpStatus"),
+            (abort(503, json!(101)), "rules[0].default.http[1].abort.percentage"),
+            (abort(503, json!("half")), "rules[0].default.http[1].abort.percentage"),
             (
                 http(json!([{"delay": {"value": "1s", "percentage": -1}}])),
-                "rules[0].default.http.delay[0].percentage",
+                "rules[0].default.http[0].delay.percentage",
             ),
             (
                 http(json!([{"responseBandwidth": {"limit": "10", "percentage": 1}}])),
-                "rules[0].default.http.responseBandwidth[0].limit",
+                "rules[0].default.http[0].responseBandwidth.limit",
             ),
             (
                 json!({"targetRef": {"kind": "Dataplane"}, "to": [{"targetRef": {"kind": "Mesh"}, "default": {}}]}),

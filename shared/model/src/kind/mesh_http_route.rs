@@ -179,7 +179,7 @@ pub struct RuleConf {
     /// At a gateway: a request with a larger body gets 413.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_request_bytes: Option<u64>,
-    /// At a gateway: the time for the whole answer, instead of that of a MeshTimeout. Zero means no limit.
+    /// The time for the whole answer, instead of that of a MeshTimeout. Zero means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<GoDuration>,
 }

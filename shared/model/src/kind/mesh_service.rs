@@ -213,4 +213,19 @@ impl Spec for MeshService {
             }
         }
     }
+
+    fn warn(&self, out: &mut Vec<String>) {
+        let unknown = self
+            .ports
+            .iter()
+            .enumerate()
+            .filter(|(_, port)| !PROTOCOLS.contains(&port.app_protocol.as_str()));
+        let known = PROTOCOLS.join(", ");
+        out.extend(unknown.map(|(i, port)| {
+            format!(
+                "ports[{i}].appProtocol {:?} is treated as tcp: Ursa knows {known}",
+                port.app_protocol
+            )
+        }));
+    }
 }

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use ursa_model::kind::{dataplane::OutboundRef, mesh_http_route::BackendRef};
+
 use super::*;
 use crate::testing::{dataplane, destinations, kri, resource, service, service_with};
 
@@ -238,4 +240,75 @@ fn an_external_service_is_called_at_its_one_port() {
     let found = all.port(&kri("kri_extsvc_default___api_443")).unwrap();
     assert!(found.destination.outside().is_some() && found.destination.members().is_empty());
     assert!(found.port.is_http_like());
+}
+
+fn multi_zone(name: &str, labels: &[(&str, &str)], wanted: Labels) -> Arc<Parsed<MeshMultiZoneService>> {
+    let spec = json!({"selector": {"meshService": {"matchLabels": wanted}}, "ports": [{"port": 80, "appProtocol": "http"}]});
+    Arc::new(Parsed::parse(Arc::new(resource(Kind::MeshMultiZoneService, name, labels, spec))).unwrap())
+}
+
+#[test]
+fn a_reference_in_a_namespace_finds_a_service_of_the_whole_mesh() {
+    let wanted = Labels::from([(labels::DISPLAY_NAME.into(), "web".into())]);
+    let all = Destinations::new(
+        [service("web", "west", 1, json!([{"port": 80}]))],
+        [multi_zone("web", &[], wanted.clone())],
+    );
+    for (kind, is_found) in [("MeshMultiZoneService", true), ("MeshService", false)] {
+        let of_route = backend(json!({"kind": kind, "labels": wanted, "port": 80}));
+        assert_eq!(resolve_backend(&of_route, "shop", &all).is_some(), is_found, "{kind}");
+        let outbound = serde_json::from_value(json!({"kind": kind, "name": "web", "port": 80})).unwrap();
+        assert_eq!(resolve_outbound(&outbound, "shop", &all).is_some(), is_found, "{kind}");
+    }
+}
+
+#[test]
+fn a_service_of_this_zone_fails_over_to_those_that_have_joined_it() {
+    use ursa_model::service_labels::{MULTI_ZONE, MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE};
+    let web = |zone: &str, namespace: &str, protocol: &str| {
+        let origin = if zone == "east" { "zone" } else { "global" };
+        let own = [
+            (labels::DISPLAY_NAME, "web"),
+            (labels::ZONE, zone),
+            (labels::ORIGIN, origin),
+            (labels::K8S_NAMESPACE, namespace),
+        ];
+        let all = [&own[..], &[(MULTI_ZONE, "true"), (MULTI_ZONE_NAMESPACE, "shop")]].concat();
+        service_with("web", &all, zone, 1, json!([{"name": "api", "port": 80, "appProtocol": protocol}]))
+    };
+    let own = [
+        (labels::MANAGED_BY, MULTI_ZONE_GENERATOR),
+        (MULTI_ZONE_SERVICE, "web"),
+        (MULTI_ZONE_NAMESPACE, "shop"),
+    ];
+    let generated = [multi_zone(
+        "web-shop",
+        &own,
+        Group {
+            name: "web",
+            namespace: "shop",
+        }
+        .selector(),
+    )];
+    let port = |all: &Destinations, zone: &str| {
+        let port = all.port(&kri(&format!("kri_msvc_default_{zone}_shop_web_api"))).unwrap();
+        let zones = port.destination.members().iter().filter_map(|member| member.resource.zone());
+        format!("{} {}", Vec::from_iter(zones).join(","), port.sent_sni().unwrap())
+    };
+    let (west, alone) = (web("west", "shop", "http"), "east sni.msvc.default.east.shop.web.api");
+    let services = [
+        web("east", "shop", "http"),
+        web("north", "other", "http"),
+        web("south", "shop", "tcp"),
+    ];
+    let mut all = Destinations::new(services, []);
+    assert_eq!(port(&all, "east"), alone);
+    assert!(all.change_multi_zone(&[], &generated).contains("web"));
+    all.change(None, Some(&west));
+    assert_eq!(port(&all, "east"), "east,west sni.mzsvc.default.web-shop.80");
+    assert_eq!(port(&all, "west"), "west sni.msvc.default.west.shop.web.api");
+    all.change(Some(&west), None);
+    assert_eq!(port(&all, "east"), "east sni.mzsvc.default.web-shop.80");
+    assert!(all.change_multi_zone(&generated, &[]).contains("web"));
+    assert_eq!(port(&all, "east"), alone);
 }

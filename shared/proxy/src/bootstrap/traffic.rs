@@ -69,6 +69,8 @@ struct State {
     number: u64,
     /// The new clusters whose first calls have already waited one reading for their latency.
     postponed: BTreeSet<String>,
+    /// The clusters of MeshServices that fail over to other zones, as the control plane has named them.
+    joined: BTreeSet<String>,
 }
 
 impl State {
@@ -152,13 +154,10 @@ impl Traffic {
         Some(serde_json::to_vec(report).expect("texts and numbers are always JSON").into())
     }
 
-    async fn send(session: &mut Session, body: Bytes) -> Result<Duration, Interruption> {
+    async fn send(session: &mut Session, body: Bytes) -> Result<Received, Interruption> {
         let answer = within(DEADLINE, session.post(PATH, body, MAX_ANSWER)).await;
         match answer.unwrap_or(Err(Failure::Timeout(DEADLINE)))? {
-            (StatusCode::OK, body) => {
-                let received = serde_json::from_slice(&body).unwrap_or(Received { next: INTERVAL.as_secs() });
-                Ok(Duration::from_secs(received.next))
-            }
+            (StatusCode::OK, body) => Ok(serde_json::from_slice(&body).unwrap_or_default()),
             (status, body) if status.is_client_error() => Err(Interruption::Refused(status, reason(&body))),
             (status, body) => Err(Failure::Status(status, reason(&body)).into()),
         }
@@ -179,7 +178,7 @@ impl Exchange for Traffic {
         loop {
             let begun = Instant::now();
             if self.state.unconfirmed.is_none() {
-                match counters::read(admin).await {
+                match counters::read(admin, &self.state.joined).await {
                     Ok(mut totals) => {
                         self.state.postpone_calls_without_latency(&mut totals);
                         self.state.next(totals, begun);
@@ -198,10 +197,12 @@ impl Exchange for Traffic {
             let next = match self.body() {
                 None => INTERVAL,
                 Some(body) => match Self::send(&mut session, body).await {
-                    Ok(next) => {
+                    Ok(Received { next, joined }) => {
+                        self.state.joined.retain(|name| self.state.known.contains_key(name));
+                        self.state.joined.extend(joined);
                         self.state.unconfirmed = None;
                         pause.reset();
-                        next
+                        Duration::from_secs(next)
                     }
                     Err(why) => return why,
                 },

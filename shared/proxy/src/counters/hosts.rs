@@ -1,4 +1,4 @@
-//! Which zones the calls to a MeshMultiZoneService went to. Envoy counts tries for each endpoint, and knows the zone of each.
+//! Which zones the calls to a service of several zones went to. Envoy counts tries for each endpoint, and knows the zone of each.
 //!
 //! Source: Envoy, `source/server/admin/clusters_handler.cc`. Each line of the text is `CLUSTER::ADDRESS::NAME::VALUE`.
 use std::collections::BTreeMap;
@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use ursa_traffic::{Counts, counts::Tries};
 
 /// Name prefix of the clusters of MeshMultiZoneServices.
-const PREFIX: &str = "kri_mzsvc_";
+pub(super) const MULTI_ZONE: &str = "kri_mzsvc_";
+/// Name prefix of the clusters of all destinations.
+const PREFIX: &str = "kri_";
 /// Maximum number of clusters that are requested by name. Above it, the request filters by prefix.
 const MAX_NAMED: usize = 100;
 
@@ -21,13 +23,14 @@ pub struct Host {
 /// The endpoints of one cluster, by address.
 pub type Hosts = BTreeMap<String, Host>;
 
-/// Returns the admin path that lists the endpoints of the multi-zone clusters among `clusters`. `None` if there are none.
+/// Returns the admin path that lists the endpoints of these clusters. `None` if there are none.
 pub(super) fn path<'a>(clusters: impl Iterator<Item = &'a String>) -> Option<String> {
     let is_plain = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-    let names: Vec<&str> = clusters.map(String::as_str).filter(|name| name.starts_with(PREFIX)).collect();
+    let names: Vec<&str> = clusters.map(String::as_str).collect();
     match names.len() {
         0 => None,
         ..=MAX_NAMED if names.iter().all(is_plain) => Some(format!("/clusters?filter=%5E%28{}%29%24", names.join("%7C"))),
+        _ if names.iter().all(|name| name.starts_with(MULTI_ZONE)) => Some(format!("/clusters?filter=%5E{MULTI_ZONE}")),
         _ => Some(format!("/clusters?filter=%5E{PREFIX}")),
     }
 }
@@ -123,9 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn only_services_of_several_zones_are_asked_for() {
-        let names = ["kri_msvc_default_west__backend_http", CLUSTER].map(str::to_owned);
-        assert_eq!(path(names[..1].iter()), None);
-        assert_eq!(path(names.iter()).unwrap(), format!("/clusters?filter=%5E%28{CLUSTER}%29%24"));
+    fn few_clusters_are_asked_for_by_name() {
+        let names = vec![CLUSTER.to_owned(); MAX_NAMED + 1];
+        assert_eq!(path(names[..0].iter()), None);
+        assert_eq!(path(names[..1].iter()).unwrap(), format!("/clusters?filter=%5E%28{CLUSTER}%29%24"));
+        assert_eq!(path(names.iter()).unwrap(), "/clusters?filter=%5Ekri_mzsvc_");
     }
 }

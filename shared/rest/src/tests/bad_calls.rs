@@ -352,7 +352,6 @@ async fn in_a_federated_zone() {
     let mut t = Table::of(&server);
     puts! { t;
         "a Mesh", "/meshes/m-1", r#"{"type":"Mesh","name":"m-1"}"# => 405, "Method not allowed", "global control plane";
-        "a policy without an origin", MTP, text(a_permission("default", "p")) => 400, PROCESS, "the origin label must be set to 'zone'";
         "a policy of the global", MTP, with(a_permission("default", "p"), json!({"kuma.io/origin": "global"})) => 400, PROCESS, "must be set to 'zone'";
         "a policy of another zone", MTP, with(a_permission("default", "p"), json!({"kuma.io/origin": "zone", "kuma.io/zone": "east"})) => 400, PROCESS, "kuma.io/zone label should have west value";
         "a policy of another mesh", MTP, with(a_permission("default", "p"), json!({"kuma.io/origin": "zone", "kuma.io/mesh": "other"})) => 400, PROCESS, "must not differ from mesh";

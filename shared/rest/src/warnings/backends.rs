@@ -14,7 +14,7 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{Destination, Destinations, Parsed, resolve_backend};
+use ursa_policy::{Destination, Destinations, Parsed, labels_of_backend, resolve_backend};
 use ursa_state::Catalog;
 
 use crate::error::MAX_VIOLATIONS;
@@ -118,7 +118,7 @@ impl Services<'_> {
         if backend.kind == TargetKind::GatewayBackend {
             return None;
         }
-        let wanted = backend.labels.clone().unwrap_or_default();
+        let wanted = labels_of_backend(backend, self.namespace, &self.destinations).unwrap_or_default();
         let service = selected(backend.kind.as_str(), &wanted);
         let Some(kind) = backend.kind.kind() else {
             let reason = format!("{}s are not supported here", backend.kind.as_str());

@@ -1,9 +1,12 @@
 //! Encodes load balancing algorithms and hash policies.
 
+use std::time::Duration;
+
 use envoy_types::pb::{
     envoy::config::{
         cluster::v3::cluster::{
-            LbConfig, LbPolicy, LeastRequestLbConfig, MaglevLbConfig, RingHashLbConfig, ring_hash_lb_config::HashFunction,
+            LbConfig, LbPolicy, LeastRequestLbConfig, MaglevLbConfig, RingHashLbConfig, RoundRobinLbConfig, SlowStartConfig,
+            ring_hash_lb_config::HashFunction,
         },
         core::v3::RuntimeDouble,
         route::v3::route_action::{
@@ -17,11 +20,19 @@ use envoy_types::pb::{
 use super::common::{duration, uint};
 use crate::plan::balancer::{Balancer, HashPolicy, Hashed};
 
-/// The algorithm, and its settings.
-pub(super) fn algorithm(plan: &Balancer) -> (LbPolicy, Option<LbConfig>) {
+/// The algorithm, and its settings. A host that starts slowly begins with a tenth of its weight.
+/// Source: <https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/slow_start>.
+pub(super) fn algorithm(plan: &Balancer, slow_start: Option<Duration>) -> (LbPolicy, Option<LbConfig>) {
+    let slow_start_config = slow_start.map(|window| SlowStartConfig {
+        slow_start_window: Some(duration(window)),
+        ..SlowStartConfig::default()
+    });
     let size = |n: &Option<u32>| n.map(|n| UInt64Value { value: n.into() });
     match plan {
-        Balancer::RoundRobin => (LbPolicy::RoundRobin, None),
+        Balancer::RoundRobin => {
+            let conf = slow_start.map(|_| RoundRobinLbConfig { slow_start_config });
+            (LbPolicy::RoundRobin, conf.map(LbConfig::RoundRobinLbConfig))
+        }
         Balancer::Random => (LbPolicy::Random, None),
         Balancer::LeastRequest { choices, bias } => {
             let conf = LeastRequestLbConfig {
@@ -30,7 +41,7 @@ pub(super) fn algorithm(plan: &Balancer) -> (LbPolicy, Option<LbConfig>) {
                     default_value: millionths as f64 / 1_000_000.0,
                     ..RuntimeDouble::default()
                 }),
-                ..LeastRequestLbConfig::default()
+                slow_start_config,
             };
             (LbPolicy::LeastRequest, Some(LbConfig::LeastRequestLbConfig(conf)))
         }

@@ -42,6 +42,7 @@ use super::{
 };
 use crate::plan::{
     Cluster, TextMatch,
+    balancer::Balancer,
     circuit_breaker::Outliers,
     cluster::{HttpVersion, Leg, Members, UpstreamHttp, UpstreamTls},
 };
@@ -98,8 +99,8 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
     };
     let (lb_policy, lb_config) = match &cluster.balancer {
         _ if cluster.members == Members::OriginalDestination => (LbPolicy::ClusterProvided, None),
-        Some(balancer) => balancer::algorithm(balancer),
-        None => (LbPolicy::default(), None),
+        Some(balancer) => balancer::algorithm(balancer, cluster.slow_start),
+        None => balancer::algorithm(&Balancer::RoundRobin, cluster.slow_start),
     };
     let mut message = Message {
         name: name.into(),

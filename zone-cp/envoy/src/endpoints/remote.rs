@@ -15,7 +15,6 @@ use ursa_model::{
         mesh_service::{MeshService, ServiceState},
     },
     labels,
-    sni::sni,
 };
 use ursa_policy::{Backend, Parsed};
 use ursa_zone_world::world::MeshWorld;
@@ -30,10 +29,13 @@ const MAX_SNI: usize = 253;
 /// Weight of one instance where zones differ in their number of ingresses. It is divisible by every number up to eight.
 const INSTANCE_WEIGHT: u32 = 840;
 
-/// Returns the SNI that the lanes of a port end with, or `None` if the port has no lanes. A TCP port needs none, because the ingress balances its
-/// connections.
+/// Returns the SNI that the lanes of a port end with at its zone's ingress, or `None` if the port has no lanes.
 pub(crate) fn lane_suffix(to: &Backend<'_>) -> Option<String> {
-    let sni = sni(to.destination.resource(), &to.port.section())?;
+    with_lanes(to, to.sni()?)
+}
+
+/// Returns `sni` if the port has lanes under it. A TCP port needs none, because the ingress balances its connections.
+fn with_lanes(to: &Backend<'_>, sni: String) -> Option<String> {
     let is_http = HttpProtocol::parse(&to.port.app_protocol).is_some() && to.destination.outside().is_none();
     (is_http && sni.len() + instances::ID_LENGTH < MAX_SNI).then_some(sni)
 }
@@ -55,7 +57,8 @@ impl RemoteEndpoints {
         };
         let ids = instances::from_labels(&service.resource.labels);
         self.has_instances |= !ids.is_empty();
-        let (suffix, count) = (lane_suffix(to), u32::try_from(ids.len()).unwrap_or(1).max(1));
+        let suffix = to.sent_sni().and_then(|sni| with_lanes(to, sni));
+        let count = u32::try_from(ids.len()).unwrap_or(1).max(1);
         for (priority, ingress) in ingresses(mesh, zone, &service.resource, warnings) {
             // A zone without a ready instance is the last resort: its state may be out of date, or a call may start an instance.
             let is_empty = service.spec.state == ServiceState::Unavailable;

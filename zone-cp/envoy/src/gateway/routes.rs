@@ -118,10 +118,8 @@ fn of_rule(
         let mut routes = routes::of_policy(builder, to.as_ref(), &route);
         for route in &mut routes {
             route.filters.extend(filters::of_rule(conf));
-            match &mut route.action {
-                Action::Forward(forward) => forward.timeout = conf.request_timeout.map(|timeout| timeout.0).or(forward.timeout),
-                Action::Redirect(redirect) => redirect.port = redirect_port(redirect, listener),
-                Action::Respond { .. } => {}
+            if let Action::Redirect(redirect) = &mut route.action {
+                redirect.port = redirect_port(redirect, listener);
             }
         }
         (http_route::precedence(&route.matching), routes)

@@ -96,7 +96,7 @@ impl Caller {
         Self {
             rules: builder.matched.outbound.clone(),
             security: builder.security.clone(),
-            compared: locality::compared(builder.matched, &builder.dataplane.resource),
+            compared: locality::compared(builder.matched, builder.destinations, &builder.dataplane.resource),
         }
     }
 

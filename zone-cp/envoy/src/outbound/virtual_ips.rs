@@ -26,6 +26,7 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
     let (mesh, destinations) = (builder.mesh, builder.destinations);
     let listed = names_of_callable(builder.dataplane);
     match &listed {
+        None if mesh.is_closed => return Some(Arc::new(mesh.directory.records_of(std::iter::empty()))),
         None => builder.reads.everything(),
         Some(names) => names.iter().for_each(|name| builder.reads.looked_for(name.as_deref())),
     }

@@ -31,6 +31,9 @@ pub struct Cluster {
     /// `None`: round robin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancer: Option<Balancer>,
+    /// The time in which a new host's weight grows to the full one. Only round robin and least request use it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow_start: Option<Duration>,
     /// Groups of endpoints get requests by their weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub weighs_localities: bool,
@@ -102,6 +105,7 @@ impl Cluster {
             check: None,
             fails_on_panic: false,
             balancer: None,
+            slow_start: None,
             weighs_localities: false,
             leg: None,
             stat_name: None,

@@ -1,4 +1,4 @@
-//! Failover defaults for a MeshMultiZoneService, used where no policy overrides them. When all endpoints of the caller's zone fail at once, another
+//! Failover defaults for a service of several zones, used where no policy overrides them. When all endpoints of the caller's zone fail at once, another
 //! zone answers the next request.
 //!
 //! Each of these parts is needed:
@@ -69,7 +69,7 @@ pub(crate) fn limit(breaker: &mut CircuitBreakerConf, is_off: bool) {
 }
 
 /// Sets failover defaults for new TCP connections.
-pub(super) fn connect(tcp: &mut TcpProxy) {
+pub(crate) fn connect(tcp: &mut TcpProxy) {
     tcp.max_connect_attempts.get_or_insert(NUM_RETRIES + 1);
     tcp.back_off = Some(CONNECT_BACK_OFF);
 }

@@ -1,6 +1,7 @@
 //! MeshHTTPRoute: the HTTP routes to a destination, ordered, with their backends resolved. How they become Envoy's: [`crate::routes`].
 //! Source: Kuma, `pkg/plugins/policies/meshhttproute/{api,plugin}/v1alpha1`, `pkg/plugins/policies/core/xds/meshroute`.
 
+use std::time::Duration;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -40,6 +41,8 @@ pub struct Route {
     pub error_status: u32,
     /// Clusters of the RequestMirror filters, by index in `filters`; one that is missing mirrors nothing.
     pub mirrors: BTreeMap<usize, Kri>,
+    /// The time for the whole answer, instead of that of a MeshTimeout.
+    pub timeout: Option<Duration>,
 }
 
 /// A backend of a route.
@@ -116,6 +119,7 @@ pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &De
             all_unresolved: false,
             error_status: 500,
             mirrors: BTreeMap::new(),
+            timeout: None,
         });
     }
     for route in &mut routes {
@@ -183,6 +187,7 @@ pub(crate) fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMu
         error_status: error_status(named, unresolved_weight),
         unresolved_weight,
         mirrors,
+        timeout: rule.default.request_timeout.map(|timeout| timeout.0),
     };
     let for_match = |m: &Match| Route {
         matching: m.clone(),

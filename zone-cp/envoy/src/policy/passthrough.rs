@@ -31,11 +31,11 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Body of the 503 response for a host that no match names.
 const NO_MATCH: &str = "This response comes from the sidecar. No MeshPassthrough lets requests to this host through.\n";
 
-/// Returns the proxy's merged MeshPassthrough. Without one, all connections pass.
-pub(crate) fn of(matched: &Matched) -> Conf {
+/// Returns the proxy's merged MeshPassthrough. Without one, all connections pass, or none in a closed mesh.
+pub(crate) fn of(matched: &Matched, is_closed: bool) -> Conf {
     let said = matched.proxy.get(&Kind::MeshPassthrough).and_then(|rule| rule.conf());
     said.unwrap_or(Conf {
-        passthrough_mode: Some(Mode::All),
+        passthrough_mode: Some(if is_closed { Mode::None } else { Mode::All }),
         append_match: None,
     })
 }

@@ -16,6 +16,7 @@ use ursa_model::{
     },
     labels,
     name::is_dns1035_label,
+    service_labels,
 };
 use ursa_policy::Parsed;
 use ursa_state::{Expect, Op, Put};
@@ -210,6 +211,7 @@ fn service(
         (labels::MANAGED_BY.into(), MANAGED_BY.into()),
     ]);
     wanted_labels.extend(instances);
+    wanted_labels.extend(copied_labels(dataplanes, problems));
     let spec: Value = serde_json::to_value(spec).ok()?;
     if let Some(s) = stored
         && s.resource.spec == spec
@@ -228,6 +230,31 @@ fn service(
         owner,
         expect: Expect::Any,
     }))
+}
+
+/// Returns the labels that a service takes from its proxies. For each label, the first proxy that has it decides.
+fn copied_labels(dataplanes: &[&Arc<Parsed<Dataplane>>], problems: &mut Vec<String>) -> Labels {
+    let mut copied = Labels::new();
+    for resource in dataplanes.iter().map(|dataplane| &dataplane.resource) {
+        for key in service_labels::OF_DATAPLANE {
+            let Some(value) = resource.label(key) else { continue };
+            let first = copied.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+            if first != value {
+                problems.push(format!(
+                    "{}: label {key}: {value:?} has no effect; another proxy of its workload has {first:?}",
+                    resource.key
+                ));
+            }
+        }
+        let invalid = service_labels::problems(&resource.labels).into_iter();
+        problems.extend(invalid.map(|problem| format!("{}: {problem}", resource.key)));
+    }
+    if copied.contains_key(service_labels::MULTI_ZONE) {
+        copied
+            .entry(service_labels::MULTI_ZONE_NAMESPACE.to_owned())
+            .or_insert_with(|| "default".to_owned());
+    }
+    copied
 }
 
 /// Returns the SPIFFE IDs of proxies, and whether all of them have a certificate that others trust.
@@ -291,8 +318,10 @@ fn of_cluster(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, ins
     let mut spec = stored.spec.clone();
     let mut next = old.clone();
     spec.state = state(dataplanes.iter().copied());
-    // Without proxies, keep the identities and status: the next proxies most likely have the same.
-    if !dataplanes.is_empty() {
+    // Without proxies, keep the identities and the state of TLS: the next proxies most likely have the same.
+    if dataplanes.is_empty() {
+        (next.dataplane_proxies.healthy, next.dataplane_proxies.total) = (Some(0), Some(0));
+    } else {
         let (identities, all_have_identity) = identities(world, mesh, &dataplanes);
         spec.identities = identities;
         next = status(mesh, &old, &dataplanes, all_have_identity);

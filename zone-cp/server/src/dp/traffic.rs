@@ -16,7 +16,8 @@ use axum::{
 use time::OffsetDateTime;
 use tokio::sync::watch;
 use ursa_model::{Kind, Resource, ResourceKey, labels};
-use ursa_traffic::report::{MAX_BYTES, MAX_CLUSTERS, Received, Report};
+use ursa_policy::Destination;
+use ursa_traffic::report::{MAX_BYTES, MAX_CLUSTERS, MAX_JOINED, Received, Report};
 use ursa_zone_world::{proxy::ProxyId, world::World};
 
 use super::{long_poll, registrar::Registrar};
@@ -59,6 +60,20 @@ impl Reports {
                 .clamp(PAUSE.0, PAUSE.1),
         )
     }
+
+    /// Returns the reported clusters whose MeshServices fail over to other zones.
+    fn joined(&self, report: &Report) -> Vec<String> {
+        let world = self.worlds.borrow().clone();
+        let Some(mesh) = world.mesh(&report.mesh).filter(|mesh| !mesh.multi_zone_services.is_empty()) else {
+            return Vec::new();
+        };
+        let is_joined = |name: &&String| {
+            name.parse()
+                .is_ok_and(|kri| mesh.destinations.get(&kri).is_some_and(Destination::is_joined))
+        };
+        let names = report.clusters.iter().map(|cluster| &cluster.name);
+        names.filter(is_joined).take(MAX_JOINED).cloned().collect()
+    }
 }
 
 /// Builds the router for `POST /traffic`.
@@ -98,7 +113,11 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
         return long_poll::refuse(&reports.connections, "the report of calls", &proxy, &denied);
     }
     match dataplane.and_then(|dataplane| reports.count(&proxy, dataplane, &report)) {
-        Some(next) => Json(Received { next }).into_response(),
+        Some(next) => Json(Received {
+            next,
+            joined: reports.joined(&report),
+        })
+        .into_response(),
         // The proxy sends the same report again.
         None => (StatusCode::SERVICE_UNAVAILABLE, "this proxy is not connected here now").into_response(),
     }

@@ -67,7 +67,7 @@ fn shown(snapshot: &ProxySnapshot) -> Result<Value, String> {
 /// The resource is not a valid Envoy message.
 pub fn without_keys(kind: XdsType, resource: &XdsResource) -> Result<Value, String> {
     let message = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
-    let mut json = envoy::to_json(&envoy::decode(message, &resource.bytes)?)?;
+    let mut json = envoy::to_shown_json(envoy::decode(message, &resource.bytes)?)?;
     match kind {
         XdsType::Secret => hide_key(&mut json),
         XdsType::Route => hide_credentials(&mut json),

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, Resource, labels};
 use ursa_policy::{Destination, Destinations};
 
-use super::Directory;
+use super::{BUILT_IN, Directory};
 
 impl Directory {
     /// Status of a destination: what is stored, with its virtual IP, its hostnames, why a generator gives it none, and the services behind it.
@@ -37,9 +37,10 @@ impl Directory {
             fields.insert("conditions".into(), json!([condition]));
             fields.insert("meshServices".into(), named.into());
         }
-        let (mut addresses, mut generators) = (Vec::new(), Vec::new());
+        let (mut addresses, mut generators, mut built_in) = (Vec::new(), Vec::new(), Vec::new());
         for (place, hostname) in self.rendered(resource) {
-            let generator = json!({"coreName": self.generators.get(place)?.resource.name()});
+            let source = &self.generators.get(place)?.resource;
+            let generator = json!({"coreName": source.name()});
             let refused = match &hostname {
                 Err(why) => Some(("TemplateError", why.to_string())),
                 Ok(hostname) => {
@@ -47,6 +48,11 @@ impl Directory {
                     other.map(|owner| ("Collision", format!("Hostname collision with {}: {}", owner.kind, owner.name)))
                 }
             };
+            // `addresses` and `hostnameGenerators` refer to generators that a client can read.
+            if source.label(labels::MANAGED_BY) == Some(BUILT_IN) {
+                built_in.extend(hostname.ok().filter(|_| refused.is_none()).map(Value::from));
+                continue;
+            }
             let condition = match &refused {
                 Some((reason, message)) => json!({"type": "Generated", "status": "False", "reason": reason, "message": message}),
                 None => json!({"type": "Generated", "status": "True", "reason": "Generated", "message": ""}),
@@ -56,7 +62,11 @@ impl Directory {
             }
             generators.push(json!({"hostnameGeneratorRef": generator, "conditions": [condition]}));
         }
-        for (field, all) in [("addresses", addresses), ("hostnameGenerators", generators)] {
+        for (field, all) in [
+            ("addresses", addresses),
+            ("hostnameGenerators", generators),
+            ("builtInHostnames", built_in),
+        ] {
             if !all.is_empty() {
                 fields.insert(field.into(), all.into());
             }

@@ -9,7 +9,7 @@ use std::{
 
 use rpds::RedBlackTreeMapSync;
 use ursa_model::{
-    Kind, Kri, Resource, ResourceKey, Spec, instances,
+    Kind, Resource, ResourceKey, Spec,
     kind::{
         ALL, common::TargetKind, dataplane::Dataplane, mesh::OfflineZones, mesh_external_service::MeshExternalService,
         mesh_identity::MeshIdentity, mesh_multi_zone_service::MeshMultiZoneService, mesh_open_telemetry_backend::MeshOpenTelemetryBackend,
@@ -25,11 +25,12 @@ use crate::{
     addresses::{Distances, Names, Silent},
     authority::{Authority, Known, Surroundings},
     changes::{Changes, Topic},
-    directory::{Directory, Generators, Range, is_virtual},
+    directory::{Directory, Generators, Range},
     given::{Given, IdTokens, KeySets},
-    services::{is_local, scales_from_zero, takes_tls},
     trusted::Trusted,
 };
+
+mod destinations;
 
 /// Resources by name. A copy is cheap, and so is a change of one of them.
 pub type ByName<T> = RedBlackTreeMapSync<Arc<str>, Arc<Parsed<T>>>;
@@ -80,6 +81,8 @@ pub struct MeshWorld {
     pub cluster_ranges: Arc<[Range]>,
     /// Whether sidecars get their destinations on demand.
     pub is_on_demand: bool,
+    /// Whether sidecars call only what is listed ([`ursa_model::kind::mesh::is_closed`]).
+    pub is_closed: bool,
     /// The callers that permissions name. Empty unless sidecars get their destinations on demand.
     pub permitted: Arc<Permitted>,
     pub generators: Generators,
@@ -143,24 +146,6 @@ fn parse<T: Spec>(resource: &Arc<Resource>) -> Result<Arc<Parsed<T>>, String> {
 
 fn same_list<T>(a: &[Arc<Parsed<T>>], b: &[Arc<Parsed<T>>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
-}
-
-/// Whether two services are equal in everything that proxies depend on, except for the state and the instances. These change with every
-/// endpoint, like the counts in the status.
-fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
-    let in_same_state = MeshService {
-        state: a.spec.state,
-        ..b.spec.clone()
-    };
-    let is_lasting = |(key, _): &(&String, &String)| !instances::is_label(key);
-    a.spec == in_same_state
-        && a.resource
-            .labels
-            .iter()
-            .filter(is_lasting)
-            .eq(b.resource.labels.iter().filter(is_lasting))
-        && a.resource.created == b.resource.created
-        && takes_tls(a) == takes_tls(b)
 }
 
 /// The workload whose proxies a policy is about, if it is about one.
@@ -404,116 +389,6 @@ impl MeshWorld {
                 self.by_workload.insert_mut(workload.clone(), proxies.into());
             }
             changes.services.insert(workload);
-        }
-    }
-
-    /// Assigns the address and names of a new or changed destination, and frees those of a deleted one. Returns the display names of other
-    /// destinations whose hostnames changed as a result.
-    fn call_by_name(&mut self, before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>, changes: &mut Changes) -> BTreeSet<String> {
-        let addresses = |mesh: &Self| [before, after].map(|resource| mesh.directory.address(&Kri::of(resource?)?));
-        let earlier = addresses(self);
-        let others = self.directory.change(before.map(Arc::as_ref), after.map(Arc::as_ref));
-        // Two services may have one KRI, and then one address.
-        if let Some(kri) = before
-            .and_then(|resource| Kri::of(resource))
-            .filter(|kri| self.destinations.get(kri).is_none())
-        {
-            self.directory.release(&kri);
-        }
-        let now = addresses(self);
-        if now != earlier {
-            changes.topics.extend(earlier.into_iter().chain(now).flatten().map(Topic::Address));
-        }
-        others
-    }
-
-    /// Records changes of what all sidecars have although they get their destinations on demand.
-    fn follow_directory(&mut self, custom_changes: u64, changes: &mut Changes) {
-        if self.directory.custom_changes != custom_changes {
-            changes.topics.insert(Topic::CustomNames);
-        }
-        let is_of_cluster = |topic: &Topic| matches!(topic, Topic::Address(address) if !is_virtual(*address));
-        if changes.topics.iter().any(is_of_cluster) {
-            let ranges = self.directory.cluster_ranges();
-            if *ranges != *self.cluster_ranges {
-                self.cluster_ranges = ranges.into();
-                changes.topics.insert(Topic::Ranges);
-            }
-        }
-    }
-
-    /// Applies the Mesh's choice of destinations, and indexes the permissions if they have changed since `before`.
-    pub(super) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut Changes) {
-        let is_switched = std::mem::replace(&mut self.is_on_demand, is_on_demand) != is_on_demand;
-        if is_switched {
-            changes.topics.insert(Topic::Everything);
-        }
-        let permissions = |mesh: &Self| mesh.policies.of(Kind::MeshTrafficPermission).as_ptr();
-        if is_on_demand && (is_switched || before.map(permissions) != Some(permissions(self))) {
-            let permitted = Permitted::new(&self.policies);
-            changes.topics.extend(permitted.differences(&self.permitted));
-            self.permitted = Arc::new(permitted);
-        }
-    }
-
-    fn destinations_changed(&mut self, names: impl IntoIterator<Item = String>, changes: &mut Changes) {
-        self.rules = Arc::default();
-        changes.topics.insert(Topic::AnyDestination);
-        changes.topics.extend(names.into_iter().map(|name| Topic::Destination(name.into())));
-    }
-
-    /// A service gets its first ready proxy, or loses its last one. For most callers that changes only endpoints, which have their own topics.
-    fn follow_state(&mut self, before: &Arc<Parsed<MeshService>>, after: &Arc<Parsed<MeshService>>, changes: &mut Changes) {
-        if !is_local(&after.resource) && (before.spec.state != after.spec.state || before.resource.labels != after.resource.labels) {
-            changes
-                .topics
-                .extend([Topic::AnyEndpoint, Topic::Behind(after.resource.name().into())]);
-        }
-        if before.spec.state == after.spec.state {
-            return;
-        }
-        let names = self.destinations.change(Some(before), Some(after));
-        if names.iter().flat_map(|name| self.destinations.named(name)).any(scales_from_zero) {
-            self.destinations_changed(names, changes);
-        }
-    }
-
-    fn follow_destinations(&mut self, view: &View, touched: Option<&Touched>, changes: &mut Changes) {
-        for (before, after) in self.update(view, Kind::MeshService, touched, |mesh| &mut mesh.services) {
-            self.selection.change_service(before.as_ref(), after.as_ref(), &self.dataplanes);
-            let named = before.as_ref().or(after.as_ref());
-            changes.services.extend(named.map(|service| service.resource.name().into()));
-            match (&before, &after) {
-                (Some(before), Some(after)) if differs_at_most_in_state(before, after) => self.follow_state(before, after, changes),
-                _ => {
-                    let mut names = self.destinations.change(before.as_ref(), after.as_ref());
-                    names.extend(self.call_by_name(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));
-                    self.destinations_changed(names, changes);
-                }
-            }
-        }
-        if is_touched(Kind::MeshMultiZoneService, touched) {
-            let next = self.list(view, Kind::MeshMultiZoneService, &self.multi_zone_services.clone());
-            if !same_list(&next, &self.multi_zone_services) {
-                let before = std::mem::replace(&mut self.multi_zone_services, next.clone());
-                let all = before.iter().chain(next.iter());
-                let mut names: BTreeSet<String> = all.map(|multi| multi.resource.display_name().to_owned()).collect();
-                self.destinations.set_multi_zone(next.to_vec());
-                for gone in before.iter() {
-                    names.extend(self.call_by_name(Some(&gone.resource), None, changes));
-                }
-                for multi in next.iter() {
-                    names.extend(self.call_by_name(None, Some(&multi.resource), changes));
-                }
-                self.destinations_changed(names, changes);
-            }
-        }
-        for (before, after) in self.update(view, Kind::MeshExternalService, touched, |mesh| &mut mesh.external_services) {
-            self.destinations.change_external(before.as_ref(), after.as_ref());
-            let (before, after) = (before.map(|s| s.resource.clone()), after.map(|s| s.resource.clone()));
-            let mut names = self.call_by_name(before.as_ref(), after.as_ref(), changes);
-            names.extend(before.iter().chain(&after).map(|resource| resource.display_name().to_owned()));
-            self.destinations_changed(names, changes);
         }
     }
 

@@ -26,7 +26,7 @@ impl Target {
         let named = destinations
             .named(&self.name)
             .iter()
-            .map(|service| (service.spans_zones(), service.kri()));
+            .map(|service| (service.spans_zones() && !service.is_joined(), service.kri()));
         named.filter_map(move |(spans, kri)| (spans || fits(&self.namespace, &kri.namespace) && fits(&self.zone, &kri.zone)).then_some(kri))
     }
 }

@@ -322,9 +322,6 @@ impl RuleConf {
             Some(0) => out.add(format!("{at}.maxRequestBytes"), "must be greater than 0"),
             _ => {}
         }
-        if self.request_timeout.is_some() && !at_gateway {
-            out.add(format!("{at}.requestTimeout"), format!("{ONLY_AT_GATEWAYS}: write a MeshTimeout"));
-        }
     }
 }
 

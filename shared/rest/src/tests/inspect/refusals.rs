@@ -2,7 +2,6 @@
 //! statuses and titles: Kuma, `pkg/api-server/{resource_endpoints,resource_crud_endpoints}.go`, `pkg/core/rest/errors`.
 
 use super::*;
-use crate::tests::table::PROCESS;
 
 #[tokio::test]
 async fn a_zone_says_where_to_ask() {
@@ -12,23 +11,9 @@ async fn a_zone_says_where_to_ask() {
     assert_eq!(got["title"], "Method not allowed");
     assert!(got["detail"].as_str().unwrap().contains("global control plane"), "{got}");
 
-    let got = server
-        .put("/meshes/default/meshtrafficpermissions/p", a_permission("default", "p"))
-        .await
-        .is(400)
-        .json();
-    let wrong = &got["invalid_parameters"][0];
-    assert_eq!(
-        (&got["title"], &wrong["field"]),
-        (&json!(PROCESS), &json!("labels[\"kuma.io/origin\"]"))
-    );
-    assert!(
-        wrong["reason"]
-            .as_str()
-            .unwrap()
-            .starts_with("the origin label must be set to 'zone'"),
-        "{got}"
-    );
+    let path = "/meshes/default/meshtrafficpermissions/p";
+    server.put(path, a_permission("default", "p")).await.is(201);
+    assert_eq!(server.get(path).await.is(200).json()["labels"]["kuma.io/origin"], "zone");
 
     for (path, body, says) in [
         ("zone", json!({"zone": "west"}), "issued by the global control plane: ask there"),

@@ -1,4 +1,4 @@
-//! `localityAwareness` of a MeshLoadBalancingStrategy: which endpoints of a service a caller tries first.
+//! Which endpoints of a service a caller tries first, by `localityAwareness` of a MeshLoadBalancingStrategy and by `trafficDistribution` of a Service.
 //! In: the endpoints as all callers have them without a policy, own zone first. Out: the same endpoints, in the groups of one caller.
 //! Source: Kuma, `pkg/plugins/policies/meshloadbalancingstrategy/plugin/v1alpha1/{locality_aware,priority}.go`.
 
@@ -7,8 +7,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use ursa_model::{
     Kind, Labels, Resource,
     kind::mesh_load_balancing_strategy::{AffinityTag, Conf, CrossZone, Failover, ToZone, ToZoneType},
+    service_labels::preferred_topology,
 };
-use ursa_policy::{Backend, Matched};
+use ursa_policy::{Backend, Destinations, Matched};
 
 use crate::{
     endpoints::{LOCAL_PRIORITY, SILENT_PRIORITY},
@@ -24,10 +25,12 @@ const OVERPROVISIONING: u64 = 200;
 const MOST_OVERPROVISIONING: u64 = 100_000;
 
 /// What one caller prefers among the endpoints of one destination.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Order {
     /// Within its zone, by falling preference.
     near: Vec<Near>,
+    /// The caller's topology labels with their values, the most preferred first. Each is a priority before the rest of the caller's zone.
+    nearest: Vec<(&'static str, String)>,
     far: Far,
     /// Groups have weights: all of them, since Envoy sends nothing to one without.
     is_weighted: bool,
@@ -43,9 +46,10 @@ struct Near {
 }
 
 /// When the endpoints of other zones are used.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 enum Far {
     /// After the own zone's, as without a policy.
+    #[default]
     Last,
     /// Together with these.
     Alike,
@@ -59,7 +63,7 @@ pub(super) fn tags(conf: &Conf) -> &[AffinityTag] {
 }
 
 /// The caller's labels that policies compare with those of endpoints: callers that differ in them may prefer others.
-pub(crate) fn compared(matched: &Matched, caller: &Resource) -> Labels {
+pub(crate) fn compared(matched: &Matched, destinations: &Destinations, caller: &Resource) -> Labels {
     let rules = matched.outbound.get(&Kind::MeshLoadBalancingStrategy);
     let confs = rules
         .iter()
@@ -67,6 +71,7 @@ pub(crate) fn compared(matched: &Matched, caller: &Resource) -> Labels {
         .filter_map(|(_, rule)| rule.conf::<Conf>());
     confs
         .flat_map(|conf| tags(&conf).iter().map(|tag| tag.key.clone()).collect::<Vec<_>>())
+        .chain(destinations.preferred_topology().map(str::to_owned))
         .filter_map(|key| caller.label(&key).map(str::to_owned).map(|value| (key, value)))
         .collect()
 }
@@ -74,6 +79,22 @@ pub(crate) fn compared(matched: &Matched, caller: &Resource) -> Labels {
 impl Order {
     /// `None`: as without a policy.
     pub(crate) fn of(matched: &Matched, to: &Backend<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
+        let order = Self::of_policy(matched, to, caller, zone);
+        let topology = preferred_topology(to.destination.service_labels()).iter();
+        let nearest: Vec<_> = topology
+            .filter_map(|label| Some((*label, caller.label(label)?.to_owned())))
+            .collect();
+        // A policy that says what to prefer within the zone wins over the Service.
+        if nearest.is_empty() || order.as_ref().is_some_and(|order| order.is_weighted || order.far == Far::Alike) {
+            return order;
+        }
+        Some(Self {
+            nearest,
+            ..order.unwrap_or_default()
+        })
+    }
+
+    fn of_policy(matched: &Matched, to: &Backend<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
         let rules = matched.outbound.get(&Kind::MeshLoadBalancingStrategy)?;
         let conf: Conf = rules.get(&to.kri())?.conf()?;
         let locality = conf.locality_awareness.as_ref().filter(|_| to.destination.outside().is_none())?;
@@ -99,6 +120,7 @@ impl Order {
         let is_said = locality.local_zone.is_some() || cross.is_some();
         let order = Self {
             near: near.collect(),
+            nearest: Vec::new(),
             far,
             is_weighted: !tags.is_empty(),
             overprovisioning: is_said.then(|| overprovisioning(cross)),
@@ -122,17 +144,26 @@ impl Order {
             group.endpoints.push(endpoint.clone());
             group.weight = self.is_weighted.then_some(weight);
         };
+        let rest_of_zone = LOCAL_PRIORITY + u32::try_from(self.nearest.len()).unwrap_or_default();
         for group in &endpoints.groups {
             if group.priority == LOCAL_PRIORITY {
                 for endpoint in &group.endpoints {
                     let near = self.near.iter().find(|near| endpoint.tags.get(&near.label) == Some(&near.value));
-                    put(LOCAL_PRIORITY, &group.zone, near, near.map_or(1, |near| near.weight), endpoint);
+                    let mut nearest = (LOCAL_PRIORITY..).zip(&self.nearest);
+                    let shared = nearest.find(|(_, (label, value))| endpoint.tags.get(*label) == Some(value));
+                    put(
+                        shared.map_or(rest_of_zone, |(priority, _)| priority),
+                        &group.zone,
+                        near,
+                        near.map_or(1, |near| near.weight),
+                        endpoint,
+                    );
                 }
             } else if let Some(priority) = self.priority(group) {
                 // As if there were no groups: each endpoint counts for itself.
                 let weight = group.endpoints.iter().fold(0, |sum: u32, e| sum.saturating_add(e.weight));
                 for endpoint in &group.endpoints {
-                    put(priority, &group.zone, None, weight, endpoint);
+                    put(rest_of_zone + priority, &group.zone, None, weight, endpoint);
                 }
             }
         }

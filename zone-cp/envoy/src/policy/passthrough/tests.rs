@@ -24,9 +24,9 @@ fn hosts(ways: &Ways, chain: &str) -> Vec<(String, String)> {
 #[test]
 fn everything_gets_through_if_no_policy_says_otherwise() {
     let nothing = super::super::testing::matched(&ursa_policy::Policies::default());
-    assert_eq!(of(&nothing).mode(), Mode::All);
+    assert_eq!((of(&nothing, false).mode(), of(&nothing, true).mode()), (Mode::All, Mode::None));
     let empty = super::super::testing::policies(Kind::MeshPassthrough, [("p", json!({"default": {}}))]);
-    assert_eq!(of(&super::super::testing::matched(&empty)).mode(), Mode::Matched);
+    assert_eq!(of(&super::super::testing::matched(&empty), true).mode(), Mode::Matched);
 }
 
 #[test]

@@ -155,3 +155,49 @@ fn a_threshold_is_what_it_says() {
     }
     assert_eq!(order(json!({"localZone": {}}), true).unwrap().overprovisioning, Some(200));
 }
+
+#[test]
+fn the_traffic_distribution_of_a_service_puts_the_nearest_endpoints_first() {
+    use ursa_model::service_labels::{TOPOLOGY, TRAFFIC_DISTRIBUTION};
+    let places = [["n1", "a"], ["n2", "a"], ["n3", "b"]];
+    let mut all = endpoints();
+    let at = |(last, place): (u8, [&str; 2])| Endpoint {
+        tags: TOPOLOGY.map(str::to_owned).into_iter().zip(place.map(str::to_owned)).collect(),
+        ..endpoint(last, "")
+    };
+    all.groups[0].endpoints = (1..).zip(places).map(at).collect();
+    let networking = json!({"address": "10.0.0.9", "inbound": [{"port": 1}]});
+    let caller = dataplane(&Vec::from_iter(TOPOLOGY.into_iter().zip(places[0])), networking);
+    let priorities = |distribution: &str| {
+        let service = resource(
+            Kind::MeshService,
+            "web",
+            &[(TRAFFIC_DISTRIBUTION, distribution)],
+            json!({"ports": [{"port": 80}]}),
+        );
+        let destinations = Destinations::new([Arc::new(Parsed::parse(Arc::new(service)).unwrap())], []);
+        let matched = match_proxy(&ursa_policy::Policies::default(), &destinations, &caller, MESH);
+        let destination = destinations.iter().next().unwrap();
+        let to = Backend {
+            destination,
+            port: &destination.ports()[0],
+        };
+        let groups = Order::of(&matched, &to, &caller.resource, &"east".into())?.arrange(&all).groups;
+        let groups = groups
+            .iter()
+            .map(|group| format!("{} {} {}", group.priority, group.zone, group.endpoints.len()));
+        Some((
+            Vec::from_iter(groups.take(4)).join(", "),
+            compared(&matched, &destinations, &caller.resource).len(),
+        ))
+    };
+    assert_eq!(
+        priorities("PreferSameZone"),
+        Some(("0 east 2, 1 east 1, 2 north 1, 2 west 2".into(), 1))
+    );
+    assert_eq!(
+        priorities("PreferSameNode"),
+        Some(("0 east 1, 1 east 1, 2 east 1, 3 north 1".into(), 2))
+    );
+    assert_eq!(priorities(""), None);
+}

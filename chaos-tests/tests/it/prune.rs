@@ -1,0 +1,82 @@
+//! `ursactl apply --prune` with a real global control plane and a zone.
+use serde_json::{Value, json};
+use ursa_harness::clouds::proxies::resource;
+use ursa_harness::mesh::topology::port;
+use ursa_test_kit::wait;
+
+use crate::outages::verdicts::items;
+
+fn timeout(name: &str) -> Value {
+    resource(
+        "MeshTimeout",
+        name,
+        json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}}]}),
+    )
+}
+
+#[tokio::test]
+async fn only_what_the_set_has_applied_and_no_longer_has_is_deleted() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
+        return;
+    };
+    clouds.start_global(port::KDS).await.unwrap();
+    clouds.start_zone("east", port::KDS, &[]).await.unwrap();
+    let (global, east) = (clouds.node(1).unwrap(), clouds.zone("east").unwrap());
+    let names = async || {
+        let list = global.get("/meshes/default/meshtimeouts").await.unwrap();
+        let names = items(&list, "items")
+            .iter()
+            .filter_map(|item| item["labels"]["kuma.io/display-name"].as_str());
+        Vec::from_iter(names.filter(|name| !name.starts_with("mesh-")).map(str::to_owned)).join(" ")
+    };
+    global.put(timeout("by-hand")).await.unwrap();
+    let mut of_zone = timeout("of-zone");
+    of_zone["labels"] = json!({"ursa.io/set": "git"});
+    wait::until("the zone takes a policy", async || east.put(of_zone.clone()).await.is_ok()).await;
+    wait::for_state("the global has it", &names, |names| names == "by-hand of-zone").await;
+
+    let folder = clouds.paths.data.join("git");
+    std::fs::create_dir(&folder).unwrap();
+    let object = json!({"apiVersion": "kuma.io/v1alpha1", "kind": "MeshTimeout", "metadata": {"name": "b"}, "spec": timeout("b")["spec"]});
+    for (file, document) in [
+        ("a.yaml", timeout("a")),
+        ("b.yaml", object),
+        ("mesh.yaml", json!({"type": "Mesh", "name": "other"})),
+    ] {
+        std::fs::write(folder.join(file), document.to_string()).unwrap();
+    }
+    let run = async |words: &[&str]| {
+        clouds
+            .ursactl(&[words, &["--prune", "--set", "git", "-f", "git"]].concat())
+            .await
+            .unwrap()
+    };
+    assert!(run(&["apply"]).await.0 && run(&["diff"]).await.0);
+    assert_eq!(names().await, "a b by-hand of-zone");
+
+    std::fs::remove_file(folder.join("b.yaml")).unwrap();
+    let (is_same, difference) = run(&["diff"]).await;
+    assert!(!is_same && difference.contains("- name: b"), "{difference}");
+    let (_, plan) = run(&["apply", "--plan"]).await;
+    assert!(plan.contains("MeshTimeout default/b would be deleted"), "{plan}");
+    assert_eq!(names().await, "a b by-hand of-zone");
+    let hash = plan.rsplit("Plan: ").next().unwrap().trim();
+    assert!(run(&["apply", "--plan", hash]).await.0);
+    assert_eq!(names().await, "a by-hand of-zone");
+
+    std::fs::remove_file(folder.join("mesh.yaml")).unwrap();
+    assert!(!run(&["apply"]).await.0 && global.get("/meshes/other").await.is_ok());
+    assert!(run(&["apply", "--prune-also", "mesh"]).await.1.contains("Mesh other deleted"));
+    assert!(global.get("/meshes/other").await.is_err());
+
+    std::fs::write(folder.join("c.yaml"), timeout("c").to_string()).unwrap();
+    std::fs::remove_file(folder.join("a.yaml")).unwrap();
+    assert!(run(&["apply", "--rollout", "east; rest", "--rollout-name", "commit"]).await.0);
+    let rollout = global.get("/meshes/default/rollouts/commit").await.unwrap();
+    assert_eq!(items(&rollout["spec"], "changes").len(), 2, "{rollout}");
+
+    std::fs::remove_file(folder.join("c.yaml")).unwrap();
+    assert!(!run(&["apply"]).await.0, "an empty folder");
+    assert_eq!(names().await, "a by-hand of-zone");
+}

@@ -1,0 +1,228 @@
+//! Generates a MeshMultiZoneService for each group of services that have the label `ursa.io/multi-zone`.
+//!
+//! It is an ordinary resource, so the ingresses of older zones and of Kuma zones offer it too. [`wanted`] is pure. Every node runs it when such a
+//! service changes, and the leader stores the result.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use serde_json::json;
+use tracing::debug;
+use ursa_backend::Backend;
+use ursa_model::{
+    Kind, Labels, Resource, ResourceKey, Timestamp,
+    kind::mesh_service::{MAX_PORTS, MeshService},
+    labels::{self, Site},
+    service_labels::{Group, MULTI_ZONE, MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE},
+};
+use ursa_plane::Plane;
+use ursa_runtime::{Backoff, CancellationToken};
+use ursa_state::{
+    Changeset, Expect, Op, Put, RequestId, Revision, View,
+    events::{Reason, Recorder, Report},
+};
+
+/// Maximum number of resources in one changeset. The others follow in the next one.
+const AT_ONCE: usize = 500;
+
+/// What must change so that the generated resources match the services.
+#[derive(Debug, Default)]
+struct Corrections {
+    ops: Vec<Op>,
+    /// The services that have the label and have not joined, with the reason.
+    left_out: BTreeSet<(ResourceKey, String)>,
+}
+
+fn wanted(view: &View) -> Corrections {
+    let mut wanted = Corrections::default();
+    let mut groups: BTreeMap<(&str, Group<'_>), Vec<&Resource>> = BTreeMap::new();
+    for service in view
+        .list(Kind::MeshService)
+        .filter(|service| service.label(MULTI_ZONE) == Some("true"))
+    {
+        match Group::of_service(service) {
+            Some(group) => groups.entry((service.mesh(), group)).or_default().push(service),
+            None => {
+                let why = format!("it needs the label {MULTI_ZONE_NAMESPACE} with its namespace, which an upgraded zone sets by itself");
+                wanted.left_out.insert((service.key.clone(), why));
+            }
+        }
+    }
+    let generate = |((mesh, group), services)| generated(mesh, group, services, &mut wanted.left_out);
+    let puts = groups
+        .into_iter()
+        .filter_map(generate)
+        .filter(|put| put.owner.as_ref().is_some_and(|mesh| view.get(mesh).is_some()));
+    let puts: BTreeMap<ResourceKey, Put> = puts.map(|put| (put.key.clone(), put)).collect();
+    let stored = view.list(Kind::MeshMultiZoneService);
+    let gone = stored.filter(|stored| Group::of_generated(stored).is_some() && !puts.contains_key(&stored.key));
+    wanted.ops.extend(gone.map(|stored| Op::delete(stored.key.clone())));
+    let differs = |put: &Put| {
+        view.get(&put.key)
+            .is_none_or(|stored| stored.labels != put.labels || stored.spec != put.spec)
+    };
+    wanted.ops.extend(puts.into_values().filter(differs).map(Op::Put));
+    wanted
+}
+
+/// Builds a group's resource, with the ports of all its services. The oldest service that has a port decides its protocol.
+fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_out: &mut BTreeSet<(ResourceKey, String)>) -> Option<Put> {
+    services.sort_by_key(|service| service.created);
+    let mut protocols: BTreeMap<u32, String> = BTreeMap::new();
+    for service in services {
+        let Ok(MeshService { ports, .. }) = service.spec() else { continue };
+        let conflict = ports.iter().find_map(|port| {
+            let other = protocols.get(&port.port).filter(|other| **other != port.app_protocol)?;
+            Some(format!(
+                "its port {} speaks {}, and in another zone {other}",
+                port.port, port.app_protocol
+            ))
+        });
+        let added = ports.iter().filter(|port| !protocols.contains_key(&port.port)).count();
+        let too_many = (protocols.len() + added > MAX_PORTS).then(|| format!("the zones would have more than {MAX_PORTS} different ports"));
+        match conflict.or(too_many) {
+            Some(why) => drop(left_out.insert((service.key.clone(), why))),
+            None => protocols.extend(ports.into_iter().map(|port| (port.port, port.app_protocol))),
+        }
+    }
+    let ports = Vec::from_iter(
+        protocols
+            .iter()
+            .map(|(port, protocol)| json!({"port": port, "appProtocol": protocol})),
+    );
+    let spec = json!({"selector": {"meshService": {"matchLabels": group.selector()}}, "ports": ports});
+    let own = [
+        (labels::MANAGED_BY, MULTI_ZONE_GENERATOR),
+        (MULTI_ZONE_SERVICE, group.name),
+        (MULTI_ZONE_NAMESPACE, group.namespace),
+    ];
+    let own: Labels = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let (kind, name) = (Kind::MeshMultiZoneService, group.resource_name());
+    Some(Put {
+        key: ResourceKey::new(kind, mesh, &name).ok()?,
+        labels: labels::computed(Site::Global, kind, mesh, &name, own, None),
+        spec: (kind.descriptor().canonical)(spec).ok()?,
+        status: None,
+        owner: ResourceKey::mesh_itself(mesh).ok(),
+        expect: Expect::Any,
+    })
+}
+
+/// Whether something has changed after `revision` that [`wanted`] reads.
+fn is_concerned(view: &View, revision: Revision) -> bool {
+    let Ok(revisions) = view.changes_since(revision) else { return true };
+    let changes = revisions.flat_map(|revision| &revision.changes);
+    let mut resources = changes.flat_map(|change| change.before.iter().chain(&change.after));
+    resources.any(|resource| match resource.kind() {
+        Kind::MeshService => resource.label(MULTI_ZONE).is_some(),
+        kind => matches!(kind, Kind::Mesh | Kind::MeshMultiZoneService),
+    })
+}
+
+/// Keeps the generated resources up to date until cancelled.
+pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut views = plane.store.subscribe();
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+        let (mut looked, mut is_due, mut reported) = (0, true, BTreeSet::new());
+        loop {
+            let view = views.borrow_and_update().clone();
+            if is_due || is_concerned(&view, looked) {
+                let Corrections { ops, left_out } = wanted(&view);
+                for (key, why) in left_out.difference(&reported) {
+                    let message = format!("it does not join the services of other zones: {why}");
+                    events.record(Report::new(Reason::ResourceRefused, key.into(), message));
+                }
+                (is_due, reported) = (!ops.is_empty(), left_out);
+            }
+            looked = view.revision();
+            match is_due {
+                true => drop(cancel.run_until_cancelled(store(&plane)).await),
+                false => backoff.reset(),
+            }
+            // A follower keeps trying until the result arrives, because it may become the leader.
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => return,
+                changed = views.changed() => if changed.is_err() { return },
+                _ = backoff.wait(&cancel), if is_due => {}
+            }
+        }
+    })
+}
+
+/// Stores what is due, if this node is the leader.
+async fn store(plane: &Plane) {
+    let Some((catalog, term)) = plane.provisional().await else { return };
+    let ops = Vec::from_iter(wanted(&catalog.durable).ops.into_iter().take(AT_ONCE));
+    if ops.is_empty() {
+        return;
+    }
+    let mut set = Changeset::each(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp::now(), ops);
+    set.actor = MULTI_ZONE_GENERATOR.to_owned();
+    if let Err(error) = plane.propose_in(term, set).await {
+        debug!(%error, "multi-zone services are not stored yet");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+    use ursa_state::State;
+
+    use super::*;
+
+    fn put(key: ResourceKey, labels: Value, spec: Value) -> Op {
+        Op::Put(Put {
+            key,
+            labels: serde_json::from_value(labels).unwrap(),
+            spec,
+            status: None,
+            owner: None,
+            expect: Expect::Any,
+        })
+    }
+
+    /// A service `web` that claims to be in namespace `shop`.
+    fn web(zone: &str, namespace: Option<&str>, ports: &[(u32, &str)]) -> Op {
+        let mut labels = json!({labels::DISPLAY_NAME: "web", labels::ZONE: zone, MULTI_ZONE: "true", MULTI_ZONE_NAMESPACE: "shop"});
+        if let Some(namespace) = namespace {
+            labels[labels::K8S_NAMESPACE] = namespace.into();
+        }
+        let ports = Vec::from_iter(ports.iter().map(|(port, protocol)| json!({"port": port, "appProtocol": protocol})));
+        put(
+            ResourceKey::new(Kind::MeshService, "default", zone).unwrap(),
+            labels,
+            json!({"ports": ports}),
+        )
+    }
+
+    #[test]
+    fn services_of_one_name_and_namespace_get_one_resource_while_they_exist() {
+        let after = |view: &View, ops: Vec<Op>| view.preview(ops).unwrap().0;
+        let services = vec![
+            web("a", Some("shop"), &[(80, "http")]),
+            web("b", None, &[(80, "http"), (81, "grpc")]),
+            web("c", None, &[(80, "tcp"), (82, "tcp")]),
+            web("d", Some("other"), &[(83, "tcp")]),
+        ];
+        let mesh = put(ResourceKey::mesh_itself("default").unwrap(), json!({}), json!({}));
+        let view = after(State::default().view(), services.clone());
+        assert_eq!(wanted(&view).ops, [], "there is no mesh yet");
+        let view = after(&view, vec![mesh]);
+        let Corrections { ops, left_out } = wanted(&view);
+        assert_eq!(Vec::from_iter(left_out.iter().map(|(key, _)| key.name())), ["c", "d"]);
+        let [Op::Put(generated)] = ops.as_slice() else { panic!("{ops:?}") };
+        assert_eq!(
+            generated.spec["ports"],
+            json!([{"port": 80, "appProtocol": "http"}, {"port": 81, "appProtocol": "grpc"}])
+        );
+        let view = after(&view, ops.clone());
+        assert_eq!(wanted(&view).ops, []);
+        let view = after(&view, services.iter().map(|service| Op::delete(service.key().clone())).collect());
+        assert_eq!(wanted(&view).ops, [Op::delete(generated.key.clone())]);
+    }
+}

@@ -1,0 +1,124 @@
+//! Labels by which a service says how it wants to be called. A Kubernetes Service or a machine's Dataplane has them, and its MeshService gets a copy.
+
+use std::time::Duration;
+
+pub use crate::labels::{MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE};
+use crate::{Labels, Resource, duration::GoDuration, hash::hashed, labels};
+
+/// With the value `true`, the service joins those of the same name and namespace in other zones, and calls to it fail over to them.
+pub const MULTI_ZONE: &str = "ursa.io/multi-zone";
+/// The time in which a new instance's share of calls grows to the full one, such as `30s`.
+pub const SLOW_START: &str = "ursa.io/slow-start";
+/// The field `trafficDistribution` of a Kubernetes Service.
+pub const TRAFFIC_DISTRIBUTION: &str = "ursa.io/traffic-distribution";
+/// The labels that a MeshService takes from a machine's Dataplane.
+pub const OF_DATAPLANE: [&str; 3] = [MULTI_ZONE, MULTI_ZONE_NAMESPACE, SLOW_START];
+/// The labels of a Kubernetes node that say where it is, from the smallest place to the largest.
+pub const TOPOLOGY: [&str; 2] = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"];
+
+const LONGEST_SLOW_START: Duration = Duration::from_secs(3600);
+/// Characters of a DNS label that are left beside a hash suffix.
+const BEFORE_HASH: usize = 46;
+
+/// The services that are one service in all zones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Group<'a> {
+    pub name: &'a str,
+    pub namespace: &'a str,
+}
+
+impl<'a> Group<'a> {
+    /// Returns the group that a MeshService has joined. A service of a cluster can join only in its own namespace.
+    pub fn of_service(service: &'a Resource) -> Option<Self> {
+        let namespace = service.label(MULTI_ZONE_NAMESPACE)?;
+        let is_own = service.label(labels::K8S_NAMESPACE).is_none_or(|own| own == namespace);
+        let name = service.display_name();
+        (service.label(MULTI_ZONE) == Some("true") && is_own).then_some(Self { name, namespace })
+    }
+
+    /// Returns the group for which a MeshMultiZoneService was generated, or `None` if a user wrote it.
+    pub fn of_generated(resource: &'a Resource) -> Option<Self> {
+        resource.label(labels::MANAGED_BY).filter(|by| *by == MULTI_ZONE_GENERATOR)?;
+        Some(Self {
+            name: resource.label(MULTI_ZONE_SERVICE)?,
+            namespace: resource.label(MULTI_ZONE_NAMESPACE)?,
+        })
+    }
+
+    /// Returns the name of the group's MeshMultiZoneService. It is a DNS label, because it becomes a part of an SNI.
+    pub fn resource_name(self) -> String {
+        let readable = format!("{}-{}", self.name, self.namespace);
+        let readable: String = readable.chars().take(BEFORE_HASH).collect();
+        hashed("", readable.trim_end_matches('-'), &[self.name, "/", self.namespace])
+    }
+
+    /// Returns the labels that all services of the group have.
+    pub fn selector(self) -> Labels {
+        let pairs = [
+            (labels::DISPLAY_NAME, self.name),
+            (MULTI_ZONE, "true"),
+            (MULTI_ZONE_NAMESPACE, self.namespace),
+        ];
+        pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+    }
+}
+
+/// Returns the time of a service's slow start, or `None` if it has none.
+pub fn slow_start(labels: &Labels) -> Option<Duration> {
+    let GoDuration(time) = labels.get(SLOW_START)?.parse().ok()?;
+    (!time.is_zero() && time <= LONGEST_SLOW_START).then_some(time)
+}
+
+/// Returns the labels of [`TOPOLOGY`] that an instance should share with its caller, the most preferred first.
+/// Source: <https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-distribution>.
+pub fn preferred_topology(labels: &Labels) -> &'static [&'static str] {
+    match labels.get(TRAFFIC_DISTRIBUTION).map(String::as_str) {
+        Some("PreferSameNode") => &TOPOLOGY,
+        Some("PreferSameZone" | "PreferClose") => &TOPOLOGY[1..],
+        _ => &[],
+    }
+}
+
+/// Returns a message for each of these labels that has no effect, because its value is invalid.
+pub fn problems(labels: &Labels) -> Vec<String> {
+    let problem = |(key, value): (&String, &String)| {
+        let wanted = match key.as_str() {
+            MULTI_ZONE if !matches!(value.as_str(), "true" | "false") => "true or false",
+            MULTI_ZONE_NAMESPACE if !crate::name::is_dns1123_label(value) => "the name of a namespace",
+            SLOW_START if slow_start(labels).is_none() => "a duration such as 30s, at most 1h",
+            TRAFFIC_DISTRIBUTION if preferred_topology(labels).is_empty() => "PreferSameZone, PreferSameNode or PreferClose",
+            _ => return None,
+        };
+        Some(format!("label {key}: {value:?} has no effect; it must be {wanted}"))
+    };
+    labels.iter().filter_map(problem).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::name::is_dns1035_label;
+
+    #[test]
+    fn groups_have_distinct_names_that_fit_an_sni() {
+        let long = "a".repeat(45);
+        let groups = [("a-b", "c"), ("a", "b-c"), (&long, "one"), (&long, "two")];
+        let names = groups.map(|(name, namespace)| Group { name, namespace }.resource_name());
+        assert!(names.iter().all(|name| is_dns1035_label(name)), "{names:?}");
+        assert_eq!(std::collections::BTreeSet::from(names).len(), 4);
+    }
+
+    #[test]
+    fn an_invalid_value_is_reported() {
+        let of = |key: &str, value: &str| problems(&[(key.to_owned(), value.to_owned())].into()).len();
+        for (key, good, bad) in [
+            (MULTI_ZONE, "true", "yes"),
+            (MULTI_ZONE_NAMESPACE, "shop", "Shop"),
+            (SLOW_START, "1m30s", "30"),
+            (SLOW_START, "1h", "2h"),
+            (TRAFFIC_DISTRIBUTION, "PreferClose", "Near"),
+        ] {
+            assert_eq!((of(key, good), of(key, bad)), (0, 1), "{key}");
+        }
+    }
+}

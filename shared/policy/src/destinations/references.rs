@@ -1,0 +1,168 @@
+//! Resolves the references of routes and Dataplanes to destinations.
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use ursa_model::{
+    Kri, Labels,
+    kind::{
+        dataplane::{Dataplane, OutboundRef, ReachableBackendRef, ReachableBackends},
+        mesh_http_route::BackendRef,
+        mesh_service::Port,
+    },
+    labels,
+};
+
+use super::{Backend, Destination, Destinations};
+use crate::parsed::Parsed;
+
+/// Adds the referrer's namespace to a selector that has a name but no namespace.
+fn in_namespace<'a>(wanted: &'a Labels, namespace: &str) -> Cow<'a, Labels> {
+    let named = wanted.get(labels::DISPLAY_NAME).is_some_and(|n| !n.is_empty());
+    let placed = wanted.get(labels::K8S_NAMESPACE).is_some_and(|n| !n.is_empty());
+    if namespace.is_empty() || !named || placed {
+        return Cow::Borrowed(wanted);
+    }
+    let mut wanted = wanted.clone();
+    wanted.insert(labels::K8S_NAMESPACE.into(), namespace.into());
+    Cow::Owned(wanted)
+}
+
+/// The labels by which a route's backend finds its destination. `namespace` is the route's, and empty outside Kubernetes.
+pub fn labels_of_backend<'b>(backend: &'b BackendRef, namespace: &str, destinations: &Destinations) -> Option<Cow<'b, Labels>> {
+    let wanted = backend.labels.as_ref()?;
+    let name = wanted.get(labels::DISPLAY_NAME).map_or("", String::as_str);
+    Some(in_namespace(
+        wanted,
+        destinations.namespace_for(backend.kind.kind()?, name, namespace),
+    ))
+}
+
+/// The port that a route's backend means; `None` when there is none. `namespace`: of the route, empty outside Kubernetes.
+pub fn resolve_backend<'a>(backend: &BackendRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
+    let wanted = labels_of_backend(backend, namespace, destinations)?;
+    destinations.resolve(backend.kind.kind()?, &wanted, backend.section().as_deref().unwrap_or_default())
+}
+
+/// The display name by which an outbound of a Dataplane finds its destination; `None` if it goes by other labels alone.
+pub fn name_of_outbound(outbound: &OutboundRef) -> Option<String> {
+    let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, "")?;
+    wanted.labels.get(labels::DISPLAY_NAME).cloned()
+}
+
+/// The port that an outbound of a Dataplane means; `None` when there is none. `namespace`: of the Dataplane.
+pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
+    let kind = outbound.kind.parse().ok()?;
+    let home = destinations.namespace_for(kind, &outbound.name, namespace);
+    let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, home)?;
+    destinations.resolve(kind, &wanted.labels, &wanted.section)
+}
+
+/// What a reference in a Dataplane selects. Labels win over the name; a name `service_namespace_svc_port` is Kuma's old tag.
+struct BackendSelector<'a> {
+    /// Never empty.
+    labels: Cow<'a, Labels>,
+    /// The port's number as text; empty when none is named.
+    section: String,
+}
+
+impl<'a> BackendSelector<'a> {
+    /// `None`: it has neither labels nor a name. `home`: the namespace of the Dataplane, for a name without one.
+    /// Source: Kuma, `pkg/xds/context/backendref_normalization.go`.
+    fn new(labels: &'a Labels, name: &'a str, namespace: &'a str, port: u32, home: &'a str) -> Option<Self> {
+        let mut section = if port > 0 { port.to_string() } else { String::new() };
+        if !labels.is_empty() {
+            return Some(Self {
+                labels: Cow::Borrowed(labels),
+                section,
+            });
+        }
+        let (mut name, mut namespace) = (name, namespace);
+        if namespace.is_empty()
+            && let [service, ns, "svc", number] = name.split('_').collect::<Vec<_>>().as_slice()
+            && let Ok(number) = number.parse::<u32>()
+        {
+            (name, namespace) = (service, ns);
+            if section.is_empty() && number > 0 {
+                section = number.to_string();
+            }
+        }
+        if namespace.is_empty() {
+            namespace = home;
+        }
+        if name.is_empty() {
+            return None;
+        }
+        let named = Labels::from([(labels::DISPLAY_NAME.into(), name.into())]);
+        Some(Self {
+            labels: Cow::Owned(in_namespace(&named, namespace).into_owned()),
+            section,
+        })
+    }
+}
+
+/// The ports that a proxy may call, by their KRIs: those that its outbounds name; if none of these exists, those of its
+/// `reachableBackends`; all of the mesh if it has no such list.
+/// Source: Kuma, `GetReachableBackends` in `pkg/xds/context/destination_index.go`.
+pub fn reachable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
+    let net = &dataplane.spec.networking;
+    let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
+    let named: BTreeMap<Kri, Backend<'a>> = net
+        .outbound
+        .iter()
+        .filter_map(|o| resolve_outbound(o.backend_ref.as_ref()?, home, destinations))
+        .map(|backend| (backend.kri(), backend))
+        .collect();
+    if named.is_empty() {
+        callable(dataplane, destinations)
+    } else {
+        named
+    }
+}
+
+/// The ports that an application may call by name, by their KRIs: those of its proxy's `reachableBackends`; all of the mesh if it has no such
+/// list.
+pub fn callable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
+    let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
+    let backends: Vec<Backend<'a>> = match listed(dataplane) {
+        Some(listed) => listed.refs.iter().flat_map(|r| listed_ports(r, home, destinations)).collect(),
+        None => destinations.iter().flat_map(|d| ports(d, "")).collect(),
+    };
+    backends.into_iter().map(|backend| (backend.kri(), backend)).collect()
+}
+
+fn listed(dataplane: &Parsed<Dataplane>) -> Option<&ReachableBackends> {
+    dataplane.spec.networking.transparent_proxying.as_ref()?.reachable_backends.as_ref()
+}
+
+/// The display names that [`callable`] looks up. An entry is `None` if it selects by other labels. Returns `None` if the proxy has no
+/// `reachableBackends`, and so may call everything.
+pub fn names_of_callable(dataplane: &Parsed<Dataplane>) -> Option<Vec<Option<String>>> {
+    let name = |listed: &ReachableBackendRef| {
+        let wanted = BackendSelector::new(&listed.labels, &listed.name, &listed.namespace, 0, "")?;
+        wanted.labels.get(labels::DISPLAY_NAME).cloned()
+    };
+    Some(listed(dataplane)?.refs.iter().map(name).collect())
+}
+
+/// The ports that one of a proxy's `reachableBackends` means: of every destination that it selects, not only of the oldest.
+fn listed_ports<'a>(listed: &ReachableBackendRef, home: &str, destinations: &'a Destinations) -> Vec<Backend<'a>> {
+    let Ok(kind) = listed.kind.parse() else {
+        return Vec::new();
+    };
+    let (port, home) = (
+        listed.port.unwrap_or_default(),
+        destinations.namespace_for(kind, &listed.name, home),
+    );
+    let Some(wanted) = BackendSelector::new(&listed.labels, &listed.name, &listed.namespace, port, home) else {
+        return Vec::new();
+    };
+    let selected = destinations.with_labels(kind, &wanted.labels);
+    selected.flat_map(|d| ports(d, &wanted.section)).collect()
+}
+
+/// The ports of a destination with this name or number; all of them when none is named.
+fn ports<'a>(destination: &'a Destination, section: &str) -> Vec<Backend<'a>> {
+    let wanted = |port: &&Port| destination.is_called(port, section);
+    let found = destination.ports().iter().filter(wanted);
+    found.map(|port| Backend { destination, port }).collect()
+}

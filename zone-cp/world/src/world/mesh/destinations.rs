@@ -1,0 +1,149 @@
+//! Applies the changes of a mesh's services to its destinations, addresses and names.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use ursa_model::{Kind, Kri, Resource, instances, kind::mesh_service::MeshService};
+use ursa_policy::Parsed;
+use ursa_state::View;
+
+use super::{MeshWorld, Permitted, Touched, is_touched, same_list};
+use crate::{
+    changes::{Changes, Topic},
+    directory::is_virtual,
+    services::{is_local, scales_from_zero, takes_tls},
+};
+
+/// Returns the resources of `list` that `other` lacks, or has in another version.
+fn only_in<T>(list: &[Arc<Parsed<T>>], other: &[Arc<Parsed<T>>]) -> Vec<Arc<Parsed<T>>> {
+    let other: BTreeSet<_> = other.iter().map(Arc::as_ptr).collect();
+    list.iter().filter(|one| !other.contains(&Arc::as_ptr(one))).cloned().collect()
+}
+
+/// Whether two services are equal in everything that proxies depend on, except for the state and the instances. These change with every
+/// endpoint, like the counts in the status.
+fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
+    let in_same_state = MeshService {
+        state: a.spec.state,
+        ..b.spec.clone()
+    };
+    let is_lasting = |(key, _): &(&String, &String)| !instances::is_label(key);
+    a.spec == in_same_state
+        && a.resource
+            .labels
+            .iter()
+            .filter(is_lasting)
+            .eq(b.resource.labels.iter().filter(is_lasting))
+        && a.resource.created == b.resource.created
+        && takes_tls(a) == takes_tls(b)
+}
+
+impl MeshWorld {
+    /// Assigns the address and names of a new or changed destination, and frees those of a deleted one. Returns the display names of other
+    /// destinations whose hostnames changed as a result.
+    fn call_by_name(&mut self, before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>, changes: &mut Changes) -> BTreeSet<String> {
+        let addresses = |mesh: &Self| [before, after].map(|resource| mesh.directory.address(&Kri::of(resource?)?));
+        let earlier = addresses(self);
+        let others = self.directory.change(before.map(Arc::as_ref), after.map(Arc::as_ref));
+        // Two services may have one KRI, and then one address.
+        if let Some(kri) = before
+            .and_then(|resource| Kri::of(resource))
+            .filter(|kri| self.destinations.get(kri).is_none())
+        {
+            self.directory.release(&kri);
+        }
+        let now = addresses(self);
+        if now != earlier {
+            changes.topics.extend(earlier.into_iter().chain(now).flatten().map(Topic::Address));
+        }
+        others
+    }
+
+    /// Records changes of what all sidecars have although they get their destinations on demand.
+    pub(super) fn follow_directory(&mut self, custom_changes: u64, changes: &mut Changes) {
+        if self.directory.custom_changes != custom_changes {
+            changes.topics.insert(Topic::CustomNames);
+        }
+        let is_of_cluster = |topic: &Topic| matches!(topic, Topic::Address(address) if !is_virtual(*address));
+        if changes.topics.iter().any(is_of_cluster) {
+            let ranges = self.directory.cluster_ranges();
+            if *ranges != *self.cluster_ranges {
+                self.cluster_ranges = ranges.into();
+                changes.topics.insert(Topic::Ranges);
+            }
+        }
+    }
+
+    /// Applies the Mesh's choice of destinations, and indexes the permissions if they have changed since `before`.
+    pub(in crate::world) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut Changes) {
+        let is_switched = std::mem::replace(&mut self.is_on_demand, is_on_demand) != is_on_demand;
+        if is_switched {
+            changes.topics.insert(Topic::Everything);
+        }
+        let permissions = |mesh: &Self| mesh.policies.of(Kind::MeshTrafficPermission).as_ptr();
+        if is_on_demand && (is_switched || before.map(permissions) != Some(permissions(self))) {
+            let permitted = Permitted::new(&self.policies);
+            changes.topics.extend(permitted.differences(&self.permitted));
+            self.permitted = Arc::new(permitted);
+        }
+    }
+
+    fn destinations_changed(&mut self, names: impl IntoIterator<Item = String>, changes: &mut Changes) {
+        self.rules = Arc::default();
+        changes.topics.insert(Topic::AnyDestination);
+        changes.topics.extend(names.into_iter().map(|name| Topic::Destination(name.into())));
+    }
+
+    /// A service gets its first ready proxy, or loses its last one. For most callers that changes only endpoints, which have their own topics.
+    fn follow_state(&mut self, before: &Arc<Parsed<MeshService>>, after: &Arc<Parsed<MeshService>>, changes: &mut Changes) {
+        if !is_local(&after.resource) && (before.spec.state != after.spec.state || before.resource.labels != after.resource.labels) {
+            changes
+                .topics
+                .extend([Topic::AnyEndpoint, Topic::Behind(after.resource.name().into())]);
+        }
+        if before.spec.state == after.spec.state {
+            return;
+        }
+        let names = self.destinations.change(Some(before), Some(after));
+        if names.iter().flat_map(|name| self.destinations.named(name)).any(scales_from_zero) {
+            self.destinations_changed(names, changes);
+        }
+    }
+
+    pub(super) fn follow_destinations(&mut self, view: &View, touched: Option<&Touched>, changes: &mut Changes) {
+        for (before, after) in self.update(view, Kind::MeshService, touched, |mesh| &mut mesh.services) {
+            self.selection.change_service(before.as_ref(), after.as_ref(), &self.dataplanes);
+            let named = before.as_ref().or(after.as_ref());
+            changes.services.extend(named.map(|service| service.resource.name().into()));
+            match (&before, &after) {
+                (Some(before), Some(after)) if differs_at_most_in_state(before, after) => self.follow_state(before, after, changes),
+                _ => {
+                    let mut names = self.destinations.change(before.as_ref(), after.as_ref());
+                    names.extend(self.call_by_name(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));
+                    self.destinations_changed(names, changes);
+                }
+            }
+        }
+        if is_touched(Kind::MeshMultiZoneService, touched) {
+            let next = self.list(view, Kind::MeshMultiZoneService, &self.multi_zone_services.clone());
+            if !same_list(&next, &self.multi_zone_services) {
+                let before = std::mem::replace(&mut self.multi_zone_services, next.clone());
+                let (gone, new) = (only_in(&before, &next), only_in(&next, &before));
+                let mut names = self.destinations.change_multi_zone(&gone, &new);
+                for gone in &gone {
+                    names.extend(self.call_by_name(Some(&gone.resource), None, changes));
+                }
+                for multi in &new {
+                    names.extend(self.call_by_name(None, Some(&multi.resource), changes));
+                }
+                self.destinations_changed(names, changes);
+            }
+        }
+        for (before, after) in self.update(view, Kind::MeshExternalService, touched, |mesh| &mut mesh.external_services) {
+            self.destinations.change_external(before.as_ref(), after.as_ref());
+            let (before, after) = (before.map(|s| s.resource.clone()), after.map(|s| s.resource.clone()));
+            let mut names = self.call_by_name(before.as_ref(), after.as_ref(), changes);
+            names.extend(before.iter().chain(&after).map(|resource| resource.display_name().to_owned()));
+            self.destinations_changed(names, changes);
+        }
+    }
+}
