@@ -80,7 +80,14 @@ monitored() {
 }
 kill_zone() { kubectl -n "$zone" delete pod -l app.kubernetes.io/name=ursa-zone --grace-period 0 --force >/dev/null 2>&1; }
 
+# namespaces CHART VALUES: the namespace into which `helm template | kubectl apply` would put each object.
+namespaces() {
+  helm template ursa "$here/../charts/$1" -n "$zone" --set "$2" | kubectl apply --dry-run=client -f - -o 'jsonpath={.items[*].metadata.namespace}'
+}
+
 check "the charts make monitors, alerts and dashboards" monitored
+check "  and name the namespace of each object" lacks default namespaces ursa-zone controlPlane.zone=east,cni.enabled=true,crds.install=false
+check "    in both charts" lacks default namespaces ursa-global backup.schedule=
 clean
 for namespace in "$zone" "$shop"; do kubectl create namespace "$namespace" >/dev/null; done
 # shellcheck disable=SC2086  # VALUES holds several words
@@ -180,6 +187,11 @@ YAML
 probe() { s run probe --image "$SHELL_IMAGE" --annotations "kuma.io/container-patches=$1" --dry-run=server -o yaml; }
 check "  which a ContainerPatch changes" has 1234Mi probe larger
 check "    if there is one" refused "there is no ContainerPatch none" probe none
+check "  and a warning about an annotation without effect" has "kuma.io/tags has no effect" \
+  sh -c "kubectl -n '$shop' run probe --image '$SHELL_IMAGE' --annotations kuma.io/tags=a --dry-run=server 2>&1"
+s create rolebinding team --clusterrole admin --user team >/dev/null
+check "the administrator of a namespace reads its policies" s get meshtimeouts --as team
+check "  and writes none, until the chart allows it" refused no s auth can-i create meshtimeouts --as team
 
 # The chart has the webhook objects without webhooks, and `kubectl replace` of its files makes them so again.
 webhooks=ursa-zone-cp.$zone
@@ -211,6 +223,7 @@ spec: { terminationGracePeriodSeconds: 1, containers: [{ name: app, image: $SHEL
 YAML
 check "Pods of the mesh are ready, with their sidecars" pods_ready 2
 check "  and one calls the other by the name of its Service" calls
+check "  whose state kubectl shows" has "web .* east .* Available  *2 " s get meshservice web
 kubectl -n "$zone" apply -f - >/dev/null <<YAML
 apiVersion: kuma.io/v1alpha1
 kind: MeshIdentity

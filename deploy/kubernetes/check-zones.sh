@@ -94,11 +94,18 @@ check "it calls its own cluster by the name of the Service" answers web east
 check "  and the other one by name" answers "web.$shop.svc.west.mesh.local" west
 check "  and both by one name, its own first" answers web.mzsvc.mesh.local east
 check "  which its Envoy tells at the global" envoy_says 'web.*::cx_total'
-(call web.mzsvc.mesh.local 600 >"$out/failed") &
+check "  and its own cluster by the name that the other one uses" answers "web.$shop.svc.east.mesh.local" east
+for at in "$first" "$second"; do on "$at" kubectl -n "$shop" label service web ursa.io/multi-zone=true >/dev/null; done
+check "one label joins the Services" envoy_says "kri_msvc_default_east_${shop}_web_80::.*::zone::west"
+check "  and its own cluster still answers" answers web east
+(call web.mzsvc.mesh.local 300 >"$out/failed") &
+by_resource=$!
+(call web 300 >"$out/failed-by-label") &
 kubectl -n "$shop" scale deployment web --replicas 0 >/dev/null
 check "without Pods in its own cluster the other one answers" answers web.mzsvc.mesh.local west
-wait $!
-check "  and none of 600 calls failed" grep -qx 0 "$out/failed"
+check "  also under the name of the Service" answers web west
+wait $! "$by_resource"
+check "  and none of 600 calls failed" has '^0 0$' paste -d ' ' "$out/failed" "$out/failed-by-label"
 
 # This namespace has no sidecars, and only the second cluster knows its Service.
 on "$second" kubectl create namespace "$NAMESPACE" >/dev/null

@@ -57,6 +57,11 @@ proxy:
   none: []                      # NO_PROXY, besides the cluster's Services
   existingSecret: ""            # instead of `https`, if it has a password: a Secret with the key HTTPS_PROXY
 
+extraEnv: []                    # variables of the container global-cp
+extraVolumes: []                # volumes of the Pods, such as the CA of an OpenID provider
+extraVolumeMounts: []
+serviceAccount: { annotations: {} }
+
 podSecurity: {}                 # put over the Pod's securityContext
 podAnnotations: {}
 nodeSelector: {}

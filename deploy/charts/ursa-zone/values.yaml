@@ -8,6 +8,10 @@ controlPlane:
     requests: { cpu: 100m, memory: 128Mi }
     limits: { memory: 1Gi }
   config: {}                    # settings of zone-cp, as in its configuration file
+  extraEnv: []                  # variables of its container
+  extraVolumes: []              # volumes of its Pods, such as the CA of a Vault
+  extraVolumeMounts: []
+  serviceAccount: { annotations: {} }
 
 # The sidecars that Pods get.
 dataPlane:
@@ -15,6 +19,9 @@ dataPlane:
     repository: localhost/ursa-proxy
     tag: ""                     # the chart's appVersion
   containerPatches: []          # names of ContainerPatches for all sidecars
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }
+    limits: { memory: 512Mi }
 
 # The CNI plugin redirects Pods instead of an init container, so that they need no NET_ADMIN: docs/guides/run-pods-without-net-admin.md.
 cni:
@@ -45,6 +52,7 @@ ingress:
   replicas: 2                   # spread over nodes and availability zones, with a disruption budget
   address: ""                   # host:port for other zones, if not that of the load balancer
   service: { type: LoadBalancer, port: 10001, annotations: {}, loadBalancerSourceRanges: [] }
+  serviceAccount: { annotations: {} }
   resources:
     requests: { cpu: 50m, memory: 64Mi }
     limits: { memory: 512Mi }
@@ -69,6 +77,11 @@ monitoring:
     enabled: false              # control plane and zone ingresses
     labels: {}                  # labels by which your Prometheus selects PodMonitors
     sidecarPort: 0              # also sidecars: the port that your MeshMetric names, such as 5670
+
+# What Kubernetes' own roles allow in a namespace: docs/reference/kubernetes.md.
+namespaceRoles:
+  view: true                    # view, edit and admin read its policies, Dataplanes and MeshServices
+  edit: false                   # edit and admin write its policies
 
 crds:
   install: true                 # the definitions of Ursa's kinds; they stay when the chart goes

@@ -1,6 +1,7 @@
 //! Configuration of a zone in a Kubernetes cluster.
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use ursa_plane::config::Listen;
 
 /// Settings for a zone that runs in a Kubernetes cluster. The cluster stores its resources, so `data_dir` may be deleted with the Pod.
@@ -18,6 +19,8 @@ pub struct Config {
     pub service: String,
     /// The image of the sidecars that Pods get.
     pub sidecar_image: String,
+    /// The `resources` of a sidecar's container.
+    pub sidecar_resources: Value,
     /// Names of ContainerPatches for the sidecars of all Pods. Default: none.
     pub container_patches: Vec<String>,
     /// Whether sidecars get the socket of the SPIRE agent, unless their Pod says otherwise. Default false.
@@ -39,6 +42,7 @@ impl Default for Config {
             pod: String::new(),
             service: "ursa-zone-cp".into(),
             sidecar_image: "localhost/ursa-proxy:".to_owned() + env!("CARGO_PKG_VERSION"),
+            sidecar_resources: json!({"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}}),
             container_patches: Vec::new(),
             spire: false,
             cni: false,

@@ -32,12 +32,72 @@ fn allow_quotes(schema: &mut Value) {
     }
 }
 
+/// Descriptions of the fields that mean the same in all policies.
+const FIELDS: [(&str, &str); 10] = [
+    (
+        "targetRef",
+        "What this applies to: the whole mesh, proxies by their labels, or a destination",
+    ),
+    ("to", "Settings for the calls that the selected proxies make, by destination"),
+    ("rules", "The rules, each with its settings in `default`"),
+    ("default", "The settings. Those of a more specific policy override them"),
+    ("matches", "The conditions of a rule. One of them must hold"),
+    (
+        "labels",
+        "Selects the resources that have all these labels, such as kuma.io/display-name",
+    ),
+    ("sectionName", "The name of one port. Without it, all ports are meant"),
+    ("backendRefs", "Where the calls go, by weight"),
+    (
+        "spiffeID",
+        "The identity of the caller, such as spiffe://default.east.mesh.local/ns/shop/sa/web",
+    ),
+    ("allow", "The callers that may call"),
+];
+
+/// Adds the descriptions of [`FIELDS`] to a policy's schema.
+fn describe(schema: &mut Value) {
+    if let Some(items) = schema.get_mut("items") {
+        describe(items);
+    }
+    for (name, field) in schema.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
+        if let Some((_, text)) = FIELDS.iter().find(|(known, _)| known == name) {
+            field["description"] = (*text).into();
+        }
+        describe(field);
+    }
+}
+
+/// The columns of `kubectl get` that only this kind has: heading, type and path.
+fn own_columns(kind: Kind) -> &'static [(&'static str, &'static str, &'static str)] {
+    match kind {
+        Kind::Dataplane => &[
+            ("Workload", "string", ".metadata.labels.kuma\\.io/workload"),
+            ("Address", "string", ".spec.networking.address"),
+        ],
+        Kind::MeshService => &[
+            ("Service", "string", ".metadata.labels.kuma\\.io/display-name"),
+            ("Zone", "string", ".metadata.labels.kuma\\.io/zone"),
+            ("State", "string", ".spec.state"),
+            ("Ready", "integer", ".status.dataplaneProxies.healthy"),
+            ("Address", "string", ".status.vips[0].ip"),
+        ],
+        Kind::MeshExternalService => &[("Address", "string", ".spec.endpoints[0].address")],
+        Kind::MeshZoneAddress => &[("Address", "string", ".spec.address"), ("Port", "integer", ".spec.port")],
+        Kind::HostnameGenerator => &[("Template", "string", ".spec.template")],
+        _ => &[],
+    }
+}
+
 fn definition(kind: Kind) -> Value {
     let (about, plural) = (kind.descriptor(), plural(kind));
     let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let mut spec = kind.schema();
     if matches!(about.encoding, Encoding::Proto(_)) {
         allow_quotes(&mut spec);
+    }
+    if about.policy.is_some() {
+        describe(&mut spec);
     }
     let mut properties = json!({"spec": spec});
     if about.has_status {
@@ -55,6 +115,7 @@ fn definition(kind: Kind) -> Value {
     if about.policy.is_some() {
         columns.push(column("Target", "string", ".spec.targetRef.kind"));
     }
+    columns.extend(own_columns(kind).iter().map(|(name, kind, path)| column(name, kind, path)));
     columns.push(column("Age", "date", ".metadata.creationTimestamp"));
     let mut names = json!({
         "kind": about.name,
@@ -92,6 +153,18 @@ fn definition(kind: Kind) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A policy that the roles lack would be unreadable for the administrator of a namespace.
+    #[test]
+    fn the_roles_for_namespaces_name_every_policy() {
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/charts/ursa-zone/templates/roles.yaml");
+        let roles = std::fs::read_to_string(file).unwrap();
+        let policies = kinds().filter(|kind| kind.descriptor().policy.is_some()).map(plural);
+        assert_eq!(
+            Vec::from_iter(policies.filter(|name| !roles.contains(&format!("\"{name}\"")))),
+            [""; 0]
+        );
+    }
 
     #[test]
     fn the_chart_has_the_kinds_of_this_version() {

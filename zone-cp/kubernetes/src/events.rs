@@ -24,6 +24,7 @@ use super::{
     MANAGER,
     generated::is_ours,
     objects::{self, Installation},
+    services,
 };
 
 /// Number of events to read at once.
@@ -68,6 +69,11 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> 
     };
     if let Some(resource) = made_of {
         let (name, namespace) = subject.name.rsplit_once('.')?;
+        // The MeshServices of a headless Service are named after its Pods.
+        let name = stored
+            .filter(|_| kind == Kind::MeshService)
+            .and_then(|r| r.label(services::NAME))
+            .unwrap_or(name);
         return Some(About {
             is_source: true,
             ..About::new(resource, namespace, name)

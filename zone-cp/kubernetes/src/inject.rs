@@ -7,11 +7,16 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::{Map, Value, json};
 
+pub(super) use self::annotations::ignored;
+use self::probes::{HOOKS, asked_ports, through_sidecar};
 use super::{
     identity::AUDIENCE,
     patches::{self, Patches},
     reachable,
 };
+
+mod annotations;
+mod probes;
 
 pub(super) const SIDECAR: &str = "kuma-sidecar";
 const INIT: &str = "kuma-init";
@@ -47,12 +52,6 @@ const EXCLUSIONS: [(&str, &str); 5] = [
         "--exclude-outbound-ports-for-uids",
     ),
 ];
-/// JSON pointers to a container's probes.
-const PROBED: [&str; 3] = ["/livenessProbe", "/readinessProbe", "/startupProbe"];
-/// JSON pointers to a container's lifecycle hooks.
-const HOOKS: [&str; 2] = ["/lifecycle/postStart", "/lifecycle/preStop"];
-/// Kuma's annotations that do nothing here.
-const WITHOUT_EFFECT: [&str; 1] = ["kuma.io/virtual-probes"];
 /// Annotation of a Pod that takes calls from outside of the mesh, such as an ingress controller. Its incoming traffic bypasses the sidecar.
 pub(super) const GATEWAY: &str = "kuma.io/gateway";
 /// Annotation of a Pod that runs a Gateway of the Gateway API. Nothing in it is redirected.
@@ -65,8 +64,6 @@ const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
 const SPIRE_FOLDER: &str = "/run/spire/sockets";
 /// Annotation for the CNI plugin: the flags that [`INIT`] would have, as a JSON list.
 const REDIRECT: &str = "ursa.io/redirect";
-/// Annotation: the number of Envoy's workers. 0 is one for each CPU.
-const CONCURRENCY: &str = "kuma.io/sidecar-proxy-concurrency";
 /// The arguments of [`INIT`] before its flags.
 const INSTALL: [&str; 2] = ["transparent-proxy", "install"];
 
@@ -81,6 +78,8 @@ pub(super) struct Sidecar {
     pub(super) spire: bool,
     /// The CNI plugin redirects Pods, so they get no [`INIT`].
     pub(super) cni: bool,
+    /// The requests and limits of its container.
+    pub(super) resources: Value,
 }
 
 /// Returns the JSON Patch that injects the sidecar, or `None` if the Pod gets none.
@@ -166,13 +165,7 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     if let Some(text) = annotation(pod, reachable::ANNOTATION) {
         reachable::parse(text)?;
     }
-    if let (Some(workers), Some(args)) = (annotation(pod, CONCURRENCY), run["args"].as_array_mut()) {
-        let workers: u16 = workers
-            .trim()
-            .parse()
-            .map_err(|_| format!("annotation {CONCURRENCY} must be a number of workers, or 0"))?;
-        args.push(format!("--concurrency={workers}").into());
-    }
+    annotations::apply(pod, &mut redirect, &mut run)?;
     let mut volumes = list("/spec/volumes");
     volumes.extend(spire_volume(pod, sidecar, &mut run)?);
     if sidecar.cni {
@@ -355,8 +348,12 @@ fn annotation<'a>(pod: &'a Value, key: &str) -> Option<&'a str> {
 
 /// Returns warnings about settings of a Pod that will not work.
 pub(super) fn warnings(pod: &Value) -> Vec<String> {
-    let there = WITHOUT_EFFECT.into_iter().filter(|key| annotation(pod, key).is_some());
-    let mut all: Vec<String> = there.map(|key| format!("annotation {key} has no effect")).collect();
+    let annotations = pod
+        .pointer("/metadata/annotations")
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten();
+    let mut all = ignored(annotations.map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default())));
     if annotation(pod, PROBE_PORT) == Some("0") || annotation(pod, GATEWAY).is_some() {
         return all;
     }
@@ -433,8 +430,8 @@ fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>
         ],
         "terminationMessagePolicy": ENDED,
         "startupProbe": {"httpGet": ready, "periodSeconds": 1, "failureThreshold": 300},
-        "readinessProbe": {"httpGet": ready, "periodSeconds": 5, "failureThreshold": 3},
-        "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}},
+        "readinessProbe": {"httpGet": ready, "periodSeconds": 5, "timeoutSeconds": 3, "failureThreshold": 3},
+        "resources": sidecar.resources,
         "securityContext": {"runAsUser": USER, "runAsGroup": USER, "runAsNonRoot": true, "readOnlyRootFilesystem": true,
             "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
         "volumeMounts": [{"name": "ursa-sidecar", "mountPath": "/tmp"}, {"name": "ursa-token", "mountPath": "/var/run/ursa", "readOnly": true}],
@@ -445,74 +442,6 @@ fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>
 fn stop_later(container: &mut Value, seconds: u64) {
     if container.pointer("/lifecycle/preStop").is_none() {
         container["lifecycle"]["preStop"] = json!({"sleep": {"seconds": seconds}});
-    }
-}
-
-/// Resolves a probe's port: a number, or the name of a container port.
-fn number(container: &Value, port: &Value) -> Option<u16> {
-    let number = match port.as_str() {
-        Some(name) => {
-            let mut ports = container["ports"].as_array().into_iter().flatten();
-            ports.find(|port| port["name"] == name)?["containerPort"].as_u64()
-        }
-        None => port.as_u64(),
-    };
-    u16::try_from(number?).ok()
-}
-
-/// Returns the ports that a container's probes and hooks use.
-fn asked_ports(container: &Value) -> BTreeSet<u16> {
-    let asked = PROBED.into_iter().chain(HOOKS).filter_map(|path| container.pointer(path));
-    let ways = asked.flat_map(|asked| ["httpGet", "tcpSocket", "grpc"].map(|way| &asked[way]));
-    // A probe with its own host does not call this container.
-    let own = ways.filter(|way| way["host"].as_str().is_none_or(str::is_empty));
-    own.filter_map(|way| number(container, &way["port"])).collect()
-}
-
-/// Routes a container's probes and hooks through the sidecar, because the kubelet has no mesh certificate. Adds their paths on the sidecar to `all`.
-fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut BTreeSet<String>) {
-    for place in PROBED.into_iter().chain(HOOKS) {
-        let Some(probe) = container.pointer(place).filter(|probe| probe.is_object()) else {
-            continue;
-        };
-        let is_hook = HOOKS.contains(&place);
-        let port_of = |asked: &Value| number(container, &asked["port"]);
-        // The probe is already rewritten.
-        if probe["httpGet"]["port"] == probe_port {
-            continue;
-        }
-        let mut headers = Vec::new();
-        let path = if let Some(asked) = probe.get("httpGet").filter(|asked| asked["scheme"] != "HTTPS") {
-            headers.extend(asked["httpHeaders"].as_array().cloned().unwrap_or_default());
-            if let Some(host) = asked["host"].as_str().filter(|host| !host.is_empty()) {
-                // This hook calls another server, not the container.
-                if is_hook {
-                    continue;
-                }
-                headers.push(json!({"name": "X-Kuma-Probes-Host", "value": host}));
-            }
-            let path = asked["path"].as_str().unwrap_or("/");
-            port_of(asked).map(|port| format!("/{port}{}{path}", if path.starts_with('/') { "" } else { "/" }))
-        } else if is_hook {
-            // Only HTTP hooks are rewritten: an exec hook needs no network, and a TCP hook does nothing.
-            continue;
-        } else if let Some(asked) = probe.get("httpGet").or_else(|| probe.get("tcpSocket")) {
-            port_of(asked).map(|port| format!("/tcp/{port}"))
-        } else {
-            probe.get("grpc").and_then(port_of).map(|port| format!("/grpc/{port}"))
-        };
-        let Some(path) = path else { continue };
-        let mut asked = json!({"path": path, "port": probe_port, "scheme": "HTTP"});
-        all.insert(path);
-        if !headers.is_empty() {
-            asked["httpHeaders"] = headers.into();
-        }
-        if let Some(probe) = container.pointer_mut(place).and_then(Value::as_object_mut) {
-            for way in ["httpGet", "tcpSocket", "grpc"] {
-                probe.remove(way);
-            }
-            probe.insert("httpGet".into(), asked);
-        }
     }
 }
 

@@ -145,6 +145,7 @@ impl Cluster {
                 control_plane: address,
                 spire: self.config.spire,
                 cni: self.config.cni,
+                resources: self.config.sidecar_resources.clone(),
                 ca_pem: host.tls.ca_pem().to_owned(),
             };
             gateways::start(&self.client, &self.config.gateway_namespaces, place.clone(), sidecar.clone(), host);

@@ -26,6 +26,12 @@ use ursa_zone_world::phase;
 
 /// Annotation of objects that this control plane writes.
 pub(super) const STORED: &str = "ursa.io/stored";
+/// Annotations that keep Argo CD from deleting an object that has the tracking label of a Service or Pod. Policies select by such labels, so they stay.
+/// Source: <https://argo-cd.readthedocs.io/en/stable/user-guide/compare-options/>.
+const NOT_TRACKED: [(&str, &str); 2] = [
+    ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
+    ("argocd.argoproj.io/sync-options", "Prune=false"),
+];
 const GROUP: &str = "kuma.io";
 const VERSION: &str = "v1alpha1";
 const DEFAULT_MESH: &str = "default";
@@ -170,7 +176,8 @@ pub(super) fn object(resource: &Resource, place: &Installation) -> DynamicObject
     object.metadata.namespace = at.namespace;
     object.metadata.labels = Some(plain);
     let stored = serde_json::to_string(&stored).unwrap_or_default();
-    object.metadata.annotations = Some([(STORED.to_owned(), stored)].into());
+    let not_tracked = NOT_TRACKED.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    object.metadata.annotations = Some(not_tracked.into_iter().chain([(STORED.to_owned(), stored)]).collect());
     object
 }
 

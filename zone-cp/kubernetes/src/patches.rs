@@ -17,7 +17,7 @@ use ursa_model::{
 use ursa_runtime::error::Chain;
 
 /// Pod annotation with a comma-separated list of patch names.
-const NAMED: &str = "kuma.io/container-patches";
+pub(super) const NAMED: &str = "kuma.io/container-patches";
 const PLURAL: &str = "containerpatches";
 
 /// The ContainerPatches of a cluster.

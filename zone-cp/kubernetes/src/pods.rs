@@ -68,7 +68,7 @@ pub(super) struct Cluster {
 #[derive(Debug, Default)]
 struct NamespaceChanges {
     ops: Vec<Op>,
-    /// The Pods that are not in the mesh, or not correctly, with the reason.
+    /// The Pods and Services that are not in the mesh, or not correctly, with the reason.
     wrong: BTreeMap<ResourceKey, (Reason, String)>,
 }
 
@@ -177,6 +177,11 @@ impl Cluster {
         for pod in &pods {
             match self.dataplane(pod, &services, view, place) {
                 Some(Ok(put)) => {
+                    // A Deployment's controller gets the warnings of admission, and its author does not.
+                    let ignored = inject::ignored(pod.annotations().iter().map(|(key, value)| (key.as_str(), value.as_str())));
+                    if !ignored.is_empty() {
+                        wrong.insert(put.key.clone(), (Reason::ConfigIncomplete, ignored.join("; ")));
+                    }
                     // Admission checks the annotation, but it can be changed later.
                     if let Some(Err(why)) = reachable_backends(pod) {
                         wrong.insert(
@@ -194,11 +199,13 @@ impl Cluster {
                 None => {}
             }
         }
-        wanted.extend(
-            services
-                .iter()
-                .flat_map(|service| services::of_service(service, &pods, view, place)),
-        );
+        for service in &services {
+            let (made, problems) = (services::of_service(service, &pods, view, place), services::problems(service));
+            if let Some(put) = made.first().filter(|_| !problems.is_empty()) {
+                wrong.insert(put.key.clone(), (Reason::ResourceRefused, problems.join("; ")));
+            }
+            wanted.extend(made);
+        }
         if namespace == place.namespace {
             let ingresses = of_namespace(&self.services, namespace).filter(|service| is_ingress(service));
             wanted.extend(ingresses.filter_map(|service| self.zone_address(service, place)));
@@ -443,7 +450,7 @@ fn keep(
                     ops.extend(wanted.ops);
                     let before = known.remove(namespace).unwrap_or_default();
                     for (key, (reason, why)) in wanted.wrong.iter().filter(|(key, wrong)| before.get(*key) != Some(*wrong)) {
-                        warn!(%key, why, "a Pod is not correctly in the mesh");
+                        warn!(%key, why, "a Pod or Service is not correctly in the mesh");
                         events.record(Report::new(*reason, Subject::from(key), why.clone()));
                     }
                     if !wanted.wrong.is_empty() {

@@ -50,8 +50,14 @@ pub(super) fn parse(text: &str) -> Result<ReachableBackends, String> {
     // A Dataplane's own rules decide what is valid.
     let networking =
         json!({"address": "10.0.0.1", "gateway": {"type": "DELEGATED"}, "transparentProxying": {"reachableBackends": backends}});
-    (Kind::Dataplane.descriptor().canonical)(json!({"networking": networking})).map_err(|found| wrong(&found))?;
-    Ok(backends)
+    let written = Kind::Dataplane
+        .written(&json!({"networking": networking}))
+        .map_err(|found| wrong(&found))?;
+    if written.harmful.is_empty() {
+        Ok(backends)
+    } else {
+        Err(wrong(&written.harmful))
+    }
 }
 
 #[cfg(test)]

@@ -142,7 +142,7 @@ struct Keeper {
 /// its proxies change often.
 pub(super) fn concerns(change: &Change) -> bool {
     match change.key.kind() {
-        Kind::MeshHTTPRoute => true,
+        Kind::MeshHTTPRoute | Kind::MeshMultiZoneService => true,
         Kind::MeshService => {
             let ports =
                 |resource: &Option<Arc<Resource>>| resource.as_ref().map(|r| (r.spec.value().get("ports").cloned(), r.labels.clone()));

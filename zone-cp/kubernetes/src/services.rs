@@ -12,13 +12,14 @@ use ursa_model::{
     hash::hashed,
     kind::mesh_service::{MeshService, MeshServiceStatus, PROTOCOLS, Vip},
     labels,
+    service_labels::{self, MULTI_ZONE, MULTI_ZONE_NAMESPACE, TRAFFIC_DISTRIBUTION},
 };
 use ursa_state::{Expect, Put, View};
 use ursa_zone_world::directory::HEADLESS;
 
 use super::{
     generated::{is_ours, labels_of},
-    inject::{is_gateway, mesh_of},
+    inject::{MESH, is_gateway, mesh_of},
     objects::Installation,
 };
 
@@ -27,7 +28,7 @@ const PROTOCOL: &str = ".service.kuma.io/protocol";
 /// A Service with this annotation stays out of the mesh.
 const IGNORE: &str = "kuma.io/ignore";
 /// Labels of a MeshService that name its Service, and the Pod of a headless one. The mesh's host names are built from them.
-const NAME: &str = "k8s.kuma.io/service-name";
+pub(super) const NAME: &str = "k8s.kuma.io/service-name";
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
@@ -105,7 +106,54 @@ pub(super) fn target(pod: &Pod, port: &ServicePort) -> Option<(i32, String)> {
     }
 }
 
-/// Builds the MeshServices of a Service. A Service with a cluster IP gets one when it first has a Pod with a sidecar, and keeps it without Pods.
+fn is_headless(service: &Service) -> bool {
+    service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
+}
+
+fn joins_zones(service: &Service) -> bool {
+    service.labels().get(MULTI_ZONE).is_some_and(|value| value == "true")
+}
+
+/// Returns the labels that a Service's MeshServices take from it.
+fn copied_labels(service: &Service) -> Labels {
+    let mut labels = service.labels().clone();
+    labels.remove(MULTI_ZONE_NAMESPACE);
+    if is_headless(service) {
+        labels.remove(MULTI_ZONE);
+    } else if joins_zones(service) {
+        labels.insert(MULTI_ZONE_NAMESPACE.to_owned(), service.namespace().unwrap_or_default());
+    }
+    let distribution = service.spec.as_ref().and_then(|spec| spec.traffic_distribution.clone());
+    labels.extend(distribution.map(|value| (TRAFFIC_DISTRIBUTION.to_owned(), value)));
+    labels
+}
+
+/// Returns messages about what a Service asks of the mesh without effect.
+pub(super) fn problems(service: &Service) -> Vec<String> {
+    let mut all = service_labels::problems(&copied_labels(service));
+    if joins_zones(service) && is_headless(service) {
+        all.push(format!(
+            "label {MULTI_ZONE} has no effect on a headless Service: call its Pods by their names"
+        ));
+    }
+    if service
+        .labels()
+        .get(MULTI_ZONE_NAMESPACE)
+        .is_some_and(|other| Some(other) != service.metadata.namespace.as_ref())
+    {
+        all.push(format!(
+            "label {MULTI_ZONE_NAMESPACE} has no effect: a Service joins others only in its own namespace"
+        ));
+    }
+    let annotated = service_labels::OF_DATAPLANE
+        .into_iter()
+        .filter(|key| service.annotations().contains_key(*key));
+    all.extend(annotated.map(|key| format!("annotation {key} has no effect: make it a label")));
+    all
+}
+
+/// Builds the MeshServices of a Service. A Service with a cluster IP gets one when it first has a Pod with a sidecar, and keeps it without Pods. One
+/// that joins other zones needs no Pod.
 pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installation) -> Vec<Put> {
     let behind = || pods.iter().copied().filter(|pod| selects(service, pod) && !is_gateway(pod));
     let spec = service.spec.as_ref();
@@ -122,6 +170,7 @@ pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &
                 .next()
                 .map(|pod| mesh_of(pod).to_owned())
                 .or_else(|| Some(known()?.key.mesh().to_owned()))
+                .or_else(|| joins_zones(service).then(|| service.labels().get(MESH).map_or("default", String::as_str).to_owned()))
             else {
                 return Vec::new();
             };
@@ -233,7 +282,7 @@ impl ServiceParts<'_> {
                 self.mesh,
                 self.name,
                 &namespace,
-                self.service.labels(),
+                &copied_labels(self.service),
                 &more,
                 place,
             ),
@@ -251,6 +300,25 @@ mod tests {
     use ursa_state::State;
 
     use super::*;
+
+    #[test]
+    fn a_service_joins_other_zones_only_in_its_own_namespace() {
+        let place = Installation {
+            namespace: "ursa-system".into(),
+            zone: "east".into(),
+        };
+        let service = |address: &str| -> Service {
+            let metadata = json!({"name": "web", "namespace": "shop", "labels": {MULTI_ZONE: "true", MULTI_ZONE_NAMESPACE: "bank"}});
+            let spec =
+                json!({"clusterIP": address, "selector": {"app": "web"}, "ports": [{"port": 80}], "trafficDistribution": "PreferClose"});
+            serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+        };
+        let made = of_service(&service("10.96.0.9"), &[], State::default().view(), &place);
+        let label = |key: &str| made[0].labels[key].as_str();
+        assert_eq!((label(MULTI_ZONE_NAMESPACE), label(TRAFFIC_DISTRIBUTION)), ("shop", "PreferClose"));
+        assert_eq!((problems(&service("10.96.0.9")).len(), problems(&service("None")).len()), (1, 2));
+        assert!(!copied_labels(&service("None")).contains_key(MULTI_ZONE));
+    }
 
     #[test]
     fn a_pod_behind_a_headless_service_is_called_at_its_own_address() {

@@ -13,6 +13,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- toYaml $labels | nindent 4 }}
   # Backups are for the time after.
   annotations: { helm.sh/resource-policy: keep }
@@ -28,6 +29,7 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- toYaml $labels | nindent 4 }}
 spec:
   schedule: {{ .schedule | quote }}

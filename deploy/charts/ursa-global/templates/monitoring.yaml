@@ -4,6 +4,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ include "set" $ }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- merge (dict) .labels (include "labels" $ | fromYaml) | toYaml | nindent 4 }}
 spec:
   selector:

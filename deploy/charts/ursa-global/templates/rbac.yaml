@@ -5,13 +5,18 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ include "set" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
+  {{- with (.Values.serviceAccount).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: false
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ include "set" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 rules:
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
@@ -23,6 +28,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ include "set" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "set" . }} }
 subjects: [{ kind: ServiceAccount, name: {{ include "set" . }}, namespace: {{ .Release.Namespace }} }]

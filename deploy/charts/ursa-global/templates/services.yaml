@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "set" . }}-nodes
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 spec:
   clusterIP: None
@@ -17,6 +18,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "set" $ }}{{ $of.suffix }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" $ | nindent 4 }}
   {{- with $of.service.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
@@ -39,6 +41,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ include "set" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1

@@ -2,6 +2,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "set" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 data:
   config.yaml: |
@@ -11,6 +12,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "set" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.replicas }}
@@ -92,8 +94,10 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [global-cp]
           args: [run, --config, /run/ursa/config.yaml]
-          {{- with include "proxy" . }}
-          env: {{- . | trim | nindent 12 }}
+          {{- if or (include "proxy" .) .Values.extraEnv }}
+          env:
+            {{- with include "proxy" . }}{{ . | trim | nindent 12 }}{{ end }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- end }}
           ports:
             - { name: diagnostics, containerPort: 5680 }
@@ -107,7 +111,9 @@ spec:
           livenessProbe: { httpGet: { path: /healthy, port: diagnostics }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext: {{ include "confined" . }}
-          volumeMounts: {{- include "mounts" . | nindent 12 }}
+          volumeMounts:
+            {{- include "mounts" . | nindent 12 }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - { name: run, emptyDir: { medium: Memory, sizeLimit: 16Mi } }
         - { name: settings, configMap: { name: {{ include "set" . }} } }
@@ -123,6 +129,7 @@ spec:
         {{- with .Values.encryption.existingSecret }}
         - { name: encryption, secret: { secretName: {{ . }} } }
         {{- end }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -103,6 +103,12 @@ spec:
     - jsonPath: .metadata.labels.kuma\.io/origin
       name: Origin
       type: string
+    - jsonPath: .metadata.labels.kuma\.io/workload
+      name: Workload
+      type: string
+    - jsonPath: .spec.networking.address
+      name: Address
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -294,6 +300,21 @@ spec:
     - jsonPath: .metadata.labels.kuma\.io/origin
       name: Origin
       type: string
+    - jsonPath: .metadata.labels.kuma\.io/display-name
+      name: Service
+      type: string
+    - jsonPath: .metadata.labels.kuma\.io/zone
+      name: Zone
+      type: string
+    - jsonPath: .spec.state
+      name: State
+      type: string
+    - jsonPath: .status.dataplaneProxies.healthy
+      name: Ready
+      type: integer
+    - jsonPath: .status.vips[0].ip
+      name: Address
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -385,6 +406,12 @@ spec:
     - jsonPath: .metadata.labels.kuma\.io/origin
       name: Origin
       type: string
+    - jsonPath: .spec.address
+      name: Address
+      type: string
+    - jsonPath: .spec.port
+      name: Port
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -690,11 +717,14 @@ spec:
           spec:
             properties:
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         allow:
+                          description: The callers that may call
                           items:
                             properties:
                               sni:
@@ -707,6 +737,9 @@ spec:
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                               spiffeID:
+                                description: >-
+                                  The identity of the caller, such as
+                                  spiffe://default.east.mesh.local/ns/shop/sa/web
                                 properties:
                                   type:
                                     description: One of Exact, Prefix
@@ -731,6 +764,9 @@ spec:
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                               spiffeID:
+                                description: >-
+                                  The identity of the caller, such as
+                                  spiffe://default.east.mesh.local/ns/shop/sa/web
                                 properties:
                                   type:
                                     description: One of Exact, Prefix
@@ -755,6 +791,9 @@ spec:
                                 type: object
                                 x-kubernetes-preserve-unknown-fields: true
                               spiffeID:
+                                description: >-
+                                  The identity of the caller, such as
+                                  spiffe://default.east.mesh.local/ns/shop/sa/web
                                 properties:
                                   type:
                                     description: One of Exact, Prefix
@@ -772,6 +811,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -781,6 +821,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -788,6 +829,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -837,6 +879,7 @@ spec:
           spec:
             properties:
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -846,6 +889,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -853,10 +897,12 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     hostnames:
@@ -864,11 +910,14 @@ spec:
                         type: string
                       type: array
                     rules:
+                      description: The rules, each with its settings in `default`
                       items:
                         properties:
                           default:
+                            description: The settings. Those of a more specific policy override them
                             properties:
                               backendRefs:
+                                description: Where the calls go, by weight
                                 items:
                                   properties:
                                     kind:
@@ -879,10 +928,12 @@ spec:
                                     labels:
                                       additionalProperties:
                                         type: string
+                                      description: Selects the resources that have all these labels, such as kuma.io/display-name
                                       type: object
                                     port:
                                       type: integer
                                     sectionName:
+                                      description: The name of one port. Without it, all ports are meant
                                       type: string
                                     weight:
                                       type: integer
@@ -956,10 +1007,12 @@ spec:
                                             labels:
                                               additionalProperties:
                                                 type: string
+                                              description: Selects the resources that have all these labels, such as kuma.io/display-name
                                               type: object
                                             port:
                                               type: integer
                                             sectionName:
+                                              description: The name of one port. Without it, all ports are meant
                                               type: string
                                             weight:
                                               type: integer
@@ -1056,6 +1109,7 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           matches:
+                            description: The conditions of a rule. One of them must hold
                             items:
                               properties:
                                 headers:
@@ -1103,6 +1157,7 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                       type: array
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -1112,6 +1167,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -1119,6 +1175,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -1174,6 +1231,7 @@ spec:
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         connectionTimeout:
                           description: A duration such as 15s
@@ -1203,6 +1261,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -1212,6 +1271,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -1219,6 +1279,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -1226,9 +1287,11 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         connectionTimeout:
                           description: A duration such as 15s
@@ -1258,6 +1321,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     matches:
+                      description: The conditions of a rule. One of them must hold
                       items:
                         properties:
                           sni:
@@ -1270,6 +1334,9 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           spiffeID:
+                            description: >-
+                              The identity of the caller, such as
+                              spiffe://default.east.mesh.local/ns/shop/sa/web
                             properties:
                               type:
                                 description: One of Exact, Prefix
@@ -1285,6 +1352,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -1294,6 +1362,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -1301,13 +1370,16 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         connectionTimeout:
                           description: A duration such as 15s
@@ -1337,6 +1409,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -1346,6 +1419,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -1353,6 +1427,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -1405,6 +1480,7 @@ spec:
           spec:
             properties:
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -1414,6 +1490,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -1421,13 +1498,16 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         grpc:
                           properties:
@@ -1563,6 +1643,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -1572,6 +1653,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -1579,6 +1661,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -1634,6 +1717,7 @@ spec:
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         connectionLimits:
                           properties:
@@ -1712,6 +1796,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -1721,6 +1806,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -1728,6 +1814,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -1735,9 +1822,11 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         connectionLimits:
                           properties:
@@ -1819,6 +1908,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -1828,6 +1918,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -1835,13 +1926,16 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         connectionLimits:
                           properties:
@@ -1920,6 +2014,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -1929,6 +2024,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -1936,6 +2032,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -1988,9 +2085,11 @@ spec:
           spec:
             properties:
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         local:
                           properties:
@@ -2061,6 +2160,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     matches:
+                      description: The conditions of a rule. One of them must hold
                       items:
                         properties:
                           sni:
@@ -2073,6 +2173,9 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           spiffeID:
+                            description: >-
+                              The identity of the caller, such as
+                              spiffe://default.east.mesh.local/ns/shop/sa/web
                             properties:
                               type:
                                 description: One of Exact, Prefix
@@ -2088,6 +2191,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -2097,6 +2201,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -2104,13 +2209,16 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         local:
                           properties:
@@ -2181,6 +2289,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -2190,6 +2299,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -2197,6 +2307,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -2304,6 +2415,9 @@ spec:
     - jsonPath: .metadata.labels.kuma\.io/origin
       name: Origin
       type: string
+    - jsonPath: .spec.template
+      name: Template
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -2383,6 +2497,9 @@ spec:
       type: string
     - jsonPath: .metadata.labels.kuma\.io/origin
       name: Origin
+      type: string
+    - jsonPath: .spec.endpoints[0].address
+      name: Address
       type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
@@ -2611,6 +2728,7 @@ spec:
           spec:
             properties:
               default:
+                description: The settings. Those of a more specific policy override them
                 properties:
                   appendMatch:
                     items:
@@ -2634,6 +2752,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -2643,6 +2762,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -2650,6 +2770,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -2699,9 +2820,11 @@ spec:
           spec:
             properties:
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         http:
                           items:
@@ -2737,6 +2860,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     matches:
+                      description: The conditions of a rule. One of them must hold
                       items:
                         properties:
                           sni:
@@ -2749,6 +2873,9 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           spiffeID:
+                            description: >-
+                              The identity of the caller, such as
+                              spiffe://default.east.mesh.local/ns/shop/sa/web
                             properties:
                               type:
                                 description: One of Exact, Prefix
@@ -2764,6 +2891,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -2773,6 +2901,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -2780,13 +2909,16 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         http:
                           items:
@@ -2822,6 +2954,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -2831,6 +2964,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -2838,6 +2972,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -2890,6 +3025,7 @@ spec:
           spec:
             properties:
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -2899,6 +3035,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -2906,13 +3043,16 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         alwaysLogHealthCheckFailures:
                           type: boolean
@@ -3004,6 +3144,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -3013,6 +3154,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -3020,6 +3162,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -3072,6 +3215,7 @@ spec:
           spec:
             properties:
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -3081,6 +3225,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -3088,13 +3233,16 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         hashPolicies:
                           items:
@@ -3198,6 +3346,7 @@ spec:
                                         type: object
                                         x-kubernetes-preserve-unknown-fields: true
                                       to:
+                                        description: Settings for the calls that the selected proxies make, by destination
                                         properties:
                                           type:
                                             description: One of None, Only, Any, AnyExcept
@@ -3240,6 +3389,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -3249,6 +3399,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -3256,6 +3407,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -3308,9 +3460,11 @@ spec:
           spec:
             properties:
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         mode:
                           description: One of Permissive, Strict
@@ -3339,6 +3493,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -3348,6 +3503,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -3355,6 +3511,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -3404,9 +3561,11 @@ spec:
           spec:
             properties:
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         backends:
                           items:
@@ -3457,6 +3616,7 @@ spec:
                                       labels:
                                         additionalProperties:
                                           type: string
+                                        description: Selects the resources that have all these labels, such as kuma.io/display-name
                                         type: object
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
@@ -3500,6 +3660,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     matches:
+                      description: The conditions of a rule. One of them must hold
                       items:
                         properties:
                           sni:
@@ -3512,6 +3673,9 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           spiffeID:
+                            description: >-
+                              The identity of the caller, such as
+                              spiffe://default.east.mesh.local/ns/shop/sa/web
                             properties:
                               type:
                                 description: One of Exact, Prefix
@@ -3527,6 +3691,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -3536,6 +3701,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -3543,13 +3709,16 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         backends:
                           items:
@@ -3600,6 +3769,7 @@ spec:
                                       labels:
                                         additionalProperties:
                                           type: string
+                                        description: Selects the resources that have all these labels, such as kuma.io/display-name
                                         type: object
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
@@ -3643,6 +3813,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -3652,6 +3823,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -3659,6 +3831,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -3714,6 +3887,7 @@ spec:
           spec:
             properties:
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -3723,6 +3897,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -3730,10 +3905,12 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               to:
+                description: Settings for the calls that the selected proxies make, by destination
                 items:
                   properties:
                     hostnames:
@@ -3741,11 +3918,14 @@ spec:
                         type: string
                       type: array
                     rules:
+                      description: The rules, each with its settings in `default`
                       items:
                         properties:
                           default:
+                            description: The settings. Those of a more specific policy override them
                             properties:
                               backendRefs:
+                                description: Where the calls go, by weight
                                 items:
                                   properties:
                                     kind:
@@ -3756,10 +3936,12 @@ spec:
                                     labels:
                                       additionalProperties:
                                         type: string
+                                      description: Selects the resources that have all these labels, such as kuma.io/display-name
                                       type: object
                                     port:
                                       type: integer
                                     sectionName:
+                                      description: The name of one port. Without it, all ports are meant
                                       type: string
                                     weight:
                                       type: integer
@@ -3772,6 +3954,7 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                       type: array
                     targetRef:
+                      description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                       properties:
                         kind:
                           description: >-
@@ -3781,6 +3964,7 @@ spec:
                         labels:
                           additionalProperties:
                             type: string
+                          description: Selects the resources that have all these labels, such as kuma.io/display-name
                           type: object
                         proxyTypes:
                           items:
@@ -3788,6 +3972,7 @@ spec:
                             type: string
                           type: array
                         sectionName:
+                          description: The name of one port. Without it, all ports are meant
                           type: string
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -3840,6 +4025,7 @@ spec:
           spec:
             properties:
               default:
+                description: The settings. Those of a more specific policy override them
                 properties:
                   appendModifications:
                     items:
@@ -4028,6 +4214,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -4037,6 +4224,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -4044,6 +4232,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -4163,6 +4352,7 @@ spec:
           spec:
             properties:
               default:
+                description: The settings. Those of a more specific policy override them
                 properties:
                   backends:
                     items:
@@ -4184,6 +4374,7 @@ spec:
                                 labels:
                                   additionalProperties:
                                     type: string
+                                  description: Selects the resources that have all these labels, such as kuma.io/display-name
                                   type: object
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
@@ -4224,6 +4415,7 @@ spec:
                         header:
                           properties:
                             default:
+                              description: The settings. Those of a more specific policy override them
                               type: string
                             name:
                               type: string
@@ -4239,6 +4431,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -4248,6 +4441,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -4255,6 +4449,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -4307,6 +4502,7 @@ spec:
           spec:
             properties:
               default:
+                description: The settings. Those of a more specific policy override them
                 properties:
                   applications:
                     items:
@@ -4334,6 +4530,7 @@ spec:
                                 labels:
                                   additionalProperties:
                                     type: string
+                                  description: Selects the resources that have all these labels, such as kuma.io/display-name
                                   type: object
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
@@ -4409,6 +4606,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -4418,6 +4616,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -4425,6 +4624,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -4660,9 +4860,11 @@ spec:
           spec:
             properties:
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         providers:
                           items:
@@ -4783,6 +4985,7 @@ spec:
                           items:
                             properties:
                               matches:
+                                description: The conditions of a rule. One of them must hold
                                 items:
                                   properties:
                                     headers:
@@ -4839,6 +5042,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     matches:
+                      description: The conditions of a rule. One of them must hold
                       items:
                         properties:
                           sni:
@@ -4851,6 +5055,9 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           spiffeID:
+                            description: >-
+                              The identity of the caller, such as
+                              spiffe://default.east.mesh.local/ns/shop/sa/web
                             properties:
                               type:
                                 description: One of Exact, Prefix
@@ -4866,6 +5073,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -4875,6 +5083,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -4882,6 +5091,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -4931,9 +5141,11 @@ spec:
           spec:
             properties:
               rules:
+                description: The rules, each with its settings in `default`
                 items:
                   properties:
                     default:
+                      description: The settings. Those of a more specific policy override them
                       properties:
                         http:
                           properties:
@@ -4986,6 +5198,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     matches:
+                      description: The conditions of a rule. One of them must hold
                       items:
                         properties:
                           sni:
@@ -4998,6 +5211,9 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           spiffeID:
+                            description: >-
+                              The identity of the caller, such as
+                              spiffe://default.east.mesh.local/ns/shop/sa/web
                             properties:
                               type:
                                 description: One of Exact, Prefix
@@ -5013,6 +5229,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -5022,6 +5239,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -5029,6 +5247,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -5222,6 +5441,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               targetRef:
+                description: "What this applies to: the whole mesh, proxies by their labels, or a destination"
                 properties:
                   kind:
                     description: >-
@@ -5231,6 +5451,7 @@ spec:
                   labels:
                     additionalProperties:
                       type: string
+                    description: Selects the resources that have all these labels, such as kuma.io/display-name
                     type: object
                   proxyTypes:
                     items:
@@ -5238,6 +5459,7 @@ spec:
                       type: string
                     type: array
                   sectionName:
+                    description: The name of one port. Without it, all ports are meant
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true

@@ -26,6 +26,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $_ := set $settings "zone" .Values.controlPlane.zone -}}
 {{- $_ := set $settings "data_dir" "/data" -}}
 {{- $_ := set $settings "kubernetes" (dict "enabled" true "namespace" .Release.Namespace "account" (include "name" .) "service" (include "name" .) "sidecar_image" (printf "%s:%s" .Values.dataPlane.image.repository (default .Chart.AppVersion .Values.dataPlane.image.tag)) "container_patches" (default list .Values.dataPlane.containerPatches)) -}}
+{{- with .Values.dataPlane.resources -}}
+{{- $_ := set $settings.kubernetes "sidecar_resources" . -}}
+{{- end -}}
 {{- if (.Values.spire).enabled -}}
 {{- $_ := set $settings.kubernetes "spire" true -}}
 {{- end -}}

@@ -3,6 +3,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" $ | nindent 4 }}
 spec:
   # The active Pod: zone-cp/kubernetes/src/active.rs.
@@ -19,6 +20,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "name" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 data:
   config.yaml: |
@@ -28,6 +30,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ include "name" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.controlPlane.replicas }}
@@ -86,6 +89,7 @@ spec:
             {{- end }}
             - { name: URSA_GLOBAL__ADDRESSES, value: '["$(GLOBAL)"]' }
             {{- end }}
+            {{- with .Values.controlPlane.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - { name: diagnostics, containerPort: 5680 }
             - { name: proxies, containerPort: 5678 }
@@ -101,6 +105,7 @@ spec:
             {{- if .Values.join.existingSecret }}
             - { name: join, mountPath: /join, readOnly: true }
             {{- end }}
+            {{- with .Values.controlPlane.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         # A copy of what the cluster has; it goes with the Pod.
         - { name: data, emptyDir: {} }
@@ -108,12 +113,14 @@ spec:
         {{- with .Values.join.existingSecret }}
         - { name: join, secret: { secretName: {{ . }} } }
         {{- end }}
+        {{- with .Values.controlPlane.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 ---
 {{- /* A drain of nodes ends one Pod at a time. */}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ include "name" . }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1

@@ -8,7 +8,11 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" $ | nindent 4 }}
+  {{- with ($ingress.serviceAccount).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: false
 ---
 {{- /* The zone control plane tells other zones the address of this Service: zone-cp/kubernetes/src/pods.rs. */}}
@@ -16,6 +20,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "labels" $ | nindent 4 }}
     k8s.kuma.io/zone-proxy-type: ingress
@@ -37,6 +42,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" $ | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -47,6 +53,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" $ | nindent 4 }}
 spec:
   replicas: {{ $ingress.replicas }}

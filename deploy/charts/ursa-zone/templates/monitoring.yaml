@@ -6,6 +6,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ include "name" $ }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- toYaml $labels | nindent 4 }}
 spec:
   selector:
@@ -18,6 +19,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ $.Release.Name }}-sidecars
+  namespace: {{ $.Release.Namespace }}
   labels: {{- toYaml $labels | nindent 4 }}
 spec:
   namespaceSelector: { any: true }

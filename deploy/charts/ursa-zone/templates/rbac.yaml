@@ -3,7 +3,11 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
+  {{- with (.Values.controlPlane.serviceAccount).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 ---
 {{- /* In the whole cluster: the mesh's own kinds, which people write in any namespace; Pods, Services and nodes, to know what is in the mesh, and where; what went wrong with them; routes of the Gateway API;
      whose a sidecar's token is; and the webhooks. */}}
@@ -40,6 +44,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 rules:
   - { apiGroups: [""], resources: [secrets, configmaps], verbs: [get, list, watch, create, update, patch, delete] }
@@ -54,6 +59,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects: [{ kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }]

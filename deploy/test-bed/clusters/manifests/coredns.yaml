@@ -48,7 +48,9 @@ spec:
           image: localhost/coredns:1
           command: [/coredns, -conf, /etc/coredns/Corefile]
           volumeMounts: [{ name: config, mountPath: /etc/coredns, readOnly: true }]
-          readinessProbe: { httpGet: { path: /ready, port: 8181 }, periodSeconds: 1 }
+          # On a busy machine, sidecars would otherwise wait minutes for their control plane's address.
+          resources: { requests: { cpu: 100m } }
+          readinessProbe: { httpGet: { path: /ready, port: 8181 }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 10 }
       volumes: [{ name: config, configMap: { name: coredns } }]
 ---
 apiVersion: v1

@@ -98,7 +98,7 @@ impl Backends<'_> {
     /// Resolves a reference into a backend of a MeshHTTPRoute or MeshTCPRoute.
     pub(super) fn find(&mut self, named: &Reference) -> Result<Value, Why> {
         if named.is(crate::routes::KUMA, MULTI_ZONE) {
-            return self.multi_zone(named);
+            return self.context.services.multi_zone(named, Some(self.mesh));
         }
         let (route, services) = (self.route, &self.context.services);
         let namespace = named.namespace.as_deref().unwrap_or(route.namespace);
@@ -111,19 +111,6 @@ impl Backends<'_> {
             (Err(Why("BackendNotFound", _)), None) if named.is_service() => self.directly(namespace, named).map_err(not_found),
             (found, _) => found,
         }
-    }
-
-    /// Resolves a MeshMultiZoneService. It needs no ReferenceGrant: it belongs to the whole mesh, and every sidecar can call it.
-    fn multi_zone(&self, named: &Reference) -> Result<Value, Why> {
-        let mut all = self.context.view.list_in(ursa_model::Kind::MeshMultiZoneService, self.mesh);
-        let service = all.find(|service| service.display_name() == named.name);
-        let ports = service.and_then(|service| service.spec["ports"].as_array());
-        let port = named
-            .port
-            .filter(|wanted| ports.into_iter().flatten().any(|port| port["port"] == *wanted));
-        let why = || format!("mesh {} has no {MULTI_ZONE} {} with that port", self.mesh, named.name);
-        let port = port.ok_or_else(|| Why("BackendNotFound", why()))?;
-        Ok(json!({"kind": MULTI_ZONE, "labels": {ursa_model::labels::DISPLAY_NAME: named.name}, "port": port}))
     }
 
     fn directly(&mut self, namespace: &str, named: &Reference) -> Result<Value, &'static str> {

@@ -40,6 +40,7 @@ impl Cluster {
                     ca_pem: String::new(),
                     spire: false,
                     cni: false,
+                    resources: crate::Config::default().sidecar_resources,
                 },
                 namespaces: vec!["shop".into()],
             },

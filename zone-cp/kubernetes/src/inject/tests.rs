@@ -7,6 +7,7 @@ fn sidecar() -> Sidecar {
         ca_pem: "PEM".into(),
         spire: false,
         cni: false,
+        resources: json!({"limits": {"memory": "1Gi"}}),
     }
 }
 
@@ -226,15 +227,67 @@ fn with_the_cni_plugin_the_flags_of_the_init_container_are_an_annotation() {
 }
 
 #[test]
-fn annotations_for_workers_and_services_are_checked_at_admission() {
+fn annotations_reach_the_containers_or_are_refused_at_admission() {
     let admit = |key: &str, text: &str| {
         let pod = json!({"metadata": {"annotations": {key: text}}, "spec": {"containers": [{"name": "web"}]}});
         let patch = patch(&pod, "default", &sidecar(), &Patches::default());
-        patch.map(|patch| value(&patch.unwrap(), "/spec/initContainers")[1]["args"].to_string())
+        assert_eq!(warnings(&pod), Vec::<String>::new());
+        patch.map(|patch| value(&patch.unwrap(), "/spec/initContainers").to_string())
     };
-    assert!(admit(CONCURRENCY, "4").unwrap().contains("--concurrency=4"));
-    assert!(!admit(reachable::ANNOTATION, "refs: []").unwrap().contains("--concurrency"));
-    for key in [CONCURRENCY, reachable::ANNOTATION] {
+    for (key, text, effect) in [
+        ("kuma.io/sidecar-proxy-concurrency", "4", "--concurrency=4"),
+        ("kuma.io/sidecar-drain-time", "1m0.5s", "--drain-time=60500ms"),
+        ("kuma.io/envoy-log-level", "warn", "--envoy-log-level=warning"),
+        (
+            "kuma.io/envoy-component-log-level",
+            "rbac:debug, dns:warn",
+            "-log-level=rbac:debug,dns:warning",
+        ),
+        ("kuma.io/transparent-proxying-ip-family-mode", "IPv4", "--ip-family-mode=ipv4"),
+        ("kuma.io/sidecar-env-vars", "A=1; B=x=y;", r#"{"name":"B","value":"x=y"}"#),
+        (reachable::ANNOTATION, "refs: []", r#"{"limits":{"memory":"1Gi"}}"#),
+    ] {
+        assert!(admit(key, text).unwrap().contains(effect), "{key}");
         assert!(admit(key, "many").unwrap_err().contains(key));
+    }
+}
+
+#[test]
+fn an_annotation_of_the_mesh_without_effect_is_a_warning() {
+    let annotations = [
+        ("kuma.io/sidecar-injection", "disabled"),
+        ("traffic.kuma.io/iptables-logs", "true"),
+        ("ursa.io/stop-dealy", "1"),
+        ("kuma.io/wait-for-dataplane-ready", "true"),
+        ("makuma.io/team", "a"),
+        ("team", "a"),
+    ];
+    let expected = [
+        "annotation kuma.io/sidecar-injection has no effect: make it a label",
+        "annotation traffic.kuma.io/iptables-logs has no effect",
+        "annotation ursa.io/stop-dealy has no effect",
+    ];
+    assert_eq!(ignored(annotations.into_iter()), expected);
+}
+
+#[test]
+fn https_and_grpc_probes_are_exact_and_work_with_an_earlier_sidecar() {
+    let pod = json!({"spec": {"containers": [{"name": "web",
+        "readinessProbe": {"grpc": {"port": 9090, "service": "shop.Pay"}},
+        "livenessProbe": {"httpGet": {"path": "/health", "port": 8443, "scheme": "HTTPS"}},
+    }]}});
+    let patch = patch(&pod, "default", &sidecar(), &Patches::default()).unwrap().unwrap();
+    let args = value(&patch, "/spec/initContainers")[1]["args"].as_array().unwrap();
+    for (probe, path, exact) in [
+        ("readinessProbe", "/grpc/9090", "/grpc/9090/shop.Pay"),
+        ("livenessProbe", "/tcp/8443", "/https/8443/health"),
+    ] {
+        let expected = json!({"path": path, "port": PROBES, "scheme": "HTTP", "httpHeaders": [{"name": "X-Ursa-Probe", "value": exact}]});
+        assert_eq!(value(&patch, "/spec/containers")[0][probe], json!({"httpGet": expected}));
+        assert!(
+            [path, exact]
+                .iter()
+                .all(|path| args.contains(&json!(format!("--app-probe={path}"))))
+        );
     }
 }

@@ -53,7 +53,7 @@ impl Rules {
             rules: Vec::new(),
             resolved: Ok(()),
             problems: Vec::new(),
-            notes: without_effect(spec, parent),
+            notes: without_effect(spec),
             is_tls: kind == TLS_ROUTE,
         };
         let every_request = Rule::default();
@@ -63,7 +63,7 @@ impl Rules {
                 rule["matches"] = matches::translate_all(&given.read.as_ref().unwrap_or(&every_request).matches, kind == GRPC_ROUTE).into();
             }
             let checked = given.read.as_ref().map_err(Clone::clone).and_then(|given| {
-                rule["default"] = all.actions(given.actions.read.as_ref()?, parent, &mut backend)?;
+                rule["default"] = all.actions(given.actions.read.as_ref()?, &mut backend)?;
                 matches::unreadable(&given.matches).map_or(Ok(()), Err)?;
                 all.validate(&rule, parent)
             });
@@ -111,12 +111,7 @@ impl Rules {
     }
 
     /// Translates the filters, backends and timeout of a rule into its `default`.
-    fn actions(
-        &mut self,
-        actions: &Actions,
-        parent: ParentKind,
-        backend: &mut impl FnMut(&Reference) -> Result<Value, Why>,
-    ) -> Result<Value, String> {
+    fn actions(&mut self, actions: &Actions, backend: &mut impl FnMut(&Reference) -> Result<Value, Why>) -> Result<Value, String> {
         let mut missing = actions.filters.iter().find_map(filters::unknown_extension);
         let mut refer = |named: &Reference| {
             backend(named).unwrap_or_else(|why| {
@@ -148,12 +143,7 @@ impl Rules {
                 conf[field] = list.into();
             }
         }
-        if let Some(timeout) = actions
-            .timeouts
-            .as_ref()
-            .and_then(request_timeout)
-            .filter(|_| parent == ParentKind::Gateway)
-        {
+        if let Some(timeout) = actions.timeouts.as_ref().and_then(request_timeout) {
             conf["requestTimeout"] = json!(timeout);
         }
         Ok(conf)
@@ -194,8 +184,11 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Resolves a Service or MeshService into a backend of a MeshHTTPRoute.
+    /// Resolves a Service, MeshService or MeshMultiZoneService into a backend of a MeshHTTPRoute.
     pub(crate) fn backend(&self, named: &Reference) -> Result<Value, Why> {
+        if named.is(KUMA, Kind::MeshMultiZoneService.name()) {
+            return self.services.multi_zone(named, None);
+        }
         let namespace = named.namespace.as_deref().unwrap_or(self.route.namespace);
         let called = format!("{} {namespace}/{}", named.kind.as_deref().unwrap_or("Service"), named.name);
         let is_known = named.group.as_deref().unwrap_or_default().is_empty() && named.is_service() || named.is(KUMA, "MeshService");
@@ -223,14 +216,9 @@ pub(crate) fn nowhere(reason: &str, name: &str) -> Value {
 }
 
 /// Names the fields of the rules that a MeshHTTPRoute cannot express.
-fn without_effect(spec: &RouteSpec, parent: ParentKind) -> String {
+fn without_effect(spec: &RouteSpec) -> String {
     let any = |has: fn(&Actions) -> bool| spec.rules.readable().any(|rule| rule.actions.read.as_ref().is_ok_and(has));
     let fields = [
-        (
-            parent == ParentKind::Service && any(|rule| rule.timeouts.is_some()),
-            "timeouts",
-            "a MeshTimeout",
-        ),
         (any(|rule| rule.retry.is_some()), "retry", "a MeshRetry"),
         (
             any(|rule| rule.session_persistence.is_some()),

@@ -2,17 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, Resource, kind::mesh_service::MeshService, labels};
 use ursa_state::View;
 
+use super::Why;
 use crate::{
     gateway_api::Reference,
     generated::is_ours,
     objects::{Installation, address},
 };
 
-/// The services that a route can name, by namespace and name of their objects.
-pub(crate) struct Services<'a>(BTreeMap<(String, String), Service<'a>>);
+/// The services that a route can name.
+pub(crate) struct Services<'a> {
+    /// The MeshServices, by namespace and name of their objects.
+    by_object: BTreeMap<(String, String), Service<'a>>,
+    view: &'a View,
+}
 
 pub(super) struct Service<'a> {
     pub(crate) resource: &'a Resource,
@@ -32,7 +38,25 @@ impl<'a> Services<'a> {
             };
             Some(((at.namespace?, at.name), service))
         });
-        Self(all.collect())
+        Self {
+            by_object: all.collect(),
+            view,
+        }
+    }
+
+    /// Resolves a MeshMultiZoneService, of one mesh if that is known. It needs no ReferenceGrant: it belongs to the whole mesh, and every sidecar can
+    /// call it.
+    pub(crate) fn multi_zone(&self, named: &Reference, mesh: Option<&str>) -> Result<Value, Why> {
+        let kind = Kind::MeshMultiZoneService;
+        let all = self
+            .view
+            .list(kind)
+            .filter(|service| mesh.is_none_or(|mesh| service.mesh() == mesh));
+        let named_so = all.filter(|service| service.display_name() == named.name);
+        let mut ports = named_so.flat_map(|service| service.spec["ports"].as_array().into_iter().flatten());
+        let port = named.port.filter(|wanted| ports.any(|port| port["port"] == *wanted));
+        let why = || Why("BackendNotFound", format!("the mesh has no {kind} {} with that port", named.name));
+        Ok(json!({"kind": kind.name(), "labels": {labels::DISPLAY_NAME: named.name}, "port": port.ok_or_else(why)?}))
     }
 
     /// The mesh of a service.
@@ -41,7 +65,7 @@ impl<'a> Services<'a> {
     }
 
     pub(super) fn find(&self, namespace: &str, named: &Reference) -> Option<&Service<'a>> {
-        let found = self.0.get(&(namespace.to_owned(), named.name.clone()));
+        let found = self.by_object.get(&(namespace.to_owned(), named.name.clone()));
         found.filter(|service| service.is_of_cluster || !named.is_service())
     }
 }

@@ -40,6 +40,14 @@ fn state() -> State {
             json!({"name": "http", "port": 80, "targetPort": 8080, "appProtocol": "http"}),
         ),
         service("vault", "bank", json!({"port": 443, "targetPort": 8443, "appProtocol": "http"})),
+        Op::Put(Put {
+            key: ResourceKey::new(Kind::MeshMultiZoneService, "default", "everywhere").unwrap(),
+            labels: ursa_model::Labels::new(),
+            spec: json!({"ports": [{"port": 80}], "selector": {"meshService": {"matchLabels": {"a": "b"}}}}),
+            status: None,
+            owner: None,
+            expect: Expect::Any,
+        }),
     ];
     let set = Changeset::atomic(RequestId(1), Timestamp(1), ops);
     assert_eq!(state.apply(2, &Command::Change(set)).rejected, None);
@@ -107,6 +115,29 @@ fn a_route_is_a_policy_for_the_callers_of_its_service() {
 }
 
 #[test]
+fn a_route_for_a_service_has_timeouts_and_reaches_all_zones() {
+    let to_port = |port: u32| {
+        let backend = json!({"group": KUMA, "kind": "MeshMultiZoneService", "name": "everywhere", "port": port});
+        let route = route(
+            "shop",
+            web(),
+            json!({"timeouts": {"request": "9s", "backendRequest": "2s"}, "backendRefs": [backend]}),
+        );
+        let made = read(&route, &[]);
+        (
+            made.policies[0].spec["to"][0]["rules"][0]["default"].clone(),
+            reasons(&route, &made)[1].clone(),
+        )
+    };
+    let backend = json!({"kind": "MeshMultiZoneService", "labels": {labels::DISPLAY_NAME: "everywhere"}, "port": 80, "weight": 1});
+    assert_eq!(
+        to_port(80),
+        (json!({"backendRefs": [backend], "requestTimeout": "2s"}), "ResolvedRefs".into())
+    );
+    assert_eq!(to_port(81).1, "BackendNotFound");
+}
+
+#[test]
 fn a_backend_in_another_namespace_takes_a_grant() {
     let vault = json!({"backendRefs": [{"name": "vault", "namespace": "bank", "port": 443}]});
     let route = route("shop", web(), vault);
@@ -145,7 +176,7 @@ fn what_cannot_be_followed_is_said_and_others_words_stay() {
     let mut other = route("shop", gateway, json!({}));
     assert!(read(&other, &[]).status(&other, "now").is_none(), "it is for a gateway");
 
-    other = route("shop", web(), json!({"timeouts": {"request": "1s"}}));
+    other = route("shop", web(), json!({"retry": {"attempts": 2}}));
     other.data["status"] = json!({"parents": [{"controllerName": "example.com/gateway"}]});
     let made = read(&other, &[]);
     let status = made.status(&other, "2026-01-01T00:00:00Z").unwrap();
@@ -154,7 +185,7 @@ fn what_cannot_be_followed_is_said_and_others_words_stay() {
         (&json!("example.com/gateway"), 2)
     );
     assert!(
-        status[1]["conditions"][0]["message"].as_str().unwrap().contains("MeshTimeout"),
+        status[1]["conditions"][0]["message"].as_str().unwrap().contains("MeshRetry"),
         "{status}"
     );
     other.data["status"]["parents"] = status;

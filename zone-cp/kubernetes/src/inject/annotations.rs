@@ -1,0 +1,134 @@
+//! The annotations of a Pod that configure its sidecar, and warnings about those that do nothing.
+//! Source: Kuma, `pkg/plugins/runtime/k8s/metadata/annotations.go`.
+
+use serde_json::{Value, json};
+use ursa_model::duration::GoDuration;
+
+use super::{EXCLUSIONS, GATEWAY, INJECTED, INJECTION, MESH, PROBE_PORT, PROXY_ALONE, REDIRECT, SPIRE, STOP_DELAY, annotation};
+use crate::{patches, reachable};
+
+/// An annotation that becomes a flag.
+struct Flag {
+    annotation: &'static str,
+    flag: &'static str,
+    /// What its value must be, for the error message.
+    wanted: &'static str,
+    /// Returns the flag's value, or `None` if the annotation is invalid.
+    parse: fn(&str) -> Option<String>,
+}
+
+const CONCURRENCY: Flag = Flag {
+    annotation: "kuma.io/sidecar-proxy-concurrency",
+    flag: "--concurrency",
+    wanted: "a number of workers, or 0",
+    parse: |text| Some(text.parse::<u16>().ok()?.to_string()),
+};
+const DRAIN_TIME: Flag = Flag {
+    annotation: "kuma.io/sidecar-drain-time",
+    flag: "--drain-time",
+    wanted: "a duration such as 30s",
+    parse: |text| Some(format!("{}ms", text.parse::<GoDuration>().ok()?.0.as_millis())),
+};
+const LOG_LEVEL: Flag = Flag {
+    annotation: "kuma.io/envoy-log-level",
+    flag: "--envoy-log-level",
+    wanted: "trace, debug, info, warning, error, critical or off",
+    parse: log_level,
+};
+const COMPONENT_LOG_LEVELS: Flag = Flag {
+    annotation: "kuma.io/envoy-component-log-level",
+    flag: "--envoy-component-log-level",
+    wanted: "a list such as upstream:debug,connection:trace",
+    parse: |text| {
+        let one = |pair: &str| {
+            let (component, level) = pair.split_once(':')?;
+            Some(format!("{}:{}", component.trim(), log_level(level.trim())?))
+        };
+        Some(text.split(',').map(one).collect::<Option<Vec<_>>>()?.join(","))
+    },
+};
+const IP_FAMILY: Flag = Flag {
+    annotation: "kuma.io/transparent-proxying-ip-family-mode",
+    flag: "--ip-family-mode",
+    wanted: "dualstack or ipv4",
+    parse: |text| Some(text.to_ascii_lowercase()).filter(|mode| ["dualstack", "ipv4"].contains(&mode.as_str())),
+};
+const OF_SIDECAR: [Flag; 4] = [CONCURRENCY, DRAIN_TIME, LOG_LEVEL, COMPONENT_LOG_LEVELS];
+/// Annotation: variables for the sidecar, as `A=1;B=2`.
+const ENVIRONMENT: &str = "kuma.io/sidecar-env-vars";
+/// The annotations that other modules read or set.
+const OTHERS: [&str; 9] = [
+    GATEWAY,
+    INJECTED,
+    PROBE_PORT,
+    PROXY_ALONE,
+    REDIRECT,
+    SPIRE,
+    STOP_DELAY,
+    patches::NAMED,
+    reachable::ANNOTATION,
+];
+/// Kuma's annotations that switch on what Ursa always does.
+const ALWAYS_ON: [&str; 3] = [
+    "kuma.io/init-first",
+    "kuma.io/wait-for-dataplane-ready",
+    "kuma.io/transparent-proxying",
+];
+
+fn log_level(text: &str) -> Option<String> {
+    let level = if text == "warn" { "warning" } else { text };
+    let levels = ["trace", "debug", "info", "warning", "error", "critical", "off"];
+    levels.contains(&level).then(|| level.to_owned())
+}
+
+impl Flag {
+    fn add(&self, pod: &Value, container: &mut Value) -> Result<(), String> {
+        if let (Some(text), Some(args)) = (annotation(pod, self.annotation), container["args"].as_array_mut()) {
+            let value = (self.parse)(text.trim()).ok_or_else(|| format!("annotation {} must be {}", self.annotation, self.wanted))?;
+            args.push(format!("{}={value}", self.flag).into());
+        }
+        Ok(())
+    }
+}
+
+/// Adds what a Pod's annotations ask for to its init container and its sidecar.
+///
+/// # Errors
+/// A message about an invalid annotation.
+pub(super) fn apply(pod: &Value, init: &mut Value, sidecar: &mut Value) -> Result<(), String> {
+    IP_FAMILY.add(pod, init)?;
+    OF_SIDECAR.iter().try_for_each(|flag| flag.add(pod, sidecar))?;
+    let Some(variables) = sidecar["env"].as_array_mut() else {
+        return Ok(());
+    };
+    let pairs = annotation(pod, ENVIRONMENT).unwrap_or_default().split(';').map(str::trim);
+    for pair in pairs.filter(|pair| !pair.is_empty()) {
+        let parts = pair.split_once('=').filter(|(name, _)| !name.is_empty());
+        let (name, value) = parts.ok_or_else(|| format!("annotation {ENVIRONMENT} must be a list such as A=1;B=2"))?;
+        variables.retain(|variable| variable["name"] != name);
+        variables.push(json!({"name": name, "value": value}));
+    }
+    Ok(())
+}
+
+/// Returns a warning for each of a Pod's annotations that is meant for the mesh and has no effect.
+pub(crate) fn ignored<'a>(annotations: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<String> {
+    let warning = |(key, value): (&str, &str)| {
+        let domain = format!(".{}", key.split_once('/')?.0);
+        let flags = OF_SIDECAR.iter().chain([&IP_FAMILY]).map(|flag| flag.annotation);
+        let is_known = flags
+            .chain(EXCLUSIONS.map(|(key, _)| key))
+            .chain(OTHERS)
+            .chain([ENVIRONMENT])
+            .any(|known| known == key);
+        let is_default = ALWAYS_ON.contains(&key) && matches!(value, "true" | "enabled" | "yes");
+        let advice = match key {
+            INJECTION | MESH => ": make it a label",
+            "kuma.io/virtual-probes" => ": the sidecar answers the probes without it",
+            _ => "",
+        };
+        let is_ours = domain.ends_with(".kuma.io") || domain.ends_with(".ursa.io");
+        (is_ours && !is_known && !is_default).then(|| format!("annotation {key} has no effect{advice}"))
+    };
+    annotations.filter_map(warning).collect()
+}
