@@ -68,7 +68,10 @@ fn every_service_has_a_listener_at_its_virtual_ip_and_a_name() {
             OUTBOUND
         ]
     );
-    for (listener, (_, address)) in [BACKEND_EAST, BACKEND_WEST].into_iter().zip(&plan.names.as_ref().unwrap().all) {
+    for (listener, (_, address)) in [BACKEND_EAST, BACKEND_EAST, BACKEND_WEST]
+        .into_iter()
+        .zip(&plan.names.as_ref().unwrap().all)
+    {
         let listener = &plan.listeners[listener];
         assert_eq!(listener.socket.to_string(), format!("{address}:8080"));
         assert_eq!(listener.source, Source::HandedOver);

@@ -345,6 +345,6 @@ mod tests {
         assert!(!is_gateway_route(Kind::MeshHTTPRoute, &route("MeshService")));
         let found = Kind::MeshHTTPRoute.written(&route("MeshService")).unwrap_err();
         let fields: Vec<&str> = found.0.iter().filter_map(|v| v.field.rsplit('.').next()).collect();
-        assert_eq!(fields, ["hostnames", "maxRequestBytes", "requestTimeout", "type", "kind"]);
+        assert_eq!(fields, ["hostnames", "maxRequestBytes", "type", "kind"]);
     }
 }

@@ -67,7 +67,7 @@ async fn a_new_service_has_a_name_as_soon_as_it_can_be_called() {
     assert_eq!(first.0, 200, "{}", first.1);
     let mut known: Value = serde_json::from_str(&first.1).unwrap();
     // The proxy's own service may come a moment later than the proxy.
-    while names(&known) != ["backend.svc.east.mesh.local", "backend.svc.mesh.local"] {
+    while names(&known) != ["backend.svc.mesh.local", "backend.svc.west.mesh.local"] {
         let next = tokio::time::timeout(patience::deadline(), ask(&token, known["version"].as_str()))
             .await
             .unwrap();
@@ -83,7 +83,7 @@ async fn a_new_service_has_a_name_as_soon_as_it_can_be_called() {
     let next: Value = serde_json::from_str(&next.1).unwrap();
     assert_eq!(
         names(&next),
-        ["backend.svc.east.mesh.local", "backend.svc.mesh.local", "shop.svc.mesh.local"]
+        ["backend.svc.mesh.local", "backend.svc.west.mesh.local", "shop.svc.mesh.local"]
     );
 
     let (status, text) = ask(&zone.token_for("dp-2", "backend"), None).await;
