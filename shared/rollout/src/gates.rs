@@ -361,6 +361,13 @@ impl Comparison<'_> {
                 continue;
             }
             let mut text = tally.text(measure, group);
+            // The sum may have enough evidence before any edge has, and a person still needs to know where to look.
+            let edges = with
+                .iter()
+                .filter(|(edge, _)| *group == Group::All && matches!(edge, Group::Edge(_)));
+            if let Some((worst, _)) = edges.max_by(|(_, a), (_, b)| (a.bad - a.expected).total_cmp(&(b.bad - b.expected))) {
+                text += &format!("; the worst are the {worst}");
+            }
             if let Some(others) = others {
                 text += &format!("; without the changes {:.1} % too", others.shares().0 * 100.0);
             }
