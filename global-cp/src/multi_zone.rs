@@ -28,7 +28,7 @@ use ursa_state::{
 /// Maximum number of resources in one changeset. The others follow in the next one.
 const AT_ONCE: usize = 500;
 
-/// What must change so that the generated resources match the services.
+/// The writes that make the generated MeshMultiZoneServices match the labelled services.
 #[derive(Debug, Default)]
 struct Corrections {
     ops: Vec<Op>,

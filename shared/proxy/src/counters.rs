@@ -106,7 +106,7 @@ impl Total {
 /// Totals by cluster name.
 pub type Totals = BTreeMap<String, Total>;
 
-/// What Envoy has counted of its calls to services. `joined` has the clusters that span zones, beside those of MeshMultiZoneServices.
+/// Reads Envoy's call counters. `joined` names the clusters of MeshServices that fail over, whose tries are also counted by zone.
 ///
 /// # Errors
 /// Envoy does not answer, answers with an error, or writes a line in an unknown form.

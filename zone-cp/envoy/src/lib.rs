@@ -219,7 +219,7 @@ struct Builder<'a> {
     endpoint_source: Option<Arc<dyn EndpointSource>>,
     /// Outbounds that other proxies have too. `None`: its outbounds go into its own plan.
     ports: Option<Arc<outbound::Ports>>,
-    /// What the proxy's Envoy has asked for. `None`: it cannot ask.
+    /// The addresses and services that this Envoy has requested. `None`: it does not get destinations on demand.
     demand: Option<&'a Demand>,
     redirected: Redirected,
     /// How calls to virtual IPs reach Envoy. `None`: the proxy has no such outbounds.

@@ -31,7 +31,7 @@ pub enum Topic {
     Ranges,
     /// The hostnames outside of `mesh.local`.
     CustomNames,
-    /// What a workload has called, by the name of its Config.
+    /// The remembered calls of one workload, by the name of the Config that stores them.
     Called(Arc<str>),
     /// The services whose permissions name this SPIFFE ID.
     Permitted(Arc<str>),

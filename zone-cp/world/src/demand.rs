@@ -19,7 +19,7 @@ use crate::{
     world::{MeshWorld, World},
 };
 
-/// What one running Envoy has asked for and has got.
+/// The addresses that one running Envoy has requested, and the services that it has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
     /// The addresses for which a connection has waited.

@@ -83,7 +83,7 @@ pub struct World {
     pub inputs: Inputs,
     /// The generators that give destinations their hostnames.
     pub generators: Generators,
-    /// What each workload has called.
+    /// The services and addresses that each workload has called.
     pub memory: Memory,
 }
 

@@ -43,7 +43,7 @@ pub struct Options {
     pub envoy: PathBuf,
 }
 
-/// What a sidecar and its Envoy need together.
+/// The processor time and memory of a launcher and its Envoy together.
 #[derive(Clone, Copy, Debug)]
 struct Cost {
     /// Processor seconds until it was ready.

@@ -57,7 +57,7 @@ pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destination
     destinations.resolve(kind, &wanted.labels, &wanted.section)
 }
 
-/// What a reference in a Dataplane selects. Labels win over the name; a name `service_namespace_svc_port` is Kuma's old tag.
+/// The labels and port of a Dataplane's reference. Labels win over the name; a name `service_namespace_svc_port` is Kuma's old tag.
 struct BackendSelector<'a> {
     /// Never empty.
     labels: Cow<'a, Labels>,

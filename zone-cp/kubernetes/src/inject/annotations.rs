@@ -11,7 +11,7 @@ use crate::{patches, reachable};
 struct Flag {
     annotation: &'static str,
     flag: &'static str,
-    /// What its value must be, for the error message.
+    /// Describes the annotation's valid values, for the error message.
     wanted: &'static str,
     /// Returns the flag's value, or `None` if the annotation is invalid.
     parse: fn(&str) -> Option<String>,

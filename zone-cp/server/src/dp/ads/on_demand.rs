@@ -34,7 +34,7 @@ pub(super) struct OnDemand {
     has_asked_for_clusters: bool,
 }
 
-/// What one request has changed.
+/// The effects of one of Envoy's requests for addresses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct News {
     /// The configuration must be built again before the request is answered.

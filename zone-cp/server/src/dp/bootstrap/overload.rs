@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 const MAX_GATEWAY_CONNECTIONS: u32 = 50_000;
 /// Percent of the container's memory for Envoy's heap. The sidecar process and the stacks need the rest.
 const HEAP_PERCENT: u64 = 95;
-/// What Envoy does from which share of that heap on.
+/// Envoy's overload actions, each with the share of the heap limit at which it starts.
 const ACTIONS: [(&str, f64); 3] = [
     ("shrink_heap", 0.9),
     ("stop_accepting_connections", 0.98),
