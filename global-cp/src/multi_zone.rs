@@ -71,6 +71,7 @@ fn wanted(view: &View) -> Corrections {
 /// Builds a group's resource, with the ports of all its services. The oldest service that has a port decides its protocol.
 fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_out: &mut BTreeSet<(ResourceKey, String)>) -> Option<Put> {
     services.sort_by_key(|service| service.created);
+    let is_exported = services.iter().any(|service| service.label(labels::EXPORTED) == Some("true"));
     let mut protocols: BTreeMap<u32, String> = BTreeMap::new();
     for service in services {
         let Ok(MeshService { ports, .. }) = service.spec() else { continue };
@@ -99,7 +100,8 @@ fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_ou
         (MULTI_ZONE_SERVICE, group.name),
         (MULTI_ZONE_NAMESPACE, group.namespace),
     ];
-    let own: Labels = own.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let own = own.into_iter().chain(is_exported.then_some((labels::EXPORTED, "true")));
+    let own: Labels = own.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let (kind, name) = (Kind::MeshMultiZoneService, group.resource_name());
     Some(Put {
         key: ResourceKey::new(kind, mesh, &name).ok()?,

@@ -45,7 +45,7 @@ pub(crate) struct InWaves {
     /// Wait until the rollout ends or pauses; exit with 0 only if it succeeded
     #[arg(long, requires = "rollout")]
     follow: bool,
-    /// Abort a rollout that is changing one of the resources
+    /// Write even if a cluster owns one of the resources, and abort a rollout that is changing one
     #[arg(long)]
     pub force: bool,
 }

@@ -9,3 +9,4 @@ pub mod cluster;
 pub mod deletions;
 pub mod events;
 pub mod history;
+pub mod owned;

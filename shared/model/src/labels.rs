@@ -40,6 +40,10 @@ pub const MULTI_ZONE_NAMESPACE: &str = "ursa.io/multi-zone-namespace";
 pub const MULTI_ZONE_SERVICE: &str = "ursa.io/multi-zone-service";
 /// Value of `kuma.io/managed-by` on a generated MeshMultiZoneService.
 pub const MULTI_ZONE_GENERATOR: &str = "multi-zone-generator";
+/// With the value `true`, a MeshService has a ServiceExport, or one of the services of a generated MeshMultiZoneService has.
+pub const EXPORTED: &str = "ursa.io/exported";
+/// With the value `true`, a MeshService stands for all Pods of a headless Service.
+pub const WHOLE_HEADLESS: &str = "ursa.io/whole-headless-service";
 
 /// Maximum number of labels a resource may carry, and so the bound on what a peer can make us keep.
 pub const MAX_LABELS: usize = 256;

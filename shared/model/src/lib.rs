@@ -20,6 +20,7 @@ pub mod labels;
 pub mod log_format;
 pub mod name;
 pub mod on_demand;
+pub mod ownership;
 pub mod re2;
 pub mod read;
 pub mod resource;

@@ -39,6 +39,7 @@ mod insight;
 mod kubernetes;
 pub mod oidc;
 mod openapi;
+mod ownership;
 mod parameters;
 mod past;
 mod plan;
@@ -65,6 +66,7 @@ pub use error::Error;
 pub use gui::GuiFiles;
 pub use routes::{router, router_with};
 pub use wait::{APPLIED_HEADER, WAIT_HEADER};
+pub use warnings::of_stored as warnings_of;
 
 /// The content of `GET /`.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 25] = [
+const OWN_ROUTES: [(&str, &[&str]); 26] = [
     (
         "/events",
         &[
@@ -34,6 +34,7 @@ const OWN_ROUTES: [(&str, &[&str]); 25] = [
     ("/meshes/{mesh}/_authorities", &["stale"]),
     ("/meshes/{mesh}/meshidentities/{name}/_rotation", &["stale"]),
     ("/who-am-i/access", &["access", "type", "mesh", "name", "stale"]),
+    ("/zones/{name}/_owned", &["stale"]),
     ("/zones/_applied", &["revision", "history", "wait", "stale"]),
     (
         "/traffic",

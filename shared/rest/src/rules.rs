@@ -25,6 +25,7 @@ use crate::{
     kubernetes,
 };
 use ursa_backend::Site;
+use ursa_model::ownership::SCOPE;
 
 /// Title of errors in the request itself.
 pub(crate) const PROCESS: &str = "Could not process a resource";
@@ -276,6 +277,12 @@ fn check_labels(site: &Site, kind: Kind, document: &Document, found: &mut Violat
         && let Err(why) = zone.parse::<ZoneName>()
     {
         found.add(label_field(EGRESS_ZONE), format!("must be the name of a zone: {why}"));
+    }
+    if !site.is_global() && origin != Some("global") && labels.get(SCOPE).is_some_and(|scope| scope == "global") {
+        found.add(
+            label_field(SCOPE),
+            "has an effect only with kubectl: write this resource at the global control plane",
+        );
     }
     labels::validate(labels, found);
 }

@@ -56,14 +56,14 @@ fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     items.enumerate().take(MAX_VIOLATIONS).filter_map(about).collect()
 }
 
-/// Adds the warnings that a write of this resource would get as a status condition. They stay visible on reads, and disappear when their cause does.
-pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) -> Cow<'a, Resource> {
-    let kind = shown.kind();
+/// Returns the warnings that a write of a stored policy, HostnameGenerator or MeshIdentity would get now. Other kinds get none.
+pub fn of_stored(stored: &Resource, catalog: &Catalog) -> Vec<String> {
+    let kind = stored.kind();
     if kind.descriptor().policy.is_none() && !matches!(kind, Kind::HostnameGenerator | Kind::MeshIdentity) {
-        return shown;
+        return Vec::new();
     }
     // A resource from a peer may break the rules for user writes and still work.
-    let written = kind.written(&shown.spec).ok();
+    let written = kind.written(&stored.spec).ok();
     let of_spec = written.into_iter().flat_map(|Written { warnings, harmful, .. }| {
         let harmful = harmful
             .0
@@ -71,10 +71,15 @@ pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) ->
             .map(|Violation { field, reason }| format!("{field}: {reason}"));
         harmful.chain(warnings)
     });
-    let found: Vec<String> = of_spec
+    of_spec
         .map(|warning| format!("spec.{warning}"))
-        .chain(about(&shown, catalog))
-        .collect();
+        .chain(about(stored, catalog))
+        .collect()
+}
+
+/// Adds the warnings of [`of_stored`] as a status condition. They stay visible on reads, and disappear when their cause does.
+pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) -> Cow<'a, Resource> {
+    let found = of_stored(&shown, catalog);
     if found.is_empty() {
         return shown;
     }

@@ -17,6 +17,7 @@ use crate::{
     audit,
     call::{Call, REQUEST_ID_HEADER, json, set_revision},
     error::Error,
+    ownership,
     rollout_guard::Aborts,
     wait::{self, APPLIED_HEADER, Wait},
 };
@@ -179,15 +180,15 @@ async fn try_commit(
         id,
         wait,
     } = write;
-    let aborts = match Aborts::of(call, &ops) {
-        Ok(aborts) => aborts,
+    let (forced, aborts) = match ownership::check(call, &ops).and_then(|forced| Ok((forced, Aborts::of(call, &ops)?))) {
+        Ok(checked) => checked,
         // The rollout may have ended in a view that is newer than the provisional one.
         Err(_) if call.term.is_some() => return Err(Again { doubt: false }),
         Err(_) if doubt => return Ok(unknown(call, &subject, id).into_response()),
         Err(error) => return Ok(error.into_response()),
     };
     aborts.append_to(&mut ops, &call.catalog);
-    warnings.extend(aborts.warnings(false));
+    warnings.extend(forced.into_iter().chain(aborts.warnings(false)));
     let mut set = Changeset::atomic(id.store, Timestamp::now(), ops);
     set.actor = call.caller.user.name.clone();
     let backend = &call.api().backend;

@@ -140,6 +140,10 @@ reasons! {
     WebhooksRestored: Warning,
     /// A zone cannot register its Kubernetes admission webhooks, so new Pods may get no sidecar.
     WebhooksMissing: Warning,
+    /// A zone cannot pass its cluster's objects up to the global control plane.
+    GlobalObjectsFailed: Warning,
+    /// The global control plane keeps resources whose objects are missing in the cluster that owns them.
+    GlobalResourcesKept: Warning,
     /// Some events could not be stored.
     EventsLost: Warning,
 }

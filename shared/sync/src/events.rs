@@ -11,7 +11,7 @@ use ursa_state::events::{Event, Reason, Report, Severity, Subject};
 pub const MAX_REPORTS: usize = 100;
 
 /// The reasons that zones report: as warnings, except the end of an alarm. The global detects by itself when a proxy connects or rejects its configuration.
-pub const REPORTED_REASONS: [Reason; 18] = [
+pub const REPORTED_REASONS: [Reason; 20] = [
     Reason::CaAging,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
@@ -30,6 +30,8 @@ pub const REPORTED_REASONS: [Reason; 18] = [
     Reason::CallsWell,
     Reason::WebhooksRestored,
     Reason::WebhooksMissing,
+    Reason::GlobalObjectsFailed,
+    Reason::GlobalResourcesKept,
 ];
 
 /// The severity that an event must have for a zone to report it.

@@ -131,13 +131,11 @@ const OF_MACHINES: &str = "{{ .DisplayName }}.svc.{{ .Zone }}.mesh.local";
 
 /// The generators that are never stored, by name. They apply after all others, unless a stored one has their name. With them a service has the same
 /// name in its own zone as in all others, which the members of a database need.
-pub fn built_in() -> [(&'static str, Value); 4] {
+pub fn built_in() -> [(&'static str, Value); 6] {
     let (own, kubernetes) = ((labels::ORIGIN, "zone"), (labels::ENV, labels::KUBERNETES));
-    let joined = format!(
-        "{{{{ label \"{}\" }}}}.{{{{ label \"{}\" }}}}.mzsvc.mesh.local",
-        labels::MULTI_ZONE_SERVICE,
-        labels::MULTI_ZONE_NAMESPACE
-    );
+    let generated = (labels::MANAGED_BY, labels::MULTI_ZONE_GENERATOR);
+    let (name, namespace) = (labels::MULTI_ZONE_SERVICE, labels::MULTI_ZONE_NAMESPACE);
+    let joined = |domain: &str| format!("{{{{ label \"{name}\" }}}}.{{{{ label \"{namespace}\" }}}}.{domain}");
     [
         (
             "own-zone-kube-mesh-service",
@@ -152,11 +150,19 @@ pub fn built_in() -> [(&'static str, Value); 4] {
             generator("meshService", &[own, (labels::ENV, labels::UNIVERSAL)], OF_MACHINES),
         ),
         (
+            "whole-headless-kube-mesh-service",
+            generator("meshService", &[(labels::WHOLE_HEADLESS, "true"), kubernetes], OF_SERVICE),
+        ),
+        (
             "joined-mesh-service",
+            generator("meshMultiZoneService", &[generated], &joined("mzsvc.mesh.local")),
+        ),
+        (
+            "exported-mesh-service",
             generator(
                 "meshMultiZoneService",
-                &[(labels::MANAGED_BY, labels::MULTI_ZONE_GENERATOR)],
-                &joined,
+                &[generated, (labels::EXPORTED, "true")],
+                &joined("svc.clusterset.local"),
             ),
         ),
     ]

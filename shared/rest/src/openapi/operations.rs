@@ -248,6 +248,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         ..get("/zones/_applied", CHANGES, "Which zones have a revision")
     },
     Operation {
+        site: Some(true),
+        ..get(
+            "/zones/{name}/_owned",
+            CHANGES,
+            "The resources and rollouts that a zone's cluster owns",
+        )
+    },
+    Operation {
         query: &["format", "namespace"],
         ..get("/_kri/{kri}", INSPECT, "A resource by its identifier")
     },
@@ -452,7 +460,11 @@ pub(super) const PARAMETERS: &[(&str, &str, &str)] = &[
         "string",
         "Wait until all zones have the revision, for at most this time, such as 5s",
     ),
-    ("force", "boolean", "Abort a rollout that is changing the resource"),
+    (
+        "force",
+        "boolean",
+        "Write even if a cluster owns the resource, and abort a rollout that is changing it",
+    ),
     (
         "plan",
         "string",

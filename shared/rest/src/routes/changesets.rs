@@ -30,7 +30,7 @@ use crate::{
     body,
     call::{Call, json},
     error::Error,
-    past, plan,
+    ownership, past, plan,
     rollout_guard::{Aborts, is_in_rollout, keep},
     rules::Document,
     wait,
@@ -319,6 +319,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         }];
     }
     if dry_run {
+        warnings.extend(ownership::check(&call, &ops)?);
         let changes = preview(&call, ops)?;
         let plan = match shows_plan {
             true => Some(plan::Plan::of(&call, &aborts.at_zones(&call.catalog, changes.clone())).await?),

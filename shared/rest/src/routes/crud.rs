@@ -6,7 +6,7 @@ use http::{HeaderName, StatusCode, header};
 use ursa_model::{
     Kind, Origin, Resource, ResourceKey, Scope, Violations,
     kind::mesh::{Destinations, Mesh},
-    labels,
+    labels, ownership,
 };
 use ursa_state::{Catalog, Expect, Op, Put};
 
@@ -213,6 +213,7 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     let credentials = credentials(kind, mesh, name, document).await?;
     let mut labels = check::document(&api.site, kind, mesh, name, document, existing.as_deref(), credentials)
         .map_err(|refused| Error::invalid(refused.title, refused.found))?;
+    ownership::keep_owner(&mut labels, existing.as_ref().map(|stored| &stored.labels));
     if kind == Kind::Mesh {
         Destinations::complete(&mut labels, existing.as_ref().map(|stored| &stored.labels));
     }

@@ -43,6 +43,7 @@ mod kri;
 mod legacy;
 mod list;
 mod lost;
+mod owned;
 mod rollback;
 mod rollouts;
 mod suggestions;
@@ -132,7 +133,9 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/enrolments", post(enrolments::post))
         .route("/enrolments/{name}/redeem", post(enrolments::redeem));
     if shared.api.site.is_global() {
-        router = router.route("/zones/_applied", get(applied::get));
+        router = router
+            .route("/zones/_applied", get(applied::get))
+            .route("/zones/{name}/_owned", get(owned::get));
     }
     router = rollouts::routes(inspect::routes(legacy::routes(router)));
     for kind in ALL.iter().copied().filter(|k| !k.descriptor().internal) {

@@ -92,6 +92,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     let newest = call.catalog.durable.revision();
     if request.dry_run {
         let values = changes.iter().map(|change| valued(change, true)).collect();
+        crate::ownership::check(&call, &ops)?;
         let aborts = Aborts::of(&call, &ops)?;
         let answer = RolledBack {
             aborts_rollouts: aborts.names(),

@@ -32,6 +32,7 @@ use crate::{
     body,
     call::{Call, json},
     error::Error,
+    ownership,
     plan::Plan,
     rollout_guard::require_all,
     wait,
@@ -100,7 +101,8 @@ async fn create(call: Call, body: Body) -> Answer {
     }
     let request: Request = serde_path_to_error::deserialize(value).map_err(Error::bad_request)?;
     let resources = changesets::Request::new(request.put, request.delete)?;
-    let (writes, warnings) = resources.plan(&call, mesh, START).await?;
+    let (writes, mut warnings) = resources.plan(&call, mesh, START).await?;
+    warnings.extend(ownership::check(&call, &writes)?);
     let asked = start::Request {
         mesh: mesh.to_owned(),
         name: request.name,

@@ -31,6 +31,7 @@ mod history;
 mod inspect;
 mod logins;
 mod openapi;
+mod ownership;
 mod pages;
 mod parameters;
 mod random;

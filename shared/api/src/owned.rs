@@ -1,0 +1,53 @@
+//! The resources of the global control plane that one zone's cluster owns.
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use ursa_model::{
+    Labels, ResourceKey,
+    kind::rollout::{Change, RolloutStatus},
+};
+
+use crate::applied::ZoneState;
+
+/// The answer of `GET /zones/{name}/_owned`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Owned {
+    pub history: String,
+    pub revision: u64,
+    pub resources: Vec<OwnedResource>,
+    /// The rollouts that the zone has started, running or ended.
+    pub rollouts: Vec<OwnedRollout>,
+    /// The progress of all zones.
+    pub zones: Vec<ZoneState>,
+}
+
+/// A stored resource.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct OwnedResource {
+    pub key: ResourceKey,
+    pub labels: Labels,
+    pub spec: Value,
+    /// The revision that last changed the resource.
+    pub revision: u64,
+    /// The parts of the resource that have no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// A rollout with its changes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OwnedRollout {
+    pub mesh: String,
+    pub name: String,
+    pub changes: Vec<Change>,
+    pub status: RolloutStatus,
+}
+
+impl OwnedRollout {
+    /// Returns the rollout's change of a resource, if it has one.
+    pub fn change(&self, key: &ResourceKey) -> Option<&Change> {
+        let mut changes = self.changes.iter().filter(|_| self.mesh == key.mesh());
+        changes.find(|change| change.kind == key.kind() && change.name == key.name())
+    }
+}

@@ -1,0 +1,46 @@
+//! Resources of the global control plane that a Kubernetes cluster owns: its zone writes them from objects with the label [`SCOPE`].
+
+use crate::{Kind, Labels, kind::rollout};
+
+/// Label of a Kubernetes object. With the value `global`, the object describes a resource of the global control plane.
+pub const SCOPE: &str = "ursa.io/scope";
+/// Label of a resource at the global control plane: the zone whose cluster owns it.
+pub const CLUSTER: &str = "ursa.io/cluster";
+/// Label that identifies the namespace and the CRD in which the resource's object is stored. It changes if either is created again.
+pub const CLUSTER_ID: &str = "ursa.io/cluster-id";
+/// Request header with which a zone writes the resources that its cluster owns.
+pub const HEADER: &str = "ursa-cluster";
+
+/// Whether a cluster can own resources of this kind. Secrets and roles are left out, because a zone may not read them back.
+pub fn can_be_owned(kind: Kind) -> bool {
+    rollout::can_change(kind)
+        || matches!(
+            kind,
+            Kind::Mesh | Kind::MeshIdentity | Kind::MeshTrust | Kind::HostnameGenerator | Kind::MeshGateway
+        )
+}
+
+/// Returns the start of the names of the rollouts that a zone starts.
+pub fn rollout_prefix(zone: &str) -> String {
+    format!("cluster.{zone}.")
+}
+
+/// Gives the labels of a write the owner of the `stored` resource, unless they name one. An empty [`CLUSTER`] ends the ownership.
+pub fn keep_owner(labels: &mut Labels, stored: Option<&Labels>) {
+    match labels.get(CLUSTER).map(String::as_str) {
+        Some("") => labels.retain(|key, _| !is_label(key)),
+        Some(_) => {}
+        None => labels.extend(
+            stored
+                .into_iter()
+                .flatten()
+                .filter(|(key, _)| is_label(key))
+                .map(|(key, value)| (key.clone(), value.clone())),
+        ),
+    }
+}
+
+/// Whether a label records the ownership.
+pub fn is_label(key: &str) -> bool {
+    key == CLUSTER || key == CLUSTER_ID
+}

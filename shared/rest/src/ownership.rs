@@ -1,0 +1,39 @@
+//! Refuses a write by hand to a resource that a Kubernetes cluster owns, unless it is forced. This prevents mistakes; roles decide who may write.
+
+use ursa_model::{
+    Kind, Origin, Resource,
+    ownership::{CLUSTER, HEADER},
+};
+use ursa_state::Op;
+
+use crate::{call::Call, error::Error};
+
+/// Returns the zone whose cluster owns a resource of the global control plane.
+pub(crate) fn owner(stored: &Resource) -> Option<&str> {
+    stored.label(CLUSTER).filter(|_| stored.origin() == Some(Origin::Global))
+}
+
+/// Fails with 409 if an op changes a resource of another owner and the request lacks `force=true`. Returns a warning for each forced change.
+pub(crate) fn check(call: &Call, ops: &[Op]) -> Result<Vec<String>, Error> {
+    // The changes of a rollout were checked when it started.
+    if !call.api().site.is_global() || ops.first().is_some_and(|op| op.key().kind() == Kind::Rollout) {
+        return Ok(Vec::new());
+    }
+    let writer = call.headers.get(HEADER).and_then(|value| value.to_str().ok());
+    let mut warnings = Vec::new();
+    for op in ops {
+        let Some(stored) = call.catalog.get(op.key()) else { continue };
+        let is_same = matches!(op, Op::Put(put) if put.spec == stored.spec && put.labels == stored.labels);
+        let Some(zone) = owner(stored).filter(|zone| !is_same && writer != Some(zone)) else {
+            continue;
+        };
+        let owned = format!("the cluster of zone {zone} owns {}", stored.key);
+        if !call.query.flag("force")? {
+            return Err(Error::conflict(format_args!(
+                "{owned}: change its object there. In an emergency, write it with --force (force=true at the API)"
+            )));
+        }
+        warnings.push(format!("{owned}: your change holds until its object there changes"));
+    }
+    Ok(warnings)
+}

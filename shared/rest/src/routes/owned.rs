@@ -1,0 +1,48 @@
+//! `GET /zones/{name}/_owned`: everything that a zone needs to compare its cluster's objects with the global control plane, at one revision.
+
+use http::StatusCode;
+use ursa_api::owned::{Owned, OwnedResource, OwnedRollout};
+use ursa_model::{
+    Kind,
+    kind::{ALL, rollout::Rollout},
+    ownership::{self, can_be_owned},
+};
+
+use super::Answer;
+use crate::{
+    call::{Call, json},
+    wait, warnings,
+};
+
+pub(super) async fn get(call: Call) -> Answer {
+    call.require_role("the resources that a cluster owns")?;
+    let (zone, view) = (call.param("name"), &call.catalog.durable);
+    let kinds = ALL.iter().copied().filter(|kind| can_be_owned(*kind));
+    let stored = kinds.flat_map(|kind| view.list(kind));
+    // A zone can put the label on its own resources, which are synced here.
+    let owned = stored.filter(|stored| crate::ownership::owner(stored) == Some(zone));
+    let resources = owned.map(|stored| OwnedResource {
+        key: stored.key.clone(),
+        labels: stored.labels.clone(),
+        spec: stored.spec.to_value(),
+        revision: stored.mod_revision,
+        warnings: warnings::of_stored(stored, &call.catalog),
+    });
+    let prefix = ownership::rollout_prefix(zone);
+    let rollouts = view.list(Kind::Rollout).filter(|stored| stored.name().starts_with(&prefix));
+    let rollouts = rollouts.map(|stored| OwnedRollout {
+        mesh: stored.mesh().to_owned(),
+        name: stored.name().to_owned(),
+        changes: stored.spec::<Rollout>().unwrap_or_default().changes,
+        status: stored.status().unwrap_or_default(),
+    });
+    let (newest, observed) = (view.at_global(), call.api().backend.observed().borrow().clone());
+    let body = Owned {
+        history: newest.history.to_string(),
+        revision: newest.revision,
+        resources: resources.collect(),
+        rollouts: rollouts.collect(),
+        zones: wait::zones(&call.catalog, &observed, newest),
+    };
+    Ok(json(StatusCode::OK, &body))
+}
