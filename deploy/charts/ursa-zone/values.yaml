@@ -65,6 +65,10 @@ meshes:
 join:
   existingSecret: ""
 
+# Objects with the label ursa.io/scope=global become resources of the global control plane: docs/guides/apply-from-git.md.
+globalObjects:
+  existingSecret: ""            # a Secret with address, ca.crt and token for its REST API. Set it in one cluster only
+
 # Where MeshIdentities get certificates from: docs/guides/use-certificate-providers.md.
 certManager:
   enabled: false                # the control plane may ask cert-manager for CAs

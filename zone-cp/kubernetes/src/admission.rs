@@ -21,6 +21,10 @@ use ursa_runtime::{error::Chain, tls::Versions};
 use ursa_state::View;
 
 use super::{
+    global_objects::{
+        NO_ACCESS,
+        desired::{Desired, ROLLOUT},
+    },
     inject::{self, Sidecar},
     objects::{self, Installation},
     patches::ContainerPatches,
@@ -42,6 +46,8 @@ struct Webhooks {
     place: Installation,
     /// There is a global control plane, which owns the meshes.
     is_federated: bool,
+    /// The zone may pass global objects up.
+    has_global_api: bool,
     views: watch::Receiver<View>,
     sidecar: Sidecar,
     namespaces: Api<Namespace>,
@@ -64,6 +70,7 @@ pub(super) async fn serve(
         patches: ContainerPatches::new(client, &config.namespace, &config.container_patches),
         place,
         is_federated,
+        has_global_api: config.global_api.is_set(),
         views: host.plane.store.subscribe(),
         sidecar,
         namespaces: Api::all(client.clone()),
@@ -155,7 +162,8 @@ fn reviewed(request: &Value, mut response: Value) -> Json<Value> {
 async fn validate(State(webhooks): State<Arc<Webhooks>>, Json(review): Json<Value>) -> Json<Value> {
     let request = review.get("request").unwrap_or(&Value::Null);
     let view = webhooks.views.borrow().clone();
-    let response = match judge(request, &webhooks.place, webhooks.is_federated, &view) {
+    let of_global = judge_global(request, &webhooks.place, webhooks.has_global_api);
+    let response = match of_global.unwrap_or_else(|| judge(request, &webhooks.place, webhooks.is_federated, &view)) {
         Ok(warnings) => json!({"allowed": true, "warnings": warnings}),
         Err((code, message)) => json!({"allowed": false, "status": {"code": code, "message": message}}),
     };
@@ -225,8 +233,44 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
     reviewed(request, response)
 }
 
-/// Validates an object. Returns warnings, or the HTTP status and reason of a rejection.
-fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View) -> Result<Vec<String>, (u16, String)> {
+/// Warnings, or the HTTP status and reason of a rejection.
+type Verdict = Result<Vec<String>, (u16, String)>;
+
+/// Validates an object that is a global one, or was. Returns `None` for a zone's object.
+fn judge_global(request: &Value, place: &Installation, has_global_api: bool) -> Option<Verdict> {
+    let kind: Kind = request.pointer("/kind/kind")?.as_str()?.parse().ok()?;
+    let object = |field: &str| serde_json::from_value::<DynamicObject>(request.get(field)?.clone()).ok();
+    let (new, was_global) = (object("object")?, object("oldObject").as_ref().map(objects::is_global));
+    let refused = |why: &str| Some(Err((403, why.to_owned())));
+    let is_global = objects::is_global(&new);
+    // A Mesh takes over the zone's copy, which has its name.
+    if was_global.is_some_and(|was| was != is_global) && !(kind == Kind::Mesh && is_global) {
+        return refused(
+            "the label ursa.io/scope cannot change, because neither version would apply for a moment: create an object with another name",
+        );
+    }
+    if !is_global {
+        let asks_for_waves = new.metadata.annotations?.contains_key(ROLLOUT);
+        return refused("the annotation ursa.io/rollout needs the label ursa.io/scope: global").filter(|_| asks_for_waves);
+    }
+    Some(match Desired::read(kind, &new, place) {
+        Err(found) => Err((422, found.to_string())),
+        Ok(_) if !has_global_api => Err((403, NO_ACCESS.to_owned())),
+        Ok(_) => judge_spec(kind, &new, true),
+    })
+}
+
+/// Returns the warnings about a valid spec. If it is new, rejects one that would do harm.
+fn judge_spec(kind: Kind, object: &DynamicObject, is_new: bool) -> Verdict {
+    match kind.written(object.data.get("spec").unwrap_or(&json!({}))) {
+        Ok(written) if is_new && !written.harmful.is_empty() => Err((422, format!("spec.{}", written.harmful))),
+        Ok(written) => Ok(written.warnings),
+        Err(_) => Ok(Vec::new()),
+    }
+}
+
+/// Validates an object of the zone.
+fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View) -> Verdict {
     let text = |path: &str| request.pointer(path).and_then(Value::as_str).unwrap_or_default();
     // A kind that only a newer version knows.
     let Ok(kind) = text("/kind/kind").parse::<Kind>() else {
@@ -248,14 +292,16 @@ fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View)
         return refused("it comes from the global control plane, which would restore it: change it there");
     }
     let Some(new) = new else {
-        let mesh = text("/name");
-        return match kind == Kind::Mesh && is_person && view.list_in(Kind::Dataplane, mesh).next().is_some() {
+        let (mesh, is_global) = (text("/name"), old.as_ref().is_some_and(objects::is_global));
+        return match kind == Kind::Mesh && is_person && !is_global && view.list_in(Kind::Dataplane, mesh).next().is_some() {
             true => refused("proxies are in this mesh: take them out of it first (kubectl get dataplanes --all-namespaces)"),
             false => Ok(Vec::new()),
         };
     };
     if is_person && is_federated && old.is_none() && !kind.descriptor().flags.provided_by_zone() {
-        return refused("resources of this kind belong to the global control plane: create it there, and it is synced to this zone");
+        return refused(
+            "resources of this kind belong to the global control plane: create it there, or give the object the label ursa.io/scope: global",
+        );
     }
     let marked = |object: &DynamicObject| object.metadata.labels.as_ref().is_some_and(objects::is_made);
     if is_person && marked(&new) && !old.as_ref().is_some_and(marked) {
@@ -263,13 +309,8 @@ fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View)
     }
     match objects::read(kind, &new, place) {
         Ok(_) => {
-            let spec = new.data.get("spec").cloned().unwrap_or_else(|| json!({}));
             let is_changed = old.as_ref().is_none_or(|old| old.data.get("spec") != new.data.get("spec"));
-            match kind.written(&spec) {
-                Ok(written) if is_person && is_changed && !written.harmful.is_empty() => Err((422, format!("spec.{}", written.harmful))),
-                Ok(written) => Ok(written.warnings),
-                Err(_) => Ok(Vec::new()),
-            }
+            judge_spec(kind, &new, is_person && is_changed)
         }
         Err(found) => Err((422, found.to_string())),
     }
@@ -295,6 +336,34 @@ mod tests {
             "userInfo": {"username": user}, "object": object, "oldObject": old,
         });
         judge(&request, &place, true, State::default().view())
+    }
+
+    #[test]
+    fn a_global_object_needs_a_token_and_keeps_its_scope() {
+        let place = Installation {
+            namespace: "ursa-system".into(),
+            zone: "east".into(),
+        };
+        let object = |scope: &str, annotations: Value| {
+            let metadata = json!({"name": "a", "namespace": "ursa-system", "labels": {"ursa.io/scope": scope}, "annotations": annotations});
+            json!({"metadata": metadata, "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}})
+        };
+        let status = |new: &Value, old: &Value, has_token| {
+            let request = json!({"kind": {"kind": "MeshTimeout"}, "object": new, "oldObject": old});
+            judge_global(&request, &place, has_token).map(|verdict| verdict.map_or_else(|(code, _)| code, |_| 200))
+        };
+        let (global, local, none) = (object("global", json!({})), object("zone", json!({})), Value::Null);
+        assert_eq!(
+            [
+                status(&global, &none, true),
+                status(&global, &none, false),
+                status(&local, &none, true)
+            ],
+            [Some(200), Some(403), None]
+        );
+        assert_eq!([status(&global, &local, true), status(&local, &global, true)], [Some(403); 2]);
+        assert_eq!(status(&object("zone", json!({ROLLOUT: "rest"})), &none, true), Some(403));
+        assert_eq!(review("CREATE", &object("Global", json!({})), &none).unwrap_err().0, 422);
     }
 
     #[test]

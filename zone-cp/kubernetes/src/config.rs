@@ -1,5 +1,7 @@
 //! Configuration of a zone in a Kubernetes cluster.
 
+use std::path::PathBuf;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ursa_plane::config::Listen;
@@ -29,8 +31,28 @@ pub struct Config {
     pub cni: bool,
     /// Namespaces whose Gateways this zone runs, and whose Secrets it reads for them; `*` for all. Default: none.
     pub gateway_namespaces: Vec<String>,
+    /// Access to the REST API of the global control plane, for objects with the label `ursa.io/scope: global`. Default: none.
+    pub global_api: GlobalApi,
     /// Where the admission webhooks listen.
     pub webhooks: Listen,
+}
+
+/// The REST API of the global control plane. The files are read for each connection, so they can be replaced.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct GlobalApi {
+    /// `host:port`. Empty: the zone passes no objects up.
+    pub address: String,
+    /// The CA of the API's certificate.
+    pub ca_file: PathBuf,
+    /// A user token, whose roles limit what the cluster may change.
+    pub token_file: PathBuf,
+}
+
+impl GlobalApi {
+    pub(crate) fn is_set(&self) -> bool {
+        !self.address.is_empty()
+    }
 }
 
 impl Default for Config {
@@ -47,6 +69,7 @@ impl Default for Config {
             spire: false,
             cni: false,
             gateway_namespaces: Vec::new(),
+            global_api: GlobalApi::default(),
             webhooks: Listen::everywhere(5443),
         }
     }

@@ -5,7 +5,7 @@
 //! nearest name for a misspelled field.
 
 use serde_json::{Value, json};
-use ursa_model::{Kind, kind::Encoding};
+use ursa_model::{Kind, kind::Encoding, ownership::can_be_owned};
 
 use super::{
     objects::{has_mesh_field, is_cluster_wide, is_custom, kinds, plural},
@@ -100,8 +100,12 @@ fn definition(kind: Kind) -> Value {
         describe(&mut spec);
     }
     let mut properties = json!({"spec": spec});
-    if about.has_status {
+    if about.has_status || can_be_owned(kind) {
         properties["status"] = any.clone();
+    }
+    if can_be_owned(kind) {
+        // kstatus takes an object without a status for ready.
+        properties["status"]["default"] = json!({"observedGeneration": -1});
     }
     if has_mesh_field(kind) {
         properties["mesh"] = json!({"type": "string", "description": "The mesh that it belongs to"});
@@ -116,6 +120,9 @@ fn definition(kind: Kind) -> Value {
         columns.push(column("Target", "string", ".spec.targetRef.kind"));
     }
     columns.extend(own_columns(kind).iter().map(|(name, kind, path)| column(name, kind, path)));
+    if can_be_owned(kind) {
+        columns.push(column("Ready", "string", ".status.conditions[?(@.type==\"Ready\")].status"));
+    }
     columns.push(column("Age", "date", ".metadata.creationTimestamp"));
     let mut names = json!({
         "kind": about.name,

@@ -88,9 +88,15 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> 
     })
 }
 
-/// Places an event about the zone's webhooks on the control plane's Service, because the webhook objects may be deleted.
-fn about_webhooks(event: &Event, place: &Installation, service: &str) -> Option<About> {
-    let reasons = [Reason::WebhooksRestored, Reason::WebhooksMissing].map(Reason::name);
+/// Places an event about the zone's webhooks or global objects on the control plane's Service, because those objects may be deleted.
+fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<About> {
+    let reasons = [
+        Reason::WebhooksRestored,
+        Reason::WebhooksMissing,
+        Reason::GlobalObjectsFailed,
+        Reason::GlobalResourcesKept,
+    ]
+    .map(Reason::name);
     let about = || About::new(ApiResource::erase::<Service>(&()), &place.namespace, service);
     reasons.contains(&event.reason.as_str()).then(about)
 }
@@ -99,8 +105,7 @@ fn about_webhooks(event: &Event, place: &Installation, service: &str) -> Option<
 pub(super) fn start(client: &Client, place: Installation, service: String, host: &Host) {
     let Some(events) = host.plane.events() else { return };
     let (client, plane) = (client.clone(), host.plane.clone());
-    let object =
-        move |event: &Event| about_webhooks(event, &place, &service).or_else(|| about(&event.subject, &plane.store.view(), &place));
+    let object = move |event: &Event| about_zone(event, &place, &service).or_else(|| about(&event.subject, &plane.store.view(), &place));
     host.tasks
         .spawn("kubernetes-events", OnExit::Ignore, |cancel| tell(events, object, client, cancel));
 }

@@ -36,6 +36,7 @@ pub(super) fn labels_of(
         .map(|(k, v)| (k.clone(), v.clone()))
         .collect();
     given.remove(INJECTION);
+    given.remove(ursa_model::ownership::SCOPE);
     let fixed = [
         (labels::MESH, mesh),
         (labels::ENV, "kubernetes"),

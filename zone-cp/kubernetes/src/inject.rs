@@ -22,6 +22,8 @@ pub(super) const SIDECAR: &str = "kuma-sidecar";
 const INIT: &str = "kuma-init";
 /// Annotation on Pods that have a sidecar.
 pub(super) const INJECTED: &str = "kuma.io/sidecar-injected";
+/// Annotation with the name of the Pod's zone, from which an application builds its own host name.
+const ZONE: &str = "ursa.io/zone";
 pub(super) const INJECTION: &str = "kuma.io/sidecar-injection";
 pub(super) const MESH: &str = "kuma.io/mesh";
 /// The user that the sidecar runs as: its own connections are not redirected.
@@ -73,6 +75,7 @@ pub(super) struct Sidecar {
     pub(super) image: String,
     /// URL of this control plane, as its certificate has it.
     pub(super) control_plane: String,
+    pub(super) zone: String,
     pub(super) ca_pem: String,
     /// The default for [`SPIRE`].
     pub(super) spire: bool,
@@ -182,7 +185,7 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
         all
     };
     let first = containers.first().map(name).unwrap_or_default();
-    let mut annotations = with("/metadata/annotations", &[(INJECTED, "true")]);
+    let mut annotations = with("/metadata/annotations", &[(INJECTED, "true"), (ZONE, &sidecar.zone)]);
     // A copy of another Pod's annotation must not make the plugin redirect this one.
     annotations.remove(REDIRECT);
     annotations.extend(cni_flags.map(|flags| (REDIRECT.to_owned(), flags)));

@@ -8,12 +8,15 @@
 //! - [`sides`] decides what differs, and which side follows the other.
 //! - [`watch`] lists and watches objects.
 //! - [`mirror`] reads and writes them.
+//! - [`zone_objects`] says in the [`user_objects`] whether they are in effect ([`progress`]).
+//! - [`global_objects`] passes objects up to the global control plane.
 //! - [`admission`] rejects invalid objects; [`webhooks`] keeps its webhooks registered.
 //! - [`crds`] defines the CRDs.
 //! - [`authority`] stores the CA that proxies trust.
 //! - [`active`] elects the Pod that does all this.
 //! - [`inject`] adds sidecars to Pods, with the changes from [`patches`]; [`identity`] gives sidecars their tokens.
 //! - [`pods`] and [`services`] turn Pods and Services into Dataplanes and MeshServices.
+//! - [`export`] and [`multi_cluster`] implement ServiceExport and ServiceImport.
 //! - [`cert_manager`] has the zone's CAs signed.
 //! - [`scale`] starts a Deployment that has no replicas.
 //! - [`events`] posts warnings as Kubernetes events.
@@ -34,23 +37,29 @@ mod cert_manager;
 mod config;
 pub mod crds;
 mod events;
+mod export;
 mod gateway_api;
 mod gateways;
 mod generated;
+mod global_objects;
 mod identity;
 mod inject;
 mod mirror;
+mod multi_cluster;
 mod objects;
 mod patches;
 mod pods;
+mod progress;
 mod reachable;
 mod routes;
 mod scale;
 mod service_routes;
 mod services;
 mod sides;
+mod user_objects;
 mod watch;
 mod webhooks;
+mod zone_objects;
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -133,7 +142,17 @@ impl Cluster {
                 namespace: self.config.namespace.clone(),
                 zone: zone.to_string(),
             };
-            mirror::start(&self.client, place.clone(), self.active.until(), host).await?;
+            let user_objects = mirror::start(&self.client, place.clone(), self.active.until(), host).await?;
+            zone_objects::start(&self.client, place.clone(), user_objects.clone(), host);
+            global_objects::start(
+                &self.client,
+                &self.config.global_api,
+                place.clone(),
+                user_objects,
+                self.active.until(),
+                host,
+            );
+            multi_cluster::start(&self.client, place.clone(), is_federated, host);
             let own = |service: &str| format!("https://{service}.{}.svc:5678", self.config.namespace);
             let addresses = [own(&self.config.service), own(SERVICE)];
             pods::start(&self.client, place.clone(), &addresses, host);
@@ -143,6 +162,7 @@ impl Cluster {
             let sidecar = inject::Sidecar {
                 image: self.config.sidecar_image.clone(),
                 control_plane: address,
+                zone: zone.to_string(),
                 spire: self.config.spire,
                 cni: self.config.cni,
                 resources: self.config.sidecar_resources.clone(),

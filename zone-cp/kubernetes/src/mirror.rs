@@ -16,7 +16,7 @@ use kube::{
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
-use ursa_model::{Kind, ResourceKey, Timestamp};
+use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 use ursa_plane::{Copies, Host, Plane};
 use ursa_runtime::{
     Backoff, CancellationToken,
@@ -34,6 +34,7 @@ use super::{
     MANAGER,
     objects::{self, Address, ClusterResource, Installation, content},
     sides::{News, ObjectState, Sides, Write, Written},
+    user_objects::UserObjects,
     watch::{Update, Watch},
 };
 
@@ -91,11 +92,16 @@ impl Copies for InCluster {
     }
 }
 
-/// Fills the store, and starts to keep it and the cluster the same.
+/// Fills the store, and starts to keep it and the cluster the same. Returns the users' objects, each of which appears after the store has it.
 ///
 /// # Errors
 /// The cluster denies a required read.
-pub(super) async fn start(client: &Client, place: Installation, until: Option<watch::Receiver<Deadline>>, host: &Host) -> Result<()> {
+pub(super) async fn start(
+    client: &Client,
+    place: Installation,
+    until: Option<watch::Receiver<Deadline>>,
+    host: &Host,
+) -> Result<watch::Receiver<UserObjects>> {
     let (to, mut told) = mpsc::channel::<Heard>(WAITING);
     let kinds: Vec<Kind> = objects::kinds().collect();
     for kind in kinds.iter().copied() {
@@ -126,6 +132,7 @@ pub(super) async fn start(client: &Client, place: Installation, until: Option<wa
         sides: Sides::default(),
         noted: None,
         until,
+        user_objects: watch::Sender::default(),
     };
     let view = store.view();
     let (mut all, mut unusable, mut later) = (Vec::new(), Vec::new(), Vec::new());
@@ -146,6 +153,7 @@ pub(super) async fn start(client: &Client, place: Installation, until: Option<wa
                 let (usable, others) = mirror.read_all(kind, &objects);
                 all.extend(usable);
                 unusable.extend(others);
+                mirror.publish(kind, Update::Listed(objects, 0));
             }
             other => later.push(other),
         }
@@ -165,9 +173,10 @@ pub(super) async fn start(client: &Client, place: Installation, until: Option<wa
     }
     let (progress, reached) = watch::channel(Progress::default());
     host.plane.keep_copies(InCluster(reached));
+    let user_objects = mirror.user_objects.subscribe();
     host.tasks
         .spawn("kubernetes-mirror", OnExit::Shutdown, |cancel| mirror.run(told, progress, cancel));
-    Ok(())
+    Ok(user_objects)
 }
 
 struct Mirror {
@@ -181,6 +190,7 @@ struct Mirror {
     noted: Option<GlobalRevision>,
     /// Until when this Pod may write ([`super::active`]).
     until: Option<watch::Receiver<Deadline>>,
+    user_objects: watch::Sender<UserObjects>,
 }
 
 /// The result of a write to the cluster.
@@ -288,26 +298,47 @@ impl Mirror {
     }
 
     async fn hear(&mut self, kind: Kind, told: Update<DynamicObject>) {
-        let news = match told {
+        let news = match &told {
             Update::Listed(objects, version) => {
-                let (objects, unusable) = self.read_all(kind, &objects);
+                let (objects, unusable) = self.read_all(kind, objects);
                 Some(News::All {
                     kind,
                     objects,
                     unusable,
-                    version,
+                    version: *version,
                 })
             }
-            Update::Applied(object) => self.read(kind, &object).map(|seen| News::There(Box::new(seen))),
-            Update::Deleted(object) => self.key(kind, &object).map(|key| News::Gone {
+            Update::Applied(object) => {
+                let read = self.read(kind, object).map(|seen| News::There(Box::new(seen)));
+                read.or_else(|| self.made_global(kind, object))
+            }
+            Update::Deleted(object) => self.key(kind, object).map(|key| News::Gone {
                 key,
-                version: objects::version(&object),
+                version: objects::version(object),
             }),
         };
         if let Some(news) = news {
             let ops = self.sides.news(news, &self.plane.store.view());
             self.store_or_tell(ops).await;
         }
+        self.publish(kind, told);
+    }
+
+    fn publish(&self, kind: Kind, update: Update<DynamicObject>) {
+        self.user_objects.send_if_modified(|all| all.apply(kind, update, &self.place));
+    }
+
+    /// Treats the object of a zone's resource as deleted once it has become a global object.
+    fn made_global(&self, kind: Kind, object: &DynamicObject) -> Option<News> {
+        let key = objects::key_in_zone(kind, object, &self.place).ok().flatten()?;
+        let was_its_object = self
+            .sides
+            .address(&key)
+            .is_some_and(|at| object.metadata.name.as_ref() == Some(&at.name));
+        (was_its_object && self.key(kind, object).is_none()).then(|| News::Gone {
+            key,
+            version: objects::version(object),
+        })
     }
 
     fn key(&self, kind: Kind, object: &DynamicObject) -> Option<ResourceKey> {
@@ -435,7 +466,10 @@ async fn send(client: &Client, place: &Installation, write: Write) -> Result<Wri
             None => Api::all_with(client.clone(), &resource_type),
         }
     };
-    let Some(resource) = resource else {
+    // A Mesh moves to another object when its owner changes. The next write creates that object.
+    let has_moved =
+        |resource: &Resource| kind == Kind::Mesh && held.as_ref().is_some_and(|held| held.address != objects::address(resource, place));
+    let Some(resource) = resource.filter(|resource| !has_moved(resource)) else {
         let Some(held) = held else { return Ok(Written::Done(None)) };
         let expect = Preconditions {
             resource_version: Some(held.version.to_string()),

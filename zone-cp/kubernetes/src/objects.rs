@@ -7,6 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::{
+    ResourceExt,
     api::{ApiResource, DynamicObject},
     core::GroupVersionKind,
 };
@@ -19,6 +20,7 @@ use ursa_model::{
     kind::{self, Encoding, Scope, Tier, mesh_jwt::MeshJwt},
     labels::{self, KUBERNETES, Site, computed, is_label_value},
     name::is_dns1123_subdomain,
+    ownership::{self, SCOPE, can_be_owned},
     role,
 };
 use ursa_state::{Expect, Put};
@@ -69,7 +71,7 @@ struct Stored {
     name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     mesh: String,
-    /// Labels whose values Kubernetes would reject.
+    /// Labels whose values Kubernetes would reject, and [`SCOPE`], which would make a copy a global object.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     labels: Labels,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -144,7 +146,9 @@ pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
             is_users: !is_made(&resource.labels),
         };
     }
-    let plain = is_dns1123_subdomain(name) && matches!(resource.key.mesh(), "" | DEFAULT_MESH);
+    // The object that describes a Mesh for the global control plane has the plain name.
+    let has_object = kind == Kind::Mesh && resource.label(ownership::CLUSTER) == Some(&place.zone);
+    let plain = is_dns1123_subdomain(name) && matches!(resource.key.mesh(), "" | DEFAULT_MESH) && !has_object;
     let name = match plain {
         true => name.to_owned(),
         // Two meshes may use the same name, and it may contain characters that are invalid in an object's name.
@@ -165,7 +169,11 @@ pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
 /// Builds the object for a resource that this control plane stores.
 pub(super) fn object(resource: &Resource, place: &Installation) -> DynamicObject {
     let (kind, at) = (resource.kind(), address(resource, place));
-    let (plain, other): (Labels, Labels) = resource.labels.clone().into_iter().partition(|(_, value)| is_label_value(value));
+    let (plain, other): (Labels, Labels) = resource
+        .labels
+        .clone()
+        .into_iter()
+        .partition(|(key, value)| is_label_value(value) && key != SCOPE);
     let stored = Stored {
         name: resource.name().to_owned(),
         mesh: resource.key.mesh().to_owned(),
@@ -229,11 +237,55 @@ pub(super) fn version(object: &DynamicObject) -> u64 {
         .unwrap_or(0)
 }
 
-/// Returns the resource key of an object, even if its content is invalid. `None`: the object is not Ursa's, such as a Secret of another type.
+/// Whether an object has the label `ursa.io/scope: global`.
+pub(super) fn is_global(object: &DynamicObject) -> bool {
+    object.labels().get(SCOPE).is_some_and(|scope| scope == "global")
+}
+
+/// Whether this control plane wrote the object, as a copy of a stored or generated resource.
+pub(super) fn is_copy(kind: Kind, object: &DynamicObject, place: &Installation) -> bool {
+    !is_global(object) && (stored(kind, object, place).is_some() || is_made(object.labels()))
+}
+
+/// Checks the label [`SCOPE`]. An object with a wrong one applies nowhere.
+pub(super) fn check_scope(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<(), Violations> {
+    let field = format!("metadata.labels[\"{SCOPE}\"]");
+    match object.labels().get(SCOPE).map(String::as_str) {
+        None | Some("zone") => Ok(()),
+        Some("global") if !can_be_owned(kind) => Err(wrong(&field, &format!("a {kind} cannot be a global object: write it with ursactl"))),
+        Some("global") if object.namespace().is_some_and(|namespace| namespace != place.namespace) => Err(wrong(
+            "metadata.namespace",
+            &format!("a global object affects all zones: write it in namespace {}", place.namespace),
+        )),
+        Some("global") => Ok(()),
+        Some(_) => Err(wrong(&field, "must be global or zone")),
+    }
+}
+
+/// Returns the mesh that a user's object names; empty for a kind that is in no mesh.
+pub(super) fn mesh(kind: Kind, object: &DynamicObject) -> &str {
+    let field = object.data.get("mesh").and_then(Value::as_str).filter(|mesh| !mesh.is_empty());
+    let label = object.labels().get(labels::MESH).map(String::as_str);
+    match kind.descriptor().scope {
+        Scope::Global => "",
+        Scope::Mesh => field.or(label).unwrap_or(DEFAULT_MESH),
+    }
+}
+
+/// Returns the key of the zone's resource that an object describes, even if its content is invalid. `None`: it describes none, as a global object
+/// or a Secret of another type.
 ///
 /// # Errors
 /// The object's name is not a valid resource name.
 pub(super) fn key(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ResourceKey>, Violations> {
+    match is_global(object) && check_scope(kind, object, place).is_ok() {
+        true => Ok(None),
+        false => key_in_zone(kind, object, place),
+    }
+}
+
+/// Returns the [`key`] that an object would have without the label [`SCOPE`].
+pub(super) fn key_in_zone(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ResourceKey>, Violations> {
     let stored = stored(kind, object, place);
     let is_of_others = match secret_type(kind) {
         Some(wanted) => object.data.get("type").and_then(Value::as_str) != Some(wanted),
@@ -246,23 +298,15 @@ pub(super) fn key(kind: Kind, object: &DynamicObject, place: &Installation) -> R
         Some(stored) => ("metadata.annotations", ResourceKey::new(kind, &stored.mesh, &stored.name)),
         None => {
             let name = object.metadata.name.as_deref().unwrap_or_default();
-            let mesh = match kind.descriptor().scope {
-                Scope::Global => "",
-                Scope::Mesh => {
-                    let field = object.data.get("mesh").and_then(Value::as_str).filter(|mesh| !mesh.is_empty());
-                    let labels = object.metadata.labels.as_ref();
-                    let label = labels.and_then(|labels| labels.get(labels::MESH)).map(String::as_str);
-                    field.or(label).unwrap_or(DEFAULT_MESH)
-                }
-            };
             let full = named_namespace(kind, object).map_or_else(|| name.to_owned(), |namespace| format!("{name}.{namespace}"));
-            ("metadata.name", ResourceKey::new(kind, mesh, &full))
+            ("metadata.name", ResourceKey::new(kind, mesh(kind, object), &full))
         }
     };
     key.map(Some).map_err(|why| wrong(field, &why.to_string()))
 }
 
-fn wrong(field: &str, why: &str) -> Violations {
+/// Builds the violation of one field.
+pub(super) fn wrong(field: &str, why: &str) -> Violations {
     let mut found = Violations::default();
     found.add(field, why);
     found
@@ -283,7 +327,7 @@ fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
     }
 }
 
-/// Parses an object. `None`: the object is not Ursa's.
+/// Parses an object. `None`: it describes no resource of the zone.
 ///
 /// # Errors
 /// The object's invalid fields.
@@ -308,6 +352,10 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
             )
         }
         None => {
+            // An earlier release copied the labels of Pods and Services to the objects that it generated.
+            if !is_made(&plain) {
+                check_scope(kind, object, place)?;
+            }
             let namespace = named_namespace(kind, object);
             let written = kind.written(&spec).map_err(in_spec)?;
             let mut given = plain;
@@ -340,7 +388,11 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
         key,
         labels,
         spec,
-        status: object.data.get("status").filter(|_| kind.descriptor().has_status).cloned(),
+        status: object
+            .data
+            .get("status")
+            .filter(|status| kind.descriptor().has_status && !is_progress(status))
+            .cloned(),
         owner,
         expect: Expect::Any,
     };
@@ -353,8 +405,13 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
     Ok(Some(ClusterResource { put, address, version }))
 }
 
+/// Whether a status says how far the object is in effect. Any other status is a part of the resource.
+pub(super) fn is_progress(status: &Value) -> bool {
+    status.get("observedGeneration").is_some()
+}
+
 /// Makes the paths of violations relative to the object, by prefixing `spec`.
-fn in_spec(mut found: Violations) -> Violations {
+pub(super) fn in_spec(mut found: Violations) -> Violations {
     for violation in &mut found.0 {
         violation.field = match violation.field.as_str() {
             "" => "spec".to_owned(),

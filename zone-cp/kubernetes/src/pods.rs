@@ -4,13 +4,14 @@
 //! Source: Kuma, `pkg/plugins/runtime/k8s/controllers/{pod_converter,inbound_converter}.go`.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
-use kube::{Api, Client, ResourceExt, core::PartialObjectMeta};
+use kube::{Api, Client, ResourceExt, api::DynamicObject, core::PartialObjectMeta};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -28,6 +29,7 @@ use ursa_state::{
 use ursa_zone_world::phase::{self, Phase};
 
 use super::{
+    export::{self, Export},
     generated::{self, is_ours, labels_of},
     inject::{self, INJECTED, MESH, is_gateway, mesh_of},
     objects::Installation,
@@ -58,6 +60,7 @@ type Name = (String, String);
 pub(super) struct Cluster {
     pods: BTreeMap<Name, Pod>,
     services: BTreeMap<Name, Service>,
+    exports: BTreeMap<Name, DynamicObject>,
     /// The [`WHERE`] labels of each node.
     nodes: BTreeMap<String, Labels>,
     /// Where sidecars find this control plane.
@@ -75,6 +78,7 @@ struct NamespaceChanges {
 enum Heard {
     Pods(Update<Pod>),
     Services(Update<Service>),
+    Exports(Update<DynamicObject>),
     Nodes(Update<PartialObjectMeta<Node>>),
 }
 
@@ -83,6 +87,7 @@ enum Heard {
 struct Complete {
     pods: bool,
     services: bool,
+    exports: bool,
     nodes: bool,
 }
 
@@ -91,12 +96,13 @@ impl Complete {
         match heard {
             Heard::Pods(told) => self.pods |= matches!(told, Update::Listed(..)),
             Heard::Services(told) => self.services |= matches!(told, Update::Listed(..)),
+            Heard::Exports(told) => self.exports |= matches!(told, Update::Listed(..)),
             Heard::Nodes(told) => self.nodes |= matches!(told, Update::Listed(..)),
         }
     }
 
     fn is_all(&self) -> bool {
-        self.pods && self.services && self.nodes
+        self.pods && self.services && self.exports && self.nodes
     }
 }
 
@@ -139,6 +145,7 @@ impl Cluster {
         match heard {
             Heard::Pods(told) => hear(&mut self.pods, told),
             Heard::Services(told) => hear(&mut self.services, told),
+            Heard::Exports(told) => hear(&mut self.exports, told),
             Heard::Nodes(told) => self.hear_of_nodes(told),
         }
     }
@@ -200,6 +207,7 @@ impl Cluster {
             }
         }
         for service in &services {
+            let service = &self.with_export(service);
             let (made, problems) = (services::of_service(service, &pods, view, place), services::problems(service));
             if let Some(put) = made.first().filter(|_| !problems.is_empty()) {
                 wrong.insert(put.key.clone(), (Reason::ResourceRefused, problems.join("; ")));
@@ -232,6 +240,19 @@ impl Cluster {
         }
     }
 
+    /// Gives a Service the labels of its ServiceExport, if it has one.
+    fn with_export<'a>(&self, service: &'a Service) -> Cow<'a, Service> {
+        let mut service = Cow::Borrowed(service);
+        if service.labels().keys().any(|key| export::is_label(key)) {
+            service.to_mut().labels_mut().retain(|key, _| !export::is_label(key));
+        }
+        let exported = self.exports.get(&(service.namespace().unwrap_or_default(), service.name_any()));
+        if let Some(labels) = exported.and_then(|exported| Export::of(&service, exported).to_labels()) {
+            service.to_mut().labels_mut().extend(labels);
+        }
+        service
+    }
+
     /// Builds a Pod's Dataplane, or says why it cannot have one. `None`: the Pod is not complete yet.
     fn dataplane(&self, pod: &Pod, services: &[&Service], view: &View, place: &Installation) -> Option<Result<Put, (ResourceKey, String)>> {
         let (namespace, name, mesh) = (pod.namespace()?, pod.name_any(), mesh_of(pod));
@@ -239,8 +260,11 @@ impl Cluster {
         let state = if is_ready(pod) { "Ready" } else { "NotReady" };
         let mut inbounds: BTreeMap<i32, Value> = BTreeMap::new();
         let is_ending = pod.metadata.deletion_timestamp.is_some();
-        for service in services.iter().filter(|service| selects(service, pod)) {
-            let is_called_early = service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true);
+        // The Services that select the Pod come first, so that they decide the protocol of a port.
+        let soon = services.iter().filter(|service| services::may_switch_to(service, pod));
+        for service in services.iter().filter(|service| selects(service, pod)).chain(soon) {
+            let is_called_early =
+                selects(service, pod) && service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true);
             for port in ports(service) {
                 let Some((number, name)) = target(pod, port) else { continue };
                 let inbound = inbounds
@@ -386,7 +410,17 @@ pub(super) fn start(client: &Client, place: Installation, addresses: &[String], 
         // The role of an older chart does not let this program read nodes.
         may_be_missing: true,
     };
-    let (also, of_nodes) = (to.clone(), to.clone());
+    let exports = Watch::<DynamicObject> {
+        what: "ServiceExport".into(),
+        api: Api::all_with(client.clone(), &export::api_resource("ServiceExport")),
+        labels: None,
+        name: None,
+        may_be_missing: true,
+    };
+    let (also, of_nodes, of_exports) = (to.clone(), to.clone(), to.clone());
+    host.tasks.spawn("kubernetes-exports", OnExit::Ignore, |cancel| {
+        exports.run(of_exports, Heard::Exports, cancel)
+    });
     host.tasks.spawn("kubernetes-nodes", OnExit::Ignore, |cancel| {
         nodes.run(of_nodes, Heard::Nodes, cancel)
     });

@@ -1,4 +1,4 @@
-//! Translates a Kubernetes Service into a MeshService. A headless Service becomes one MeshService for each Pod. Pure.
+//! Translates a Kubernetes Service into a MeshService. A headless Service also gets one for each Pod. Pure.
 //! Source: Kuma, `pkg/plugins/runtime/k8s/controllers/meshservice_controller.go`.
 
 use k8s_openapi::{
@@ -11,13 +11,14 @@ use ursa_model::{
     Kind, Labels, ResourceKey,
     hash::hashed,
     kind::mesh_service::{MeshService, MeshServiceStatus, PROTOCOLS, Vip},
-    labels,
+    labels::{self, WHOLE_HEADLESS},
     service_labels::{self, MULTI_ZONE, MULTI_ZONE_NAMESPACE, TRAFFIC_DISTRIBUTION},
 };
 use ursa_state::{Expect, Put, View};
 use ursa_zone_world::directory::HEADLESS;
 
 use super::{
+    export,
     generated::{is_ours, labels_of},
     inject::{MESH, is_gateway, mesh_of},
     objects::Installation,
@@ -31,6 +32,8 @@ const IGNORE: &str = "kuma.io/ignore";
 pub(super) const NAME: &str = "k8s.kuma.io/service-name";
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
+/// Labels that tell the releases of one application apart. Argo Rollouts sets the first.
+const RELEASE: [&str; 3] = ["rollouts-pod-template-hash", "version", "app.kubernetes.io/version"];
 
 pub(super) fn is_of_mesh(service: &Service) -> bool {
     let spec = service.spec.as_ref();
@@ -49,6 +52,15 @@ pub(super) fn is_of_mesh(service: &Service) -> bool {
 pub(super) fn selects(service: &Service, pod: &Pod) -> bool {
     let selector = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     selector.is_some_and(|selector| selector.iter().all(|(key, value)| pod.labels().get(key) == Some(value)))
+}
+
+/// Whether a Service selects another release of the Pod's application. The Pod then listens in advance, so that no call fails when a tool switches
+/// the selector to it. Kuma ignores the first of [`RELEASE`] in the same way (`ignoredServiceSelectorLabels`).
+pub(super) fn may_switch_to(service: &Service, pod: &Pod) -> bool {
+    let selector = service.spec.iter().flat_map(|spec| spec.selector.iter().flatten());
+    let (of_release, others): (Vec<_>, Vec<_>) = selector.partition(|(key, _)| RELEASE.contains(&key.as_str()));
+    let is_of_application = !others.is_empty() && others.iter().all(|(key, value)| pod.labels().get(*key) == Some(value));
+    is_of_application && !of_release.is_empty() && of_release.iter().all(|(key, _)| pod.labels().contains_key(*key))
 }
 
 /// TCP ports of a Service.
@@ -106,10 +118,6 @@ pub(super) fn target(pod: &Pod, port: &ServicePort) -> Option<(i32, String)> {
     }
 }
 
-fn is_headless(service: &Service) -> bool {
-    service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
-}
-
 fn joins_zones(service: &Service) -> bool {
     service.labels().get(MULTI_ZONE).is_some_and(|value| value == "true")
 }
@@ -118,9 +126,8 @@ fn joins_zones(service: &Service) -> bool {
 fn copied_labels(service: &Service) -> Labels {
     let mut labels = service.labels().clone();
     labels.remove(MULTI_ZONE_NAMESPACE);
-    if is_headless(service) {
-        labels.remove(MULTI_ZONE);
-    } else if joins_zones(service) {
+    labels.remove(WHOLE_HEADLESS);
+    if joins_zones(service) {
         labels.insert(MULTI_ZONE_NAMESPACE.to_owned(), service.namespace().unwrap_or_default());
     }
     let distribution = service.spec.as_ref().and_then(|spec| spec.traffic_distribution.clone());
@@ -131,11 +138,6 @@ fn copied_labels(service: &Service) -> Labels {
 /// Returns messages about what a Service asks of the mesh without effect.
 pub(super) fn problems(service: &Service) -> Vec<String> {
     let mut all = service_labels::problems(&copied_labels(service));
-    if joins_zones(service) && is_headless(service) {
-        all.push(format!(
-            "label {MULTI_ZONE} has no effect on a headless Service: call its Pods by their names"
-        ));
-    }
     if service
         .labels()
         .get(MULTI_ZONE_NAMESPACE)
@@ -152,44 +154,49 @@ pub(super) fn problems(service: &Service) -> Vec<String> {
     all
 }
 
-/// Builds the MeshServices of a Service. A Service with a cluster IP gets one when it first has a Pod with a sidecar, and keeps it without Pods. One
-/// that joins other zones needs no Pod.
+/// Builds the MeshServices of a Service. It gets one when it first has a Pod with a sidecar, and keeps it without Pods. One that joins other zones
+/// needs no Pod.
 pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installation) -> Vec<Put> {
     let behind = || pods.iter().copied().filter(|pod| selects(service, pod) && !is_gateway(pod));
     let spec = service.spec.as_ref();
-    let address = spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default();
-    match address {
+    let address = match spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default() {
         // The Service has no cluster IP yet.
-        "" => Vec::new(),
-        "None" => behind().filter_map(|pod| of_headless(service, pod, view, place)).collect(),
-        address => {
-            let name = service.name_any();
-            let full = format!("{name}.{}", service.namespace().unwrap_or_default());
-            let known = || view.list(Kind::MeshService).find(|r| r.name() == full && is_ours(r, place));
-            let Some(mesh) = behind()
-                .next()
-                .map(|pod| mesh_of(pod).to_owned())
-                .or_else(|| Some(known()?.key.mesh().to_owned()))
-                .or_else(|| joins_zones(service).then(|| service.labels().get(MESH).map_or("default", String::as_str).to_owned()))
-            else {
-                return Vec::new();
-            };
-            let mut selector: Labels = spec.and_then(|spec| spec.selector.clone()).unwrap_or_default();
-            selector.insert(labels::K8S_NAMESPACE.into(), service.namespace().unwrap_or_default());
-            let made = ServiceParts {
-                service,
-                name: &name,
-                mesh: &mesh,
-                address,
-                ports: ports(service)
-                    .map(|port| shown(service, port, port.port, wanted_target(port)))
-                    .collect(),
-                selector: json!({"dataplaneLabels": {"matchLabels": selector}}),
-                more: vec![(HEADLESS, "false".to_owned())],
-            };
-            made.put(view, place).into_iter().collect()
-        }
-    }
+        "" => return Vec::new(),
+        "None" => None,
+        address => Some(address),
+    };
+    let name = service.name_any();
+    let full = format!("{name}.{}", service.namespace().unwrap_or_default());
+    let known = || view.list(Kind::MeshService).find(|r| r.name() == full && is_ours(r, place));
+    let mesh = behind()
+        .next()
+        .map(|pod| mesh_of(pod).to_owned())
+        .or_else(|| Some(known()?.key.mesh().to_owned()))
+        .or_else(|| joins_zones(service).then(|| service.labels().get(MESH).map_or("default", String::as_str).to_owned()));
+    let Some(mesh) = mesh else { return Vec::new() };
+    let mut selector: Labels = spec.and_then(|spec| spec.selector.clone()).unwrap_or_default();
+    selector.insert(labels::K8S_NAMESPACE.into(), service.namespace().unwrap_or_default());
+    let whole = ServiceParts {
+        service,
+        name: &name,
+        mesh: &mesh,
+        address,
+        ports: ports(service)
+            .map(|port| shown(service, port, port.port, wanted_target(port)))
+            .collect(),
+        selector: json!({"dataplaneLabels": {"matchLabels": selector}}),
+        labels: copied_labels(service),
+        more: vec![if address.is_some() {
+            (HEADLESS, "false".to_owned())
+        } else {
+            (WHOLE_HEADLESS, "true".to_owned())
+        }],
+    };
+    let whole = Some(whole).filter(|whole| address.is_some() || !whole.ports.is_empty());
+    let of_pods = behind()
+        .filter(|_| address.is_none())
+        .filter_map(|pod| of_headless(service, pod, view, place));
+    of_pods.chain(whole.and_then(|whole| whole.put(view, place))).collect()
 }
 
 /// Builds the MeshService of one Pod behind a headless Service, at the Pod's address. It has the Service's ports and, as without a mesh, the
@@ -221,14 +228,18 @@ fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) 
     let more = more.into_iter().filter_map(|(key, value)| Some((key, value?.clone())));
     // Several Services may select the Pod. Each needs its own name, which must be a DNS label.
     let hash = hashed(&service_name, "", &[&namespace]);
+    // Only the whole Service joins other zones.
+    let mut labels = copied_labels(service);
+    labels.retain(|key, _| key != MULTI_ZONE && key != MULTI_ZONE_NAMESPACE && !export::is_label(key));
     let made = ServiceParts {
         service,
+        labels,
         name: &format!(
             "{}{hash}",
             pod_name.get(..63 - hash.len()).unwrap_or(&pod_name).trim_end_matches(['-', '.'])
         ),
         mesh: mesh_of(pod),
-        address: &address,
+        address: Some(&address),
         ports: offered,
         selector: json!({"dataplaneRef": {"name": format!("{pod_name}.{namespace}")}}),
         more: more.chain([(HEADLESS, "true".to_owned())]).collect(),
@@ -255,9 +266,11 @@ struct ServiceParts<'a> {
     service: &'a Service,
     name: &'a str,
     mesh: &'a str,
-    address: &'a str,
+    /// `None`: the zone gives it a virtual IP.
+    address: Option<&'a str>,
     ports: Vec<Value>,
     selector: Value,
+    labels: Labels,
     more: Vec<(&'static str, String)>,
 }
 
@@ -270,22 +283,12 @@ impl ServiceParts<'_> {
         let known: MeshService = before.and_then(|r| r.spec().ok()).unwrap_or_default();
         let spec = json!({"state": known.state, "identities": known.identities, "ports": self.ports, "selector": self.selector});
         let mut status: MeshServiceStatus = before.and_then(|r| r.status().ok()).unwrap_or_default();
-        status.vips = vec![Vip {
-            ip: self.address.to_owned(),
-        }];
+        status.vips = Vec::from_iter(self.address.map(|ip| Vip { ip: ip.to_owned() }));
         let service = self.service.name_any();
         let mut more = vec![(NAME, service.as_str())];
         more.extend(self.more.iter().map(|(key, value)| (*key, value.as_str())));
         Some(Put {
-            labels: labels_of(
-                Kind::MeshService,
-                self.mesh,
-                self.name,
-                &namespace,
-                &copied_labels(self.service),
-                &more,
-                place,
-            ),
+            labels: labels_of(Kind::MeshService, self.mesh, self.name, &namespace, &self.labels, &more, place),
             spec: (Kind::MeshService.descriptor().canonical)(spec).ok()?,
             status: serde_json::to_value(status).ok(),
             owner: ResourceKey::mesh_itself(self.mesh).ok(),
@@ -316,8 +319,17 @@ mod tests {
         let made = of_service(&service("10.96.0.9"), &[], State::default().view(), &place);
         let label = |key: &str| made[0].labels[key].as_str();
         assert_eq!((label(MULTI_ZONE_NAMESPACE), label(TRAFFIC_DISTRIBUTION)), ("shop", "PreferClose"));
-        assert_eq!((problems(&service("10.96.0.9")).len(), problems(&service("None")).len()), (1, 2));
-        assert!(!copied_labels(&service("None")).contains_key(MULTI_ZONE));
+        assert_eq!(problems(&service("10.96.0.9")).len(), 1);
+    }
+
+    #[test]
+    fn a_pod_listens_for_the_service_of_another_release_of_its_application() {
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {"labels": {"app": "web", "rollouts-pod-template-hash": "new"}}})).unwrap();
+        let may = |selector: Value| may_switch_to(&serde_json::from_value(json!({"spec": {"selector": selector}})).unwrap(), &pod);
+        assert!(may(json!({"app": "web", "rollouts-pod-template-hash": "old"})));
+        assert!(!may(json!({"app": "db", "rollouts-pod-template-hash": "old"})));
+        assert!(!may(json!({"rollouts-pod-template-hash": "old"})) && !may(json!({"app": "web", "version": "v1"})));
     }
 
     #[test]
@@ -327,7 +339,7 @@ mod tests {
             zone: "east".into(),
         };
         let service: Service = serde_json::from_value(json!({
-            "metadata": {"name": "db", "namespace": "shop"},
+            "metadata": {"name": "db", "namespace": "shop", "labels": {MULTI_ZONE: "true"}},
             "spec": {"clusterIP": "None", "selector": {"app": "db"}, "ports": [
                 {"port": 80, "targetPort": "sql"}, {"port": 9000}, {"port": 91, "targetPort": "metrics"}, {"port": 92, "targetPort": "missing"},
             ]},
@@ -349,7 +361,9 @@ mod tests {
         };
         let (first, second) = (pod("db-0", "10.0.0.7"), pod(&"d".repeat(63), "10.0.0.8"));
         let made = of_service(&service, &[&first, &second], State::default().view(), &place);
-        assert_eq!(made.len(), 2);
+        let joins = made.iter().map(|put| put.labels.contains_key(MULTI_ZONE));
+        assert_eq!(Vec::from_iter(joins), [false, false, true], "the last one is the whole Service");
+        assert_eq!((made[2].key.name(), made[2].labels[WHOLE_HEADLESS].as_str()), ("db.shop", "true"));
         let ports: Vec<_> = made[0].spec["ports"]
             .as_array()
             .unwrap()

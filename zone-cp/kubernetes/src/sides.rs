@@ -321,6 +321,11 @@ impl Sides {
         }
     }
 
+    /// Returns where the cluster has a resource's object.
+    pub(super) fn address(&self, key: &ResourceKey) -> Option<&Address> {
+        self.held.get(key).map(|held| &held.address)
+    }
+
     /// Returns the resources that the cluster rejects, with the reason.
     pub(super) fn refused(&self) -> &BTreeMap<ResourceKey, String> {
         &self.refused

@@ -38,6 +38,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- with (.Values.gateway).namespaces -}}
 {{- $_ := set $settings.kubernetes "gateway_namespaces" . -}}
 {{- end -}}
+{{- if (.Values.globalObjects).existingSecret -}}
+{{- $_ := set $settings.kubernetes "global_api" (dict "ca_file" "/global-api/ca.crt" "token_file" "/global-api/token") -}}
+{{- end -}}
 {{- if .Values.join.existingSecret -}}
 {{- $_ := set $settings "global" (merge (dict "ca_file" "/join/ca.crt" "token_file" "/join/token") (default dict $settings.global)) -}}
 {{- end -}}

@@ -89,6 +89,9 @@ spec:
             {{- end }}
             - { name: URSA_GLOBAL__ADDRESSES, value: '["$(GLOBAL)"]' }
             {{- end }}
+            {{- with (.Values.globalObjects).existingSecret }}
+            - { name: URSA_KUBERNETES__GLOBAL_API__ADDRESS, valueFrom: { secretKeyRef: { name: {{ . }}, key: address } } }
+            {{- end }}
             {{- with .Values.controlPlane.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - { name: diagnostics, containerPort: 5680 }
@@ -105,6 +108,9 @@ spec:
             {{- if .Values.join.existingSecret }}
             - { name: join, mountPath: /join, readOnly: true }
             {{- end }}
+            {{- if (.Values.globalObjects).existingSecret }}
+            - { name: global-api, mountPath: /global-api, readOnly: true }
+            {{- end }}
             {{- with .Values.controlPlane.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         # A copy of what the cluster has; it goes with the Pod.
@@ -112,6 +118,9 @@ spec:
         - { name: settings, configMap: { name: {{ include "name" . }} } }
         {{- with .Values.join.existingSecret }}
         - { name: join, secret: { secretName: {{ . }} } }
+        {{- end }}
+        {{- with (.Values.globalObjects).existingSecret }}
+        - { name: global-api, secret: { secretName: {{ . }} } }
         {{- end }}
         {{- with .Values.controlPlane.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 ---

@@ -10,18 +10,24 @@ metadata:
   {{- end }}
 ---
 {{- /* In the whole cluster: the mesh's own kinds, which people write in any namespace; Pods, Services and nodes, to know what is in the mesh, and where; what went wrong with them; routes of the Gateway API;
-     whose a sidecar's token is; and the webhooks. */}}
+     exports and imports of Services; whether a CRD was created again; whose a sidecar's token is; and the webhooks. */}}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ $name }}.{{ .Release.Namespace }}
   labels: {{- include "labels" . | nindent 4 }}
 rules:
-  - { apiGroups: [kuma.io], resources: ["*"], verbs: [get, list, watch, create, update, delete] }
+  - { apiGroups: [kuma.io], resources: ["*"], verbs: [get, list, watch, create, update, patch, delete] }
   - { apiGroups: [""], resources: [pods, services, namespaces, nodes], verbs: [get, list, watch] }
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, referencegrants], verbs: [get, list, watch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status, grpcroutes/status], verbs: [patch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports], verbs: [get, list, watch] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [get, list, watch, create, patch, delete] }
+  - { apiGroups: [multicluster.x-k8s.io], resources: [serviceexports/status, serviceimports/status], verbs: [patch] }
+  {{- if (.Values.globalObjects).existingSecret }}
+  - { apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [get] }
+  {{- end }}
   - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
   {{- if (.Values.scaleFromZero).enabled }}
   - { apiGroups: [apps], resources: [deployments/scale], verbs: [get, patch] }

@@ -35,6 +35,7 @@ impl Cluster {
                     zone: "east".into(),
                 },
                 sidecar: Sidecar {
+                    zone: "east".into(),
                     image: "proxy".into(),
                     control_plane: "https://zone".into(),
                     ca_pem: String::new(),

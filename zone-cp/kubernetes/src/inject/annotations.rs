@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use ursa_model::duration::GoDuration;
 
-use super::{EXCLUSIONS, GATEWAY, INJECTED, INJECTION, MESH, PROBE_PORT, PROXY_ALONE, REDIRECT, SPIRE, STOP_DELAY, annotation};
+use super::{EXCLUSIONS, GATEWAY, INJECTED, INJECTION, MESH, PROBE_PORT, PROXY_ALONE, REDIRECT, SPIRE, STOP_DELAY, ZONE, annotation};
 use crate::{patches, reachable};
 
 /// An annotation that becomes a flag.
@@ -57,7 +57,7 @@ const OF_SIDECAR: [Flag; 4] = [CONCURRENCY, DRAIN_TIME, LOG_LEVEL, COMPONENT_LOG
 /// Annotation: variables for the sidecar, as `A=1;B=2`.
 const ENVIRONMENT: &str = "kuma.io/sidecar-env-vars";
 /// The annotations that other modules read or set.
-const OTHERS: [&str; 9] = [
+const OTHERS: [&str; 10] = [
     GATEWAY,
     INJECTED,
     PROBE_PORT,
@@ -65,6 +65,7 @@ const OTHERS: [&str; 9] = [
     REDIRECT,
     SPIRE,
     STOP_DELAY,
+    ZONE,
     patches::NAMED,
     reachable::ANNOTATION,
 ];

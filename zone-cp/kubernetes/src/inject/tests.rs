@@ -2,6 +2,7 @@ use super::*;
 
 fn sidecar() -> Sidecar {
     Sidecar {
+        zone: "east".into(),
         image: "localhost/ursa-proxy:1".into(),
         control_plane: "https://zone-cp.ursa-system.svc:5678".into(),
         ca_pem: "PEM".into(),

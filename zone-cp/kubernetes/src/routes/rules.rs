@@ -37,6 +37,7 @@ pub(crate) struct Rules {
     /// Names the fields that have no effect.
     notes: String,
     is_tls: bool,
+    parent: ParentKind,
 }
 
 impl Rules {
@@ -55,6 +56,7 @@ impl Rules {
             problems: Vec::new(),
             notes: without_effect(spec),
             is_tls: kind == TLS_ROUTE,
+            parent,
         };
         let every_request = Rule::default();
         for (index, given) in spec.rules.0.iter().enumerate() {
@@ -65,7 +67,7 @@ impl Rules {
             let checked = given.read.as_ref().map_err(Clone::clone).and_then(|given| {
                 rule["default"] = all.actions(given.actions.read.as_ref()?, &mut backend)?;
                 matches::unreadable(&given.matches).map_or(Ok(()), Err)?;
-                all.validate(&rule, parent)
+                all.validate(&rule)
             });
             if let Err(problem) = checked {
                 let problem: String = problem.chars().take(MAX_PROBLEM).collect();
@@ -113,20 +115,26 @@ impl Rules {
     /// Translates the filters, backends and timeout of a rule into its `default`.
     fn actions(&mut self, actions: &Actions, backend: &mut impl FnMut(&Reference) -> Result<Value, Why>) -> Result<Value, String> {
         let mut missing = actions.filters.iter().find_map(filters::unknown_extension);
-        let mut refer = |named: &Reference| {
+        let mut refer = |named: &Reference, gets_calls: bool| {
             backend(named).unwrap_or_else(|why| {
                 let to = nowhere(why.0, &named.name);
-                missing.get_or_insert(why);
+                // Flagger keeps a canary without Pods at weight 0, and a Service is in the mesh only once it has had a Pod.
+                if gets_calls || self.parent == ParentKind::Gateway || why.0 != "BackendNotFound" {
+                    missing.get_or_insert(why);
+                } else if !self.notes.contains(&why.1) {
+                    let separator = if self.notes.is_empty() { "" } else { "; " };
+                    self.notes = format!("{}{separator}a backend with weight 0 cannot take calls yet: {}", self.notes, why.1);
+                }
                 to
             })
         };
         let filters: Result<Vec<Value>, String> = actions
             .filters
             .iter()
-            .map(|filter| filters::translate(filter, &mut refer))
+            .map(|filter| filters::translate(filter, &mut |named| refer(named, true)))
             .collect();
         let weighted = |given: &BackendRef| {
-            let mut to = refer(&given.target);
+            let mut to = refer(&given.target, given.weight != Some(0));
             to["weight"] = given.weight.unwrap_or(1).into();
             to
         };
@@ -150,9 +158,9 @@ impl Rules {
     }
 
     /// Validates one rule alone, so that its mistakes leave the other rules working.
-    fn validate(&self, rule: &Value, parent: ParentKind) -> Result<(), String> {
+    fn validate(&self, rule: &Value) -> Result<(), String> {
         let kind = if self.is_tls { Kind::MeshTCPRoute } else { Kind::MeshHTTPRoute };
-        let target = match parent {
+        let target = match self.parent {
             ParentKind::Service => "MeshService",
             ParentKind::Gateway => "MeshGateway",
         };

@@ -29,7 +29,11 @@ pub(super) struct Service<'a> {
 
 impl<'a> Services<'a> {
     pub(crate) fn of(view: &'a View, place: &Installation) -> Self {
-        let all = view.list(Kind::MeshService).filter_map(|resource| {
+        // Callers reach the Pods of a headless Service at their own addresses, where no route for the Service would apply.
+        let with_address = view
+            .list(Kind::MeshService)
+            .filter(|service| service.label(labels::WHOLE_HEADLESS).is_none());
+        let all = with_address.filter_map(|resource| {
             let at = address(resource, place);
             let service = Service {
                 resource,

@@ -1,0 +1,188 @@
+//! What a ServiceExport tells the other clusters about its Service, and the ServiceImport that follows from all exports. Pure.
+//!
+//! An export travels in the labels of the Service's MeshService, because only its labels and spec reach other zones, in Kuma too. A label value has
+//! at most 63 characters, so the encoded export fills several labels.
+//! Source: <https://github.com/kubernetes/enhancements/tree/master/keps/sig-multicluster/1645-multi-cluster-services-api>.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use k8s_openapi::api::core::v1::Service;
+use kube::{
+    ResourceExt,
+    api::{ApiResource, DynamicObject},
+    core::GroupVersionKind,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use ursa_model::{Labels, labels::EXPORTED, service_labels::MULTI_ZONE};
+
+/// The start of the labels with the encoded export. A number follows it.
+const PART: &str = "export.ursa.io/part-";
+/// Characters in one label, beside a letter at each end: a label value cannot begin or end with `-` or `_`.
+const PART_LENGTH: usize = 61;
+/// Maximum number of labels of one export. That is 4,500 bytes of JSON, or about 80 ports.
+const MAX_PARTS: usize = 100;
+/// The fields of a Service that all exports should agree on, each with the reason of a conflict.
+const SETTINGS: [(&str, &str); 5] = [
+    ("type", "TypeConflict"),
+    ("sessionAffinity", "SessionAffinityConflict"),
+    ("sessionAffinityConfig", "SessionAffinityConfigConflict"),
+    ("internalTrafficPolicy", "InternalTrafficPolicyConflict"),
+    ("trafficDistribution", "TrafficDistributionConflict"),
+];
+
+/// Returns the API of ServiceExport or ServiceImport. The CRDs of all releases so far serve this version.
+pub(super) fn api_resource(kind: &str) -> ApiResource {
+    ApiResource::from_gvk(&GroupVersionKind::gvk("multicluster.x-k8s.io", "v1alpha1", kind))
+}
+
+/// One cluster's export of a Service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Export {
+    /// When the ServiceExport was created, in RFC 3339. The oldest export wins a conflict.
+    pub(super) created: String,
+    /// The [`SETTINGS`], as fields of a ServiceImport.
+    pub(super) settings: serde_json::Map<String, Value>,
+    pub(super) ports: Vec<Port>,
+    pub(super) labels: Labels,
+    pub(super) annotations: Labels,
+}
+
+/// A port as a ServiceImport lists it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Port {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    protocol: String,
+    port: i32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    app_protocol: Option<String>,
+}
+
+/// Whether a label is a part of an export.
+pub(super) fn is_label(key: &str) -> bool {
+    key == EXPORTED || key.starts_with(PART)
+}
+
+impl Export {
+    pub(super) fn of(service: &Service, export: &DynamicObject) -> Self {
+        let mut spec = json!(service.spec);
+        let is_headless = spec["clusterIP"] == "None";
+        spec["type"] = if is_headless { "Headless" } else { "ClusterSetIP" }.into();
+        let settings = SETTINGS
+            .iter()
+            .filter_map(|(field, _)| Some(((*field).to_owned(), spec.get(field)?.clone())));
+        let exported = |field: &str| Labels::deserialize(&export.data["spec"][field]).unwrap_or_default();
+        Self {
+            created: json!(export.creation_timestamp()).as_str().unwrap_or_default().to_owned(),
+            settings: settings.collect(),
+            ports: Vec::deserialize(&spec["ports"]).unwrap_or_default(),
+            labels: exported("exportedLabels"),
+            annotations: exported("exportedAnnotations"),
+        }
+    }
+
+    /// Returns the labels that export a Service and join it to those of other zones, or `None` if the export is too large.
+    pub(super) fn to_labels(&self) -> Option<Labels> {
+        let text = URL_SAFE_NO_PAD.encode(json!(self).to_string());
+        let parts = text.as_bytes().chunks(PART_LENGTH).enumerate();
+        let parts = parts.map(|(n, part)| (format!("{PART}{n}"), format!("x{}x", String::from_utf8_lossy(part))));
+        let flags = [EXPORTED, MULTI_ZONE].map(|key| (key.to_owned(), "true".to_owned()));
+        (text.len() <= MAX_PARTS * PART_LENGTH).then(|| parts.chain(flags).collect())
+    }
+
+    /// Reads the export of a MeshService. Another zone wrote the labels, so any other form counts as no export.
+    pub(super) fn from_labels(labels: &Labels) -> Option<Self> {
+        let parts = (0..MAX_PARTS).map_while(|n| labels.get(&format!("{PART}{n}"))?.strip_prefix('x')?.strip_suffix('x'));
+        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts.collect::<String>()).ok()?).ok()
+    }
+
+    pub(super) fn is_headless(&self) -> bool {
+        self.settings.get("type").is_some_and(|kind| kind == "Headless")
+    }
+
+    /// Names the parts of the export that calls through the mesh do not follow.
+    pub(super) fn without_effect(&self) -> Vec<&'static str> {
+        let is = |field: &str, value: &str| self.settings.get(field).is_some_and(|set| set == value);
+        let all = [
+            (self.ports.iter().any(|port| port.protocol != "TCP"), "Only TCP ports can be called"),
+            (
+                is("sessionAffinity", "ClientIP"),
+                "sessionAffinity has no effect: write a MeshLoadBalancingStrategy",
+            ),
+            (
+                is("internalTrafficPolicy", "Local"),
+                "internalTrafficPolicy has no effect: set trafficDistribution",
+            ),
+        ];
+        all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+    }
+
+    /// Merges the exports of one service, oldest first. Also returns the reasons of their conflicts.
+    pub(super) fn merge<'a>(oldest: &Self, others: impl Iterator<Item = &'a Self>) -> (Self, Vec<&'static str>) {
+        let (mut merged, mut conflicts) = (oldest.clone(), Vec::new());
+        for other in others {
+            let differing = SETTINGS
+                .iter()
+                .filter(|(field, _)| other.settings.get(*field) != oldest.settings.get(*field));
+            conflicts.extend(differing.map(|(_, reason)| *reason));
+            let has_same_ports = other.ports.len() == oldest.ports.len() && other.ports.iter().all(|port| oldest.ports.contains(port));
+            conflicts.extend((!has_same_ports).then_some("PortConflict"));
+            conflicts.extend((other.labels != oldest.labels).then_some("LabelsConflict"));
+            conflicts.extend((other.annotations != oldest.annotations).then_some("AnnotationsConflict"));
+            for port in &other.ports {
+                let clashes = |known: &Port| known.name == port.name || (known.port, &known.protocol) == (port.port, &port.protocol);
+                if !merged.ports.iter().any(clashes) {
+                    merged.ports.push(port.clone());
+                }
+            }
+        }
+        conflicts.sort_unstable();
+        conflicts.dedup();
+        (merged, conflicts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn export(ports: &[(&str, i32)]) -> Export {
+        let ports = Vec::from_iter(
+            ports
+                .iter()
+                .map(|(name, port)| json!({"name": name, "port": port, "protocol": "TCP", "targetPort": 1})),
+        );
+        let service = json!({"metadata": {"name": "web"}, "spec": {"clusterIP": "10.0.0.1", "sessionAffinity": "None", "ports": ports}});
+        let export =
+            DynamicObject::new("web", &api_resource("ServiceExport")).data(json!({"spec": {"exportedAnnotations": {"note": "ü ?>~"}}}));
+        Export::of(&serde_json::from_value(service).unwrap(), &export)
+    }
+
+    #[test]
+    fn an_export_travels_in_valid_labels_up_to_a_limit() {
+        for count in [1, 80] {
+            let export = export(&vec![("http", 8080); count]);
+            let (labels, mut found) = (export.to_labels().unwrap(), ursa_model::Violations::default());
+            ursa_model::labels::validate(&labels, &mut found);
+            assert_eq!((found.to_string(), Export::from_labels(&labels)), (String::new(), Some(export)));
+        }
+        assert_eq!(export(&[("http", 8080); 200]).to_labels(), None);
+        assert_eq!(Export::from_labels(&Labels::new()), None);
+    }
+
+    #[test]
+    fn ports_are_united_and_the_oldest_export_wins() {
+        let oldest = export(&[("http", 80), ("grpc", 90)]);
+        assert_eq!(
+            Export::merge(&oldest, [export(&[("grpc", 90), ("http", 80)])].iter()),
+            (oldest.clone(), vec![])
+        );
+        let (merged, conflicts) = Export::merge(&oldest, [export(&[("http", 81), ("other", 90), ("sql", 5432)])].iter());
+        assert_eq!(
+            (merged, conflicts),
+            (export(&[("http", 80), ("grpc", 90), ("sql", 5432)]), vec!["PortConflict"])
+        );
+    }
+}

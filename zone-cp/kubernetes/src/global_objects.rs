@@ -1,0 +1,362 @@
+//! Passes the objects with the label `ursa.io/scope: global` up to the global control plane, by its REST API, and writes their status.
+//! [`plan`] decides; this module reads both sides and writes.
+//!
+//! Each pass lists the objects again instead of using the watches, because a deletion must not rest on an outdated list.
+
+mod api;
+pub(super) mod desired;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use kube::{
+    Api, Client,
+    api::{ApiResource, DynamicObject, ListParams},
+    core::GroupVersionKind,
+};
+use tokio::sync::watch;
+use tracing::{info, warn};
+use ursa_api::owned::Owned;
+use ursa_model::{Kind, ResourceKey, hash::hashed, ownership::SCOPE};
+use ursa_plane::Host;
+use ursa_runtime::{
+    Backoff, CancellationToken,
+    error::Chain,
+    lease::{Deadline, within},
+    tasks::OnExit,
+};
+use ursa_state::events::{Reason, Recorder, Report, Subject};
+
+use self::{
+    api::{Failure, GlobalConnection},
+    desired::Desired,
+    plan::{Action, Objects, Plan},
+};
+use super::{
+    config::GlobalApi,
+    objects::{self, Installation},
+    progress::{Progress, Submission, has_settled},
+    user_objects::UserObjects,
+};
+
+/// Changes count as one commit until none has come for this long. Flux and kubectl write one object after the other, and then prune.
+const QUIET: Duration = Duration::from_secs(2);
+/// Interval of the passes that notice changes at the global control plane, and retry refused writes.
+const RESYNC: Duration = Duration::from_secs(30);
+/// Maximum number of resources that an event names.
+const NAMED: usize = 10;
+/// The reason for refusing a global object in a zone that cannot pass it up.
+pub(super) const NO_ACCESS: &str =
+    "this zone has no token for the global control plane: set the chart's value globalObjects.existingSecret";
+
+struct Publisher {
+    client: Client,
+    config: GlobalApi,
+    place: Installation,
+    user_objects: watch::Receiver<UserObjects>,
+    /// Until when this Pod may write; `None` means always.
+    lease: Option<watch::Receiver<Deadline>>,
+    events: Recorder,
+}
+
+/// Starts the task that passes global objects up.
+pub(super) fn start(
+    client: &Client,
+    config: &GlobalApi,
+    place: Installation,
+    user_objects: watch::Receiver<UserObjects>,
+    lease: Option<watch::Receiver<Deadline>>,
+    host: &Host,
+) {
+    let publisher = Publisher {
+        client: client.clone(),
+        config: config.clone(),
+        place,
+        user_objects,
+        lease,
+        events: host.events.clone(),
+    };
+    host.tasks
+        .spawn("kubernetes-global-objects", OnExit::Ignore, |cancel| publisher.run(cancel));
+}
+
+fn unreadable(error: kube::Error) -> Failure {
+    Failure::Unavailable(format!("The cluster cannot be read: {}", Chain(&error)))
+}
+
+impl Publisher {
+    fn run(mut self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+            let keep = async {
+                self.await_quiet().await;
+                loop {
+                    let changes = self.user_objects.borrow().global_changes;
+                    let delay = match Box::pin(self.pass(changes)).await {
+                        Ok(true) => RESYNC,
+                        Ok(false) | Err(Failure::Outdated) => backoff.next_delay(),
+                        Err(failure) => Box::pin(self.report(failure)).await.unwrap_or_else(|| backoff.next_delay()),
+                    };
+                    match within(delay, self.user_objects.wait_for(|all| all.global_changes != changes))
+                        .await
+                        .map(|changed| changed.is_ok())
+                    {
+                        Ok(false) => return,
+                        Ok(true) => {
+                            self.await_quiet().await;
+                            backoff.reset();
+                        }
+                        Err(_) if delay == RESYNC => backoff.reset(),
+                        Err(_) => {}
+                    }
+                }
+            };
+            cancel.run_until_cancelled(Box::pin(keep)).await;
+        })
+    }
+
+    /// Waits until the objects have stopped changing.
+    async fn await_quiet(&mut self) {
+        loop {
+            let changes = self.user_objects.borrow().global_changes;
+            let changed = within(QUIET, self.user_objects.wait_for(|all| all.global_changes != changes)).await;
+            if !changed.is_ok_and(|changed| changed.is_ok()) {
+                return;
+            }
+        }
+    }
+
+    /// Returns the global objects that the watches know.
+    fn watched(&self) -> Vec<(Kind, DynamicObject)> {
+        let all = self.user_objects.borrow();
+        let global = all
+            .iter()
+            .filter(|(kind, object)| objects::is_global(object) && objects::check_scope(*kind, object, &self.place).is_ok());
+        global.map(|(kind, object)| (kind, object.clone())).collect()
+    }
+
+    /// Reports why a pass failed, also in the objects that wait for it. Returns the delay before the next pass if it is a long one.
+    async fn report(&self, failure: Failure) -> Option<Duration> {
+        let (why, needs_person) = match failure {
+            Failure::Refused(why) => (why, true),
+            Failure::NotFound => (
+                "The global control plane is too old for global objects: upgrade it".to_owned(),
+                true,
+            ),
+            Failure::Unavailable(why) => (why, false),
+            Failure::Outdated => return None,
+        };
+        warn!(why, "global objects cannot be passed up: trying again");
+        self.events.record(Report::new(
+            Reason::GlobalObjectsFailed,
+            Subject::zone(&self.place.zone),
+            why.clone(),
+        ));
+        let progress = match needs_person {
+            true => Progress::Stalled("Refused", why),
+            false => Progress::Reconciling("Unavailable", why),
+        };
+        for (kind, object) in self.watched().iter().filter(|(_, object)| !has_settled(object)) {
+            progress.write(&self.client, *kind, object, &Submission::of(object)).await;
+        }
+        needs_person.then_some(RESYNC)
+    }
+
+    /// Compares both sides, makes at most one write, and updates the statuses. Returns whether nothing is left to wait for. `changes` is the count
+    /// of changes when the objects were last quiet.
+    async fn pass(&self, changes: u64) -> Result<bool, Failure> {
+        let watched = self.watched();
+        if !self.config.is_set() {
+            return if watched.is_empty() {
+                Ok(true)
+            } else {
+                Err(Failure::Refused(NO_ACCESS.to_owned()))
+            };
+        }
+        let mut connection = GlobalConnection::open(&self.config, &self.place.zone).await?;
+        let mut global = connection.owned().await?;
+        let in_rollouts = global
+            .rollouts
+            .iter()
+            .filter(|rollout| rollout.status.phase.is_active())
+            .flat_map(|rollout| &rollout.changes);
+        let kinds = watched
+            .iter()
+            .map(|(kind, _)| *kind)
+            .chain(global.resources.iter().map(|stored| stored.key.kind()));
+        let (listed, ids) = self.list(kinds.chain(in_rollouts.map(|change| change.kind)).collect()).await?;
+        let (objects, read) = self.read(&listed, ids);
+        add_unowned(&mut connection, &objects, &mut global).await?;
+        let mut plan = plan::plan(&self.place.zone, &objects, &global);
+        let has_lease = self.lease.as_ref().is_none_or(|lease| !lease.borrow().has_passed());
+        if !has_lease || plan.action.is_some() && self.user_objects.borrow().global_changes != changes {
+            return Ok(false);
+        }
+        let mut is_done = !plan.has_rollout;
+        if let Some(action) = plan.action.take() {
+            let result = connection.perform(&action, &global).await;
+            is_done &= matches!(result, Err(Failure::Refused(_)));
+            self.record(result, &action, &objects, &global, &mut plan)?;
+        }
+        self.report_kept(&plan.kept);
+        for ((kind, object), key) in listed.iter().zip(read) {
+            let status = key.map(|key| plan.statuses.remove(&key));
+            let status = status.unwrap_or_else(|why| Some((Progress::Stalled("Invalid", why), Submission::of(object))));
+            if let Some((progress, submission)) = status {
+                is_done &= progress.write(&self.client, *kind, object, &submission).await && !progress.is_reconciling();
+            }
+        }
+        Ok(is_done)
+    }
+
+    /// Parses the listed objects. Also returns for each its key, or why it is invalid.
+    fn read(&self, listed: &[(Kind, DynamicObject)], ids: BTreeMap<Kind, String>) -> (Objects, Vec<Result<ResourceKey, String>>) {
+        let mut all = Objects { ids, ..Objects::default() };
+        let mut one = |(kind, object): &(Kind, DynamicObject)| {
+            let read = match object.data.get("status") {
+                Some(_) => Desired::read(*kind, object, &self.place).map_err(|found| format!("It is not passed up: {found}")),
+                // Without a status the zone could not remember a rollback.
+                None => Err(format!("The CRD of {kind} is outdated: run `helm upgrade` with crds.install=true")),
+            };
+            match read {
+                Ok(desired) => {
+                    let key = desired.key.clone();
+                    all.valid.insert(key.clone(), desired);
+                    Ok(key)
+                }
+                Err(why) => {
+                    all.invalid.extend(desired::key(*kind, object));
+                    let message = format!("{kind} {}: {why}", object.metadata.name.as_deref().unwrap_or_default());
+                    self.events
+                        .record(Report::new(Reason::GlobalObjectsFailed, Subject::zone(&self.place.zone), message));
+                    Err(why)
+                }
+            }
+        };
+        let read = listed.iter().map(&mut one).collect();
+        (all, read)
+    }
+
+    /// Notes the result of an action in the statuses of the objects that it concerns.
+    fn record(
+        &self,
+        result: Result<(), Failure>,
+        action: &Action,
+        objects: &Objects,
+        global: &Owned,
+        plan: &mut Plan,
+    ) -> Result<(), Failure> {
+        match result {
+            Ok(()) => {
+                info!(objects = plan.submitted.len(), "global objects were passed up");
+                let rollout = if let Action::RollOut { name, .. } = action {
+                    Some(name)
+                } else {
+                    None
+                };
+                for (key, (_, submission)) in plan.statuses.iter_mut().filter(|(key, _)| plan.submitted.contains(key)) {
+                    submission.content_hash = objects.valid.get(key).map(|object| object.hash(&global.history));
+                    submission.rollout = rollout.cloned();
+                }
+            }
+            // The objects go up together, so one refusal holds back all that wait.
+            Err(Failure::Refused(why)) => {
+                let waiting = plan
+                    .statuses
+                    .values_mut()
+                    .filter(|(progress, _)| matches!(progress, Progress::Reconciling(plan::PENDING, _)));
+                waiting.for_each(|(progress, _)| *progress = Progress::Stalled("Refused", why.clone()));
+                self.events
+                    .record(Report::new(Reason::GlobalObjectsFailed, Subject::zone(&self.place.zone), why));
+            }
+            Err(other) => return Err(other),
+        }
+        Ok(())
+    }
+
+    fn report_kept(&self, kept: &[ResourceKey]) {
+        if !kept.is_empty() {
+            let names = Vec::from_iter(kept.iter().take(NAMED).map(ToString::to_string)).join(", ");
+            let message = format!(
+                "{} resources of the global control plane have no object in this cluster, and stay in force: {names}. Restore the objects, or run \
+                 `ursactl delete --force`",
+                kept.len()
+            );
+            self.events
+                .record(Report::new(Reason::GlobalResourcesKept, Subject::zone(&self.place.zone), message));
+        }
+    }
+
+    /// Lists the global objects of these kinds, with the id of the place in which each kind is stored.
+    async fn list(&self, kinds: BTreeSet<Kind>) -> Result<(Vec<(Kind, DynamicObject)>, BTreeMap<Kind, String>), Failure> {
+        let before = self.ids(&kinds).await?;
+        let mut all = Vec::new();
+        for kind in before.keys().copied() {
+            let api: Api<DynamicObject> = match objects::is_cluster_wide(kind) {
+                true => Api::all_with(self.client.clone(), &objects::api_resource(kind)),
+                false => Api::namespaced_with(self.client.clone(), &self.place.namespace, &objects::api_resource(kind)),
+            };
+            let listed = api
+                .list(&ListParams::default().labels(&format!("{SCOPE}=global")))
+                .await
+                .map_err(unreadable)?;
+            all.extend(listed.items.into_iter().map(|object| (kind, object)));
+        }
+        // Objects that are missing because their CRD or namespace is being deleted must not count as deleted by a user.
+        match self.ids(&kinds).await? == before {
+            true => Ok((all, before)),
+            false => Err(Failure::Outdated),
+        }
+    }
+
+    /// Returns for each kind a hash of the UIDs of its CRD and of the namespace. It leaves a kind out if either is missing or being deleted.
+    async fn ids(&self, kinds: &BTreeSet<Kind>) -> Result<BTreeMap<Kind, String>, Failure> {
+        let mut ids = BTreeMap::new();
+        let Some(namespace) = self.uid("", "Namespace", &self.place.namespace).await? else {
+            return Ok(ids);
+        };
+        for kind in kinds {
+            let crd = self
+                .uid(
+                    "apiextensions.k8s.io",
+                    "CustomResourceDefinition",
+                    &format!("{}.kuma.io", objects::plural(*kind)),
+                )
+                .await?;
+            ids.extend(crd.map(|crd| (*kind, hashed(&namespace, "", &[&crd]).trim_start_matches('-').to_owned())));
+        }
+        Ok(ids)
+    }
+
+    async fn uid(&self, group: &str, kind: &str, name: &str) -> Result<Option<String>, Failure> {
+        let api: Api<DynamicObject> = Api::all_with(
+            self.client.clone(),
+            &ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind)),
+        );
+        let found = api.get_metadata_opt(name).await.map_err(unreadable)?;
+        Ok(found
+            .filter(|found| found.metadata.deletion_timestamp.is_none())
+            .and_then(|found| found.metadata.uid))
+    }
+}
+
+/// Adds to `global` the resources that new objects take over, if a rollout may follow. An object that changes nothing then needs none.
+async fn add_unowned(connection: &mut GlobalConnection<'_>, objects: &Objects, global: &mut Owned) -> Result<(), Failure> {
+    let owned: BTreeSet<ResourceKey> = global.resources.iter().map(|stored| stored.key.clone()).collect();
+    for object in objects
+        .valid
+        .values()
+        .filter(|object| object.rollout.is_some() && !owned.contains(&object.key))
+    {
+        if object.submission.content_hash != Some(object.hash(&global.history)) {
+            global.resources.extend(connection.resource(&object.key).await?);
+        }
+    }
+    Ok(())
+}

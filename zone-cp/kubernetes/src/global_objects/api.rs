@@ -1,0 +1,136 @@
+//! The requests that a zone makes to the REST API of the global control plane.
+
+use hyper::{Method, StatusCode, header::HeaderValue};
+use serde::Deserialize;
+use serde_json::Value;
+use ursa_api::owned::{Owned, OwnedResource};
+use ursa_client::{CONNECT, Connection, PATIENCE, part, request};
+use ursa_model::{ResourceKey, ownership::HEADER};
+use ursa_runtime::{address, error::Chain, text, tls};
+
+use super::plan::Action;
+use crate::config::GlobalApi;
+
+/// Maximum size of the token's file, in bytes.
+const MAX_TOKEN: u64 = 64 * 1024;
+
+/// Why a request failed. The texts are for users.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// The same request may succeed later.
+    Unavailable(String),
+    /// The request, the token or a role must change.
+    Refused(String),
+    /// The path does not exist.
+    NotFound,
+    /// Somebody wrote at the same time. Read again.
+    Outdated,
+}
+
+/// A connection on behalf of one zone's cluster.
+pub(super) struct GlobalConnection<'a> {
+    connection: Connection,
+    address: String,
+    token: String,
+    zone: &'a str,
+}
+
+/// Returns the message of an error response, with its invalid fields.
+fn explanation(status: StatusCode, body: &Value) -> String {
+    let fields = body["invalid_parameters"].as_array().into_iter().flatten();
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let fields: Vec<String> = fields
+        .map(|one| format!("{}: {}", text(&one["field"]), text(&one["reason"])))
+        .collect();
+    let detail = if fields.is_empty() {
+        text(&body["detail"])
+    } else {
+        fields.join("; ")
+    };
+    let remedy = match status {
+        StatusCode::UNAUTHORIZED => ". Give the zone a new token",
+        StatusCode::FORBIDDEN => ". Extend the role of the zone's token",
+        _ => "",
+    };
+    format!("The global control plane answers {status}: {detail}{remedy}")
+}
+
+impl<'a> GlobalConnection<'a> {
+    pub(super) async fn open(config: &GlobalApi, zone: &'a str) -> Result<Self, Failure> {
+        let invalid = |setting: &str, why: String| Failure::Refused(format!("kubernetes.global_api.{setting}: {why}"));
+        let address = address::parse(config.address.trim()).map_err(|why| invalid("address", why.to_string()))?;
+        let token = text::read(&config.token_file, MAX_TOKEN).map_err(|why| why.to_string());
+        let token = token
+            .and_then(|file| text::token(&file).map_err(|why| why.to_string()))
+            .map_err(|why| invalid("token_file", why))?;
+        let tls = tls::read_pem(&config.ca_file).and_then(|pem| tls::client_config(pem.as_bytes(), &["http/1.1"]));
+        let tls = tls.map_err(|why| invalid("ca_file", Chain(&why).to_string()))?;
+        let connection = Connection::open(&address, tls, CONNECT)
+            .await
+            .map_err(|why| Failure::Unavailable(why.to_string()))?;
+        Ok(Self {
+            connection,
+            address,
+            token,
+            zone,
+        })
+    }
+
+    async fn exchange(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
+        let mut request = request(&self.address, &self.token, &method, path, body).map_err(|why| Failure::Refused(why.to_string()))?;
+        request
+            .headers_mut()
+            .extend(HeaderValue::from_str(self.zone).map(|zone| (hyper::header::HeaderName::from_static(HEADER), zone)));
+        let answer = self.connection.exchange(request, PATIENCE).await;
+        let (head, body) = answer.map_err(|why| Failure::Unavailable(why.to_string()))?;
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        match head.status {
+            status if status.is_success() => Ok(body),
+            StatusCode::NOT_FOUND if method == Method::GET => Err(Failure::NotFound),
+            StatusCode::PRECONDITION_FAILED => Err(Failure::Outdated),
+            status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
+                Err(Failure::Refused(explanation(status, &body)))
+            }
+            status => Err(Failure::Unavailable(explanation(status, &body))),
+        }
+    }
+
+    /// Reads the resources and rollouts that the cluster owns.
+    pub(super) async fn owned(&mut self) -> Result<Owned, Failure> {
+        let body = self
+            .exchange(Method::GET, &format!("/zones/{}/_owned", part(self.zone)), None)
+            .await?;
+        Owned::deserialize(body)
+            .map_err(|why| Failure::Unavailable(format!("The answer of the global control plane cannot be read: {why}")))
+    }
+
+    /// Reads a resource of a mesh that the cluster does not own yet.
+    pub(super) async fn resource(&mut self, key: &ResourceKey) -> Result<Option<OwnedResource>, Failure> {
+        let path = format!("/meshes/{}/{}/{}", part(key.mesh()), key.kind().descriptor().path, part(key.name()));
+        match self.exchange(Method::GET, &path, None).await {
+            Err(Failure::NotFound) => Ok(None),
+            body => body.map(|body| {
+                Some(OwnedResource {
+                    key: key.clone(),
+                    labels: Deserialize::deserialize(&body["labels"]).unwrap_or_default(),
+                    spec: body["spec"].clone(),
+                    revision: 0,
+                    warnings: Vec::new(),
+                })
+            }),
+        }
+    }
+
+    /// Carries out an action that was planned against `global`.
+    pub(super) async fn perform(&mut self, action: &Action, global: &Owned) -> Result<(), Failure> {
+        let (path, body) = match action {
+            Action::Abort { mesh, name } => (format!("/meshes/{}/rollouts/{}/_abort", part(mesh), part(name)), None),
+            Action::Change(body) => (
+                format!("/changesets?unchangedSince={}&history={}", global.revision, part(&global.history)),
+                Some(body),
+            ),
+            Action::RollOut { mesh, body, .. } => (format!("/meshes/{}/rollouts", part(mesh)), Some(body)),
+        };
+        self.exchange(Method::POST, &path, body).await.map(drop)
+    }
+}

@@ -1,0 +1,350 @@
+//! Compares the cluster's global objects with the global control plane, and decides the next write and the status of each object. Pure.
+//!
+//! Invariants:
+//! - A resource is deleted only if its object is missing from the same namespace and CRD that once held it.
+//! - Content that was rolled back or overridden is not submitted again until an object changes.
+//! - If a changed object asks for a rollout, all changes of its mesh that a rollout can carry go into that one, deletions too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value, json};
+use ursa_api::owned::{Owned, OwnedResource, OwnedRollout};
+use ursa_model::{
+    Kind, Labels, ResourceKey,
+    kind::rollout::{Phase, can_change},
+    ownership::{self, CLUSTER, CLUSTER_ID},
+};
+
+use super::desired::{Desired, chosen, document};
+use crate::progress::{Progress, Submission};
+
+/// Kinds whose deletion stops all calls of a mesh. A person deletes them at the global control plane.
+const GUARDED: [Kind; 2] = [Kind::Mesh, Kind::MeshIdentity];
+
+/// The reason in the status of an object that waits for an action.
+pub(super) const PENDING: &str = "Pending";
+
+/// The global objects of a cluster.
+#[derive(Default)]
+pub(super) struct Objects {
+    pub(super) valid: BTreeMap<ResourceKey, Desired>,
+    /// Objects that exist but cannot be used. Their resources stay as they are.
+    pub(super) invalid: BTreeSet<ResourceKey>,
+    /// The value of [`CLUSTER_ID`] for each kind. A kind has none while its CRD or the namespace is being deleted.
+    pub(super) ids: BTreeMap<Kind, String>,
+}
+
+/// A write at the global control plane.
+#[derive(Debug, PartialEq)]
+pub(super) enum Action {
+    Abort {
+        mesh: String,
+        name: String,
+    },
+    /// The body of `POST /changesets`.
+    Change(Value),
+    /// Start a rollout with this body.
+    RollOut {
+        mesh: String,
+        name: String,
+        body: Value,
+    },
+}
+
+/// The result of one comparison. After an action, the caller compares again.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) action: Option<Action>,
+    /// The objects that the action submits.
+    pub(super) submitted: BTreeSet<ResourceKey>,
+    /// The status of each valid object, before the action.
+    pub(super) statuses: BTreeMap<ResourceKey, (Progress, Submission)>,
+    /// The resources that stay although their objects are missing.
+    pub(super) kept: Vec<ResourceKey>,
+    /// Whether a rollout of this cluster is running.
+    pub(super) has_rollout: bool,
+}
+
+/// Writes that go to the global control plane together.
+#[derive(Default)]
+struct Batch<'a> {
+    put: Vec<&'a Desired>,
+    delete: Vec<&'a ResourceKey>,
+}
+
+struct Planner<'a> {
+    zone: &'a str,
+    objects: &'a Objects,
+    global: &'a Owned,
+    stored: BTreeMap<&'a ResourceKey, &'a OwnedResource>,
+    plan: Plan,
+    /// Writes that cannot be rolled out, or change no call.
+    direct: Batch<'a>,
+    /// Resources that lose their [`CLUSTER_ID`], so that they are not deleted later.
+    spared: Vec<&'a OwnedResource>,
+    /// The other writes, by mesh.
+    meshes: BTreeMap<&'a str, Batch<'a>>,
+    /// The ended rollouts of which an object has changed since. Their other changes are tried again with it.
+    retried: BTreeSet<&'a str>,
+}
+
+/// Compares `objects` with `global`.
+pub(super) fn plan(zone: &str, objects: &Objects, global: &Owned) -> Plan {
+    let stored: BTreeMap<_, _> = global.resources.iter().map(|stored| (&stored.key, stored)).collect();
+    let is_new = |object: &&Desired| {
+        let differs = stored
+            .get(&object.key)
+            .is_none_or(|stored| object.changes_calls(&stored.labels, &stored.spec));
+        differs && object.submission.content_hash != Some(object.hash(&global.history))
+    };
+    let retried = objects
+        .valid
+        .values()
+        .filter(is_new)
+        .filter_map(|object| object.submission.rollout.as_deref())
+        .collect();
+    let mut planner = Planner {
+        zone,
+        objects,
+        global,
+        stored,
+        plan: Plan::default(),
+        direct: Batch::default(),
+        spared: Vec::new(),
+        meshes: BTreeMap::new(),
+        retried,
+    };
+    for object in objects.valid.values() {
+        let status = planner.object(object);
+        planner.plan.statuses.insert(object.key.clone(), status);
+    }
+    let is_missing = |stored: &&OwnedResource| !objects.valid.contains_key(&stored.key) && !objects.invalid.contains(&stored.key);
+    global
+        .resources
+        .iter()
+        .filter(is_missing)
+        .for_each(|stored| planner.missing(stored));
+    planner.finish()
+}
+
+impl<'a> Planner<'a> {
+    fn active(&self) -> impl Iterator<Item = &'a OwnedRollout> + use<'a> {
+        self.global.rollouts.iter().filter(|rollout| rollout.status.phase.is_active())
+    }
+
+    fn owner_labels(&self, kind: Kind) -> Labels {
+        let id = self.objects.ids.get(&kind).map(|id| (CLUSTER_ID.to_owned(), id.clone()));
+        id.into_iter().chain([(CLUSTER.to_owned(), self.zone.to_owned())]).collect()
+    }
+
+    fn has_owner_labels(&self, stored: &OwnedResource) -> bool {
+        self.owner_labels(stored.key.kind())
+            .iter()
+            .all(|(key, value)| stored.labels.get(key) == Some(value))
+    }
+
+    /// Queues the write that an object needs, and returns its status.
+    fn object(&mut self, object: &'a Desired) -> (Progress, Submission) {
+        let (key, hash) = (&object.key, Some(object.hash(&self.global.history)));
+        let submitted = |rollout: Option<&str>| Submission {
+            content_hash: hash.clone(),
+            rollout: rollout.map(str::to_owned),
+        };
+        let unchanged = |progress| (progress, object.submission.clone());
+        let waiting = || {
+            unchanged(Progress::Reconciling(
+                PENDING,
+                "It is being passed to the global control plane".into(),
+            ))
+        };
+        if let Some(rollout) = self.active().find(|rollout| rollout.change(key).is_some()) {
+            let reason = if rollout.status.phase == Phase::Paused {
+                "RolloutPaused"
+            } else {
+                "RollingOut"
+            };
+            let message = format!(
+                "Rollout {} is in wave {}: {}",
+                rollout.name, rollout.status.wave, rollout.status.message
+            );
+            return match self.is_still_wanted(rollout) {
+                true => (Progress::Reconciling(reason, message), submitted(Some(&rollout.name))),
+                false => waiting(),
+            };
+        }
+        let stored = self.stored.get(key).copied();
+        if let Some(stored) = stored.filter(|stored| object.equals(&stored.labels, &stored.spec)) {
+            if self.has_owner_labels(stored) {
+                return (self.in_zones(stored), submitted(None));
+            }
+            self.direct.put.push(object);
+            return waiting();
+        }
+        let rollout = object.submission.rollout.as_deref();
+        if object.submission.content_hash == hash && !rollout.is_some_and(|name| self.retried.contains(name)) {
+            return unchanged(self.why_not_stored(rollout));
+        }
+        match can_change(key.kind()) && stored.is_none_or(|stored| object.changes_calls(&stored.labels, &stored.spec)) {
+            true => self.meshes.entry(key.mesh()).or_default().put.push(object),
+            false => self.direct.put.push(object),
+        }
+        waiting()
+    }
+
+    /// Explains why the global control plane lacks content that it has accepted.
+    fn why_not_stored(&self, rollout: Option<&str>) -> Progress {
+        let found = self.global.rollouts.iter().find(|known| Some(known.name.as_str()) == rollout);
+        match rollout.filter(|_| found.is_none_or(|found| found.status.phase != Phase::Succeeded)) {
+            Some(name) => {
+                let why = found.map_or("", |found| &found.status.message);
+                Progress::Stalled(
+                    "RolledBack",
+                    format!("Rollout {name} was undone, and is not tried again until the object changes. {why}"),
+                )
+            }
+            None => Progress::Stalled(
+                "Overridden",
+                "Somebody changed or deleted it at the global control plane. That holds until the object changes".into(),
+            ),
+        }
+    }
+
+    /// Says whether the zones have a stored resource.
+    fn in_zones(&self, stored: &OwnedResource) -> Progress {
+        let lacking = self
+            .global
+            .zones
+            .iter()
+            .filter(|zone| zone.stored.is_none_or(|revision| revision < stored.revision));
+        let (pending, unknown): (Vec<_>, Vec<_>) = lacking.partition(|zone| zone.online && zone.reports);
+        let names = |zones: Vec<&ursa_api::applied::ZoneState>| Vec::from_iter(zones.into_iter().map(|zone| zone.name.clone()));
+        if !pending.is_empty() {
+            return Progress::Reconciling(
+                "WaitingForZones",
+                format!("These zones do not have it yet: {}", names(pending).join(", ")),
+            );
+        }
+        Progress::Ready {
+            message: format!(
+                "Revision {} is in {} of {} zones",
+                stored.revision,
+                self.global.zones.len() - unknown.len(),
+                self.global.zones.len()
+            ),
+            warnings: stored.warnings.clone(),
+            missing_in: Some(names(unknown)),
+        }
+    }
+
+    /// Decides about a resource whose object is missing.
+    fn missing(&mut self, stored: &'a OwnedResource) {
+        let (key, kind) = (&stored.key, stored.key.kind());
+        if self.active().any(|rollout| rollout.change(key).is_some()) {
+            return;
+        }
+        if GUARDED.contains(&kind) || !self.objects.ids.contains_key(&kind) || !self.has_owner_labels(stored) {
+            return self.plan.kept.push(key.clone());
+        }
+        let deleted_it = |rollout: &&OwnedRollout| {
+            rollout
+                .change(key)
+                .is_some_and(|change| change.spec.is_none() && change.replaces == Some(stored.revision))
+        };
+        let undone: Vec<&OwnedRollout> = self.global.rollouts.iter().filter(deleted_it).collect();
+        if !undone.is_empty() && !undone.iter().any(|rollout| self.retried.contains(rollout.name.as_str())) {
+            self.spared.push(stored);
+        } else if can_change(kind) {
+            self.meshes.entry(key.mesh()).or_default().delete.push(key);
+        } else {
+            self.direct.delete.push(key);
+        }
+    }
+
+    /// Whether the objects still describe every change of a rollout.
+    fn is_still_wanted(&self, rollout: &OwnedRollout) -> bool {
+        rollout.changes.iter().all(|change| {
+            let key = change.key(&rollout.mesh);
+            match (key.as_ref().and_then(|key| self.objects.valid.get(key)), &change.spec) {
+                (Some(object), Some(spec)) => !object.changes_calls(&change.labels, spec),
+                (None, None) => key.is_some_and(|key| !self.objects.invalid.contains(&key)),
+                _ => false,
+            }
+        })
+    }
+
+    fn body(&self, batch: &Batch<'_>) -> Map<String, Value> {
+        let put = batch.put.iter().map(|object| {
+            let labels = object
+                .labels
+                .clone()
+                .into_iter()
+                .chain(self.owner_labels(object.key.kind()))
+                .collect();
+            document(&object.key, &labels, &object.spec)
+        });
+        let delete = batch
+            .delete
+            .iter()
+            .map(|key| json!({"type": key.kind().name(), "mesh": key.mesh(), "name": key.name()}));
+        Map::from_iter([("put".to_owned(), put.collect()), ("delete".to_owned(), delete.collect())])
+    }
+
+    /// Chooses the action. A rollout comes last, because it may need a Mesh that the changeset creates.
+    fn finish(mut self) -> Plan {
+        self.plan.has_rollout = self.active().next().is_some();
+        if let Some(outdated) = self.active().find(|rollout| !self.is_still_wanted(rollout)) {
+            self.plan.action = Some(Action::Abort {
+                mesh: outdated.mesh.clone(),
+                name: outdated.name.clone(),
+            });
+            return self.plan;
+        }
+        let mut rollout = None;
+        for (mesh, batch) in std::mem::take(&mut self.meshes) {
+            let mut asked = batch.put.iter().filter_map(|object| Some((&object.key, object.rollout.as_ref()?)));
+            let Some((first, settings)) = asked.next() else {
+                self.direct.put.extend(batch.put);
+                self.direct.delete.extend(batch.delete);
+                continue;
+            };
+            match asked.find(|(_, other)| *other != settings) {
+                Some((other, _)) => self.stall(
+                    &batch,
+                    &format!("{first} and {other} changed together, and their rollout annotations differ"),
+                ),
+                None => rollout = rollout.or(Some((mesh, settings, batch))),
+            }
+        }
+        let mut body = self.body(&self.direct);
+        if let Some(Value::Array(put)) = body.get_mut("put") {
+            put.extend(self.spared.iter().map(|stored| {
+                let labels = chosen(&stored.labels)
+                    .into_iter()
+                    .chain([(CLUSTER.to_owned(), self.zone.to_owned())])
+                    .collect();
+                document(&stored.key, &labels, &stored.spec)
+            }));
+        }
+        let keys = |batch: &Batch<'_>| batch.put.iter().map(|object| object.key.clone()).collect();
+        if self.direct.put.len() + self.direct.delete.len() + self.spared.len() > 0 {
+            (self.plan.action, self.plan.submitted) = (Some(Action::Change(body.into())), keys(&self.direct));
+        } else if let Some((mesh, settings, batch)) = rollout {
+            let name = format!("{}{}", ownership::rollout_prefix(self.zone), self.global.revision);
+            let body = self
+                .body(&batch)
+                .into_iter()
+                .chain(settings.clone())
+                .chain([("name".to_owned(), json!(name))]);
+            let (mesh, body) = (mesh.to_owned(), Value::Object(body.collect()));
+            (self.plan.action, self.plan.submitted) = (Some(Action::RollOut { mesh, name, body }), keys(&batch));
+        }
+        self.plan
+    }
+
+    fn stall(&mut self, batch: &Batch<'_>, why: &str) {
+        for object in &batch.put {
+            let stalled = Progress::Stalled("RolloutsDiffer", why.to_owned());
+            self.plan.statuses.insert(object.key.clone(), (stalled, object.submission.clone()));
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The status that says whether a user's object is in effect, in the form that `kubectl wait` and kstatus read. Flux waits by kstatus.
+//!
+//! Ursa's CRDs have no status subresource, because the status of some kinds is a part of the resource. So a write of the status raises the
+//! generation too, and the status names the generation after that write.
+//! Sources: <https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>; Kubernetes, `PrepareForUpdate` in
+//! `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/strategy.go`.
+
+use kube::{
+    Api, Client, Error, ResourceExt,
+    api::{DynamicObject, Patch, PatchParams},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tracing::warn;
+use ursa_model::Kind;
+use ursa_runtime::error::Chain;
+
+use super::{
+    objects,
+    routes::status::{Conditions, now},
+};
+
+/// Maximum length of a condition's message, in characters.
+const MAX_MESSAGE: usize = 4096;
+
+/// How far an object is. The texts are a reason for programs and a message for people.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Progress {
+    Ready {
+        message: String,
+        /// The parts of the object that have no effect.
+        warnings: Vec<String>,
+        /// The zones that are not known to have a global object. `None` for a zone's own object.
+        missing_in: Option<Vec<String>>,
+    },
+    /// It will become ready or stall without help.
+    Reconciling(&'static str, String),
+    /// It needs a person.
+    Stalled(&'static str, String),
+}
+
+/// The fields of the status in which the zone records what it has done with a global object.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Submission {
+    /// The hash of the content that the global control plane last accepted.
+    pub(super) content_hash: Option<String>,
+    /// The rollout that carries that content, until it has succeeded.
+    pub(super) rollout: Option<String>,
+}
+
+impl Submission {
+    pub(super) fn of(object: &DynamicObject) -> Self {
+        Self::deserialize(&object.data["status"]).unwrap_or_default()
+    }
+}
+
+impl Progress {
+    pub(super) fn is_reconciling(&self) -> bool {
+        matches!(self, Self::Reconciling(..))
+    }
+
+    fn conditions(&self, object: &DynamicObject, now: &str) -> Vec<Value> {
+        let before = &object.data["status"]["conditions"];
+        let conditions = Conditions { object, before, now };
+        let stated = |kind, holds, reason, message: &str| {
+            conditions.stated(kind, holds, reason, &String::from_iter(message.chars().take(MAX_MESSAGE)))
+        };
+        match self {
+            Self::Reconciling(reason, message) => vec![
+                stated("Ready", false, reason, message),
+                stated("Reconciling", true, reason, message),
+            ],
+            Self::Stalled(reason, message) => vec![stated("Ready", false, reason, message), stated("Stalled", true, reason, message)],
+            Self::Ready {
+                message,
+                warnings,
+                missing_in,
+            } => {
+                let everywhere = missing_in.as_ref().map(|zones| match zones.is_empty() {
+                    true => stated("InAllZones", true, "Applied", ""),
+                    false => {
+                        let message = format!("These zones are offline, or do not report what they have: {}", zones.join(", "));
+                        stated("InAllZones", false, "ZonesUnknown", &message)
+                    }
+                });
+                let without_effect = (!warnings.is_empty()).then(|| stated("Effective", false, "Warnings", &warnings.join("\n")));
+                [Some(stated("Ready", true, "Applied", message)), everywhere, without_effect]
+                    .into_iter()
+                    .flatten()
+                    .collect()
+            }
+        }
+    }
+
+    /// Returns the merge patch that gives an object this status, or `None` if it has it.
+    fn patch(&self, object: &DynamicObject, submission: &Submission, now: &str) -> Option<Value> {
+        let (before, mut conditions) = (&object.data["status"], self.conditions(object, now));
+        if is_current(object) && before["conditions"].as_array() == Some(&conditions) && Submission::of(object) == *submission {
+            return None;
+        }
+        let next = object.metadata.generation.unwrap_or_default() + 1;
+        conditions
+            .iter_mut()
+            .for_each(|condition| condition["observedGeneration"] = next.into());
+        let mut status = json!(submission);
+        (status["observedGeneration"], status["conditions"]) = (next.into(), conditions.into());
+        Some(json!({"metadata": {"resourceVersion": object.resource_version()}, "status": status}))
+    }
+
+    /// Writes the status if it has changed. Returns `false` if the caller must retry.
+    pub(super) async fn write(&self, client: &Client, kind: Kind, object: &DynamicObject, submission: &Submission) -> bool {
+        let Some(patch) = self.patch(object, submission, &now()) else {
+            return true;
+        };
+        let api: Api<DynamicObject> = match object.namespace() {
+            Some(namespace) => Api::namespaced_with(client.clone(), &namespace, &objects::api_resource(kind)),
+            None => Api::all_with(client.clone(), &objects::api_resource(kind)),
+        };
+        match api.patch(&object.name_any(), &PatchParams::default(), &Patch::Merge(&patch)).await {
+            Ok(_) => true,
+            Err(Error::Api(status)) if status.is_conflict() || status.is_not_found() => false,
+            Err(error) => {
+                warn!(%kind, name = object.name_any(), error = %Chain(&error), "a status could not be written: trying again");
+                false
+            }
+        }
+    }
+}
+
+/// Whether the status is about the object as it is now.
+pub(super) fn is_current(object: &DynamicObject) -> bool {
+    object.data["status"]["observedGeneration"].as_i64() == object.metadata.generation
+}
+
+/// Whether the status is current, and says that the object is ready or has stalled.
+pub(super) fn has_settled(object: &DynamicObject) -> bool {
+    let mut conditions = object.data["status"]["conditions"].as_array().into_iter().flatten();
+    is_current(object) && !conditions.any(|condition| condition["type"] == "Reconciling")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_names_the_generation_that_its_own_write_makes() {
+        let mut object =
+            DynamicObject::new("slow", &objects::api_resource(Kind::MeshTimeout)).data(json!({"status": {"observedGeneration": -1}}));
+        object.metadata.generation = Some(1);
+        let (stalled, none) = (Progress::Stalled("Invalid", "why".into()), Submission::default());
+        assert!(!has_settled(&object));
+        object.data["status"] = stalled.patch(&object, &none, "now").unwrap()["status"].clone();
+        object.metadata.generation = Some(2);
+        assert!(has_settled(&object));
+        assert_eq!(stalled.patch(&object, &none, "later"), None);
+        object.metadata.generation = Some(3);
+        assert_eq!(
+            stalled.patch(&object, &none, "later").unwrap()["status"]["conditions"][1]["lastTransitionTime"],
+            "now"
+        );
+    }
+}
