@@ -101,13 +101,17 @@ check: lint-tools envoy ## first: format, lint and test the crates that have cha
 	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
 	@ENVOY_BIN="$(envoy_bin)" .ci/check
 
-nightly: ## test: the long runs, three hours: chaos, simulation, fuzzing, renewals, test-install
+nightly: ## test: the long runs, four hours: chaos, simulation, fuzzing, renewals, test-install, conformance, demo-kubernetes
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory simulate SEEDS=$(or $(SEEDS),3000)
 	@$(MAKE) --no-print-directory simulate-quiet
 	@$(MAKE) --no-print-directory fuzz DURATION=1h SEED=$(or $(SEED),$(shell date +%s))
 	@$(MAKE) --no-print-directory renewals
 	@$(MAKE) --no-print-directory test-install
+	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
+	@$(MAKE) --no-print-directory test-gateway-api
+	@$(MAKE) --no-print-directory test-gateway-api MESH=1
+	@$(MAKE) --no-print-directory demo-kubernetes CHECK=1
 
 # PARSER=name for one, with INPUT=file for a single input. Without -p: of a single package, cargo would build half of the workspace again.
 fuzz: basics ## fault: fuzz the parsers for a minute; failing inputs are in target/fuzz | DURATION=1h SEED=1 PARSER=name INPUT=file
@@ -216,13 +220,14 @@ clusters: ## demo: start two Kubernetes clusters on this machine, without a cont
 clusters-down: ## demo: stop the clusters of make clusters
 	@$(BED)/down.sh 1 2
 
-test-kubernetes: envoy ## test: test both charts in clusters that it starts and stops | CHECKS="global docs cni zone zones"
+test-kubernetes: envoy ## test: test both charts in clusters that it starts and stops | CHECKS="global docs cni zone zones"; only if named: global-objects canary multi-cluster-services
 	@$(BED)/build.sh
+	@$(if $(filter multi-cluster-services,$(CHECKS)),.ci/prerequisites conformance)
 	$(unless_given)$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin chaos
 	$(unless_given)$(call static_plugin)
 	@$(if $(CHECKS),CHECKS="$(CHECKS)") $(BED)/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-kubernetes
 
-test-gateway-api: envoy ## test: run the conformance suite of the Gateway API in a test cluster | TEST=name runs one test; SIDECARS=1 puts the backends in the mesh
+test-gateway-api: envoy ## test: run the conformance suite of the Gateway API in a test cluster | TEST=name runs one test; SIDECARS=1 puts the backends in the mesh; MESH=1 runs the mesh profiles
 	@$(BED)/build.sh
 	$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress
 	$(call static_plugin)

@@ -278,6 +278,8 @@ metadata: { name: each }
 spec: { clusterIP: None, selector: { app: web }, ports: [{ port: 80, targetPort: http, appProtocol: http }] }
 YAML
 check "a Pod behind a headless Service is called by its address" calls_pod
+check "  and all its Pods by one name" has "HTTP/1.1 200" s exec client -c app -- sh -c "wget -S -O- http://each.$shop.svc.east.mesh.local/ 2>&1"
+check "a policy says that it is in effect" s wait --for=condition=Ready meshtrafficpermission/web --timeout 5s
 s apply -f - >/dev/null <<YAML
 apiVersion: batch/v1
 kind: Job

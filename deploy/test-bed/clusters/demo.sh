@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Shows a mesh over two Kubernetes clusters and a machine: a global control plane, three zones, calls by name in all directions, and what happens to
-# them while control planes are lost and upgraded. Stays up until Ctrl-C.
+# them while control planes are lost and upgraded. Then commits go out in waves, a service fails over, and etcd runs across the zones. Stays up until
+# Ctrl-C.
 #
 #   demo.sh PROGRAMS ENVOY [OUT]        `make demo-kubernetes` calls it
 #
 # In:    PROGRAMS, the folder with the programs of Ursa, echo-workload among them; what build.sh made. CHECK=1: ends by itself.
-#        KUBECONFIGS="one two" takes clusters of yours, and this machine is the third zone: all three reach each other, kubectl, helm and curl are
+#        KUBECONFIGS="one two" takes clusters of yours, and this machine is the third zone: all three reach each other, kubectl, helm, curl and Go are
 #        there, and the clusters have the images IMAGE (localhost/ursa:0.1.0) and SIDECAR (localhost/ursa-proxy:0.1.0), and get SHELL_IMAGE
 #        (busybox:1). VALUES="--set a=b" are for the global. ROUNDS=20 new Pods show how soon they are called.
 # Out:   OUT (target/demo-kubernetes): report.json, logs. Exit 0 if all was as it should be.
@@ -120,6 +121,7 @@ trap 'exit 130' INT TERM
 # --- 1 ------------------------------------------------------------------------------------------------------------------
 
 step "1. Two clusters and a machine, a global control plane of three nodes"
+go_for_tests -C "$HERE/../flux" build -o "$out/flux-apply" .
 [ "$KUBECONFIGS" ] || test_bed
 : "${IMAGE:=localhost/ursa:0.1.0}" "${SIDECAR:=localhost/ursa-proxy:0.1.0}" "${SHELL_IMAGE:=busybox:1}"
 read -ra clusters <<<"$KUBECONFIGS"
@@ -168,10 +170,25 @@ YAML
 
 step "2. Three zones: cluster 1 is kube-1, cluster 2 is kube-2, the machine is vm"
 for name in kube-1 kube-2 vm; do until_ok "the global has made the Secret ursa-join-$name" k get secret "ursa-join-$name"; done
+# The first cluster may change timeouts and faults at the global control plane.
+token_for_git() {
+  local post=(api global -H 'content-type: application/json')
+  "${post[@]}" "https://$address:5682/changesets" -o "$out/log/put" -d '[
+    {"type": "AccessRole", "name": "git", "rules": [{"types": ["MeshTimeout", "MeshFaultInjection"], "access": ["CREATE", "UPDATE", "DELETE"]}]},
+    {"type": "AccessRoleBinding", "name": "git", "subjects": [{"type": "User", "name": "git"}], "roles": ["git"]}]'
+  "${post[@]}" "https://$address:5682/tokens/user" -o "$out/data/git.token" -d '{"name": "git", "groups": [], "validFor": "24h"}'
+  kubectl -n "$zone" create secret generic ursa-global-api --from-literal "address=ursa-global.$NAMESPACE.svc:5682" \
+    --from-file "ca.crt=$out/data/global.crt" --from-file "token=$out/data/git.token" >/dev/null
+}
 install_zone() {
   on "$1" kubectl create namespace "$zone" >/dev/null
   k get secret "ursa-join-kube-$1" -o yaml | sed "s/namespace: .*/namespace: $zone/" | on "$1" kubectl apply -f - >/dev/null
-  zone "$1" install
+  if [ "$1" = 1 ]; then
+    token_for_git
+    zone 1 install --set globalObjects.existingSecret=ursa-global-api
+  else
+    zone "$1" install
+  fi
 }
 since=$(now) jobs=()
 for n in 1 2; do install_zone $n & jobs+=($!); done
@@ -229,6 +246,13 @@ for n in 1 2; do
   web kube-$n | on $n kubectl -n "$shop" apply -f - >/dev/null
 done
 for n in 1 2; do until_ok "the Pods of web in kube-$n are ready, with their sidecars" on $n kubectl -n "$shop" rollout status deployment/web --timeout 5s; done
+
+# workload NAME READINESS_PORT LABELS INBOUNDS: one more sidecar on the machine, which only takes calls.
+workload() {
+  echo "{type: Dataplane, mesh: default, name: $1, labels: {kuma.io/workload: $1, $3}, networking: {address: $ip, inbound: [$4]}}" >"$out/data/$1.yaml"
+  proxy "$1" '{}' dataplane --dataplane-file "$out/data/$1.yaml" --readiness-port "$2"
+  until_ok "the machine's workload $1 has a sidecar" "${machine[@]}" curl -sSf "http://127.0.0.1:$2/ready"
+}
 
 # --- 3 ------------------------------------------------------------------------------------------------------------------
 
@@ -302,21 +326,26 @@ done
 
 # --- 4 ------------------------------------------------------------------------------------------------------------------
 
-callers=()
 # constant_calls FROM TO TO
 constant_calls() {
   local urls=("$(url "$1" "$2")" "$(url "$1" "$3")")
   case $1 in
-    vm) "${machine[@]}" sh -c "$calls" sh "curl -sSf -m 20" "$out/data/stop" "${urls[@]}" ;;
-    *) on "${1#kube-}" kubectl -n "$shop" exec deploy/web -c app -- sh -c "$calls" sh "busybox timeout 20 wget -q -O-" /tmp/stop "${urls[@]}" ;;
+    vm) "${machine[@]}" sh -c "$calls" sh "curl -sSf -m 20" "$out/data/$stop" "${urls[@]}" ;;
+    *) on "${1#kube-}" kubectl -n "$shop" exec deploy/web -c app -- sh -c "$calls" sh "busybox timeout 20 wget -q -O-" "/tmp/$stop" "${urls[@]}" ;;
   esac >"$out/log/calls-$1" 2>&1 &
   callers+=($!)
 }
+start_calls() {
+  callers=() stop=stop-$(now)
+  constant_calls kube-1 kube-2 vm
+  constant_calls kube-2 kube-1 vm
+  constant_calls vm kube-1 kube-2
+}
 stop_calls() {
   local n pod
-  touch "$out/data/stop"
+  touch "$out/data/$stop"
   for n in 1 2; do
-    for pod in $(on $n kubectl -n "$shop" get pods -l app=web -o name); do on $n kubectl -n "$shop" exec "$pod" -c app -- sh -c ': >/tmp/stop'; done
+    for pod in $(on $n kubectl -n "$shop" get pods -l app=web -o name); do on $n kubectl -n "$shop" exec "$pod" -c app -- sh -c ": >/tmp/$stop"; done
   done
   wait "${callers[@]}"
 }
@@ -326,9 +355,7 @@ active() { on 1 kubectl -n "$zone" get lease ursa-zone-cp -o 'jsonpath={.spec.ho
 stands_in() { local now; now=$(active) && [ "$now" ] && [ "$now" != "$1" ]; }
 
 step "4. Control planes are lost and upgraded, under constant calls in all directions"
-constant_calls kube-1 kube-2 vm
-constant_calls kube-2 kube-1 vm
-constant_calls vm kube-1 kube-2
+start_calls
 before=$(uid ursa-global-0)
 k delete pod ursa-global-0 --grace-period 0 --force >/dev/null 2>&1
 until_ok "a Pod of the global is killed: it is back" is_back ursa-global-0 "$before"
@@ -348,7 +375,12 @@ for from in "${zones[@]}"; do
   check "no call from $from fails" "$lost of $(sed -n 's/^calls: //p' "$out/log/calls-$from")" [ "$lost" = 0 ]
 done
 
-# --- 5 ------------------------------------------------------------------------------------------------------------------
+# --- 5 to 7 -------------------------------------------------------------------------------------------------------------
+
+source "$HERE/demo/git.sh"
+source "$HERE/demo/fail-over.sh"
+# The image of etcd is made for the test clusters.
+[ "${machine[0]}" != ip ] || source "$HERE/demo/etcd.sh"
 
 report demo-kubernetes
 reported=1

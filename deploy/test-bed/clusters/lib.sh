@@ -59,3 +59,6 @@ node_pid() {
   tr '\0' ' ' 2>/dev/null <"/proc/$outer/cmdline" | grep -q "node.sh $N" || return 1
   pgrep -P "$outer" || return 1
 }
+
+# How the Go programs of the tests are built. The same flags everywhere let them share Go's cache.
+go_for_tests() { CGO_ENABLED=0 GOFLAGS="-buildvcs=false -mod=readonly -trimpath -gcflags=all=-dwarf=false -ldflags=-s" go "$@"; }

@@ -5,7 +5,7 @@
 #   test.sh PROGRAMS ENVOY [OUT]        `make test-kubernetes` calls it
 #
 # In:    PROGRAMS, the folder with the programs of Ursa, chaos among them; what build.sh made. CHECKS="zone zones" leaves out the others.
-#        The check cert-manager runs only if CHECKS names it.
+#        The checks cert-manager, global-objects, canary and multi-cluster-services run only if CHECKS names them.
 # Out:   a line for each check; last line `N passed, N failed`. Exit 0 if nothing failed.
 # Note:  clusters that ran before go on, the others are taken down again. KEEP=1 leaves them, and what was installed.
 set -euo pipefail
@@ -54,8 +54,12 @@ docs() { "$HERE/in.sh" 2 "$charts/check-docs.sh" "$out/docs"; }
 zone() { STOP_API="pkill -STOP -f kube-apiserver" START_API="pkill -CONT -f kube-apiserver" "$HERE/in.sh" 1 "$charts/check-zone.sh" "$out/zone"; }
 cni() { KILL_AGENT="pkill -KILL -f ^dataplane.cni-agent" KILL_PODS="pkill -KILL -x pause|dataplane|zone-cp" "$HERE/in.sh" 1 "$charts/check-cni.sh" "$out/cni"; }
 cert-manager() { "$HERE/in.sh" 1 "$charts/check-cert-manager.sh" "$out/cert-manager"; }
-# The last one need not clean up in clusters that end with it.
-zones() { KEEP=${KEEP:-$([ ${#started[@]} != 2 ] || echo 1)} KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig" "$HERE/in.sh" lan "$charts/check-zones.sh" "$out/zones"; }
+# in_both SCRIPT OUT: a check of two clusters. It need not clean up in clusters that end with it; the next check does so first.
+in_both() { KEEP=${KEEP:-$([ ${#started[@]} != 2 ] || echo 1)} KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig" "$HERE/in.sh" lan "$@"; }
+zones() { in_both "$charts/check-zones.sh" "$out/zones"; }
+global-objects() { in_both "$charts/check-global-objects.sh" "$out/global-objects"; }
+canary() { in_both "$charts/check-canary.sh" "$out/canary"; }
+multi-cluster-services() { in_both "$HERE/../multi-cluster-services/check.sh" "$out/multi-cluster-services"; }
 # run CHECK: keeps its output. If it ends before it has counted, this is a failure.
 run() {
   local begun=$SECONDS
@@ -74,6 +78,6 @@ chosen() {
 chosen global docs &
 chosen zone cni cert-manager &
 wait
-chosen zones &
+chosen zones global-objects canary multi-cluster-services &
 wait
 tail -qn 1 "$out"/*.log | awk '{ passed += $1; failed += $3 } END { printf "\n%d passed, %d failed\n", passed, failed; exit passed == 0 || failed > 0 }'

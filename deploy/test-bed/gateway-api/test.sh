@@ -3,7 +3,7 @@
 #
 #   test.sh PROGRAMS ENVOY OUT [FLAG...]        `make test-gateway-api` calls it; flags are the suite's, such as --run-test=HTTPRouteMatching
 #
-# In:    as for ../clusters/test.sh. SIDECARS=1 gives the suite's backends sidecars, with mutual TLS.
+# In:    as for ../clusters/test.sh. SIDECARS=1 gives the suite's backends sidecars, with mutual TLS. MESH=1 runs the mesh profiles instead of the gateway's.
 # Out:   OUT/report.yaml and OUT/suite.log; last line `N passed, N failed`. The suite runs the tests of the features that the GatewayClass lists.
 # Note:  it starts the cluster empty. KEEP=1 leaves it running.
 set -euo pipefail
@@ -19,24 +19,31 @@ cluster 1
 node() { "$HERE/in.sh" 1 "$@"; }
 
 echo "Building the suite. The first time this takes about 4 minutes on two cores."
-export CGO_ENABLED=0 GOFLAGS="-buildvcs=false -mod=readonly -trimpath -gcflags=all=-dwarf=false -ldflags=-s"
 mkdir -p "$out"/{echo,coredns}
 cp "$BIN/coredns" "$out/coredns/"
-go -C "$here" test -c -o "$out/suite" .
-go -C "$here" build -o "$out/echo/echo-basic" sigs.k8s.io/gateway-api-conformance-images/echo-basic
-module() { go -C "$here" list -m -f "{{.$1}}" "$2"; }
+go_for_tests -C "$here" test -c -o "$out/suite" .
+go_for_tests -C "$here" build -o "$out/echo/echo-basic" sigs.k8s.io/gateway-api-conformance-images/echo-basic
+if [ "${MESH:-}" ]; then
+  # The suite's image echo-advanced is Istio's test application.
+  mkdir -p "$out/echo-advanced/usr/bin"
+  go_for_tests -C "$here/echo" build -o "$out/echo-advanced/usr/bin/" tool
+  openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=echo -out "$out/echo-advanced/cert.crt" -keyout "$out/echo-advanced/cert.key" 2>/dev/null
+fi
+module() { go_for_tests -C "$here" list -m -f "{{.$1}}" "$2"; }
 
 [ "${KEEP:-}" ] || trap '"$HERE/down.sh" 1' EXIT
 "$HERE/up.sh" 1 &
 PREFIX=localhost/ TAG=test "$deploy/images/build.sh" "$programs" "$out/images" "$envoy"
 "$deploy/images/image.py" "$out/images/echo.tar" localhost/echo-basic:1 "$out/echo" 65532 /echo-basic
 ENTRYPOINT=1 "$deploy/images/image.py" "$out/images/coredns.tar" localhost/coredns:entrypoint "$out/coredns" 0 /coredns
+[ ! "${MESH:-}" ] || ENTRYPOINT=1 "$deploy/images/image.py" "$out/images/echo-advanced.tar" localhost/echo-advanced:1 "$out/echo-advanced" 0 /usr/bin/server
 wait $!
 node sh -c 'for image in "$0"/*.tar; do ctr images import "$image" >/dev/null || exit; done' "$out/images"
 # No registry can be reached, so the images here get the names that the suite asks for.
-grep -rhoE 'image: +[^ ]+' "$(module Dir sigs.k8s.io/gateway-api/conformance)"/{base,tests} | awk '{ print $2 }' | sort -u | while read -r name; do
+grep -rhoE 'image: +[^ ]+' "$(module Dir sigs.k8s.io/gateway-api/conformance)"/{base,mesh,tests} | awk '{ print $2 }' | sort -u | while read -r name; do
   case $name in
     *echo-basic*) node ctr images tag localhost/echo-basic:1 "$name" ;;
+    *echo-advanced*) [ ! "${MESH:-}" ] || node ctr images tag localhost/echo-advanced:1 "$name" ;;
     *coredns*) node ctr images tag localhost/coredns:entrypoint "$name" ;;
   esac >/dev/null </dev/null
 done
@@ -53,8 +60,16 @@ if [ "${SIDECARS:-}" ]; then
   set -- --namespace-labels=kuma.io/sidecar-injection=enabled "$@"
 fi
 
+profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS
+if [ "${MESH:-}" ]; then
+  profiles=MESH-HTTP,MESH-GRPC
+  features=(Mesh{,ClusterIPMatching,ConsumerRoute} GRPCRoute HTTPRoute{,ParentRefPort,ResponseHeaderModification} HTTPRoute30{3,7,8}RedirectStatusCode
+    MeshHTTPRoute{RewritePath,SchemeRedirect,RedirectPort,RedirectPath,QueryParamMatching,NamedRouteRule})
+  set -- --namespace-labels=kuma.io/sidecar-injection=enabled "--supported-features=$(IFS=, && echo "${features[*]}")" "$@"
+fi
+
 node "$out/suite" -test.v -test.timeout 60m --gateway-class=ursa --cleanup-base-resources=false \
-  --conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS --report-output="$out/report.yaml" \
+  --conformance-profiles=$profiles --report-output="$out/report.yaml" \
   --organization=ursa --project=ursa --url=https://ursa.example --version=unreleased --contact=none "$@" >"$out/suite.log" 2>&1 && status=0 || status=1
 node kubectl -n ursa-system logs deployment/east-zone-cp >"$out/zone-cp.log" || true
 awk -v status=$status '/^    --- PASS/ { passed++ } /^    --- FAIL/ { failed++; print "FAILED  " $3 }
