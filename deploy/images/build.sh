@@ -11,7 +11,7 @@
 #        cluster would look for them on Docker Hub, so the default is localhost/. An image runs on machines with this one's
 #        architecture, and holds no shell: glibc, and what the programs need of it.
 #        For a release, SYSTEM is the folder of ../release/system.sh: nothing is taken from this machine then. ARCH=arm64 and
-#        STRIP=aarch64-linux-gnu-strip are for cross-built programs.
+#        STRIP=aarch64-linux-gnu-strip are for cross-built programs. LICENCES names a file with the licences of the libraries too.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -66,6 +66,7 @@ image() {
   chmod 1777 "$root/tmp"
   echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
   take "$authorities" /etc/ssl/certs/ca-certificates.crt 644
+  take "${LICENCES:-$here/../../LICENSE}" /usr/share/doc/ursa/copyright 644
   # It tells scanners whose packages these are.
   [ -z "${SYSTEM:-}" ] || take "$SYSTEM/base-files/usr/lib/os-release" /etc/os-release 644
   for program in "$@"; do

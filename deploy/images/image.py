@@ -4,7 +4,7 @@
   image.py OUT.tar NAME:TAG FOLDER UID [COMMAND [ARGUMENT...]]
 
 Writes an OCI image layout with one layer, which `ctr images import`, `kind load image-archive`, `k3d image import`,
-`skopeo copy oci-archive:` and `docker load` (25 or newer) read. The same folder gives the same bytes. All files belong to root;
+`skopeo copy oci-archive:` and `docker load` read. The same folder gives the same bytes. All files belong to root;
 the processes run as UID. The image has no entrypoint, only this command, which `kubectl` and the charts replace.
 With ENTRYPOINT=1 the command is the entrypoint, for manifests that give only arguments. ARCH=arm64 names another architecture than this one.
 Source: https://github.com/opencontainers/image-spec (image-layout.md, config.md)
@@ -67,6 +67,9 @@ def main(out, name, folder, user, *command):
         # containerd takes the name from the first, others from the second.
         entry["annotations"] = {"io.containerd.image.name": name, "org.opencontainers.image.ref.name": name.rpartition(":")[2]}
         put("index.json", json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode())
+        # Docker's classic image store reads only this file. Source: Moby, daemon/internal/image/tarexport/load.go
+        paths = ["blobs/" + part["digest"].replace(":", "/") for part in (manifest["config"], packed)]
+        put("manifest.json", json.dumps([{"Config": paths[0], "RepoTags": [name], "Layers": paths[1:]}]).encode())
         put("oci-layout", b'{"imageLayoutVersion":"1.0.0"}')
     os.replace(out + ".new", out)
 

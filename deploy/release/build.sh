@@ -69,12 +69,16 @@ for arch in $ARCHES; do
   built=$target/$machine-unknown-linux-gnu/$PROFILE suffix=${version}_linux_$arch
   echo "== $arch: programs"
   compile "$machine"
+  export LICENCES=$work/licences-$arch
+  deploy/release/licences.py "$machine-unknown-linux-gnu" >"$LICENCES"
   # The demo finds its files where they are in the repository, so the commands of the manual work here too.
   folder=$work/ursa-programs_$suffix
   mkdir -p "$folder/bin"
   for program in "${PROGRAMS[@]}"; do "$STRIP" --strip-debug -o "$folder/bin/$program" "$built/$program"; done
   cp "$SYSTEM/envoy" "$folder/bin/"
   cp deploy/release/demo.sh "$folder/"
+  cp "$LICENCES" "$folder/LICENCES.txt"
+  cp "$LICENCES" "$files/ursa-licences_$suffix.txt"
   git archive HEAD LICENSE README.md SECURITY.md docs deploy/demo deploy/monitoring deploy/kubernetes/shop.yaml | tar -x -C "$folder"
   pack "ursa-programs_$suffix" "ursa-programs_$suffix.tar.gz"
   cp "$folder/bin/ursactl" "$files/ursactl_$suffix"
@@ -86,7 +90,7 @@ for arch in $ARCHES; do
   echo "== $arch: images"
   deploy/images/build.sh "$built" "$work/images" "$SYSTEM/envoy" >/dev/null
   for image in ursa ursa-proxy; do mv "$work/images/$image.tar" "$files/$image-image_$suffix.tar"; done
-  deploy/release/sbom.py "$machine-unknown-linux-gnu" "$files"/*-image_"$suffix".tar >"$files/ursa-sbom_$suffix.cdx.json"
+  deploy/release/sbom.py "$machine-unknown-linux-gnu" "$SYSTEM/envoy" "$files"/*-image_"$suffix".tar >"$files/ursa-sbom_$suffix.cdx.json"
 done
 
 echo "== charts"

@@ -34,6 +34,8 @@ for program in ursactl global-cp zone-cp zone-ingress dataplane; do
   "${STRIP:-strip}" --strip-debug "$work/programs/$program"
 done
 cp "$envoy" "$work/programs/envoy"
+# A release sets LICENCES to a file that also has the licences of the libraries.
+cp "${LICENCES:-$here/../../LICENSE}" "$work/copyright"
 for program in "$work"/programs/*; do
   needed=$(grep -aoE 'GLIBC_2\.[0-9]+' "$program" | sort -uV | tail -1)
   [ "$(printf '%s\n' "GLIBC_$GLIBC" "$needed" | sort -V | tail -1)" = "GLIBC_$GLIBC" ] ||

@@ -37,6 +37,8 @@ contents:
   - { src: programs/zone-ingress, dst: /usr/lib/ursa/bin/zone-ingress, file_info: { mode: 0755 } }
   - { src: programs/dataplane, dst: /usr/lib/ursa/bin/dataplane, file_info: { mode: 0755 } }
   - { src: programs/envoy, dst: /usr/lib/ursa/bin/envoy, file_info: { mode: 0755 } }
+  - { dst: /usr/share/doc/ursa, type: dir, file_info: { mode: 0755 } }
+  - { src: copyright, dst: /usr/share/doc/ursa/copyright, file_info: { mode: 0644 } }
   - { src: units/sysusers.conf, dst: /usr/lib/sysusers.d/ursa.conf, file_info: { mode: 0644 } }
   - { src: units/ursa-global-cp.service, dst: /usr/lib/systemd/system/ursa-global-cp.service, file_info: { mode: 0644 } }
   - { src: units/ursa-zone-cp.service, dst: /usr/lib/systemd/system/ursa-zone-cp.service, file_info: { mode: 0644 } }
