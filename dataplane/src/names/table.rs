@@ -77,9 +77,9 @@ impl Table {
                 continue;
             };
             name.set_fqdn(true);
-            // The parents of a name exist too, without addresses.
+            // The parents of a name exist too, without addresses. A partial table cannot tell: a parent may be the name of a whole Service.
             let mut above = name.base_name();
-            while ZONE.zone_of(&above) {
+            while !names.partial && ZONE.zone_of(&above) {
                 table.names.entry(above.clone()).or_default();
                 above = above.base_name();
             }

@@ -226,3 +226,16 @@ fn damaged_queries_do_no_harm() {
         }
     }
 }
+
+#[test]
+fn a_partial_table_asks_the_zone_for_the_parent_of_a_name() {
+    let table = Table::new(&Names {
+        partial: true,
+        ..names(&[("etcd-0.etcd.svc.mesh.local", &["241.0.0.1"])])
+    });
+    let asked = query("etcd.svc.mesh.local.", RecordType::A).to_vec().unwrap();
+    assert_eq!(
+        answer(Some(&table), &asked, Transport::Udp),
+        Reply::LookUp("etcd.svc.mesh.local".into())
+    );
+}
