@@ -32,7 +32,7 @@ fn options() -> serde_saphyr::Options {
 /// A message that says what is wrong, and where.
 pub fn from_yaml(text: &str) -> Result<Value, String> {
     let value = serde_saphyr::from_str_with_options::<Option<Value>>(text, options()).map_err(|error| reason(text, &error))?;
-    checked(value.unwrap_or_default())
+    checked(value.unwrap_or_default()).and_then(|value| without_pasted_marks(text, value))
 }
 
 /// Parses any number of YAML documents, separated by `---` lines. Empty documents are left out.
@@ -41,7 +41,34 @@ pub fn from_yaml(text: &str) -> Result<Value, String> {
 /// A message that says what is wrong with one of the documents, and where.
 pub fn all_from_yaml(text: &str) -> Result<Vec<Value>, String> {
     let values = serde_saphyr::from_multiple_with_options::<Value>(text, options()).map_err(|error| reason(text, &error))?;
-    values.into_iter().map(checked).collect()
+    values
+        .into_iter()
+        .map(|value| without_pasted_marks(text, checked(value)?))
+        .collect()
+}
+
+/// Refuses a document that is one string only because a no-break space follows its key.
+fn without_pasted_marks(text: &str, value: Value) -> Result<Value, String> {
+    match value.is_string().then(|| pasted_mark(text)).flatten() {
+        Some(why) => Err(why),
+        None => Ok(value),
+    }
+}
+
+/// Names the first mark that comes with a copy from a web page or a chat: a Markdown fence, or a no-break space where YAML needs a space.
+fn pasted_mark(text: &str) -> Option<String> {
+    text.lines().zip(1..).find_map(|(line, number)| {
+        let rest = line.trim_start_matches([' ', '-']);
+        let after_key = rest.split_once(':').is_some_and(|(_, value)| value.starts_with('\u{a0}'));
+        if line.starts_with("```") {
+            Some(format!(
+                "line {number} is a fence of Markdown: remove the lines that begin with ```"
+            ))
+        } else {
+            (after_key || rest.starts_with('\u{a0}'))
+                .then(|| format!("line {number} has a no-break space (U+00A0): replace it with a space"))
+        }
+    })
 }
 
 /// Checks the depth of the parsed value, because aliases can nest deeper than the text does.
@@ -76,7 +103,7 @@ fn reason(text: &str, error: &Error) -> String {
         return what;
     };
     let line = usize::try_from(at.line()).unwrap_or(usize::MAX);
-    if let Some(reason) = unfilled(text, line) {
+    if let Some(reason) = unfilled(text, line).or_else(|| pasted_mark(text)) {
         return reason;
     }
     // `[::]` without quotes begins a list in YAML.
@@ -179,5 +206,22 @@ fn syntax(kind: &ErrorKind) -> &'static str {
         K::CommentNotSeparated | K::CommentInterceptedScalar => "a comment is not allowed here",
         K::MultipleDocumentsUnsupported => SEVERAL,
         _ => UNKNOWN,
+    }
+}
+
+#[cfg(test)]
+mod pasted {
+    #[test]
+    fn a_fence_or_a_no_break_space_is_named() {
+        for (text, says) in [
+            ("```yaml\ntype: Mesh\n```\n", "line 1 is a fence of Markdown"),
+            ("type: Mesh\nname:\u{a0}default\nlabels: {}\n", "line 2 has a no-break space"),
+            ("type:\u{a0}Mesh\n", "line 1 has a no-break space"),
+        ] {
+            for why in [super::from_yaml(text).unwrap_err(), super::all_from_yaml(text).unwrap_err()] {
+                assert!(why.starts_with(says), "{why}");
+            }
+        }
+        assert!(super::from_yaml("note: a:\u{a0}b\n").is_ok());
     }
 }
