@@ -13,9 +13,12 @@ pub struct Invite {
     /// The mesh
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     pub mesh: String,
-    /// How long the token is valid, at most 720h
+    /// How long the token is valid, at most 720h, or 8760h for several machines
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub valid_for: String,
+    /// How many machines may join with the token, such as those of an autoscaling group
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    pub machines: u32,
 }
 
 /// `ursactl vm invite`
@@ -29,11 +32,21 @@ pub(crate) fn invite(arguments: &Invite) -> Result<()> {
     // Ask the control plane, because local files do not list nodes that joined later.
     record.members = zone.nodes()?;
     let addresses: Vec<String> = record.hosts().iter().map(|host| format!("https://{host}:5682")).collect();
-    let made = zone.invite(&arguments.mesh, &arguments.name, &addresses, &arguments.valid_for)?;
+    let made = zone.invite(
+        &arguments.mesh,
+        &arguments.name,
+        &addresses,
+        &arguments.valid_for,
+        arguments.machines,
+    )?;
     let text = |field: &str| made.get(field).and_then(serde_json::Value::as_str).unwrap_or_default();
     println!("{}", text("token"));
+    let (who, which) = match arguments.machines {
+        1 => ("One machine".to_owned(), "that machine"),
+        many => (format!("{many} machines"), "each"),
+    };
     eprintln!(
-        "One machine can join with this token, until {}. On that machine, in the unpacked bundle, with the token in a file:\n  sudo ./install.sh --token-file FILE --port PORT",
+        "{who} can join with this token, until {}. On {which}, in the unpacked bundle, with the token in a file:\n  sudo ./install.sh --token-file FILE --port PORT",
         text("expires")
     );
     Ok(())

@@ -147,8 +147,12 @@ impl Local {
     }
 
     /// Issues an enrolment token for a workload's machine. `addresses` are the URLs at which it reaches the zone.
-    pub(crate) fn invite(&mut self, mesh: &str, workload: &str, addresses: &[String], valid_for: &str) -> Result<Value> {
-        let invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for});
+    pub(crate) fn invite(&mut self, mesh: &str, workload: &str, addresses: &[String], valid_for: &str, machines: u32) -> Result<Value> {
+        let mut invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for});
+        // An older control plane refuses this field.
+        if machines != 1 {
+            invited["machines"] = machines.into();
+        }
         let answer = self
             .0
             .call(Method::POST, "/enrolments", Some(&invited))

@@ -89,7 +89,7 @@ check "and is reached through it" "called by 127.0.0.6.*exit 0" comes through_si
 on "$zone" nft delete table inet filter
 
 serve "$other" 9000
-on "$zone" ursactl vm invite db 2>/dev/null | give "$other"
+on "$zone" ursactl vm invite db --machines 2 2>/dev/null | give "$other"
 check "a service on another machine joins by an invitation, once apt is free" "Waiting until another.*db is in the mesh default.*exit 0" \
   beside_apt "$other" /var/cache/apt/archives/lock install "$other" --port 9000 --protocol http
 check "and is reached through its sidecar" "called by 127.0.0.6.*exit 0" comes through_sidecar "$other" 9000

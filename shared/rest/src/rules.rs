@@ -298,7 +298,8 @@ pub(crate) fn check_owned(site: &Site, stored: &Resource) -> Violations {
     match (site, stored.origin()) {
         (Site::Global, Some(Origin::Zone)) => found.add(label_field(labels::ORIGIN), "the origin label must be set to 'global'"),
         (Site::Zone { federated: true, .. }, origin) => {
-            let ours = if is_spec_kind(stored.kind()) {
+            // An Enrolment has no origin label, and never leaves its control plane.
+            let ours = if is_spec_kind(stored.kind()) && stored.kind() != Kind::Enrolment {
                 origin == Some(Origin::Zone)
             } else {
                 origin != Some(Origin::Global)

@@ -1,4 +1,4 @@
-//! Enrolment: admits one machine, once. The machine exchanges the enrolment token for the credential of a zone or a workload.
+//! Enrolment: admits one machine, or a limited number of machines of one workload. A machine exchanges the enrolment token for the credential of a zone or a workload.
 //!
 //! Only a digest of the token's secret is stored. The kind is specific to Ursa and is not synced.
 
@@ -29,7 +29,13 @@ pub struct Enrolment {
     /// The machine that used it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<Used>,
+    /// The number of machines that may join, if it is more than one. Each gets an Enrolment of its own, whose `used` names it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machines: Option<u32>,
 }
+
+/// Maximum number of machines that join with one token.
+pub const MAX_MACHINES: u32 = 10_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

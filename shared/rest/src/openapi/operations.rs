@@ -116,7 +116,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "post",
         "/enrolments",
         ACCESS,
-        "Create an enrolment token for one machine",
+        "Create an enrolment token for one machine, or for several of a workload",
         || json!({"name": "east", "validFor": "1h", "replace": false, "addresses": ["https://global.example.com:5682"]}),
     ),
     send(

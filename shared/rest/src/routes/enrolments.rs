@@ -1,4 +1,4 @@
-//! Enrols machines. A user who may generate zone or dataplane tokens creates an enrolment token. One machine can exchange it for its credential.
+//! Enrols machines. A user who may generate zone or dataplane tokens creates an enrolment token. One machine, or each machine of a [`fleet`], exchanges it for its credential.
 //!
 //! A global control plane enrols zones; a zone control plane enrols workloads. The token contains what the machine needs to find and verify the
 //! control plane: its addresses, and the CA of its certificate.
@@ -14,7 +14,7 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp, Violations,
     kind::{
         access_role::{Access, Action, token_tags},
-        enrolment::{Enrolment, Purpose, Used},
+        enrolment::{Enrolment, MAX_MACHINES, Purpose, Used},
         zone_insight::ZoneInsight,
     },
     name,
@@ -35,11 +35,15 @@ use crate::{
     write::{Write, WriteId, commit_with, now_ns, rejected},
 };
 
+mod fleet;
+
 const CREATE: &str = "Could not make an enrolment";
 const ACCESS: &str = "make an enrolment";
 const HOUR: Duration = Duration::from_secs(3600);
 /// Maximum lifetime of a token. A machine image may be started days after it was built.
 const LONGEST: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Maximum lifetime of a fleet's token, which stays in the launch template of an autoscaling group.
+const LONGEST_OF_FLEET: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long an expired enrolment is kept, in milliseconds. After that, creating any enrolment removes it.
 const KEPT: u64 = 7 * 24 * 3600 * 1000;
 /// Maximum number of expired enrolments removed by one write.
@@ -93,6 +97,8 @@ struct EnrolmentRequest {
     /// URLs of this control plane.
     addresses: Vec<String>,
     replace: bool,
+    /// `None` for one machine.
+    machines: Option<u32>,
 }
 
 impl EnrolmentRequest {
@@ -101,6 +107,7 @@ impl EnrolmentRequest {
         let mut fields = Fields::read(call, body).await?;
         let (kind, name, mesh) = (fields.text("kind"), fields.text("name"), fields.text("mesh"));
         let (valid_for, replace, addresses) = (fields.text("validFor"), fields.flag("replace"), fields.texts("addresses"));
+        let machines = fields.number("machines").filter(|machines| *machines != 1);
         fields.end()?;
         let purpose = if call.api().site.is_global() {
             Purpose::Zone
@@ -130,8 +137,14 @@ impl EnrolmentRequest {
         }
         let mesh = mesh_of(call, purpose, &mesh, &mut found);
         let life = life(&valid_for, Some(HOUR), &mut found);
-        if life > LONGEST {
-            found.add("validFor", "must be at most 720h");
+        match machines {
+            None if life > LONGEST => found.add("validFor", "must be at most 720h"),
+            Some(_) if purpose == Purpose::Zone => found.add("machines", "is only for workloads: a zone's further machines join as nodes"),
+            Some(count) if !(1..=MAX_MACHINES).contains(&count) => {
+                found.add("machines", format!("must be in the range [1, {MAX_MACHINES}]"))
+            }
+            Some(_) if life > LONGEST_OF_FLEET => found.add("validFor", "must be at most 8760h"),
+            _ => {}
         }
         let addresses = addresses_of(call, addresses, &mut found);
         refuse(found)?;
@@ -142,6 +155,7 @@ impl EnrolmentRequest {
             life,
             addresses,
             replace,
+            machines,
         })
     }
 }
@@ -188,14 +202,20 @@ fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
         stored.is_ok_and(|stored| stored.has_ended(Timestamp(now.0.saturating_sub(KEPT))))
     };
     let all = call.catalog.list(Kind::Enrolment);
-    let old = all.iter().filter(is_over).take(MAX_REMOVED).map(|resource| Op::Delete {
-        key: resource.key.clone(),
-        expect: Expect::Any,
-    });
+    // The records of a fleet's machines are deleted with their owner.
+    let old = all
+        .iter()
+        .filter(|resource| resource.owner.is_none())
+        .filter(is_over)
+        .take(MAX_REMOVED)
+        .map(|resource| Op::Delete {
+            key: resource.key.clone(),
+            expect: Expect::Any,
+        });
     old.collect()
 }
 
-/// `POST /enrolments`: a token for one machine.
+/// `POST /enrolments`: makes a token.
 pub(super) async fn post(call: Call, body: Body) -> Answer {
     call.require_role(ACCESS)?;
     let entrance = entrance(&call)?;
@@ -206,6 +226,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         life,
         addresses,
         replace,
+        machines,
     } = EnrolmentRequest::read(&call, body).await?;
     // 244 random bits.
     let secret = format!("{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple());
@@ -228,6 +249,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         addresses,
         replace,
         used: None,
+        machines,
     };
     let key = ResourceKey::new(Kind::Enrolment, "", &id).map_err(|_| Error::internal(CREATE))?;
     let mut ops = vec![put(key.clone(), Labels::new(), &enrolment, Expect::Absent)?];
@@ -292,6 +314,7 @@ pub(super) async fn redeem(call: Call, body: Body) -> Answer {
             "a zone {name} is online already; to put this machine in its place, have a token made with \"replace\": true"
         )));
     }
+    let places = fleet::free_places(&call, &stored, &enrolment, &installation)?;
     let mesh = enrolment.mesh.clone().unwrap_or_default();
     let issued = match enrolment.purpose {
         Purpose::Zone => {
@@ -330,6 +353,9 @@ pub(super) async fn redeem(call: Call, body: Body) -> Answer {
         }),
         ..enrolment
     };
+    if used.machines.is_some() {
+        return fleet::admit(&call, &stored.key, &places, used, &answer).await;
+    }
     // The version check lets only one of two concurrent machines succeed.
     let op = put(stored.key.clone(), stored.labels.clone(), &used, Expect::Version(stored.version))?;
     let write = write(stored.key.to_string(), vec![op], WriteId::of(&call, installation.as_bytes())?);

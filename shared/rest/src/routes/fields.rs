@@ -49,6 +49,14 @@ impl Fields {
         }
     }
 
+    pub(super) fn number(&mut self, field: &'static str) -> Option<u32> {
+        let number = self.take(field)?.as_u64().and_then(|number| u32::try_from(number).ok());
+        if number.is_none() {
+            self.found.add(field, "must be a whole number");
+        }
+        number
+    }
+
     /// False when it is absent.
     pub(super) fn flag(&mut self, field: &'static str) -> bool {
         match self.take(field) {

@@ -1,4 +1,4 @@
-//! Tokens that let one machine in, once.
+//! Tokens that let one machine in, or a fleet of machines.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ursa_state::observed::Observation;
@@ -113,4 +113,35 @@ async fn what_cannot_be_is_refused() {
     redeem(&server, &other, "vm-1").await.is(403);
     other["id"] = json!("unknown");
     redeem(&server, &other, "vm-1").await.is(403);
+}
+
+#[tokio::test]
+async fn a_fleet_joins_at_once_up_to_its_limit() {
+    let server = Server::zone().await;
+    let asked = |machines: u32| json!({"name": "web", "machines": machines, "validFor": "2000h", "addresses": ["https://10.0.0.1:5682"]});
+    for machines in [0, 1, 10_001] {
+        server.post("/enrolments", asked(machines)).await.is(400);
+    }
+    let token = token(&server, asked(20)).await;
+    let machines: Vec<String> = (0..25).map(|n| format!("vm-{n}")).collect();
+    let answers = futures::future::join_all(machines.iter().map(|machine| redeem(&server, &token, machine))).await;
+    let (admitted, refused): (Vec<_>, Vec<_>) = machines.iter().zip(answers).partition(|(_, got)| got.json()["token"].is_string());
+    assert_eq!((admitted.len(), refused.len()), (20, 5));
+    redeem(&server, &token, admitted[0].0).await.is(200);
+    assert!(
+        redeem(&server, &token, refused[0].0)
+            .await
+            .is(403)
+            .text()
+            .contains("20 machines have joined")
+    );
+
+    let listed = async || server.admin_get("/enrolments").await.is(200).json()["total"].clone();
+    assert_eq!(listed().await, 21);
+    let id = token["id"].as_str().unwrap();
+    let record = json!({"id": format!("{id}-1"), "secret": token["secret"]});
+    redeem(&server, &record, admitted[0].0).await.is(403);
+    server.delete(&format!("/enrolments/{id}")).await.is(200);
+    assert_eq!(listed().await, 0);
+    redeem(&server, &token, admitted[0].0).await.is(403);
 }
