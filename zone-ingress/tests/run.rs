@@ -38,7 +38,7 @@ async fn without_a_token_it_says_how_to_make_one() {
     ];
     let mut program = Program::start(BINARY, dir.path(), &arguments, &[]);
     assert_eq!(program.ended().await.code(), Some(1));
-    let command = "kumactl generate dataplane-token --mesh default --name zone-ingress --workload zone-ingress \
+    let command = "ursactl token dataplane --mesh default --name zone-ingress --workload zone-ingress \
                    --tag kuma.io/listener-zoneingress=enabled";
     assert!(program.output().contains(command), "{}", program.output());
 }

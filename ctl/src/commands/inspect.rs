@@ -206,6 +206,9 @@ fn permissions(rules: &Value) -> Vec<[String; 4]> {
         for rule in items(inbound, "/rules") {
             let by = by(items(rule, "/origin"));
             for conf in items(rule, "/conf") {
+                if conf.get("externalAuth").is_some() {
+                    found.push([port.clone(), "everybody".to_owned(), "checked by a service".to_owned(), by.clone()]);
+                }
                 for (field, how) in [
                     ("deny", "denied"),
                     ("allow", "allowed"),
@@ -221,8 +224,17 @@ fn permissions(rules: &Value) -> Vec<[String; 4]> {
     found
 }
 
+/// Formats an entry of a permission: its callers, and its requests if it names some.
+fn caller(entry: &Value) -> String {
+    let access = serde_json::from_value::<ursa_model::kind::mesh_traffic_permission::Access>(entry.clone());
+    match access.ok().filter(|access| access.names_requests()) {
+        Some(access) => format!("{}: {}", identity(&serde_json::json!(access.caller())), access.requests()),
+        None => identity(entry),
+    }
+}
+
 /// Formats a caller match as `spiffe://…`, with a trailing star for a prefix match.
-fn caller(matching: &Value) -> String {
+fn identity(matching: &Value) -> String {
     let id = &matching["spiffeID"];
     match (text(id, "/type"), text(id, "/value")) {
         (_, "") if matching.as_object().is_some_and(serde_json::Map::is_empty) => "everybody".to_owned(),

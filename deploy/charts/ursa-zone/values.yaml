@@ -26,9 +26,10 @@ dataPlane:
 # The CNI plugin redirects Pods instead of an init container, so that they need no NET_ADMIN: docs/guides/run-pods-without-net-admin.md.
 cni:
   enabled: false
-  platform: ""                  # gke, k3s or openshift: sets the next three values for that platform
+  platform: ""                  # gke, k3s, k3d, minikube or openshift: sets the next four values for that platform
   # binDir: /opt/cni/bin        # the nodes' folder of CNI plugins
   # netDir: /etc/cni/net.d      # the nodes' folder of network configurations
+  # netnsDir: /var/run/netns    # the nodes' folder of network namespaces
   # chained: true               # false: no file of the nodes changes, and a Pod is redirected when its sidecar starts
   confName: ""                  # the file in netDir that gets the plugin; by default the first one
   namespace: kube-system        # where the agents run; it must allow the Pod security level `privileged`

@@ -169,7 +169,29 @@ const OF_TIMES: &[&str] = &[
 ];
 
 /// Further commands with an argument.
-const OTHERS: &[&str] = &["ENVIRONMENT", "QUERY_PARAM", "FILTER_STATE", "UPSTREAM_FILTER_STATE"];
+const OTHERS: &[&str] = &[
+    "ENVIRONMENT",
+    "QUERY_PARAM",
+    "FILTER_STATE",
+    "UPSTREAM_FILTER_STATE",
+    "COMMON_DURATION",
+    "CEL",
+];
+
+/// The points in time between which `COMMON_DURATION` measures.
+const TIME_POINTS: &[&str] = &[
+    "DS_RX_BEG",
+    "DS_RX_END",
+    "US_CX_BEG",
+    "US_CX_END",
+    "US_HS_END",
+    "US_TX_BEG",
+    "US_TX_END",
+    "US_RX_BEG",
+    "US_RX_END",
+    "DS_TX_BEG",
+    "DS_TX_END",
+];
 
 /// Maximum length of a command's argument. Without a limit, a text with many opening parentheses would take quadratic time.
 const MAX_ARGUMENT: usize = 1_024;
@@ -281,10 +303,54 @@ impl<'a> Command<'a> {
                 let field = |form: &str| form.strip_prefix("FIELD:").is_some_and(word);
                 length && word(key) && (matches!(form, "PLAIN" | "TYPED") || field(form))
             }
+            Some(span) if self.name == "COMMON_DURATION" => {
+                let parts: Vec<&str> = span.split(':').collect();
+                let are_points = |points: [&str; 2]| points.iter().all(|point| TIME_POINTS.contains(point));
+                self.length.is_none() && matches!(parts[..], [from, to] | [from, to, "ms" | "us" | "ns"] if are_points([from, to]))
+            }
+            Some(expression) if self.name == "CEL" => length && is_attribute(expression),
             Some(_) => false,
         }
     }
 }
+
+/// Whether a CEL expression only reads an attribute, as `request.method` and `request.headers['x-id']` do. Ursa has no parser for other
+/// expressions, and Envoy refuses a whole listener over one that it cannot parse.
+fn is_attribute(expression: &str) -> bool {
+    let (path, key) = match expression.split_once("['") {
+        Some((path, rest)) => (path, rest.strip_suffix("']")),
+        None => (expression, Some("")),
+    };
+    let is_name =
+        |name: &str| name.starts_with(|c: char| c.is_ascii_lowercase()) && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_');
+    let is_key = |key: &str| key.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.:".contains(&c));
+    path.split('.').all(|name| is_name(name) && !RESERVED_IN_CEL.contains(&name)) && key.is_some_and(is_key)
+}
+
+/// Words that cannot be a name in CEL. Source: the CEL specification, "Syntax".
+const RESERVED_IN_CEL: &[&str] = &[
+    "as",
+    "break",
+    "const",
+    "continue",
+    "else",
+    "false",
+    "for",
+    "function",
+    "if",
+    "import",
+    "in",
+    "let",
+    "loop",
+    "namespace",
+    "null",
+    "package",
+    "return",
+    "true",
+    "var",
+    "void",
+    "while",
+];
 
 /// Letters of `strftime` whose text stays in one line. Envoy sets no locale, so that names of months and days are English.
 const TIME_LETTERS: &str = "aAbBcCdDeFgGhHIjklmMpPrRsSTuUVwWxXyYzZ%";
@@ -318,6 +384,9 @@ pub fn refusal(command: &str) -> String {
         return format!(
             "{command} has a time format that Envoy does not take: it knows the letters of strftime, as in %START_TIME(%d/%b/%Y:%H:%M:%S %z)%"
         );
+    }
+    if name == "CEL" {
+        return format!("{command} must read one attribute, as %CEL(request.method)% and %CEL(request.headers['x-id'])% do");
     }
     let with_argument = [OF_HEADERS, OF_NAMES, OTHERS].iter().any(|names| names.contains(&name));
     if with_argument || PLAIN.contains(&name) {

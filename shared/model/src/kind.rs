@@ -20,6 +20,7 @@ pub mod config;
 pub mod dataplane;
 pub mod dataplane_insight;
 pub mod enrolment;
+pub mod external_auth;
 pub mod function;
 pub mod hostname_generator;
 pub mod mesh;

@@ -23,6 +23,7 @@ pub mod on_demand;
 pub mod ownership;
 pub mod re2;
 pub mod read;
+pub mod request_rules;
 pub mod resource;
 pub mod role;
 mod schema;

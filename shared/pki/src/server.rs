@@ -4,7 +4,11 @@
 use std::fmt;
 
 use rcgen::PublicKeyData;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use time::OffsetDateTime;
+use x509_parser::{
+    extensions::GeneralName,
+    prelude::{FromDer, X509Certificate},
+};
 
 use crate::{ca::key_pair, text};
 
@@ -14,7 +18,12 @@ pub struct ServerCertificate {
     /// The key's certificate, then the others as they were given.
     pub chain_pem: String,
     pub key_pem: String,
+    /// When the key's certificate expires.
+    pub not_after: OffsetDateTime,
 }
+
+/// The extension by which a certificate demands a stapled OCSP answer (RFC 7633).
+const MUST_STAPLE: &str = "1.3.6.1.5.5.7.1.24";
 
 impl fmt::Debug for ServerCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -35,17 +44,30 @@ impl ServerCertificate {
             chain.push((section.contents(), parsed));
         }
         if chain.is_empty() {
-            return Err("there is no certificate in it (PEM, with -----BEGIN CERTIFICATE-----)".into());
+            let is_pkcs7 = sections.iter().any(|section| section.tag() == "PKCS7");
+            return Err(other_format(pem, is_pkcs7).into());
         }
         let key = key_pair(pem).map_err(|why| format!("its key cannot be used: {why}"))?;
         if key.is_compatible(&rcgen::PKCS_ED25519) {
             return Err("its key is Ed25519, which Envoy does not take: use RSA or ECDSA".into());
         }
         let is_own = |(_, parsed): &(_, X509Certificate<'_>)| *parsed.public_key().subject_public_key.data == *key.der_bytes();
-        let own = chain.remove(chain.iter().position(is_own).ok_or("no certificate in it belongs to its key")?);
+        // A renewal that keeps the key may be appended to the old certificate.
+        let (own, chain): (Vec<_>, Vec<_>) = chain.into_iter().partition(is_own);
+        let own = own.into_iter().max_by_key(|(_, parsed)| parsed.validity().not_after);
+        let own = own.ok_or("no certificate in it belongs to its key")?;
         check_names(&own.1)?;
+        if own
+            .1
+            .extensions()
+            .iter()
+            .any(|extension| extension.oid.to_id_string() == MUST_STAPLE)
+        {
+            return Err("its certificate demands OCSP stapling, which the gateway does not do: order one without must-staple".into());
+        }
         let key = sections.iter().filter(|section| text::is_private_key(section.tag())).take(1);
         Ok(Self {
+            not_after: own.1.validity().not_after.to_datetime(),
             chain_pem: [own]
                 .iter()
                 .chain(&chain)
@@ -54,14 +76,59 @@ impl ServerCertificate {
             key_pem: key.map(|section| text::encode(section.tag(), section.contents())).collect(),
         })
     }
+
+    /// The time of expiry as text for messages.
+    pub fn end(&self) -> String {
+        text::moment(&self.not_after)
+    }
+}
+
+/// The DNS names of all certificates in a text, in lower case. It reads no key, so it is fast.
+pub fn host_names(pem: &[u8]) -> Vec<String> {
+    let mut found = Vec::new();
+    for section in text::sections(pem)
+        .iter()
+        .flatten()
+        .filter(|section| section.tag() == text::CERTIFICATE)
+    {
+        let Ok((_, certificate)) = X509Certificate::from_der(section.contents()) else {
+            continue;
+        };
+        let names = certificate.subject_alternative_name().ok().flatten();
+        found.extend(
+            names
+                .iter()
+                .flat_map(|names| &names.value.general_names)
+                .filter_map(|name| match name {
+                    GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+                    _ => None,
+                }),
+        );
+    }
+    found
+}
+
+/// Names the format of a file without a PEM certificate, and the command that converts it.
+fn other_format(file: &[u8], is_pkcs7: bool) -> &'static str {
+    // The content of the outer ASN.1 sequence, after a length of 0 to 3 bytes.
+    let content = match file {
+        [0x30, length @ 0x80..=0x83, rest @ ..] => rest.get(usize::from(length - 0x80)..),
+        _ => None,
+    };
+    match content {
+        _ if is_pkcs7 => "it is PKCS#7: `openssl pkcs7 -print_certs -in FILE` writes its certificates as PEM; add the key",
+        Some([0x02, 1, 3, ..]) => "it is PFX (PKCS#12): `openssl pkcs12 -nodes -in FILE` writes it as PEM",
+        Some([0x06, ..]) => "it is PKCS#7: `openssl pkcs7 -inform DER -print_certs -in FILE` writes its certificates as PEM; add the key",
+        Some([0x30, ..]) => "it is DER: `openssl x509 -inform DER -in FILE` writes the certificate as PEM; add the key",
+        _ => "there is no certificate in it (PEM, with -----BEGIN CERTIFICATE-----)",
+    }
 }
 
 /// A CA without a host name is refused, so that nobody gets the key of a mesh's CA by naming its Secret at a gateway.
 fn check_names(certificate: &X509Certificate<'_>) -> Result<(), String> {
-    use x509_parser::extensions::GeneralName::{DNSName, IPAddress};
     let names = certificate.subject_alternative_name().ok().flatten();
     let mut names = names.iter().flat_map(|names| &names.value.general_names);
-    let has_host = names.any(|name| matches!(name, DNSName(_) | IPAddress(_)));
+    let has_host = names.any(|name| matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_)));
     let has_common_name = certificate.subject().iter_common_name().next().is_some();
     match has_host || (has_common_name && !certificate.is_ca()) {
         true => Ok(()),
@@ -89,6 +156,39 @@ mod tests {
         assert_eq!((&clean.chain_pem, &clean.key_pem), (&format!("{own}{above}"), &key));
         let untidy = format!("\u{feff}Bag Attributes\n{key}{above}{own}").replace('\n', "\r\n");
         assert_eq!(ServerCertificate::parse(untidy.as_bytes()), Ok(clean));
+    }
+
+    #[test]
+    fn the_latest_certificate_of_the_key_is_served() {
+        let key = KeyPair::generate().unwrap();
+        let until = |year| {
+            let mut params = CertificateParams::new(["Shop.test".to_owned()]).unwrap();
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            params.self_signed(&key).unwrap().pem()
+        };
+        let (old, new) = (until(2020), until(2040));
+        let read = ServerCertificate::parse(format!("{old}{new}{}", key.serialize_pem()).as_bytes()).unwrap();
+        assert_eq!((&read.chain_pem, read.end().as_str()), (&new, "2040-01-01 00:00 UTC"));
+        assert_eq!(host_names(new.as_bytes()), ["shop.test"]);
+    }
+
+    #[test]
+    fn other_formats_and_must_staple_are_named() {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(["shop.test".to_owned()]).unwrap();
+        let staple = rcgen::CustomExtension::from_oid_content(&[1, 3, 6, 1, 5, 5, 7, 1, 24], vec![0x30, 3, 2, 1, 5]);
+        params.custom_extensions.push(staple);
+        let certificate = params.self_signed(&key).unwrap();
+        for (file, says) in [
+            ((certificate.pem() + &key.serialize_pem()).into_bytes(), "without must-staple"),
+            (certificate.der().to_vec(), "openssl x509 -inform DER"),
+            (vec![0x30, 0x82, 9, 9, 2, 1, 3, 0x30], "openssl pkcs12"),
+            (vec![0x30, 0x80, 6, 9], "openssl pkcs7 -inform DER"),
+            (text::encode("PKCS7", b"x").into_bytes(), "openssl pkcs7 -print_certs"),
+        ] {
+            let why = ServerCertificate::parse(&file).unwrap_err();
+            assert!(why.contains(says), "{why}");
+        }
     }
 
     #[test]

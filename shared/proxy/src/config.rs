@@ -333,7 +333,7 @@ mod tests {
             text.contains(&format!("token file {}: there is nothing in it", token.display())),
             "{text}"
         );
-        assert!(text.contains("kumactl generate dataplane-token"), "{text}");
+        assert!(text.contains("ursactl token dataplane"), "{text}");
         std::fs::write(&token, format!("\u{feff}{TOKEN}\r\n")).unwrap();
         let loaded = config.load_files().unwrap();
         assert_eq!(loaded.token.map(|token| token.expose().clone()), Some(TOKEN.to_owned()));

@@ -38,7 +38,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<(String, bool), String> {
             Ok((token, is_bare))
         }
         Err(reason @ (NotToken::Empty | NotToken::Other | NotToken::NoJwt)) => {
-            Err(format!("{reason}; `kumactl generate dataplane-token` makes one"))
+            Err(format!("{reason}; `ursactl token dataplane` makes one"))
         }
         Err(reason) => Err(reason.to_string()),
     }

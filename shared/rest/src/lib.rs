@@ -34,6 +34,7 @@ mod error;
 mod feed;
 mod follow;
 mod gate;
+mod gateway_certificates;
 mod gui;
 mod insight;
 mod kubernetes;

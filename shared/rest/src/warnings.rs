@@ -11,16 +11,19 @@ use ursa_model::{
     kind::{
         common::{TargetRef, selected},
         dataplane::Dataplane,
+        mesh::{OUTBOUND, is_closed},
         mesh_service::MeshService,
+        zone_insight::ZoneInsight,
     },
     read::Written,
+    request_rules::{self, Fallback},
     sni::sni,
     validate::Violation,
 };
 use ursa_pki::token::{Family, stored::Purpose};
 use ursa_state::Catalog;
 
-use crate::{error::MAX_VIOLATIONS, rules::token_family};
+use crate::{error::MAX_VIOLATIONS, gateway_certificates, rules::token_family};
 
 mod backends;
 
@@ -31,10 +34,52 @@ pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
         Kind::Secret | Kind::GlobalSecret => about_secret(resource).into_iter().collect(),
         Kind::Dataplane => about_dataplane(resource),
         Kind::MeshHTTPRoute => backends::about(resource, catalog),
+        Kind::MeshTrafficPermission => backends::about_permission(resource, catalog),
+        Kind::Mesh => about_mesh(resource, catalog).into_iter().collect(),
+        Kind::MeshGateway => gateway_certificates::warnings(resource, catalog),
         _ => Vec::new(),
     };
     found.extend(about_destinations(resource, catalog));
+    found.extend(about_older_zones(resource, catalog));
     found
+}
+
+/// Names the zones that get a stricter form of a policy, because they cannot decide about single requests.
+fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
+    let effect = match resource.kind() {
+        _ if resource.zone().is_some() => return None,
+        Kind::MeshTrafficPermission => {
+            "an entry with a path or method allows nothing and denies all, externalAuth denies everybody, and neither protects a gateway or a proxy without an identity"
+        }
+        Kind::MeshHTTPRoute => "a rule with ExternalAuth answers 500",
+        _ => return None,
+    };
+    if request_rules::fallback(resource.kind(), &resource.spec.value()) == Fallback::Unchanged {
+        return None;
+    }
+    let zones = older_zones(catalog)?;
+    Some(format!(
+        "these zones cannot decide about single requests until they are upgraded: {zones}. There, {effect}"
+    ))
+}
+
+/// Names the zones in which a closed Mesh stays open.
+fn about_mesh(mesh: &Resource, catalog: &Catalog) -> Option<String> {
+    let zones = is_closed(&mesh.labels).then(|| older_zones(catalog))??;
+    Some(format!(
+        "these zones ignore the label {OUTBOUND}, and keep their own defaults: {zones}"
+    ))
+}
+
+/// Lists the zones that run Kuma, or an Ursa that lacks request rules and closed meshes. `None` if there are none.
+fn older_zones(catalog: &Catalog) -> Option<String> {
+    let is_older = |insight: &ZoneInsight| !insight.subscriptions.is_empty() && !insight.ursa_request_rules;
+    let insights = catalog.list_in(Kind::ZoneInsight, "");
+    let older = insights
+        .iter()
+        .filter(|zone| zone.spec::<ZoneInsight>().is_ok_and(|insight| is_older(&insight)));
+    let zones: Vec<&str> = older.map(|zone| zone.name()).collect();
+    (!zones.is_empty()).then(|| zones.join(", "))
 }
 
 /// Warns about each destination of a policy that does not exist, so that its configuration has no effect.

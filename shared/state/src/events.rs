@@ -78,6 +78,8 @@ reasons! {
     CertificateNotIssued: Warning,
     /// The certificate of a connected proxy has expired.
     CertificateExpired: Warning,
+    /// A certificate of a gateway expires within 14 days, or has expired.
+    CertificateExpiring: Warning,
     /// A CA has passed half of its life.
     CaAging: Warning,
     /// A CA rotation has taken a step.

@@ -11,8 +11,9 @@ use ursa_state::events::{Event, Reason, Report, Severity, Subject};
 pub const MAX_REPORTS: usize = 100;
 
 /// The reasons that zones report: as warnings, except the end of an alarm. The global detects by itself when a proxy connects or rejects its configuration.
-pub const REPORTED_REASONS: [Reason; 20] = [
+pub const REPORTED_REASONS: [Reason; 21] = [
     Reason::CaAging,
+    Reason::CertificateExpiring,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
     Reason::ProxyRefused,

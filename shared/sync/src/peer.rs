@@ -108,8 +108,10 @@ impl Features {
     pub const ROLLOUT_SHARES: Self = Self(1 << 7);
     /// Reads routes whose target is a MeshGateway.
     pub const GATEWAY_ROUTES: Self = Self(1 << 8);
+    /// Enforces permissions for single requests, and external authorization: [`ursa_model::request_rules`].
+    pub const REQUEST_RULES: Self = Self(1 << 9);
 
-    const NAMES: [(Self, &'static str); 9] = [
+    const NAMES: [(Self, &'static str); 10] = [
         (Self::HASH_SUFFIX, "hash-suffix"),
         (Self::HG_MZ_SELECTOR, "hg-mz-selector"),
         (Self::PRODUCER_POLICY_FLOW, "producer-policy-flow"),
@@ -119,13 +121,15 @@ impl Features {
         (Self::PROGRESS, "ursa-progress"),
         (Self::ROLLOUT_SHARES, "ursa-rollout-shares"),
         (Self::GATEWAY_ROUTES, "ursa-gateway-routes"),
+        (Self::REQUEST_RULES, "ursa-request-rules"),
     ];
 
     /// What our own node metadata announces, zone and global alike.
     pub const OURS_IN_NODE: Self =
         Self(Self::HASH_SUFFIX.0 | Self::HG_MZ_SELECTOR.0 | Self::PRODUCER_POLICY_FLOW.0 | Self::ZONE_TOKEN.0 | Self::PROGRESS.0)
             .with(Self::ROLLOUT_SHARES)
-            .with(Self::GATEWAY_ROUTES);
+            .with(Self::GATEWAY_ROUTES)
+            .with(Self::REQUEST_RULES);
     /// What our zone's gRPC metadata announces.
     pub const OURS_IN_METADATA: Self = Self(Self::ZONE_PING_HEALTH.0 | Self::HASH_SUFFIX.0 | Self::PROGRESS.0);
 
@@ -157,15 +161,16 @@ impl Features {
     }
 }
 
-/// Decides in which form resources are written for a zone. Which resources a zone may see is decided elsewhere. Ursa zones read the same form as Kuma
-/// 3.
+/// Decides in which form resources are written for a zone. Which resources a zone may see is decided elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ReleaseLine {
     /// Kuma 2: needs `meshServices.mode: Exclusive` in every Mesh (`api/mesh/v1alpha1/mesh.proto` of its 2.x releases); without it no MeshIdentity is
     /// initialised.
     V2,
-    /// Kuma 3 and Ursa.
+    /// Kuma 3, and Ursa without [`Features::REQUEST_RULES`].
     V3,
+    /// Gets every resource as it is stored.
+    Ursa,
 }
 
 /// What a peer announced in the node of its first request.
@@ -233,6 +238,8 @@ impl Peer {
         let major_2 = self.version[0].strip_prefix('v').unwrap_or(&self.version[0]).starts_with("2.");
         if major_2 || self.features.contains(Features::OPTIONAL_TOP_LEVEL_TARGET_REF) {
             ReleaseLine::V2
+        } else if self.features.contains(Features::REQUEST_RULES) {
+            ReleaseLine::Ursa
         } else {
             ReleaseLine::V3
         }
@@ -332,7 +339,7 @@ mod tests {
             (peer.version[0].as_str(), peer.config.as_str(), peer.instance.as_str()),
             ("0.1.0", "{}", "east-1")
         );
-        assert_eq!(peer.line(), ReleaseLine::V3);
+        assert_eq!(peer.line(), ReleaseLine::Ursa);
         assert_eq!(Peer::of(Some(&me.bare_node())), Peer::default());
         assert_eq!(Peer::of(None), Peer::default());
     }

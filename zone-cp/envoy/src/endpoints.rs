@@ -329,7 +329,8 @@ fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
     }
 }
 
-fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
+/// Whether an inbound takes the calls to a port with this target.
+pub(super) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
     match target {
         TargetPort::Number(port) => inbound.port == *port,
         TargetPort::Name(name) => !name.is_empty() && inbound.name == *name,

@@ -97,7 +97,7 @@ pub(super) fn authenticate(
             else {
                 return Err("its Secret has no client for Azure".into());
             };
-            let server = TokenServer::connect(builder, &format!("https://{}/{tenant}/oauth2/v2.0/token", login.authority()))?;
+            let server = TokenServer::connect(builder, &format!("https://{}/{tenant}/oauth2/v2.0/token", login.authority()), None)?;
             builder.plan.secrets.insert(secret.clone(), Secret::Text(client_secret));
             let client = Client {
                 server,

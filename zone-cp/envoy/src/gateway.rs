@@ -58,10 +58,13 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         builder.plan.warn(format!("its gateway does not listen: {why}"));
         return;
     };
-    let ip = match own {
-        IpAddr::V4(_) if gateway.spec.all_addresses => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) if gateway.spec.all_addresses => Ipv6Addr::UNSPECIFIED.into(),
-        own => own,
+    // A listener for each family: Envoy cannot add an address to a running listener.
+    let (ipv4, ipv6) = (Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into());
+    let addresses = match own {
+        _ if !gateway.spec.all_addresses => vec![("", own)],
+        IpAddr::V4(_) if builder.has_ipv6 => vec![("", ipv4), ("_ipv6", ipv6)],
+        IpAddr::V4(_) => vec![("", ipv4)],
+        IpAddr::V6(_) => vec![("", ipv6), ("_ipv4", ipv4)],
     };
     let mut ports: BTreeMap<u16, Vec<&ModelListener>> = BTreeMap::new();
     for listener in &gateway.spec.listeners {
@@ -80,7 +83,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
                 number,
                 listeners,
             },
-            ip,
+            &addresses,
         );
     }
     let clusters = std::mem::take(&mut builder.eds_clusters);
@@ -93,7 +96,8 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     );
 }
 
-fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_>, ip: IpAddr) {
+/// Adds the listeners of one port. Each of `addresses` comes with the suffix of its listener's name.
+fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_>, addresses: &[(&str, IpAddr)]) {
     let name = names::gateway(port.number);
     let is_plain = port.listeners.iter().any(|listener| listener.protocol == Protocol::Http);
     let (mut chains, mut of_quic) = (Vec::new(), Vec::new());
@@ -122,26 +126,31 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
     for chains in [&mut chains, &mut of_quic] {
         builder.count_calls(ursa_traffic::outcome::ABSENT, chains);
     }
-    let listener = Listener {
-        socket: Socket { ip, port: port.number },
-        source: Source::OwnSocket,
-        direction: Direction::Inbound,
-        tls_inspector: !is_plain,
-        crosses_zones: false,
-        first_bytes: None,
-        pipe: None,
-        public: Some(if has_header { Transport::ProxyProtocol } else { Transport::Tcp }),
-        chains,
-        tags: phase::shown(&builder.dataplane.resource),
-    };
-    let quic = (!of_quic.is_empty()).then(|| Listener {
-        tls_inspector: false,
-        public: Some(Transport::Quic),
-        chains: of_quic,
-        ..listener.clone()
-    });
-    if builder.listen(&name, listener) {
-        builder.plan.listeners.extend(quic.map(|quic| (format!("{name}_http3"), quic)));
+    for &(suffix, ip) in addresses {
+        let listener = Listener {
+            socket: Socket { ip, port: port.number },
+            source: Source::OwnSocket,
+            direction: Direction::Inbound,
+            tls_inspector: !is_plain,
+            crosses_zones: false,
+            first_bytes: None,
+            pipe: None,
+            public: Some(if has_header { Transport::ProxyProtocol } else { Transport::Tcp }),
+            chains: chains.clone(),
+            tags: phase::shown(&builder.dataplane.resource),
+        };
+        let quic = (!of_quic.is_empty()).then(|| Listener {
+            tls_inspector: false,
+            public: Some(Transport::Quic),
+            chains: of_quic.clone(),
+            ..listener.clone()
+        });
+        if builder.listen(&format!("{name}{suffix}"), listener) {
+            builder
+                .plan
+                .listeners
+                .extend(quic.map(|quic| (format!("{name}{suffix}_http3"), quic)));
+        }
     }
 }
 
@@ -193,6 +202,11 @@ fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listen
     let (mut names, mut problems) = (Vec::new(), Vec::new());
     for secret in listener.secrets() {
         check_token(builder, gateway)?;
+        if let Some(why) = builder.mesh.gateway_secrets.refused_renewal(secret) {
+            builder
+                .plan
+                .warn(format!("listener {} keeps its earlier certificate: {why}", listener.name));
+        }
         match builder.mesh.gateway_secrets.certificate(secret) {
             Ok(certificate) => {
                 let (chain_pem, key_pem) = (certificate.chain_pem.clone(), certificate.key_pem.clone());

@@ -15,7 +15,9 @@ use ursa_policy::{Matched, Parsed, callers};
 use ursa_zone_world::phase;
 
 use super::{
-    Builder, CONNECT_TIMEOUT, endpoints, names,
+    Builder, CONNECT_TIMEOUT,
+    authorization::{self, Entrance},
+    endpoints, names,
     plan::{
         Cluster, Listener, RouteConfig, Socket, Target,
         cluster::{Leg, Members, UpstreamHttp},
@@ -77,6 +79,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     made.cluster.leg = HttpProtocol::parse(inbound.protocol()).map(|_| Leg::ToApplication);
     let problems = policy::jwt::require(builder.matched, &builder.mesh.key_sets, &section, &mut made);
     problems.into_iter().for_each(|problem| builder.plan.warn(problem));
+    authorization::require(builder, &section, Entrance::Inbound(inbound), &mut made);
     let listener = Listener {
         socket,
         source: if builder.redirected.inbound.is_some() {

@@ -24,6 +24,7 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{Generator, quotas};
 
+mod authorization;
 mod encode;
 mod encoder;
 mod endpoints;
@@ -166,11 +167,13 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         used: BTreeMap::new(),
         eds_clusters: Vec::new(),
         endpoint_source: None,
+        has_system_endpoints: false,
         ports: None,
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
         has_socket_options: stream.is_some_and(|stream| stream.has_socket_options),
         delays_tcp_routes: stream.is_some_and(|stream| stream.delays_tcp_routes),
         counts_outcomes: stream.is_some_and(|stream| stream.counts_outcomes),
+        has_ipv6: stream.is_some_and(|stream| stream.has_ipv6),
         demand,
         redirected,
         tracer,
@@ -196,7 +199,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
             shared: builder.shared,
         },
         reads: builder.reads,
-        endpoint_source: builder.endpoint_source,
+        endpoint_source: builder.endpoint_source.filter(|_| !builder.has_system_endpoints),
     })
 }
 
@@ -217,6 +220,8 @@ struct Builder<'a> {
     eds_clusters: Vec<Arc<outbound::EdsCluster>>,
     /// Rebuilds only the endpoints of the plan. Only sidecars have one.
     endpoint_source: Option<Arc<dyn EndpointSource>>,
+    /// The plan has endpoints that `endpoint_source` does not rebuild.
+    has_system_endpoints: bool,
     /// Outbounds that other proxies have too. `None`: its outbounds go into its own plan.
     ports: Option<Arc<outbound::Ports>>,
     /// The addresses and services that this Envoy has requested. `None`: it does not get destinations on demand.
@@ -230,6 +235,8 @@ struct Builder<'a> {
     counts_outcomes: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     delays_tcp_routes: bool,
+    /// Whether the proxy's machine is known to have IPv6.
+    has_ipv6: bool,
     /// Tracing settings, if the proxy's requests are traced.
     tracer: Option<Tracer>,
     /// The workload that the proxy's token is bound to.

@@ -84,3 +84,11 @@ pub fn socket(workdir: &str, name: &str) -> String {
     path.truncate(end.unwrap_or_default());
     path + ".sock"
 }
+
+/// The cluster of an authorization service that does not exist.
+pub(crate) const NO_AUTHORIZATION: &str = "system_authorization_missing";
+
+/// The cluster through which a proxy asks an authorization service.
+pub(crate) fn authorization(service: &ursa_model::Kri, is_http1: bool) -> String {
+    format!("system_authorization_{}{service}", if is_http1 { "http1_" } else { "" })
+}

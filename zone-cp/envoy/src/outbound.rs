@@ -8,10 +8,13 @@ use std::{
 
 use ursa_model::{
     Kind, Kri,
-    kind::dataplane::{ListenerType, Outbound},
+    kind::{
+        dataplane::{ListenerType, Outbound},
+        mesh_service::{MeshService, ServiceState},
+    },
     labels, service_labels,
 };
-use ursa_policy::{Backend, name_of_outbound, resolve_outbound};
+use ursa_policy::{Backend, Parsed, name_of_outbound, resolve_outbound};
 use ursa_zone_world::{demand::Chosen, services::scales_from_zero, world::egress_zone};
 
 use super::{
@@ -215,8 +218,26 @@ fn socket(outbound: &Outbound) -> Option<Socket> {
 
 /// Cluster and endpoints of a destination; nothing when they are there already.
 pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
-    let kri: Kri = backend.kri();
-    let name = kri.to_string();
+    build_cluster_as(builder, backend, backend.kri().to_string());
+}
+
+/// Adds a cluster, with its endpoints, through which the proxy itself calls a destination. Its name differs from that of an outbound's cluster,
+/// which may be shared with other proxies or loaded on demand.
+pub(super) fn build_system_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>, name: &str) {
+    let others = std::mem::take(&mut builder.eds_clusters);
+    build_cluster_as(builder, backend, name.to_owned());
+    let own = std::mem::replace(&mut builder.eds_clusters, others);
+    add_endpoints(
+        builder.mesh,
+        &builder.for_all.endpoints,
+        &own,
+        &mut builder.plan,
+        &mut builder.reads,
+    );
+    builder.has_system_endpoints = true;
+}
+
+fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: String) {
     if builder.plan.clusters.contains_key(&name) {
         return;
     }
@@ -235,7 +256,13 @@ pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
         Upstream::Tls(tls) => (Some(tls), Reach::Tls),
         // The cluster stays, so that requests fail here and at once, and go nowhere unprotected.
         Upstream::Closed(reason) => {
-            builder.plan.warn(format!("{name} has no endpoints: {reason}"));
+            // A new service has no identities until its first proxy is ready. That is no fault of the callers' configuration.
+            let members = backend.destination.members();
+            let is_new =
+                |service: &Arc<Parsed<MeshService>>| service.spec.state == ServiceState::Unavailable && service.spec.identities.is_empty();
+            if members.is_empty() || !members.iter().all(is_new) {
+                builder.plan.warn(format!("{name} has no endpoints: {reason}"));
+            }
             (None, Reach::Nobody)
         }
     };

@@ -98,18 +98,27 @@ pub(super) struct TokenServer {
 }
 
 impl TokenServer {
-    /// Puts its cluster into the plan. Its certificate is checked by the authorities of the proxy's machine.
-    pub(super) fn connect(builder: &mut Builder<'_>, address: &str) -> Result<Self, String> {
+    /// Puts its cluster into the plan. `ca` is the PEM that verifies its certificate; the default is the CAs of the proxy's machine.
+    pub(super) fn connect(builder: &mut Builder<'_>, address: &str, ca: Option<&String>) -> Result<Self, String> {
         let url = HttpsUrl::parse(address).ok_or_else(|| format!("{address} is not an https:// URL"))?;
-        let authorities = builder
-            .system_ca
-            .as_deref()
-            .ok_or("the proxy's machine has no CA bundle: install ca-certificates there")?;
+        let name = names::token_server(&url);
+        let authorities = match (ca, builder.system_ca.as_deref()) {
+            (Some(pem), _) => {
+                let secret = names::authorities(&name);
+                builder
+                    .plan
+                    .secrets
+                    .insert(secret.clone(), Secret::Authorities { pem: pem.clone() });
+                Authorities::Secret(secret)
+            }
+            (None, Some(file)) => Authorities::File(file.to_owned()),
+            (None, None) => return Err("the proxy's machine has no CA bundle: install ca-certificates there".into()),
+        };
         let tls = ServerTls {
             sni: dns_name(&url.host).unwrap_or_default().to_owned(),
             oldest: TlsVersion::V12,
             newest: TlsVersion::V13,
-            authorities: Some(Authorities::File(authorities.to_owned())),
+            authorities: Some(authorities),
             accepted: vec![TextMatch::Exact(url.host.clone())],
             certificate: None,
             renegotiates: false,
@@ -120,7 +129,6 @@ impl TokenServer {
             server_tls: Some(tls),
             ..Cluster::new(members, CONNECT_TIMEOUT)
         };
-        let name = names::token_server(&url);
         builder.plan.clusters.insert(name.clone(), cluster);
         Ok(Self {
             cluster: name,

@@ -19,7 +19,9 @@ use ursa_zone_world::{
 };
 
 use super::{
-    Builder, CONNECT_TIMEOUT, function,
+    Builder, CONNECT_TIMEOUT,
+    authorization::{self, Entrance},
+    function,
     inbound::{self, Way},
     names, outside,
     plan::{
@@ -140,6 +142,7 @@ fn chain(
     };
     let mut made = inbound::made_for(builder.matched, section, way);
     policy::outside(builder.matched, to, &mut made);
+    authorization::require(builder, section, Entrance::Egress(&to.kri()), &mut made);
     if let Err(reason) = function::authenticate(builder, service, name, &mut made) {
         builder.plan.warn(format!("{name} leads nowhere: {reason}"));
         made.cluster = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);

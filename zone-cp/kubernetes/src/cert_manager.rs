@@ -75,7 +75,10 @@ impl CertManager {
 fn explain(error: Error) -> String {
     match error {
         Error::Api(status) if status.code == 404 => "the cluster has no CertificateRequests: install cert-manager".to_owned(),
-        Error::Api(status) if status.code == 403 => "the zone may not ask cert-manager: set the chart's certManager.enabled".to_owned(),
+        Error::Api(status) if status.code == 403 => format!(
+            "the zone may not ask cert-manager: {}. If it lacks the permission, set the chart's certManager.enabled",
+            status.message
+        ),
         Error::Api(status) => format!("the cluster refuses the CertificateRequest: {}", status.message),
         other => format!("the cluster's API fails: {}", Chain(&other)),
     }

@@ -67,14 +67,6 @@ pub(super) fn of_route(
     place: &Installation,
 ) -> TranslatedRoute {
     let namespace = route.namespace().unwrap_or_default();
-    let reader = Reader {
-        route: Referrer {
-            kind,
-            namespace: &namespace,
-            grants,
-        },
-        services,
-    };
     let mut rules = None;
     let mut found: BTreeMap<String, (ResourceKey, Value)> = BTreeMap::new();
     let RouteParents { parent_refs } = gateway_api::spec(route);
@@ -87,7 +79,15 @@ pub(super) fn of_route(
         }
         let rules = rules.get_or_insert_with(|| {
             Rules::read(kind, &gateway_api::spec(route), ParentKind::Service, |backend| {
-                reader.backend(backend)
+                // A consumer's route needs no grant to send calls to the Service that they were for (GEP-1294).
+                let is_backend = |parent: &Reference| parent.namespace == backend.namespace && parent.name == backend.name;
+                let home = backend.namespace.as_deref().filter(|_| parent_refs.readable().all(is_backend));
+                let route = Referrer {
+                    kind,
+                    namespace: home.unwrap_or(&namespace),
+                    grants,
+                };
+                Reader { route, services }.backend(backend)
             })
         });
         parents.push(Parent {

@@ -25,7 +25,7 @@ const FORBIDDEN: u16 = 403;
 /// A change of the watched objects.
 #[derive(Debug)]
 pub(super) enum Update<K> {
-    /// The full list with its version. It comes at the start, and whenever changes may have been missed.
+    /// The full list with its version. It comes at the start, and whenever changes may have been missed. The version of a missing kind is 0.
     Listed(Vec<K>, u64),
     Applied(Box<K>),
     Deleted(Box<K>),

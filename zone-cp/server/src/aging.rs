@@ -1,20 +1,53 @@
-//! Warns about a CA that has passed half of its lifetime: at the first check after that, and then once a day.
+//! Warns about a CA that has passed half of its lifetime, and about a gateway's certificate that expires soon: at the first check, and then once a day.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use time::{Duration, OffsetDateTime};
-use ursa_pki::trust::Fingerprint;
+use ursa_model::ResourceKey;
+use ursa_pki::{server::host_names, trust::Fingerprint};
 use ursa_state::events::{Reason, Report, Subject};
 use ursa_zone_world::{authority::Authority, world::World};
 
-/// The time of the last warning for each CA.
+/// A renewal that works replaces a certificate of 90 days when 30 are left.
+const WARN_BEFORE: Duration = Duration::days(14);
+
+/// The time of the last warning for each CA, and for each certificate of a gateway by its Secret and expiry.
 #[derive(Debug, Default)]
-pub struct Aging(BTreeMap<Fingerprint, OffsetDateTime>);
+pub struct Aging {
+    authorities: BTreeMap<Fingerprint, OffsetDateTime>,
+    certificates: BTreeMap<(ResourceKey, String, OffsetDateTime), OffsetDateTime>,
+}
 
 impl Aging {
     /// The warnings that are due.
     pub fn look(&mut self, world: &World, now: OffsetDateTime) -> Vec<Report> {
-        self.0.retain(|_, warned| now - *warned < Duration::DAY);
+        let mut reports = self.old_authorities(world, now);
+        reports.extend(self.expiring_certificates(world, now));
+        reports
+    }
+
+    fn expiring_certificates(&mut self, world: &World, now: OffsetDateTime) -> Vec<Report> {
+        self.certificates.retain(|_, warned| now - *warned < Duration::DAY);
+        let mut reports = Vec::new();
+        for (name, gateway, certificate) in world.meshes.values().flat_map(|mesh| mesh.gateway_secrets.served()) {
+            let end = certificate.not_after;
+            if end - now > WARN_BEFORE {
+                continue;
+            }
+            if let Entry::Vacant(due) = self.certificates.entry((gateway.clone(), name.to_owned(), end)) {
+                due.insert(now);
+                let verb = if end < now { "expired" } else { "expires" };
+                let hosts = host_names(certificate.chain_pem.as_bytes());
+                let host = hosts.first().map(|host| format!(" for {host}")).unwrap_or_default();
+                let message = format!("the certificate{host} in Secret {name} {verb} at {}: renew it", certificate.end());
+                reports.push(Report::new(Reason::CertificateExpiring, Subject::from(gateway), message));
+            }
+        }
+        reports
+    }
+
+    fn old_authorities(&mut self, world: &World, now: OffsetDateTime) -> Vec<Report> {
+        self.authorities.retain(|_, warned| now - *warned < Duration::DAY);
         let mut reports = Vec::new();
         for (mesh, identity) in world
             .meshes
@@ -26,10 +59,10 @@ impl Aging {
             // The zone renews a CA of Vault or cert-manager itself, at half of its life.
             let unsigned = world.inputs.unsigned.get(&identity.resource.key);
             let is_renewed = unsigned.is_none() && identity.spec.signed_ca().is_some();
-            if now - begin < end - now || is_renewed || self.0.contains_key(&ca.fingerprint()) {
+            if now - begin < end - now || is_renewed || self.authorities.contains_key(&ca.fingerprint()) {
                 continue;
             }
-            self.0.insert(ca.fingerprint(), now);
+            self.authorities.insert(ca.fingerprint(), now);
             let advice = match (unsigned, identity.spec.generates_ca()) {
                 (Some(why), _) => format!("the zone cannot renew it: {why}"),
                 (None, true) => format!(

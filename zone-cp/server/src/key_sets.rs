@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tracing::warn;
 use ursa_model::{
     Kind,
-    kind::mesh_jwt::{self, Conf, DISCOVERY, LoginEndpoints},
+    kind::mesh_jwt::{self, ClientAuth, Conf, DISCOVERY, LoginEndpoints},
 };
 use ursa_runtime::{error::Chain, fs, lease::Deadline, tls, web::Web};
 use ursa_zone_world::{given::KeySets, world::World};
@@ -192,11 +192,14 @@ impl Fetcher {
     }
 }
 
-/// Reduces a discovery document to the endpoints that a login needs.
+/// Reduces a discovery document to what a login needs: the endpoints, and whether the client must use Basic authentication.
 fn endpoints(document: String) -> Result<String, String> {
     let found = LoginEndpoints::discovered(&document).ok_or("the issuer's discovery document has no endpoints that begin with https://")?;
-    let read =
+    let mut read =
         json!({"authorization_endpoint": found.authorization, "token_endpoint": found.token, "end_session_endpoint": found.end_session});
+    if ClientAuth::discovered(&document) == ClientAuth::Basic {
+        read["token_endpoint_auth_methods_supported"] = json!(["client_secret_basic"]);
+    }
     Ok(read.to_string())
 }
 
@@ -225,6 +228,17 @@ mod tests {
     use ursa_runtime::lease::within;
 
     use super::*;
+
+    #[test]
+    fn a_discovery_document_keeps_its_method_of_client_authentication() {
+        for (methods, wanted) in [
+            (json!(["client_secret_basic", "none"]), ClientAuth::Basic),
+            (json!(["client_secret_basic", "client_secret_post"]), ClientAuth::Post),
+        ] {
+            let document = json!({"authorization_endpoint": "https://a/a", "token_endpoint": "https://a/t", "token_endpoint_auth_methods_supported": methods});
+            assert_eq!(ClientAuth::discovered(&endpoints(document.to_string()).unwrap()), wanted);
+        }
+    }
 
     #[test]
     fn the_same_keys_are_the_same_text() {

@@ -106,7 +106,11 @@ impl Starter {
     }
 
     async fn run(&self, service: &Scaled, release: &CancellationToken) {
-        let late = || format!("no Pod was ready within {} s: `kubectl describe pods` says why", LONGEST.as_secs());
+        let late = || {
+            let advice =
+                "`kubectl describe pods` says why. If there is no Pod, an autoscaler or a GitOps tool has set the replicas back to 0";
+            format!("no Pod was ready within {} s: {advice}", LONGEST.as_secs())
+        };
         match within(LONGEST, self.start(service)).await.unwrap_or_else(|_| Err(late())) {
             Ok(revision) => drop(self.connections.applied(revision, APPLIED).await),
             Err(why) => {

@@ -33,6 +33,24 @@ fn a_remote_service_without_known_identities_is_not_spoken_to() {
         [format!("{BACKEND_WEST} has no endpoints: its identities are not known")]
     );
 
+    let new = east
+        .view()
+        .list(Kind::MeshService)
+        .find(|service| service.zone() == Some("west"))
+        .unwrap()
+        .clone();
+    east.put(
+        Kind::MeshService,
+        new.name(),
+        new.labels.clone(),
+        json!({"state": "Unavailable", "selector": {}, "ports": ports}),
+    );
+    assert_eq!(
+        east.plan("frontend-1").warnings,
+        [""; 0],
+        "a service without a proxy has no identity yet"
+    );
+
     // Nor any remote one by a proxy that has no identity itself.
     east.put_service("backend", "west", ports, &[spiffe_id("west", "backend")], true);
     east.svids = Default::default();

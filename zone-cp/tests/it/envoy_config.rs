@@ -31,7 +31,7 @@ pub(crate) async fn echo(instance: &'static str, address: String) {
         let (uri, headers) = (request.uri().clone(), request.headers().clone());
         if headers
             .get("upgrade")
-            .is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"))
+            .is_some_and(|to| to == "SPDY/3.1" || to.as_bytes().eq_ignore_ascii_case(b"websocket"))
         {
             tokio::spawn(async move {
                 let stream = hyper::upgrade::on(request).await.unwrap();
@@ -304,14 +304,20 @@ impl OneZone {
 
     /// Serves what the zone says now and waits until all proxies have taken it.
     pub(crate) async fn push(&mut self) {
+        assert_eq!(self.push_with_warnings().await, Vec::<String>::new());
+    }
+
+    pub(crate) async fn push_with_warnings(&mut self) -> Vec<String> {
+        let mut warnings = Vec::new();
         for proxy in self.proxies.clone() {
             let snapshot = self.zone.snapshot(proxy, &self.encoder);
-            assert_eq!(snapshot.warnings, Vec::<String>::new());
+            warnings.extend(snapshot.warnings.clone());
             self.ads.serve(&format!("default.{proxy}"), snapshot);
         }
         for proxy in &self.proxies {
             assert_eq!(self.ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
         }
+        warnings
     }
 
     async fn route(&mut self, rules: Value) {

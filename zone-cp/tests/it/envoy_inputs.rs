@@ -160,6 +160,14 @@ async fn what_a_write_accepts_envoy_accepts() {
         "QUERY_PARAM(a):3",
         "GRPC_STATUS(CAMEL_STRING)",
         "EMIT_TIME(%s)",
+        "COMMON_DURATION(DS_RX_BEG:US_TX_BEG:ms)",
+        "COMMON_DURATION(DS_RX_END:US_CX_BEG)",
+        "COMMON_DURATION(US_CX_END:US_HS_END:us)",
+        "COMMON_DURATION(US_TX_END:US_RX_BEG:ns)",
+        "COMMON_DURATION(US_RX_END:DS_TX_BEG)",
+        "COMMON_DURATION(DS_TX_BEG:DS_TX_END)",
+        "CEL(request.method)",
+        "CEL(request.headers['x-id']):8",
     ];
     let commands = header_format::PLAIN.iter().chain(&with_arguments).map(|c| format!("%{c}%"));
     let headers: Vec<Value> = commands

@@ -132,6 +132,8 @@ pub struct NewStream {
     pub counts_outcomes: bool,
     /// Its Envoy can choose the cluster of a TCP connection after the TLS handshake.
     pub delays_tcp_routes: bool,
+    /// Its machine has IPv6, and its Envoy may use it.
+    pub has_ipv6: bool,
 }
 
 /// A stream of a proxy that is connected.

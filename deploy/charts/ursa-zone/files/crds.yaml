@@ -748,6 +748,26 @@ spec:
                           description: The callers that may call
                           items:
                             properties:
+                              grpc:
+                                properties:
+                                  method:
+                                    type: string
+                                  service:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              method:
+                                description: One of CONNECT, DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT, TRACE
+                                type: string
+                              path:
+                                properties:
+                                  type:
+                                    description: One of Exact, Prefix
+                                    type: string
+                                  value:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
                               sni:
                                 properties:
                                   type:
@@ -775,6 +795,26 @@ spec:
                         allowWithShadowDeny:
                           items:
                             properties:
+                              grpc:
+                                properties:
+                                  method:
+                                    type: string
+                                  service:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              method:
+                                description: One of CONNECT, DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT, TRACE
+                                type: string
+                              path:
+                                properties:
+                                  type:
+                                    description: One of Exact, Prefix
+                                    type: string
+                                  value:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
                               sni:
                                 properties:
                                   type:
@@ -802,6 +842,26 @@ spec:
                         deny:
                           items:
                             properties:
+                              grpc:
+                                properties:
+                                  method:
+                                    type: string
+                                  service:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
+                              method:
+                                description: One of CONNECT, DELETE, GET, HEAD, OPTIONS, PATCH, POST, PUT, TRACE
+                                type: string
+                              path:
+                                properties:
+                                  type:
+                                    description: One of Exact, Prefix
+                                    type: string
+                                  value:
+                                    type: string
+                                type: object
+                                x-kubernetes-preserve-unknown-fields: true
                               sni:
                                 properties:
                                   type:
@@ -826,6 +886,51 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           type: array
+                        externalAuth:
+                          properties:
+                            backendRef:
+                              properties:
+                                kind:
+                                  description: >-
+                                    One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
+                                    MeshHTTPRoute, MeshGateway, GatewayBackend
+                                  type: string
+                                labels:
+                                  additionalProperties:
+                                    type: string
+                                  description: Selects the resources that have all these labels, such as kuma.io/display-name
+                                  type: object
+                                port:
+                                  type: integer
+                                sectionName:
+                                  description: The name of one port. Without it, all ports are meant
+                                  type: string
+                                weight:
+                                  type: integer
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            failOpen:
+                              type: boolean
+                            maxBodyBytes:
+                              type: integer
+                            pathPrefix:
+                              type: string
+                            protocol:
+                              description: One of GRPC, HTTP
+                              type: string
+                            requestHeaders:
+                              items:
+                                type: string
+                              type: array
+                            responseHeaders:
+                              items:
+                                type: string
+                              type: array
+                            timeout:
+                              description: A duration such as 15s
+                              type: string
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                   type: object
@@ -996,6 +1101,51 @@ spec:
                                           type: integer
                                       type: object
                                       x-kubernetes-preserve-unknown-fields: true
+                                    externalAuth:
+                                      properties:
+                                        backendRef:
+                                          properties:
+                                            kind:
+                                              description: >-
+                                                One of Mesh, Dataplane, MeshService, MeshExternalService, MeshMultiZoneService,
+                                                MeshHTTPRoute, MeshGateway, GatewayBackend
+                                              type: string
+                                            labels:
+                                              additionalProperties:
+                                                type: string
+                                              description: Selects the resources that have all these labels, such as kuma.io/display-name
+                                              type: object
+                                            port:
+                                              type: integer
+                                            sectionName:
+                                              description: The name of one port. Without it, all ports are meant
+                                              type: string
+                                            weight:
+                                              type: integer
+                                          type: object
+                                          x-kubernetes-preserve-unknown-fields: true
+                                        failOpen:
+                                          type: boolean
+                                        maxBodyBytes:
+                                          type: integer
+                                        pathPrefix:
+                                          type: string
+                                        protocol:
+                                          description: One of GRPC, HTTP
+                                          type: string
+                                        requestHeaders:
+                                          items:
+                                            type: string
+                                          type: array
+                                        responseHeaders:
+                                          items:
+                                            type: string
+                                          type: array
+                                        timeout:
+                                          description: A duration such as 15s
+                                          type: string
+                                      type: object
+                                      x-kubernetes-preserve-unknown-fields: true
                                     requestHeaderModifier:
                                       properties:
                                         add:
@@ -1106,7 +1256,7 @@ spec:
                                     type:
                                       description: >-
                                         One of RequestHeaderModifier, ResponseHeaderModifier, RequestRedirect,
-                                        URLRewrite, RequestMirror, CORS
+                                        URLRewrite, RequestMirror, CORS, ExternalAuth
                                       type: string
                                     urlRewrite:
                                       properties:
@@ -5088,6 +5238,42 @@ spec:
                                 x-kubernetes-preserve-unknown-fields: true
                               login:
                                 properties:
+                                  caCert:
+                                    properties:
+                                      envVar:
+                                        properties:
+                                          name:
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      file:
+                                        properties:
+                                          path:
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      insecureInline:
+                                        properties:
+                                          value:
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      secretRef:
+                                        properties:
+                                          kind:
+                                            type: string
+                                          name:
+                                            type: string
+                                        type: object
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      type:
+                                        description: One of File, Secret, EnvVar, InsecureInline
+                                        type: string
+                                    type: object
+                                    x-kubernetes-preserve-unknown-fields: true
+                                  clientAuth:
+                                    description: One of Basic, Post
+                                    type: string
                                   clientId:
                                     type: string
                                   clientSecret:
@@ -5133,6 +5319,8 @@ spec:
                                         type: string
                                     type: object
                                     x-kubernetes-preserve-unknown-fields: true
+                                  renew:
+                                    type: boolean
                                   scopes:
                                     items:
                                       type: string
@@ -5561,6 +5749,19 @@ spec:
                     type: string
                   trustedHops:
                     type: integer
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              http:
+                properties:
+                  keepUnderscoreHeaders:
+                    type: boolean
+                  paths:
+                    description: One of Normalized, Unchanged
+                    type: string
+                  upgrades:
+                    items:
+                      type: string
+                    type: array
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               listeners:

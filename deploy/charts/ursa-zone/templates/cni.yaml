@@ -1,9 +1,11 @@
 {{- if (.Values.cni).enabled }}
 {{- /* `helm upgrade --reuse-values` from a chart without these values brings no defaults, so they stand here too. */}}
-{{- $cni := dict "binDir" "/opt/cni/bin" "netDir" "/etc/cni/net.d" "chained" true "namespace" "kube-system" "nodeSelector" (dict "kubernetes.io/os" "linux") }}
+{{- $cni := dict "binDir" "/opt/cni/bin" "netDir" "/etc/cni/net.d" "netnsDir" "/var/run/netns" "chained" true "namespace" "kube-system" "nodeSelector" (dict "kubernetes.io/os" "linux") }}
 {{- $platforms := dict
   "gke" (dict "binDir" "/home/kubernetes/bin")
   "k3s" (dict "binDir" "/var/lib/rancher/k3s/data/cni" "netDir" "/var/lib/rancher/k3s/agent/etc/cni/net.d")
+  "k3d" (dict "binDir" "/bin" "netDir" "/var/lib/rancher/k3s/agent/etc/cni/net.d")
+  "minikube" (dict "netnsDir" "/var/run/docker/netns")
   "openshift" (dict "chained" false) }}
 {{- range list (get $platforms (default "" .Values.cni.platform) | default dict) .Values.cni }}
 {{- range $key, $value := . }}{{ $_ := set $cni $key $value }}{{ end }}
@@ -77,7 +79,7 @@ spec:
             - { name: net, mountPath: /host/net.d }
             {{- end }}
       volumes:
-        - { name: netns, hostPath: { path: /var/run/netns, type: DirectoryOrCreate } }
+        - { name: netns, hostPath: { path: {{ $cni.netnsDir | quote }}, type: DirectoryOrCreate } }
         {{- if $cni.chained }}
         - { name: socket, hostPath: { path: /run/ursa-cni, type: DirectoryOrCreate } }
         # They must exist: in a wrong folder the runtime would not find the plugin, and would start no Pod.

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, Resource,
     kind::{
-        caller::{MAX_MATCHES, Match, SpiffeIdMatchType},
+        caller::{MAX_MATCHES, SpiffeIdMatchType},
         dataplane::{Dataplane, ListenerType},
         mesh_external_service::EGRESS_ZONE,
         mesh_service::{MeshService, Port},
-        mesh_traffic_permission::MeshTrafficPermission,
+        mesh_traffic_permission::{Access, MeshTrafficPermission},
     },
     labels,
     sni::sni,
@@ -188,7 +188,7 @@ impl Entrance {
                 .all(|((proxy, section), matched)| allows(state, proxy, matched, section, id, sni))
             {
                 skipped.insert(format!(
-                    "{workloads} called {port} {calls} times, and the present permissions refuse {id}"
+                    "{workloads} called {port} {calls} times, and the present permissions refuse {id}, or allow only some of its requests"
                 ));
                 continue;
             }
@@ -228,7 +228,7 @@ fn unused(state: &MeshState<'_>, entrances: &BTreeMap<Callee, Entrance>) -> Vec<
             by_id.entry(id).or_default().push((sni, entrance));
         }
     }
-    let is_used = |policy: &Resource, rule: &Match| {
+    let is_used = |policy: &Resource, rule: &Access| {
         let (first, is_exact) = rule
             .spiffe_id
             .as_ref()

@@ -88,7 +88,9 @@ fn only_the_callers_that_were_let_in_are_allowed() {
     assert_eq!(found.items[0].notes, ["backend:http in west: 70 calls from frontend in east"]);
     let skipped = [
         "backend:http in north does not exist any more",
-        &format!("job in east called backend:http in west 3 times, and the present permissions refuse {JOB}"),
+        &format!(
+            "job in east called backend:http in west 3 times, and the present permissions refuse {JOB}, or allow only some of its requests"
+        ),
         "plain in east calls backend:http in west without an identity",
     ];
     assert_eq!(found.skipped, skipped);

@@ -192,7 +192,7 @@ pub fn explain(asked: &Asked<'_>) -> Explanation {
     steps.extend(way::gateway(&state, &caller, &target));
     let (served, findings) = called::proxies(&state, &target);
     steps.extend(findings);
-    steps.extend(permission::check(&state, &caller, &target, &served));
+    steps.extend(permission::check(&state, &caller, &target, &served, asked.service));
     let called = served.first().map(|served| CalledEnd {
         proxy: served.proxy.resource.clone(),
         inbound: served.statistics.clone(),

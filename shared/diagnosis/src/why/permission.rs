@@ -5,10 +5,11 @@ use serde_json::json;
 use ursa_model::{
     Kind,
     kind::{
-        caller::{Match, SpiffeIdMatchType},
+        caller::SpiffeIdMatchType,
+        common::selected,
         dataplane::Dataplane,
         mesh_tls::{self, Mode},
-        mesh_traffic_permission::RuleConf,
+        mesh_traffic_permission::{Access, RequestPath, RuleConf},
     },
     labels::WORKLOAD,
     sni::sni,
@@ -28,6 +29,8 @@ pub(super) const MAX_PROXIES: usize = 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
     Allowed(String),
+    /// Only some requests pass. The text says which.
+    Limited(String),
     /// The proxy has no identity, or accepts callers without one.
     Everybody,
     Denied(String),
@@ -41,25 +44,93 @@ enum Decision {
 
 impl Decision {
     fn lets_in(&self) -> bool {
-        matches!(self, Self::Allowed(_) | Self::Everybody)
+        matches!(self, Self::Allowed(_) | Self::Limited(_) | Self::Everybody)
     }
 }
 
-/// Checks the permissions of the called proxies. Returns `None` if no such proxy is known.
-pub(super) fn check(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>, served: &[Served]) -> Option<Finding> {
+/// The call that permissions are evaluated for.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    id: &'a str,
+    sni: &'a str,
+    /// Whether the called proxy sees single requests.
+    is_http: bool,
+    /// The path of the request, if the user named one.
+    path: Option<&'a str>,
+}
+
+/// How many of a call's requests an entry matches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    None,
+    Some,
+    All,
+}
+
+impl Call<'_> {
+    fn covered_by(self, entry: &Access, denies: bool) -> Coverage {
+        if !is_about(entry, self.id, self.sni) || (entry.names_requests() && !self.is_http && !denies) {
+            return Coverage::None;
+        }
+        if !self.is_http {
+            return Coverage::All;
+        }
+        let covers = |mut wanted: RequestPath, path: &str| {
+            if !denies {
+                return wanted.covers(path);
+            }
+            wanted.value = wanted.value.trim_end_matches('/').to_ascii_lowercase();
+            wanted.covers(&path.trim_end_matches('/').to_ascii_lowercase())
+        };
+        match entry.request_path().map(|wanted| self.path.map(|path| covers(wanted, path))) {
+            Some(Some(false)) => Coverage::None,
+            Some(None) => Coverage::Some,
+            _ if entry.method.is_some() => Coverage::Some,
+            _ => Coverage::All,
+        }
+    }
+}
+
+/// Checks the permissions of the called proxies for a call to `address`, which may be a URL with a path. Returns `None` if no such proxy is known.
+pub(super) fn check(
+    state: &MeshState<'_>,
+    caller: &Parsed<Dataplane>,
+    target: &Target<'_>,
+    served: &[Served],
+    address: &str,
+) -> Option<Finding> {
     let asks_for = sni(target.backend.destination.resource(), &target.backend.port.section()).unwrap_or_default();
     let id = match state.security(caller) {
         Security::Certificate(id) => Some(id),
         Security::None | Security::Missing(_) => None,
     };
-    let decisions = served
-        .iter()
-        .take(MAX_PROXIES)
-        .map(|served| (served, decide(state, served, id.as_deref(), &asks_for)));
+    let url = address
+        .trim()
+        .split_once("://")
+        .map(|(_, rest)| rest.split(['?', '#']).next().unwrap_or(rest));
+    let call = Call {
+        id: id.as_deref().unwrap_or_default(),
+        sni: &asks_for,
+        is_http: target.backend.port.is_http_like(),
+        path: url.and_then(|url| url.get(url.find('/')?..)),
+    };
+    let decisions = served.iter().take(MAX_PROXIES).map(|served| (served, decide(state, served, call)));
     let (inside, outside): (Vec<_>, Vec<_>) = decisions.partition(|(_, decision)| decision.lets_in());
     let Some((first, refusal)) = outside.first() else {
         let (first, decision) = inside.first()?;
         let name = first.proxy.resource.display_name();
+        if let Some(Decision::Limited(limits)) = inside
+            .iter()
+            .map(|(_, decision)| decision)
+            .find(|d| matches!(d, Decision::Limited(_)))
+        {
+            let advice = "Other requests get 403. To check one path, name the service by a URL with that path";
+            return Some(Finding::warning(
+                Step::Permission,
+                format!("Only some requests pass: {limits}"),
+                advice,
+            ));
+        }
         return Some(Finding::ok(
             Step::Permission,
             match decision {
@@ -68,7 +139,7 @@ pub(super) fn check(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &
             },
         ));
     };
-    let finding = refused(state, caller, target, first, refusal, id.as_deref().unwrap_or_default());
+    let finding = refused(state, caller, target, first, refusal, call);
     if inside.is_empty() {
         return Some(finding);
     }
@@ -86,12 +157,21 @@ pub(super) fn check(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &
     })
 }
 
-fn refused(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>, by: &Served, refusal: &Decision, id: &str) -> Finding {
+fn refused(
+    state: &MeshState<'_>,
+    caller: &Parsed<Dataplane>,
+    target: &Target<'_>,
+    by: &Served,
+    refusal: &Decision,
+    call: Call<'_>,
+) -> Finding {
+    let Call { id, path, .. } = call;
+    let at = path.map(|path| format!(" at {path}")).unwrap_or_default();
     let (name, caller_name) = (by.proxy.resource.display_name(), caller.resource.display_name());
     let failed = |message: String, advice: String| Finding::failed(Step::Permission, message, advice);
     match refusal {
         Decision::Denied(policy) => failed(
-            format!("MeshTrafficPermission {policy} denies {id}"),
+            format!("MeshTrafficPermission {policy} denies {id}{at}"),
             format!("Take it out of `deny`: `ursactl edit meshtrafficpermission {policy}`"),
         ),
         Decision::Unproven => failed(
@@ -105,60 +185,86 @@ fn refused(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_
                 target.zone
             ),
         ),
-        Decision::Unlisted | Decision::Allowed(_) | Decision::Everybody => Finding {
+        Decision::Unlisted | Decision::Allowed(_) | Decision::Limited(_) | Decision::Everybody => Finding {
             example: Some(a_permission(state, caller, target, by, id)),
             ..failed(
-                format!("No MeshTrafficPermission lets {id} call {}", target.title),
+                format!("No MeshTrafficPermission lets {id} call {}{at}", target.title),
                 "Apply one that allows it".to_owned(),
             )
         },
     }
 }
 
-fn decide(state: &MeshState<'_>, served: &Served, id: Option<&str>, sni: &str) -> Decision {
-    match state.security(&served.proxy) {
-        Security::None => return Decision::Everybody,
+fn decide(state: &MeshState<'_>, served: &Served, call: Call<'_>) -> Decision {
+    let has_identity = match state.security(&served.proxy) {
+        Security::None => false,
         Security::Missing(why) => return Decision::Closed(why),
-        Security::Certificate(_) => {}
-    }
-    let matched = state.picture.matched(&served.proxy);
-    let Some(id) = id else {
-        return match is_permissive(&matched, &served.section) {
-            true => Decision::Everybody,
-            false => Decision::Unproven,
-        };
+        Security::Certificate(_) => true,
     };
-    evaluate(&matched, &served.section, id, sni)
+    let matched = state.picture.matched(&served.proxy);
+    match (has_identity, call.id) {
+        (true, "") if !is_permissive(&matched, &served.section) => Decision::Unproven,
+        (true, "") | (false, _) => evaluate(&matched, &served.section, Call { id: "", sni: "", ..call }),
+        (true, _) => evaluate(&matched, &served.section, call),
+    }
 }
 
-/// Whether the permissions of a proxy let a caller into one of its inbounds or listeners. `matched`: the proxy's policies.
+/// Whether the permissions of a proxy let a caller into one of its inbounds or listeners, whatever the path and method. `matched`: the proxy's policies.
 pub(crate) fn allows(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, matched: &Matched, section: &str, id: &str, sni: &str) -> bool {
-    evaluate(matched, section, id, sni).lets_in() || state.security(proxy) == Security::None
+    let names_it = |entry: &Access| !entry.names_requests() && is_about(entry, id, sni);
+    let (mut is_allowed, mut is_denied) = (false, false);
+    for (_, conf) in rules(matched, section) {
+        is_allowed |= conf.allow.iter().chain(&conf.allow_with_shadow_deny).any(names_it);
+        is_denied |= conf.deny.iter().any(names_it);
+    }
+    (is_allowed && !is_denied) || state.security(proxy) == Security::None
 }
 
-/// Evaluates the permissions for a caller with this SPIFFE id and SNI.
-fn evaluate(matched: &Matched, section: &str, id: &str, sni: &str) -> Decision {
-    let Some(rules) = matched
+/// The rules of the MeshTrafficPermissions for one inbound or listener, each with the name of its policy.
+fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<Item = (&'a String, RuleConf)> {
+    let rules = matched
         .inbound
         .get(section)
-        .and_then(|kinds| kinds.get(&Kind::MeshTrafficPermission))
-    else {
-        return Decision::Unlisted;
-    };
-    let confs = || {
-        let confs = rules.iter().map(|rule| (&rule.origin.policy.name, rule.conf::<RuleConf>()));
-        confs.filter_map(|(policy, conf)| Some((policy, conf?)))
-    };
-    let names = |list: &[Match]| list.iter().any(|matching| is_about(matching, id, sni));
-    if let Some((policy, _)) = confs().find(|(_, conf)| names(&conf.deny)) {
-        return Decision::Denied(policy.clone());
-    }
-    let allowing = confs().find(|(_, conf)| names(&conf.allow) || names(&conf.allow_with_shadow_deny));
-    allowing.map_or(Decision::Unlisted, |(policy, _)| Decision::Allowed(policy.clone()))
+        .and_then(|kinds| kinds.get(&Kind::MeshTrafficPermission));
+    let rules = rules.into_iter().flat_map(|rules| rules.iter());
+    rules.filter_map(|rule| Some((&rule.origin.policy.name, rule.conf()?)))
 }
 
-/// Whether an entry of an allow or deny list matches this caller.
-pub(crate) fn is_about(matching: &Match, id: &str, sni: &str) -> bool {
+/// Evaluates the permissions for a call. A caller without an ID needs no entry that allows it; only denials of requests apply to it.
+fn evaluate(matched: &Matched, section: &str, call: Call<'_>) -> Decision {
+    let is_anonymous = call.id.is_empty();
+    let mut allowing = is_anonymous.then_some(Decision::Everybody);
+    let (mut allowed, mut limits) = (Vec::new(), Vec::new());
+    for (policy, conf) in rules(matched, section).filter(|_| call.is_http || !is_anonymous) {
+        for entry in &conf.deny {
+            match call.covered_by(entry, true) {
+                Coverage::All => return Decision::Denied(policy.clone()),
+                Coverage::Some => limits.push(format!("MeshTrafficPermission {policy} denies {}", entry.requests())),
+                Coverage::None => {}
+            }
+        }
+        for entry in conf.allow.iter().chain(&conf.allow_with_shadow_deny) {
+            match call.covered_by(entry, false) {
+                Coverage::All => drop(allowing.get_or_insert_with(|| Decision::Allowed(policy.clone()))),
+                Coverage::Some => allowed.push(format!("MeshTrafficPermission {policy} allows {}", entry.requests())),
+                Coverage::None => {}
+            }
+        }
+        if let Some(auth) = conf.external_auth.filter(|_| call.is_http) {
+            let service = selected(auth.backend_ref.kind.as_str(), &auth.backend_ref.labels.unwrap_or_default());
+            limits.push(format!("MeshTrafficPermission {policy} lets {service} decide about each request"));
+        }
+    }
+    match allowing {
+        Some(decision) if limits.is_empty() => decision,
+        Some(_) => Decision::Limited(listed(limits.iter().map(String::as_str))),
+        None if allowed.is_empty() => Decision::Unlisted,
+        None => Decision::Limited(listed(allowed.iter().chain(&limits).map(String::as_str))),
+    }
+}
+
+/// Whether an entry of an allow or deny list matches some requests of this caller.
+pub(crate) fn is_about(matching: &Access, id: &str, sni: &str) -> bool {
     let is_caller = matching.spiffe_id.as_ref().is_none_or(|wanted| match wanted.kind {
         SpiffeIdMatchType::Exact => id == wanted.value,
         SpiffeIdMatchType::Prefix => id.starts_with(&wanted.value),

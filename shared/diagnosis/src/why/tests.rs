@@ -465,3 +465,24 @@ fn what_is_not_known_is_not_called_a_failure() {
     );
     assert!(serde_json::to_value(in_zone.answer()).unwrap()["works"] == true);
 }
+
+#[test]
+fn a_permission_for_some_requests_is_told_and_a_path_is_checked() {
+    let mut mesh = Mesh::new();
+    let mut spec = permission("allow", FRONTEND);
+    let lists = &mut spec["rules"][0]["default"];
+    lists["allow"][0]["path"] = json!({"type": "Prefix", "value": "/api"});
+    lists["deny"] = json!([{"path": {"type": "Exact", "value": "/api/keys"}}]);
+    mesh.store(Kind::MeshTrafficPermission, "frontend", Labels::new(), spec);
+    let without_path = mesh.why("frontend", "backend");
+    let [limited] = problems(&without_path)[..] else {
+        panic!("{:#?}", without_path.steps)
+    };
+    assert!(
+        limited.verdict == Verdict::Warning && limited.message.contains("allows /api/*") && limited.message.contains("denies /api/keys")
+    );
+    let at = |path: &str| mesh.why("frontend", &format!("http://backend:8080{path}"));
+    assert!(problems(&at("/api/cart?a=1")).is_empty());
+    ends(&at("/apis"), Step::Permission, "at /apis", "Apply one");
+    ends(&at("/api/KEYS/"), Step::Permission, "MeshTrafficPermission frontend denies", "");
+}

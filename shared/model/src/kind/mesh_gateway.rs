@@ -24,6 +24,7 @@ const MAX_CERTIFICATES: usize = 64;
 /// Maximum number of backends, and most endpoints of one.
 const MAX_BACKENDS: usize = 4096;
 const MAX_TRUSTED_HOPS: u32 = 16;
+const MAX_UPGRADES: usize = 32;
 
 /// Route label that breaks ties: among routes that match a request equally well, the smallest value wins. For a Gateway API route, the zone derives
 /// it from the route's age.
@@ -39,10 +40,55 @@ pub struct MeshGateway {
     /// Listen at every address of the machine, instead of the Dataplane's address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_addresses: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<HttpOptions>,
     #[serde(default)]
     pub listeners: Vec<Listener>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backends: Vec<GatewayBackend>,
+}
+
+/// How the gateway treats unusual requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HttpOptions {
+    /// What happens to `%2F` and `//` in a path. Default: `Normalized` if a route looks at paths, otherwise `Unchanged`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paths: Option<PathHandling>,
+    /// Passes on headers with `_` in their name. Default: they are dropped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_underscore_headers: bool,
+    /// Further protocols to which a client may upgrade its connection.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upgrades: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PathHandling {
+    /// `//` becomes `/`, and a path with `%2F` is redirected to the one with `/`.
+    Normalized,
+    /// The backend gets both as they were sent, unless a rule that protects paths applies.
+    Unchanged,
+}
+
+impl HttpOptions {
+    pub fn validate(&self, at: &str, out: &mut Violations) {
+        validate_len(&format!("{at}.upgrades"), &self.upgrades, MAX_UPGRADES, out);
+        for (i, name) in self.upgrades.iter().enumerate() {
+            let is_protocol = (1..=64).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_./+".contains(&c));
+            // A tunnel of HTTP would carry requests past routes and policies.
+            if !is_protocol
+                || ["connect", "connect-udp", "h2", "h2c"]
+                    .iter()
+                    .any(|tunnel| name.eq_ignore_ascii_case(tunnel))
+            {
+                out.add(
+                    format!("{at}.upgrades[{i}]"),
+                    "must be a value of the header Upgrade, such as SPDY/3.1, and not CONNECT or h2c",
+                );
+            }
+        }
+    }
 }
 
 /// How the gateway learns the address of a client.
@@ -235,6 +281,9 @@ impl Spec for MeshGateway {
         }
         if let Some(address) = self.client_address {
             address.validate("clientAddress", out);
+        }
+        if let Some(http) = &self.http {
+            http.validate("http", out);
         }
         validate_len("listeners", &self.listeners, MAX_LISTENERS, out);
         for (i, listener) in self.listeners.iter().enumerate().take(MAX_LISTENERS) {

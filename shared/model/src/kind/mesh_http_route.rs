@@ -8,7 +8,10 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::common::{TargetKind, TargetRef};
+use super::{
+    common::{TargetKind, TargetRef},
+    external_auth::ExternalAuth,
+};
 use crate::{duration::GoDuration, labels::Labels, validate::Violations};
 
 pub mod cors;
@@ -184,6 +187,13 @@ pub struct RuleConf {
     pub request_timeout: Option<GoDuration>,
 }
 
+impl RuleConf {
+    /// The services that must allow each request of the rule, in order.
+    pub fn external_auth(&self) -> impl Iterator<Item = &ExternalAuth> {
+        self.filters.iter().flatten().filter_map(|filter| filter.external_auth.as_ref())
+    }
+}
+
 /// A change to requests or responses. Only the field that `kind` names is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -202,6 +212,8 @@ pub struct Filter {
     pub request_mirror: Option<RequestMirror>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors: Option<cors::Cors>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_auth: Option<ExternalAuth>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,6 +227,8 @@ pub enum FilterType {
     /// Only at a gateway.
     #[serde(rename = "CORS")]
     Cors,
+    /// Only at a gateway.
+    ExternalAuth,
 }
 
 /// Each header name appears once over the three lists.

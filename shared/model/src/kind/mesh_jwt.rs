@@ -84,6 +84,36 @@ pub struct Login {
     /// Absent: the zone control plane reads them from the issuer's discovery document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoints: Option<LoginEndpoints>,
+    /// How the gateway sends the client secret. Default: `Post`, unless the discovery document lists only `Basic`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_auth: Option<ClientAuth>,
+    /// Whether the gateway renews a session by its refresh token. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renew: Option<bool>,
+    /// The CA of the provider's token endpoint. Default: the CAs of the gateway's machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_cert: Option<SecureDataSource>,
+}
+
+/// The methods `client_secret_basic` and `client_secret_post` of OpenID Connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClientAuth {
+    Basic,
+    Post,
+}
+
+impl ClientAuth {
+    /// The method that the provider of this discovery document takes.
+    pub fn discovered(document: &str) -> Self {
+        let document: Value = serde_json::from_str(document).unwrap_or_default();
+        let methods = document["token_endpoint_auth_methods_supported"].as_array();
+        let lists = |method: &str| methods.is_some_and(|methods| methods.iter().any(|listed| listed == method));
+        if lists("client_secret_basic") && !lists("client_secret_post") {
+            Self::Basic
+        } else {
+            Self::Post
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +151,9 @@ impl Login {
             out.add(format!("{at}.clientId"), "must be the id that the provider gave the client");
         }
         self.client_secret.validate_secret(&format!("{at}.clientSecret"), out);
+        if let Some(ca) = &self.ca_cert {
+            ca.validate_secret(&format!("{at}.caCert"), out);
+        }
         validate_len(&format!("{at}.scopes"), &self.scopes, MAX_ITEMS, out);
         for (i, _) in self.scopes.iter().enumerate().filter(|(_, scope)| !is_word(scope)) {
             out.add(format!("{at}.scopes[{i}]"), "must be one word, such as email");

@@ -1,15 +1,19 @@
-//! MeshTrafficPermission: which callers a proxy's inbounds let in. With an identity and no permission everything is denied.
+//! MeshTrafficPermission: which callers and requests a proxy's inbounds let in. With an identity and no permission everything is denied.
 //! Source: Kuma, `pkg/plugins/policies/meshtrafficpermission`.
 
 use serde::{Deserialize, Serialize};
 
+pub use self::access::{Access, GrpcCall, RequestPath, RequestPathType};
 pub use super::caller::{MAX_MATCHES, MAX_SPIFFE_ID, Match, SniMatch, SniMatchType, SpiffeIdMatch, SpiffeIdMatchType, check_spiffe_id};
 use super::{
     Spec,
     caller::warn_of_callers,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
+    external_auth::ExternalAuth,
 };
 use crate::validate::Violations;
+
+mod access;
 
 /// Maximum number of rules of one policy.
 const MAX_RULES: usize = 1024;
@@ -35,12 +39,31 @@ pub struct Rule {
 #[serde(rename_all = "camelCase")]
 pub struct RuleConf {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub deny: Vec<Match>,
+    pub deny: Vec<Access>,
     /// Let in, but logged as if denied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub allow_with_shadow_deny: Vec<Match>,
+    pub allow_with_shadow_deny: Vec<Access>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub allow: Vec<Match>,
+    pub allow: Vec<Access>,
+    /// A service that must also allow each HTTP request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_auth: Option<ExternalAuth>,
+}
+
+impl RuleConf {
+    /// Whether the rule decides about single requests, and not only about callers.
+    pub fn decides_requests(&self) -> bool {
+        self.external_auth.is_some() || self.lists().iter().flat_map(|(_, list)| *list).any(Access::names_requests)
+    }
+
+    /// The three lists, each with the name of its field.
+    fn lists(&self) -> [(&'static str, &[Access]); 3] {
+        [
+            ("allow", &self.allow),
+            ("allowWithShadowDeny", &self.allow_with_shadow_deny),
+            ("deny", &self.deny),
+        ]
+    }
 }
 
 impl Spec for MeshTrafficPermission {
@@ -61,15 +84,13 @@ impl Spec for MeshTrafficPermission {
         for (i, rule) in self.rules.iter().enumerate() {
             let at = format!("rules[{i}].default");
             let conf = &rule.default;
-            if conf.deny.is_empty() && conf.allow.is_empty() && conf.allow_with_shadow_deny.is_empty() {
+            if let Some(auth) = &conf.external_auth {
+                auth.validate(&format!("{at}.externalAuth"), false, out);
+            } else if conf.deny.is_empty() && conf.allow.is_empty() && conf.allow_with_shadow_deny.is_empty() {
                 out.add(at, "at least one of 'allow', 'allowWithShadowDeny', 'deny' has to be defined");
                 continue;
             }
-            for (field, list) in [
-                ("allow", &conf.allow),
-                ("allowWithShadowDeny", &conf.allow_with_shadow_deny),
-                ("deny", &conf.deny),
-            ] {
+            for (field, list) in conf.lists() {
                 validate_len(&format!("{at}.{field}"), list, MAX_MATCHES, out);
                 for (j, caller) in list.iter().enumerate() {
                     caller.validate(&format!("{at}.{field}[{j}]"), out);
@@ -80,10 +101,10 @@ impl Spec for MeshTrafficPermission {
 
     fn warn(&self, out: &mut Vec<String>) {
         for (i, Rule { default: conf }) in self.rules.iter().enumerate() {
-            let at = format!("rules[{i}].default");
-            warn_of_callers(&format!("{at}.allow"), &conf.allow, out);
-            warn_of_callers(&format!("{at}.allowWithShadowDeny"), &conf.allow_with_shadow_deny, out);
-            warn_of_callers(&format!("{at}.deny"), &conf.deny, out);
+            for (field, list) in conf.lists() {
+                let callers: Vec<Match> = list.iter().map(Access::caller).collect();
+                warn_of_callers(&format!("rules[{i}].default.{field}"), &callers, out);
+            }
         }
     }
 }
@@ -155,6 +176,42 @@ mod tests {
             ("Exact", "spiffe://td/ns/shop"),
         ] {
             assert_eq!(warnings(kind, value), Vec::<String>::new(), "{value}");
+        }
+    }
+
+    #[test]
+    fn a_path_that_no_request_has_is_refused() {
+        let path = |value: &str| allow(json!({"path": {"type": "Prefix", "value": value}}));
+        for good in ["/", "/api/", "/users/@me", "/caf\u{e9}/a b"] {
+            (Kind::MeshTrafficPermission.descriptor().canonical)(path(good)).unwrap();
+        }
+        for bad in [
+            "", "admin", "/admin/*", "/a/{id}", "/a%2Fb", "/a?b", "/a;b", "/a//b", "/a/../b", "/a ", "/a\\b",
+        ] {
+            assert_eq!(fields(path(bad)), ["rules[0].default.allow[0].path.value"], "{bad}");
+        }
+        for (entry, field) in [
+            (json!({"method": "get"}), "method"),
+            (json!({"grpc": {"service": "/shop.Cart"}}), "grpc.service"),
+            (json!({"grpc": {"service": "shop.Cart", "method": "*"}}), "grpc.method"),
+            (json!({"grpc": {"service": "shop.Cart"}, "method": "POST"}), "grpc"),
+        ] {
+            assert_eq!(fields(allow(entry)), [format!("rules[0].default.allow[0].{field}")]);
+        }
+    }
+
+    #[test]
+    fn external_authorization_names_its_faulty_field() {
+        for (field, value) in [
+            ("timeout", json!("0s")),
+            ("pathPrefix", json!("/check")),
+            ("maxBodyBytes", json!(0)),
+            ("protocol", json!("TCP")),
+        ] {
+            let mut auth = json!({"backendRef": {"kind": "MeshService", "labels": {"app": "opa"}}, "protocol": "GRPC"});
+            auth[field] = value;
+            let found = fields(json!({"rules": [{"default": {"externalAuth": auth}}]}));
+            assert_eq!(found, [format!("rules[0].default.externalAuth.{field}")]);
         }
     }
 

@@ -23,6 +23,9 @@ pub struct ZoneInsight {
     /// The round trip between the zone and its node of the global control plane, as the zone has measured it. An Ursa extension.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ursa_round_trip_ms: Option<u32>,
+    /// The zone enforces permissions for single requests, and external authorization. An Ursa extension.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ursa_request_rules: bool,
 }
 
 /// The zone's sync progress, as revisions of the global control plane in decimal strings.

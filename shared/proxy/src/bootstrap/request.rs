@@ -143,7 +143,7 @@ impl BootstrapRequest {
             .as_deref()
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default();
-        let mut command = format!("kumactl generate dataplane-token --mesh {} --name {}", self.mesh, self.name);
+        let mut command = format!("ursactl token dataplane --mesh {} --name {}", self.mesh, self.name);
         if let Some(workload) = dataplane["labels"][WORKLOAD].as_str() {
             command += &format!(" --workload {workload}");
         }
@@ -238,7 +238,7 @@ mod tests {
         };
         let ingress = json!({"labels": {"kuma.io/workload": "w"}, "networking": {"listeners": [{"type": "ZoneIngress"}]}});
         let egress = json!({"networking": {"listeners": [{"type": "ZoneEgress"}]}});
-        let begin = "kumactl generate dataplane-token --mesh default --name a";
+        let begin = "ursactl token dataplane --mesh default --name a";
         for (dataplane, options) in [
             (None, ""),
             (Some(json!({"labels": {"kuma.io/workload": "w"}})), " --workload w"),

@@ -123,7 +123,7 @@ async fn without_a_token_the_command_that_makes_one_is_told() {
     };
     let told = client.fetch(&request, &CancellationToken::new()).await.err().unwrap().to_string();
     assert!(
-        told.contains("`kumactl generate dataplane-token --mesh default --name frontend-1 --valid-for 720h > FILE`"),
+        told.contains("`ursactl token dataplane --mesh default --name frontend-1 --valid-for 720h > FILE`"),
         "{told}"
     );
     assert!(told.contains("--dataplane-token-file=FILE") && !told.contains("Kuma DP"), "{told}");

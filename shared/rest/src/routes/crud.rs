@@ -224,6 +224,10 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
         .transpose();
     let owner = owner.map_err(|why| Error::invalid_field(title, "mesh", why.to_string()))?;
     let stored = preview(&subject, &document.spec, &labels, existing.as_deref());
+    let refused = crate::gateway_certificates::check_renewal(&stored, existing.as_deref(), catalog);
+    if !refused.is_empty() {
+        return Err(Error::invalid(title, refused));
+    }
     let expect = existing.as_ref().map_or(Expect::Absent, |e| Expect::Version(e.version));
     let mut ops = vec![Op::Put(Put {
         key: subject.clone(),

@@ -24,6 +24,7 @@ mod bad_documents;
 mod changesets;
 mod connected;
 mod early;
+mod edge;
 mod enrolments;
 mod events;
 mod gui;

@@ -1,4 +1,4 @@
-//! Warnings about backends of a MeshHTTPRoute that no request can reach: the route is accepted, and whoever sends a request gets 500.
+//! Warnings about backends that no request can reach: those of a MeshHTTPRoute, and services for external authorization. The policy is accepted.
 //! A backend is found as in a zone's configuration of proxies ([`resolve_backend`]).
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -7,10 +7,12 @@ use ursa_model::{
     Kind, Resource, Spec,
     kind::{
         common::{TargetKind, selected},
+        external_auth::ExternalAuth,
         mesh_external_service::MeshExternalService,
         mesh_http_route::{BackendRef, FilterType, MeshHTTPRoute, RuleConf},
         mesh_multi_zone_service::MeshMultiZoneService,
         mesh_service::{MeshService, Port},
+        mesh_traffic_permission::MeshTrafficPermission,
     },
     labels,
 };
@@ -31,34 +33,39 @@ pub(super) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     if backends().next().is_none() {
         return Vec::new();
     }
-    // A backend that is selected by other labels than the display name may be any service.
-    let name = |backend: &BackendRef| backend.labels.as_ref()?.get(labels::DISPLAY_NAME).cloned();
-    let names: Option<BTreeSet<String>> = backends().map(name).collect();
-    let mut services = Services {
-        destinations: Destinations::new(
-            called::<MeshService>(catalog, Kind::MeshService, resource.mesh(), names.as_ref()),
-            called::<MeshMultiZoneService>(catalog, Kind::MeshMultiZoneService, resource.mesh(), names.as_ref()),
-        )
-        .with_external(called::<MeshExternalService>(
-            catalog,
-            Kind::MeshExternalService,
-            resource.mesh(),
-            names.as_ref(),
-        )),
-        namespace: resource.label(labels::K8S_NAMESPACE).unwrap_or_default(),
-        at_gateway: false,
-    };
+    let mut services = Services::of(resource, backends(), catalog);
     let found = rules.iter().flat_map(|(i, j, conf)| {
-        services.at_gateway = route.to.get(*i).is_some_and(|to| to.target_ref.kind == TargetKind::MeshGateway);
+        services.takes_any_protocol = route.to.get(*i).is_some_and(|to| to.target_ref.kind == TargetKind::MeshGateway);
         services.about_rule(&format!("spec.to[{i}].rules[{j}].default"), conf)
     });
     found.take(MAX_VIOLATIONS).collect()
 }
 
-/// All backends of a rule, those that requests are mirrored to included.
+/// Warnings about the authorization services of a MeshTrafficPermission.
+pub(super) fn about_permission(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+    let rules = resource.spec::<MeshTrafficPermission>().map(|spec| spec.rules).unwrap_or_default();
+    let checks = || {
+        rules
+            .iter()
+            .enumerate()
+            .filter_map(|(i, rule)| Some((i, rule.default.external_auth.as_ref()?)))
+    };
+    if checks().next().is_none() {
+        return Vec::new();
+    }
+    let mut services = Services::of(resource, checks().map(|(_, auth)| &auth.backend_ref), catalog);
+    services.takes_any_protocol = true;
+    let found = checks().filter_map(|(i, auth)| services.about_auth(&format!("spec.rules[{i}].default"), auth));
+    found.take(MAX_VIOLATIONS).collect()
+}
+
+/// All backends of a rule, with those that get copies of requests or authorize them.
 fn backends_of(conf: &RuleConf) -> impl Iterator<Item = &BackendRef> {
     let mirrors = conf.filters.iter().flatten().filter_map(|filter| filter.request_mirror.as_ref());
-    conf.backend_refs.iter().flatten().chain(mirrors.map(|mirror| &mirror.backend_ref))
+    let others = mirrors
+        .map(|mirror| &mirror.backend_ref)
+        .chain(conf.external_auth().map(|auth| &auth.backend_ref));
+    conf.backend_refs.iter().flatten().chain(others)
 }
 
 /// The resources of a kind that have one of these display names; all of them if no names are given.
@@ -73,15 +80,47 @@ struct Services<'a> {
     destinations: Destinations,
     /// The route's namespace.
     namespace: &'a str,
-    /// The route is a gateway's, which speaks HTTP to a port of any protocol.
-    at_gateway: bool,
+    /// The proxy speaks HTTP to a port of any protocol, as a gateway does.
+    takes_any_protocol: bool,
 }
 
-impl Services<'_> {
+impl<'a> Services<'a> {
+    /// Collects the services that these backends of a policy may mean.
+    fn of<'b>(policy: &'a Resource, backends: impl Iterator<Item = &'b BackendRef>, catalog: &Catalog) -> Self {
+        // A backend that is selected by other labels than the display name may be any service.
+        let name = |backend: &BackendRef| backend.labels.as_ref()?.get(labels::DISPLAY_NAME).cloned();
+        let names: Option<BTreeSet<String>> = backends.map(name).collect();
+        let (mesh, names) = (policy.mesh(), names.as_ref());
+        let destinations = Destinations::new(
+            called::<MeshService>(catalog, Kind::MeshService, mesh, names),
+            called::<MeshMultiZoneService>(catalog, Kind::MeshMultiZoneService, mesh, names),
+        );
+        Self {
+            destinations: destinations.with_external(called::<MeshExternalService>(catalog, Kind::MeshExternalService, mesh, names)),
+            namespace: policy.label(labels::K8S_NAMESPACE).unwrap_or_default(),
+            takes_any_protocol: false,
+        }
+    }
+
+    fn about_auth(&self, at: &str, auth: &ExternalAuth) -> Option<String> {
+        let effect = if auth.fail_open {
+            "requests pass unchecked"
+        } else {
+            "requests get 503"
+        };
+        self.about_backend(&format!("{at}.externalAuth.backendRef"), &auth.backend_ref, effect)
+    }
+
     fn about_rule(&self, at: &str, conf: &RuleConf) -> Vec<String> {
         let filters = conf.filters.as_deref().unwrap_or_default();
         let mut found = Vec::new();
         for (k, filter) in filters.iter().enumerate() {
+            found.extend(
+                filter
+                    .external_auth
+                    .iter()
+                    .filter_map(|auth| self.about_auth(&format!("{at}.filters[{k}]"), auth)),
+            );
             let Some(mirror) = &filter.request_mirror else { continue };
             let at = format!("{at}.filters[{k}].requestMirror.backendRef");
             found.extend(self.about_backend(&at, &mirror.backend_ref, "no request is mirrored"));
@@ -131,7 +170,7 @@ impl Services<'_> {
         if let Some(found) = resolve_backend(backend, self.namespace, &self.destinations) {
             let Port { app_protocol, .. } = found.port;
             let reason = format!("port {} of {service} speaks {app_protocol}, not HTTP", found.port.section());
-            return (!found.port.is_http_like() && !self.at_gateway).then_some(Unreachable { field: port_field, reason });
+            return (!found.port.is_http_like() && !self.takes_any_protocol).then_some(Unreachable { field: port_field, reason });
         }
         let Some(destination) = self.destinations.with_labels(kind, &wanted).next().filter(|_| !wanted.is_empty()) else {
             let reason = format!("there is no {service}");

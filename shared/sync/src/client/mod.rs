@@ -59,6 +59,8 @@ pub use zone_acks::{Unknown, ZoneAcks};
 /// Shortest PING interval: a real global answers more frequent PINGs with GOAWAY `too_many_pings`.
 const MIN_KEEPALIVE: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// While the global cannot be reached, the zone logs a warning this often.
+const WARN_AGAIN: Duration = Duration::from_secs(60);
 /// Time limit for a connection with its TLS handshake: three round trips around the globe, and one lost packet.
 const CONNECT: Duration = Duration::from_secs(3);
 /// A session is healthy once content has flowed for this long. One that ends earlier counts as a failure of its address.
@@ -237,6 +239,7 @@ impl KdsClient {
             // An alert needs the series also if the zone never connects.
             drop(self.parts.metrics.active.get_or_create(&Metrics::zone(self.config.zone.as_str())));
             let mut rotation = Rotation::new(self.endpoints.len(), self.config.zone.as_str());
+            let mut next_warning = Deadline::after(WARN_AGAIN);
             while let Some((address, endpoint)) = self.endpoints.get(rotation.current()) {
                 *self.flowing.lock() = None;
                 let why = self.session(address, endpoint, &cancel).await;
@@ -246,8 +249,8 @@ impl KdsClient {
                 self.parts.metrics.reconnects.inc();
                 let healthy = self.flowing.lock().is_some_and(|since| since.has_passed());
                 let mut wait = rotation.ended(healthy);
-                // Only the first failure in a row is logged.
-                if rotation.failures() == 1 {
+                if rotation.failures() == 1 || next_warning.has_passed() {
+                    next_warning = Deadline::after(WARN_AGAIN);
                     warn!(zone = %self.config.zone, address, error = why, "the connection to the global ended, reconnecting");
                 } else {
                     tracing::debug!(zone = %self.config.zone, address, error = why, "still no connection to the global");

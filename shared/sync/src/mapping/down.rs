@@ -10,6 +10,7 @@ use ursa_model::{
     Kind, Labels, Origin, Resource, ResourceKey, hash,
     kind::{config, secret::Secret, zone::Zone},
     labels::{ORIGIN, POLICY_ROLE},
+    request_rules::{self, Fallback},
     role,
     share::{self, Share},
 };
@@ -59,7 +60,14 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     } else {
         None
     };
-    let spec = resource.spec.value();
+    let mut spec = resource.spec.value();
+    if line != ReleaseLine::Ursa {
+        match request_rules::fallback(kind, &spec) {
+            Fallback::Unchanged => {}
+            Fallback::Stricter(stricter) => spec = std::borrow::Cow::Owned(stricter),
+            Fallback::Withheld => return Ok(None),
+        }
+    }
     let draft = Draft {
         source: resource,
         name,

@@ -130,7 +130,7 @@ pub fn map(context: &Context<'_>, class: &Class, resource: &Resource) -> Result<
 pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
     let class = Class::ToZones {
         hash_suffix: true,
-        line: ReleaseLine::V3,
+        line: ReleaseLine::Ursa,
     };
     let trust = &trust::Bindings::of(catalog);
     let stored = |resource: &Resource| {

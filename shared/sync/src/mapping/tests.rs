@@ -429,3 +429,15 @@ fn a_route_for_a_gateway_goes_only_to_peers_that_can_read_it() {
     let sent = distribution.of_kind(Kind::MeshHTTPRoute).filter(|(_, entry)| kuma.sees(entry));
     assert_eq!(sent.map(|(_, entry)| entry.source.name().to_owned()).collect::<Vec<_>>(), ["inner"]);
 }
+
+#[test]
+fn only_a_zone_with_request_rules_gets_a_permission_for_paths() {
+    let memory = global();
+    let mut spec = allow();
+    spec["rules"][0]["default"]["allow"][0]["method"] = "GET".into();
+    memory.put(Site::Global, Kind::MeshTrafficPermission, "default", "reads", spec);
+    for (line, count) in [(ReleaseLine::Ursa, 1), (ReleaseLine::V3, 0), (ReleaseLine::V2, 0)] {
+        let class = Class::ToZones { hash_suffix: true, line };
+        assert_eq!(seen(&memory, &class, "east", Kind::MeshTrafficPermission).len(), count, "{line:?}");
+    }
+}

@@ -46,7 +46,7 @@ impl Caller {
         };
         auth.check(&zone, token).map_err(|denied| {
             let zone = zone.as_str();
-            let command = format!("kumactl generate zone-token --zone {zone} --valid-for 720h");
+            let command = format!("ursactl token zone --zone {zone} --valid-for 720h");
             let text = format!("zone {zone:?}: {denied}; to make a token for it, run `{command}` against this global control plane");
             match denied {
                 Denied::Missing | Denied::Invalid(_) => Status::unauthenticated(text),
@@ -138,7 +138,7 @@ mod tests {
         assert!(
             denied
                 .message()
-                .contains("the token is for zone \"not-east\"; to make a token for it, run `kumactl generate zone-token --zone east "),
+                .contains("the token is for zone \"not-east\"; to make a token for it, run `ursactl token zone --zone east "),
             "{}",
             denied.message()
         );

@@ -95,6 +95,7 @@ impl Insights {
             // Present from the start for a zone that reports its progress, and missing for a stock zone.
             z.insight.ursa_progress = peer.features.contains(Features::PROGRESS).then(UrsaProgress::default);
             z.insight.ursa_round_trip_ms = None;
+            z.insight.ursa_request_rules = peer.line() == ReleaseLine::Ursa;
             (z.subscription, z.open) = (Some(id.clone()), true);
             for old in z.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
                 old.disconnect_time = Some(now.clone());
@@ -116,7 +117,7 @@ impl Insights {
                         git_tag,
                         git_commit,
                         build_date,
-                        kuma_cp_global_compatible: peer.line() == ReleaseLine::V3,
+                        kuma_cp_global_compatible: peer.line() != ReleaseLine::V2,
                     }),
                 }),
                 config: peer.config.clone(),

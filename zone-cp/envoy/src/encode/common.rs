@@ -146,7 +146,7 @@ pub(crate) fn fraction(millionths: u32) -> RuntimeFractionalPercent {
     }
 }
 
-pub(super) fn regex(pattern: &str) -> RegexMatcher {
+pub(crate) fn regex(pattern: &str) -> RegexMatcher {
     RegexMatcher {
         regex: pattern.into(),
         ..RegexMatcher::default()

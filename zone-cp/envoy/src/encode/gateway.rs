@@ -17,7 +17,7 @@ use envoy_types::{
                 listener::proxy_protocol::v3::ProxyProtocol,
                 network::http_connection_manager::v3::{
                     HttpConnectionManager,
-                    http_connection_manager::{CodecType, PathWithEscapedSlashesAction, ServerHeaderTransformation},
+                    http_connection_manager::{CodecType, PathWithEscapedSlashesAction, ServerHeaderTransformation, UpgradeConfig},
                 },
             },
             transport_sockets::{
@@ -34,8 +34,9 @@ use crate::plan::gateway::{Carried, PublicHttp, PublicTls, Transport};
 
 /// Buffer limit of one connection, in bytes.
 const CONNECTION_BUFFER: u32 = 32 * 1024;
-const STREAM_WINDOW: u32 = 64 * 1024;
-const CONNECTION_WINDOW: u32 = 1024 * 1024;
+/// An upload by HTTP/2 moves at most one window in each round trip: 10 MB/s from 100 ms away.
+const STREAM_WINDOW: u32 = 1024 * 1024;
+const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
 const MAX_STREAMS: u32 = 100;
 /// Timeout of the TLS handshake, and of the request headers unless a MeshTimeout sets that.
 const SLOW_CLIENT: Duration = Duration::from_secs(10);
@@ -107,7 +108,17 @@ pub(super) fn tls(plan: &PublicTls) -> TransportSocket {
 pub(super) fn manager(message: HttpConnectionManager, plan: &PublicHttp) -> HttpConnectionManager {
     let escaped_slashes = match message.path_with_escaped_slashes_action() {
         PathWithEscapedSlashesAction::RejectRequest => PathWithEscapedSlashesAction::RejectRequest,
-        _ => PathWithEscapedSlashesAction::UnescapeAndRedirect,
+        _ if plan.normalizes_slashes => PathWithEscapedSlashesAction::UnescapeAndRedirect,
+        _ => PathWithEscapedSlashesAction::KeepUnchanged,
+    };
+    let underscores = match plan.keeps_underscores {
+        true => HeadersWithUnderscoresAction::Allow,
+        // CGI, WSGI and PHP read `x_user` as `x-user`.
+        false => HeadersWithUnderscoresAction::DropHeader,
+    };
+    let upgrade = |protocol: &String| UpgradeConfig {
+        upgrade_type: protocol.clone(),
+        ..UpgradeConfig::default()
     };
     HttpConnectionManager {
         codec_type: if plan.http3 { CodecType::Http3 } else { CodecType::Auto }.into(),
@@ -115,15 +126,15 @@ pub(super) fn manager(message: HttpConnectionManager, plan: &PublicHttp) -> Http
         use_remote_address: Some(boolean(true)),
         xff_num_trusted_hops: plan.trusted_hops,
         normalize_path: Some(boolean(true)),
-        merge_slashes: true,
+        merge_slashes: plan.normalizes_slashes,
+        upgrade_configs: plan.upgrades.iter().map(upgrade).collect(),
         path_with_escaped_slashes_action: escaped_slashes.into(),
         strip_trailing_host_dot: true,
         server_header_transformation: ServerHeaderTransformation::PassThrough.into(),
         request_headers_timeout: message.request_headers_timeout.or(Some(duration(SLOW_CLIENT))),
         common_http_protocol_options: Some(HttpProtocolOptions {
             idle_timeout: Some(duration(IDLE_CONNECTION)),
-            // CGI, WSGI and PHP read `x_user` as `x-user`.
-            headers_with_underscores_action: HeadersWithUnderscoresAction::DropHeader.into(),
+            headers_with_underscores_action: underscores.into(),
             ..HttpProtocolOptions::default()
         }),
         // Without `allow_connect`, browsers open WebSockets by HTTP/1.1. By HTTP/2 they send no `sec-websocket-key`, which services need.

@@ -10,7 +10,7 @@ use envoy_types::pb::{
     envoy::config::accesslog::v3::{AccessLog, AccessLogFilter, ResponseFlagFilter, access_log_filter::FilterSpecifier},
     google::protobuf::Any,
 };
-use ursa_model::kind::caller::{Match, SpiffeIdMatchType};
+use ursa_model::kind::{caller::SpiffeIdMatchType, mesh_traffic_permission::Access};
 
 use super::{caller, outcomes};
 use crate::plan::{
@@ -36,7 +36,7 @@ fn literal(text: &str) -> String {
 /// The condition that a caller is in one of these lists. Exact ids, of which there may be hundreds, form one list.
 fn is_in(lists: &[Permission]) -> String {
     let (mut ids, mut conditions) = (Vec::new(), Vec::new());
-    for Match { spiffe_id, sni } in lists.iter().flat_map(|list| &list.matches) {
+    for Access { spiffe_id, sni, .. } in lists.iter().flat_map(|list| &list.matches) {
         let id = match spiffe_id {
             Some(id) if id.kind == SpiffeIdMatchType::Prefix => Some(format!("{ID}.startsWith({})", literal(&id.value))),
             Some(id) if sni.is_none() => {

@@ -34,11 +34,14 @@ mod outcomes;
 mod outside;
 mod predicate;
 mod rbac;
+mod request_patterns;
 mod route;
 mod secret;
 
-pub(super) use common::{boolean, duration, fraction, inline_text, sds, text, uint};
+pub(super) use common::{boolean, duration, fraction, inline_text, regex, sds, text, uint};
 pub(super) use names::add_documents;
+pub(super) use rbac::denials;
+pub(super) use request_patterns::UNCLEAR_PATH;
 pub(super) use route::{header_options, matcher as route_matcher};
 
 /// Part of every version. Raise it when the encoding of an unchanged plan changes, otherwise an Envoy that reconnects after an

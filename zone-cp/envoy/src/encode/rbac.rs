@@ -12,32 +12,39 @@ use envoy_types::{
                 },
                 matching::common_inputs::{network::v3::ServerNameInput, ssl::v3::UriSanInput},
             },
+            r#type::matcher::v3::HttpRequestHeaderMatchInput,
         },
         google::protobuf::Any,
         xds::r#type::matcher::v3::{
-            Matcher,
+            Matcher, RegexMatcher,
             matcher::{
                 MatcherList, MatcherType, OnMatch,
                 matcher_list::{FieldMatcher, Predicate, predicate::MatchType},
             },
+            regex_matcher::{EngineType, GoogleRe2},
             string_matcher::MatchPattern,
         },
     },
     util::pack_any,
 };
-use ursa_model::kind::caller::{Match, SpiffeIdMatchType};
+use ursa_model::kind::{caller::SpiffeIdMatchType, mesh_traffic_permission::Access};
 
-use super::predicate::{act, join, single};
+use super::{
+    predicate::{act, join, single},
+    request_patterns::{self, Spelling, UNCLEAR_PATH},
+};
 use crate::plan::permission::{Permission, Permissions};
 
 /// Name of the action for a caller that matches no list.
 const DEFAULT: &str = "default";
+/// Name of the action for a path that servers read in different ways.
+const UNCLEAR: &str = "unclear_path";
 
 /// Builds the RBAC filter of an HTTP inbound, which denies everybody. The routes carry the permissions, so a change of them does not replace the
 /// listener.
 pub(super) fn deny_all() -> Any {
     pack_any(HttpRbac {
-        matcher: Some(matcher(std::iter::empty())),
+        matcher: Some(matcher(Vec::new(), Verdict::Deny)),
         ..HttpRbac::default()
     })
 }
@@ -45,7 +52,7 @@ pub(super) fn deny_all() -> Any {
 pub(super) fn per_route(permissions: &Permissions) -> Any {
     pack_any(RbacPerRoute {
         rbac: Some(HttpRbac {
-            matcher: Some(matcher(enforced(permissions))),
+            matcher: Some(decisions(permissions, &[], Verdict::Deny)),
             shadow_matcher: shadow(permissions),
             ..HttpRbac::default()
         }),
@@ -54,40 +61,63 @@ pub(super) fn per_route(permissions: &Permissions) -> Any {
 
 pub(super) fn network(permissions: &Permissions, stat_prefix: &str) -> Any {
     pack_any(NetworkRbac {
-        matcher: Some(matcher(enforced(permissions))),
+        matcher: Some(decisions(permissions, &[], Verdict::Deny)),
         shadow_matcher: shadow(permissions),
         stat_prefix: format!("{stat_prefix}."),
         ..NetworkRbac::default()
     })
 }
 
-fn enforced(permissions: &Permissions) -> impl Iterator<Item = (&Permission, Verdict)> {
-    let deny = permissions.deny.iter().map(|p| (p, Verdict::Deny));
-    deny.chain(permissions.allow.iter().map(|p| (p, Verdict::Allow)))
+/// Builds the RBAC filter for callers without an identity. It applies the denials, and lets every other request pass.
+pub(crate) fn denials(permissions: &Permissions) -> Any {
+    pack_any(HttpRbac {
+        matcher: Some(decisions(permissions, &[], Verdict::Allow)),
+        ..HttpRbac::default()
+    })
 }
 
 /// Builds the shadow matcher, in which shadow denials apply. Envoy only logs and counts its decisions.
 fn shadow(permissions: &Permissions) -> Option<Matcher> {
-    if permissions.shadow_deny.is_empty() {
-        return None;
-    }
-    let denied = permissions.deny.iter().chain(&permissions.shadow_deny).map(|p| (p, Verdict::Deny));
-    Some(matcher(denied.chain(permissions.allow.iter().map(|p| (p, Verdict::Allow)))))
+    (!permissions.shadow_deny.is_empty()).then(|| decisions(permissions, &permissions.shadow_deny, Verdict::Deny))
 }
 
-fn matcher<'a>(lists: impl Iterator<Item = (&'a Permission, Verdict)>) -> Matcher {
-    let matchers: Vec<FieldMatcher> = lists
-        .filter_map(|(list, verdict)| {
+/// Builds the matcher that tries unclear paths, the denials, `shadow_deny`, and then the lists that allow.
+fn decisions(permissions: &Permissions, shadow_deny: &[Permission], otherwise: Verdict) -> Matcher {
+    let unclear = permissions.look_at_paths().then(|| FieldMatcher {
+        predicate: Some(header(":path", UNCLEAR_PATH.to_owned())),
+        on_match: Some(action(UNCLEAR, Verdict::Deny)),
+    });
+    let lists = [
+        (&permissions.deny[..], Spelling::Lenient, Verdict::Deny),
+        (shadow_deny, Spelling::Strict, Verdict::Deny),
+        (&permissions.allow[..], Spelling::Strict, Verdict::Allow),
+    ];
+    let lists = lists.into_iter().flat_map(|(lists, spelling, verdict)| {
+        lists.iter().filter_map(move |list| {
+            let entries = list.matches.iter().filter_map(|entry| predicate(entry, spelling));
             Some(FieldMatcher {
-                predicate: Some(join(list.matches.iter().filter_map(caller).collect(), MatchType::OrMatcher)?),
+                predicate: Some(join(entries.collect(), MatchType::OrMatcher)?),
                 on_match: Some(action(&list.policy, verdict)),
             })
         })
-        .collect();
+    });
+    matcher(unclear.into_iter().chain(lists).collect(), otherwise)
+}
+
+fn matcher(matchers: Vec<FieldMatcher>, otherwise: Verdict) -> Matcher {
     Matcher {
         matcher_type: (!matchers.is_empty()).then_some(MatcherType::MatcherList(MatcherList { matchers })),
-        on_no_match: Some(Box::new(action(DEFAULT, Verdict::Deny))),
+        on_no_match: Some(Box::new(action(DEFAULT, otherwise))),
     }
+}
+
+fn header(name: &str, regex: String) -> Predicate {
+    let input = HttpRequestHeaderMatchInput { header_name: name.into() };
+    let pattern = MatchPattern::SafeRegex(RegexMatcher {
+        regex,
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
+    });
+    single("envoy.matching.inputs.request_headers", pack_any(input), pattern)
 }
 
 fn action(name: &str, verdict: Verdict) -> OnMatch {
@@ -98,8 +128,8 @@ fn action(name: &str, verdict: Verdict) -> OnMatch {
     act(name, pack_any(action))
 }
 
-fn caller(caller: &Match) -> Option<Predicate> {
-    let id = caller.spiffe_id.as_ref().map(|id| {
+fn predicate(entry: &Access, spelling: Spelling) -> Option<Predicate> {
+    let id = entry.spiffe_id.as_ref().map(|id| {
         let value = id.value.clone();
         single(
             "envoy.matching.inputs.uri_san",
@@ -110,12 +140,18 @@ fn caller(caller: &Match) -> Option<Predicate> {
             },
         )
     });
-    let sni = caller.sni.as_ref().map(|sni| {
+    let sni = entry.sni.as_ref().map(|sni| {
         single(
             "envoy.matching.inputs.server_name",
             pack_any(ServerNameInput {}),
             MatchPattern::Exact(sni.value.clone()),
         )
     });
-    join(id.into_iter().chain(sni).collect(), MatchType::AndMatcher)
+    let method = entry
+        .method
+        .map(|method| header(":method", request_patterns::method(method, spelling)));
+    let path = entry
+        .request_path()
+        .map(|path| header(":path", request_patterns::path(&path, spelling)));
+    join([id, sni, method, path].into_iter().flatten().collect(), MatchType::AndMatcher)
 }

@@ -10,6 +10,7 @@ use ursa_model::{
     Kind, Kri, Resource, ResourceKey,
     kind::{
         common::TargetKind,
+        external_auth::{AuthProtocol, ExternalAuth},
         mesh_external_service::{Endpoint, Match, MeshExternalService},
         mesh_gateway::{self, GatewayBackend, MeshGateway},
         mesh_http_route::{BackendRef, UNRESOLVED},
@@ -20,10 +21,10 @@ use ursa_policy::{Backend, Destination, Destinations, Parsed, resolve_backend};
 use ursa_zone_world::changes::Topic;
 
 use crate::{
-    Builder, CONNECT_TIMEOUT, outbound, outside,
+    Builder, CONNECT_TIMEOUT, authorization, names, outbound, outside,
     plan::{
         Cluster,
-        cluster::{HttpVersion, Members, UpstreamTls},
+        cluster::{HttpVersion, Members, UpstreamHttp, UpstreamTls},
         listener::{FilterChain, Handler, TcpProxy},
         protocol::HttpProtocol,
     },
@@ -84,6 +85,26 @@ impl<'a> Backends<'a> {
             (http.version, http.pings) = (HttpVersion::Http1, None);
         }
         Some(kri)
+    }
+
+    /// Puts the cluster of a route's authorization service into the plan, and returns its name.
+    pub(super) fn authorization_cluster(&mut self, builder: &mut Builder<'_>, auth: &ExternalAuth, route: &Kri) -> String {
+        if auth.backend_ref.kind != TargetKind::GatewayBackend {
+            return authorization::connect(builder, auth, route);
+        }
+        let kri = self.cluster(builder, &auth.backend_ref, route);
+        let found = kri.and_then(|kri| Some((builder.plan.clusters.get(&kri.to_string())?.clone(), kri)));
+        let Some((mut cluster, kri)) = found else {
+            return authorization::missing(builder, auth, route);
+        };
+        if auth.protocol == AuthProtocol::Http {
+            return kri.to_string();
+        }
+        // gRPC needs HTTP/2, whatever the backend declares.
+        cluster.http = Some(UpstreamHttp::plain(HttpVersion::Http2));
+        let name = names::authorization(&kri, false);
+        builder.plan.clusters.insert(name.clone(), cluster);
+        name
     }
 
     /// The destination behind a cluster, for the policies that are about it.

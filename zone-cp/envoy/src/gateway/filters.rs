@@ -1,5 +1,5 @@
-//! Filters that only the routes of a gateway have: CORS, and the limit of a body's size.
-//! Source: Envoy, `extensions/filters/http/{cors,filter_chain,body_size_limit}/v3`.
+//! Filters that only the routes of a gateway have: CORS, the limit of a body's size, external authorization, and the port of a redirect.
+//! Source: Envoy, `extensions/filters/http/{cors,filter_chain,body_size_limit,lua}/v3`.
 
 use envoy_types::{
     pb::{
@@ -9,6 +9,7 @@ use envoy_types::{
                 body_size_limit::v3::BodySizeLimit,
                 cors::v3::{Cors as CorsFilter, CorsPolicy},
                 filter_chain::v3::{FilterChain, FilterChainConfig, FilterChainConfigPerRoute},
+                lua::v3::{Lua, LuaPerRoute, lua_per_route::Override},
             },
         },
         google::protobuf::{Any, UInt64Value},
@@ -21,13 +22,26 @@ use ursa_model::kind::mesh_http_route::{
 };
 
 use crate::{
-    encode::{boolean, text},
+    encode::{boolean, inline_text, text},
     plan::{Extension, TextMatch},
 };
 
 const CORS: &str = "envoy.filters.http.cors";
 /// A route cannot configure `body_size_limit` itself, but can bring it along inside of this filter.
 const CHAIN: &str = "envoy.filters.http.filter_chain";
+/// A second filter of that type, which comes after authentication and brings a route's external authorization.
+pub(super) const AUTHORIZATION: &str = "ursa.route_authorization";
+/// The filter that takes the usual port out of a redirect, and the name of its script.
+pub(super) const USUAL_PORT: &str = "ursa.redirect_port";
+/// Envoy can write a port into `location`, or keep that of the request, but it cannot leave it out.
+const REMOVE_USUAL_PORT: &str = r#"function envoy_on_request(request) end
+function envoy_on_response(response)
+  local location = response:headers():get("location")
+  if location then
+    response:headers():replace("location", (location:gsub("^(https://[^/]+):443/", "%1/"):gsub("^(http://[^/]+):80/", "%1/")))
+  end
+end
+"#;
 /// Seconds; the Gateway API's default.
 const MAX_AGE: u32 = 5;
 
@@ -44,6 +58,45 @@ pub(super) fn of_rule(conf: &RuleConf) -> Vec<Extension> {
     let cors = filters.filter_map(|filter| filter.cors.clone()).take(1);
     let size = conf.max_request_bytes.map(|bytes| Extension::new(CHAIN, bytes, body_limit));
     cors.map(|conf| Extension::new(CORS, conf, cors_policy)).chain(size).collect()
+}
+
+/// Returns the filters that a listener has only if one of its routes uses them. They come after authentication.
+pub(super) fn optional() -> [Extension; 2] {
+    let script = |(): &()| {
+        pack_any(Lua {
+            source_codes: [(USUAL_PORT.to_owned(), inline_text(REMOVE_USUAL_PORT))].into(),
+            clear_route_cache: Some(boolean(false)),
+            ..Lua::default()
+        })
+    };
+    [
+        Extension::new(AUTHORIZATION, (), |()| pack_any(FilterChainConfig::default())),
+        Extension::new(USUAL_PORT, (), script),
+    ]
+}
+
+/// Makes a route run these filters of external authorization.
+pub(super) fn authorize(checks: Vec<Extension>) -> Extension {
+    Extension::new(AUTHORIZATION, checks, |checks| {
+        let filter = |check: &Extension| TypedExtensionConfig {
+            name: check.name.into(),
+            typed_config: Some(check.message()),
+        };
+        let filters = checks.iter().map(filter).collect();
+        pack_any(FilterChainConfigPerRoute {
+            filter_chain: Some(FilterChain { filters }),
+        })
+    })
+}
+
+/// Makes a route's redirect leave out port 80 after `http` and port 443 after `https`.
+pub(super) fn without_usual_port() -> Extension {
+    Extension::new(USUAL_PORT, (), |()| {
+        pack_any(LuaPerRoute {
+            r#override: Some(Override::Name(USUAL_PORT.into())),
+            ..LuaPerRoute::default()
+        })
+    })
 }
 
 fn body_limit(bytes: &u64) -> Any {

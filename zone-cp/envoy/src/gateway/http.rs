@@ -1,10 +1,12 @@
 //! The filter chain for a gateway's listeners of HTTP or HTTPS, and its virtual hosts.
 
-use ursa_model::kind::mesh_gateway::{AddressSource, Listener};
+use ursa_model::kind::mesh_gateway::{AddressSource, Listener, PathHandling};
 
 use super::{Port, backends::Backends, filters, login, routes, with_policies};
 use crate::{
     Builder,
+    authorization::{self, Entrance},
+    encode::UNCLEAR_PATH,
     inbound::TAGS_HEADER,
     plan::{
         RouteConfig,
@@ -25,6 +27,9 @@ const FORWARDED: [&str; 5] = [
     "x-forwarded-prefix",
     "x-forwarded-server",
 ];
+/// The protocols to which a client may always upgrade: WebSocket, and those of `kubectl exec`, `docker attach` and Tailscale. Envoy answers 403 to
+/// an upgrade that is not listed, and has no wildcard.
+const UPGRADES: [&str; 5] = ["websocket", "spdy/3.1", "tcp", "tailscale-control-protocol", "derp"];
 /// Seconds for which a browser remembers that the host speaks HTTP/3.
 const HTTP3_KNOWN_FOR: u32 = 86_400;
 
@@ -43,6 +48,7 @@ pub(super) fn chain(
     for listener in listeners {
         let mut inbound = with_policies(builder, listener, name);
         login::require(builder, port.gateway, listener, &mut inbound);
+        authorization::require(builder, &listener.name, Entrance::Gateway, &mut inbound);
         let Handler::Http(http) = &mut inbound.chain.handler else {
             continue;
         };
@@ -66,6 +72,12 @@ pub(super) fn chain(
         for (domain, mut routes) in routes::by_host(builder, backends, port, listener) {
             // A 404 route makes rate limits and authentication apply to unmatched requests too.
             routes.push(respond(404));
+            // Another route must not take a request that the backend reads as one for the protected route.
+            if uses(&routes, filters::AUTHORIZATION) {
+                clear_paths_only = true;
+                let matcher = RouteMatch::all(PathMatch::Regex(UNCLEAR_PATH.into()));
+                routes.insert(0, Route { matcher, ..respond(400) });
+            }
             hosts.push(VirtualHost {
                 domain,
                 routes,
@@ -81,6 +93,14 @@ pub(super) fn chain(
         .iter()
         .filter(|other| listeners.iter().all(|own| own.name != other.name));
     hosts.extend(others.map(|other| answering(other.host(), vec![respond(421)])));
+    let optional = filters::optional().into_iter();
+    let optional = optional.filter(|filter| hosts.iter().any(|host| uses(&host.routes, filter.name)));
+    guards.extend(optional.map(|filter| (filter.name.to_owned(), filter)));
+    let options = port.gateway.spec.http.clone().unwrap_or_default();
+    let normalizes_slashes = match options.paths {
+        Some(handling) => handling == PathHandling::Normalized,
+        None => hosts.iter().flat_map(|host| &host.routes).any(depends_on_path),
+    };
     builder.plan.routes.insert(
         name.to_owned(),
         RouteConfig {
@@ -102,9 +122,26 @@ pub(super) fn chain(
             trusted_hops: address.hops(),
             http3: false,
             guards,
+            normalizes_slashes: normalizes_slashes || clear_paths_only,
+            keeps_underscores: options.keep_underscore_headers,
+            upgrades: UPGRADES
+                .into_iter()
+                .chain(options.upgrades.iter().map(String::as_str))
+                .map(str::to_ascii_lowercase)
+                .collect(),
         });
     }
     Some(chain)
+}
+
+/// Whether one of the routes switches this filter on.
+fn uses(routes: &[Route], filter: &str) -> bool {
+    routes.iter().flat_map(|route| &route.filters).any(|used| used.name == filter)
+}
+
+/// Whether a route matches or rewrites paths. Then `..%2F` could lead a backend out of the paths that the route means.
+fn depends_on_path(route: &Route) -> bool {
+    route.matcher.looks_at_path() || matches!(&route.action, Action::Forward(forward) if forward.path_rewrite.is_some())
 }
 
 fn answering(domain: &str, routes: Vec<Route>) -> VirtualHost {

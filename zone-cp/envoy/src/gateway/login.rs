@@ -13,6 +13,7 @@ use envoy_types::{
                 oauth2::v3::{
                     CookieConfig, CookieConfigs, OAuth2, OAuth2Config, OAuth2Credentials,
                     cookie_config::SameSite,
+                    o_auth2_config::AuthType,
                     o_auth2_credentials::{CookieNames, TokenFormation},
                 },
             },
@@ -28,7 +29,7 @@ use ursa_model::{
     kind::{
         mesh_gateway::{Listener, MeshGateway},
         mesh_http_route::{PathMatch, PathMatchType},
-        mesh_jwt::{Conf, Login, LoginEndpoints, Provider, Sources, TokenNeed},
+        mesh_jwt::{ClientAuth, Conf, Login, LoginEndpoints, Provider, Sources, TokenNeed},
     },
 };
 use ursa_policy::Parsed;
@@ -49,7 +50,13 @@ const COOKIES: &str = "__Host-login-";
 /// Token lifetime if the provider states none.
 const TOKEN_LIFE: Duration = Duration::from_secs(300);
 
+/// The time that a user has at the provider. Each unfinished login leaves two cookies in the browser for this long.
+const LOGIN_TIME: Duration = Duration::from_secs(300);
+/// The values of `sec-fetch-mode` of requests that cannot follow a redirect to the provider's page: scripts, images and WebSockets.
+const NO_NAVIGATION: &str = "cors|no-cors|same-origin|websocket";
+
 /// `oauth2` hands the decrypted tokens on as cookies. This takes them away, and leaves those of the service.
+/// It also ends a login whose cookie a browser would drop for its size (RFC 6265, 6.1), which would start the next login without end.
 const HIDE_COOKIES: &str = r#"function envoy_on_request(request)
   local headers, kept = request:headers(), {}
   for cookie in (headers:get("cookie") or ""):gmatch("[^;%s][^;]*") do
@@ -58,7 +65,23 @@ const HIDE_COOKIES: &str = r#"function envoy_on_request(request)
   headers:remove("cookie")
   if #kept > 0 then headers:add("cookie", table.concat(kept, "; ")) end
 end
-function envoy_on_response(response) end
+function envoy_on_response(response)
+  local headers = response:headers()
+  if headers:get(":status") ~= "302" then return end
+  for i = 0, headers:getNumValues("set-cookie") - 1 do
+    local cookie = headers:getAtIndex("set-cookie", i):match("^[^;]*")
+    if cookie:sub(1, #PREFIX + 3) == PREFIX .. "id=" and #cookie > 4096 then
+      headers:remove("set-cookie")
+      headers:remove("location")
+      headers:replace(":status", "403")
+      headers:replace("content-type", "text/plain; charset=utf-8")
+      local page = "You cannot log in: your ID token is too large for a cookie. It may have about 3,000 bytes.\nAsk your administrator to put fewer groups or claims into it.\n"
+      headers:replace("content-length", #page)
+      response:body(true):setBytes(page)
+      return
+    end
+  end
+end
 "#;
 
 /// Adds the guards that MeshJWT policies ask for at a listener.
@@ -148,6 +171,8 @@ struct Client {
     id: String,
     scopes: Vec<String>,
     endpoints: LoginEndpoints,
+    auth: ClientAuth,
+    renews: bool,
     server: TokenServer,
     /// The listener's host name.
     host: String,
@@ -172,8 +197,12 @@ impl Client {
         let password = mesh
             .gateway_secrets
             .client_secret(login.client_secret.secret_name().unwrap_or_default())?;
-        let discovered = || LoginEndpoints::discovered(mesh.key_sets.get(&provider.discovery()?)?);
-        let endpoints = login.endpoints.clone().or_else(discovered);
+        let ca = login
+            .ca_cert
+            .as_ref()
+            .map(|ca| mesh.gateway_secrets.authorities(ca.secret_name().unwrap_or_default()));
+        let document = provider.discovery().and_then(|url| mesh.key_sets.get(&url));
+        let endpoints = login.endpoints.clone().or_else(|| LoginEndpoints::discovered(document?));
         let endpoints = endpoints.ok_or_else(|| format!("the discovery document of {} could not be fetched", provider.issuer))?;
         let client = Self {
             id: login.client_id.clone(),
@@ -181,8 +210,13 @@ impl Client {
                 .into_iter()
                 .chain(login.scopes.iter().filter(|scope| *scope != "openid").cloned())
                 .collect(),
-            server: TokenServer::connect(builder, &endpoints.token)?,
+            server: TokenServer::connect(builder, &endpoints.token, ca.transpose()?)?,
             endpoints,
+            auth: login
+                .client_auth
+                .or_else(|| Some(ClientAuth::discovered(document?)))
+                .unwrap_or(ClientAuth::Post),
+            renews: login.renew.unwrap_or(true),
             host: listener.host().to_owned(),
             open_paths,
             secret: format!("system_login_secret_{}", listener.name),
@@ -215,11 +249,19 @@ impl Client {
             allowed_redirect_domains: (self.host != hostname::ANY).then(|| self.host.clone()).into_iter().collect(),
             auth_scopes: self.scopes.clone(),
             disable_access_token_set_cookie: true,
-            use_refresh_token: Some(boolean(true)),
+            auth_type: match self.auth {
+                ClientAuth::Basic => AuthType::BasicAuth,
+                ClientAuth::Post => AuthType::UrlEncodedBody,
+            }
+            .into(),
+            preserve_authorization_header: true,
+            use_refresh_token: Some(boolean(self.renews)),
+            csrf_token_expires_in: Some(duration(LOGIN_TIME)),
+            code_verifier_token_expires_in: Some(duration(LOGIN_TIME)),
             default_expires_in: Some(duration(TOKEN_LIFE)),
             // Programs bring their token, and a script in a page cannot follow to the provider.
             pass_through_matcher: vec![header("authorization", "(?i)bearer .*")],
-            deny_redirect_matcher: vec![header("sec-fetch-mode", "cors|websocket")],
+            deny_redirect_matcher: vec![header("sec-fetch-mode", NO_NAVIGATION)],
             allow_failed_matcher: self.open_paths.iter().map(|pattern| header(":path", pattern)).collect(),
             cookie_configs: Some(lax_cookies()),
             ..OAuth2Config::default()

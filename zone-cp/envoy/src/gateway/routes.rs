@@ -7,6 +7,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use ursa_model::{
     Kind, hostname,
     kind::{
+        external_auth::ExternalAuth,
         mesh_gateway::{Listener, Protocol},
         mesh_http_route::Rule,
     },
@@ -16,8 +17,14 @@ use ursa_policy::{Matched, RuleOrigin};
 use super::{Port, backends::Backends, filters};
 use crate::{
     Builder,
-    plan::route::{Action, Redirect, Route},
-    policy::http_route::{self, Precedence},
+    plan::{
+        Extension,
+        route::{Action, Redirect, Route},
+    },
+    policy::{
+        external_auth::Check,
+        http_route::{self, Precedence},
+    },
     routes,
 };
 
@@ -108,6 +115,13 @@ fn of_rule(
 ) -> Vec<(Precedence, Vec<Route>)> {
     let conf = &rule.default;
     let matches = http_route::routes_of(rule, origin, |backend| backends.cluster(builder, backend, &origin.policy));
+    let check = |conf: &ExternalAuth| Check {
+        cluster: backends.authorization_cluster(builder, conf, &origin.policy),
+        conf: conf.clone(),
+        at_gateway: true,
+    };
+    let checks: Vec<Extension> = conf.external_auth().map(check).flat_map(Check::filters).collect();
+    let authorization = (!checks.is_empty()).then(|| filters::authorize(checks));
     let of_match = |mut route: http_route::Route| {
         // A gateway has no destination of its own for a rule without backends.
         if conf.backend_refs.as_ref().is_none_or(Vec::is_empty) {
@@ -117,9 +131,14 @@ fn of_rule(
         let to = first.and_then(|first| backends.destination(builder.destinations, &first.destination));
         let mut routes = routes::of_policy(builder, to.as_ref(), &route);
         for route in &mut routes {
-            route.filters.extend(filters::of_rule(conf));
+            route
+                .filters
+                .extend(filters::of_rule(conf).into_iter().chain(authorization.clone()));
             if let Action::Redirect(redirect) = &mut route.action {
                 redirect.port = redirect_port(redirect, listener);
+                route
+                    .filters
+                    .extend(matches!(redirect.port, Some(80 | 443)).then(filters::without_usual_port));
             }
         }
         (http_route::precedence(&route.matching), routes)

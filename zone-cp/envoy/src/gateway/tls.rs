@@ -9,7 +9,9 @@ use ursa_model::{
 
 use super::{Port, backends::Backends, for_host, routes::rules, with_policies};
 use crate::{
-    Builder, outbound,
+    Builder,
+    authorization::{self, Entrance},
+    outbound,
     plan::listener::{FilterChain, Handler, TcpProxy},
     policy::{jwt, tcp_route::Split},
 };
@@ -25,6 +27,7 @@ pub(super) fn chains(
     for problem in jwt::require(builder.matched, &builder.mesh.key_sets, &listener.name, &mut inbound) {
         builder.plan.warn(problem);
     }
+    authorization::require(builder, &listener.name, Entrance::Gateway, &mut inbound);
     let Handler::Tcp(template) = &inbound.chain.handler else {
         return Vec::new();
     };

@@ -1,5 +1,7 @@
 //! The settings that a gateway's listeners and routes have in addition to a sidecar's. Their clients are outside of the mesh, and are not trusted.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
 use super::{
@@ -40,6 +42,12 @@ pub struct PublicHttp {
     pub http3: bool,
     /// Filters by their own names, switched off. Listeners of HTTP share a port, so each has its own, which its hosts switch on.
     pub guards: Vec<(String, Extension)>,
+    /// Merges repeated slashes, and redirects a path with an escaped one.
+    pub normalizes_slashes: bool,
+    /// Passes on headers with `_` in their name.
+    pub keeps_underscores: bool,
+    /// The protocols to which a client may upgrade, in lower case.
+    pub upgrades: BTreeSet<String>,
 }
 
 /// The routes for one host name or wildcard.

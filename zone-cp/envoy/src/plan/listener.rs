@@ -262,6 +262,11 @@ impl HttpManager {
             public: None,
         }
     }
+
+    /// Gives each path one spelling, or rejects the request. A rule that protects paths needs this.
+    pub fn protect_paths(&mut self) {
+        (self.normalize_path, self.clear_paths_only) = (true, true);
+    }
 }
 
 impl TcpProxy {

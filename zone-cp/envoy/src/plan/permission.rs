@@ -1,7 +1,7 @@
 //! The lists of callers that an inbound allows and denies.
 
 use serde::Serialize;
-use ursa_model::kind::caller::Match;
+use ursa_model::kind::mesh_traffic_permission::Access;
 
 /// One list of one policy's rule: it is hit when one of `matches` is; the fields of a match are ANDed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -9,7 +9,7 @@ pub struct Permission {
     /// KRI of the MeshTrafficPermission: name of the RBAC action.
     pub policy: String,
     /// Never empty, and no match in it is.
-    pub matches: Vec<Match>,
+    pub matches: Vec<Access>,
 }
 
 /// The lists in the order they are tried: first all of `deny`, then all of `allow`; the first hit decides, and no hit denies.
@@ -24,6 +24,12 @@ pub struct Permissions {
 }
 
 impl Permissions {
+    /// Whether some match names a path, so that paths must be normalized.
+    pub fn look_at_paths(&self) -> bool {
+        let mut matches = self.deny.iter().chain(&self.allow).flat_map(|p| &p.matches);
+        matches.any(|m| m.path.is_some() || m.grpc.is_some())
+    }
+
     /// Some match asks for an SNI, so the listener has to inspect TLS.
     pub fn needs_sni(&self) -> bool {
         self.deny

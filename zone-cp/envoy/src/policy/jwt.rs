@@ -1,20 +1,12 @@
 //! MeshJWT: an inbound accepts only requests with a valid token. Envoy keeps providers and keys only in the listener's filter, so changing either
 //! closes connections. Source: Envoy, `extensions/filters/http/jwt_authn/v3`.
 
-use std::collections::BTreeSet;
-
 use envoy_types::{
     pb::{
-        envoy::{
-            config::common::mutation_rules::v3::{HeaderMutation, header_mutation::Action},
-            extensions::filters::http::{
-                header_mutation::v3::{HeaderMutation as HeaderFilter, Mutations},
-                jwt_authn::v3::{
-                    JwtAuthentication, JwtClaimToHeader, JwtHeader, JwtProvider, JwtRequirement, JwtRequirementOrList,
-                    ProviderWithAudiences, RequirementRule, jwt_claim_to_header::PathSegment, jwt_provider::JwksSourceSpecifier,
-                    jwt_requirement::RequiresType, requirement_rule::RequirementType,
-                },
-            },
+        envoy::extensions::filters::http::jwt_authn::v3::{
+            JwtAuthentication, JwtClaimToHeader, JwtHeader, JwtProvider, JwtRequirement, JwtRequirementOrList, ProviderWithAudiences,
+            RequirementRule, jwt_claim_to_header::PathSegment, jwt_provider::JwksSourceSpecifier, jwt_requirement::RequiresType,
+            requirement_rule::RequirementType,
         },
         google::protobuf::{Any, Empty},
     },
@@ -29,9 +21,9 @@ use ursa_model::{
 use ursa_policy::Matched;
 use ursa_zone_world::given::KeySets;
 
-use super::Inbound;
+use super::{Inbound, forged_headers};
 use crate::{
-    encode::{inline_text, route_matcher},
+    encode::{UNCLEAR_PATH, inline_text, route_matcher},
     plan::{
         Extension,
         listener::Handler,
@@ -50,12 +42,6 @@ const NO_KEY: &str = "AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 const NO_KEY_ID: &str = "nobody's key";
 /// An audience for which no token is issued, and the name of its provider.
 const NOBODY: &str = "nobody: the provider is missing";
-/// Paths that servers read in different ways: those of Java leave out what follows a semicolon, and `/public/..;/admin` is `/admin` to them. Envoy
-/// knows `..` alone, and has taken it out before it looks at rules.
-const UNCLEAR_PATH: &str = r".*/\.\.?;.*";
-
-/// The filter that removes headers before [`FILTER`] sets them. Only Envoy 1.40 and newer do that themselves.
-const HEADER_FILTER: &str = "envoy.filters.http.header_mutation";
 
 /// Makes an inbound require the tokens that policies ask for. Returns warnings.
 pub(crate) fn require(matched: &Matched, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
@@ -75,7 +61,8 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
         )];
     };
     let mut problems = Vec::new();
-    let providers: Vec<(Provider, String)> = conf
+    let lost_providers = conf.providers.is_none() && conf.requirements.is_some();
+    let mut providers: Vec<(Provider, String)> = conf
         .providers
         .unwrap_or_default()
         .into_iter()
@@ -95,7 +82,18 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
             (provider, readable(&keys))
         })
         .collect();
-    if providers.is_empty() {
+    if lost_providers {
+        // The policy with the providers may have been deleted. Only `providers: []` switches authentication off.
+        problems.push(format!(
+            "inbound {section} takes no token: its MeshJWT has requirements, but no provider"
+        ));
+        let nobody = Provider {
+            name: NOBODY.into(),
+            issuer: NOBODY.into(),
+            ..Provider::default()
+        };
+        providers.push((nobody, readable("")));
+    } else if providers.is_empty() {
         problems.push(format!("inbound {section} needs no token: its MeshJWT names no provider"));
         return problems;
     }
@@ -113,48 +111,20 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
         );
     }
     if rules.iter().any(|(matching, ..)| matching.looks_at_path()) {
-        http.normalize_path = true;
-        http.clear_paths_only = true;
+        http.protect_paths();
         let unclear = RouteMatch::all(PathMatch::Regex(UNCLEAR_PATH.into()));
         rules.insert(0, (unclear, TokenNeed::Required, vec![NOBODY.into()]));
     }
     rules.push((RouteMatch::all(PathMatch::Prefix("/".into())), TokenNeed::Required, Vec::new()));
     let written = providers.iter().flat_map(|(provider, _)| &provider.claims_to_headers);
-    let written: BTreeSet<String> = written.flat_map(|claim| spellings(&claim.header.to_ascii_lowercase())).collect();
-    if !written.is_empty() {
-        http.guards.push(Extension::new(HEADER_FILTER, written, without));
-    }
+    // Only Envoy 1.40 and newer remove these headers themselves.
+    http.guards
+        .extend(forged_headers::remove(written.map(|claim| claim.header.as_str())));
     let claims = claims::guard(providers.iter().map(|(provider, _)| provider));
     http.guards
         .push(Extension::new(FILTER, Authentication { providers, rules }, Authentication::encode));
     http.guards.extend(claims);
     problems
-}
-
-/// The names that an application may take for the header `name`: CGI, WSGI and PHP write `x-user` and `x_user` alike.
-fn spellings(name: &str) -> Vec<String> {
-    let mut signs = 0;
-    name.chars().fold(vec![String::new()], |known, c| {
-        let is_sign = matches!(c, '-' | '_');
-        signs += usize::from(is_sign);
-        // Each sign doubles the names. Nobody has a header with more than four.
-        let ways = if is_sign && signs <= 4 { vec!['-', '_'] } else { vec![c] };
-        let with = |way: &char| known.iter().map(|name| format!("{name}{way}")).collect::<Vec<_>>();
-        ways.iter().flat_map(with).collect()
-    })
-}
-
-fn without(headers: &BTreeSet<String>) -> Any {
-    let remove = |header: &String| HeaderMutation {
-        action: Some(Action::Remove(header.clone())),
-    };
-    pack_any(HeaderFilter {
-        mutations: Some(Mutations {
-            request_mutations: headers.iter().map(remove).collect(),
-            ..Mutations::default()
-        }),
-        ..HeaderFilter::default()
-    })
 }
 
 /// Returns a key set that Envoy accepts, whatever the input contains.
@@ -281,19 +251,5 @@ fn claim(plan: &ClaimToHeader) -> JwtClaimToHeader {
     JwtClaimToHeader {
         claim_name: plan.claim.clone(),
         ..header
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::spellings;
-
-    #[test]
-    fn a_header_is_removed_in_every_spelling_that_means_it() {
-        for name in ["x-user", "x_user"] {
-            assert_eq!(spellings(name), ["x-user", "x_user"]);
-        }
-        let many = spellings("a_b_c_d_e_f");
-        assert!(many.len() == 16 && many.contains(&"a_b_c_d_e_f".to_owned()));
     }
 }

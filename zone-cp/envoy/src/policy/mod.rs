@@ -22,8 +22,10 @@ use super::plan::{
 pub(super) mod access_log;
 pub mod circuit_breaker;
 pub(super) mod collectors;
+pub(super) mod external_auth;
 pub(super) mod failover;
 mod fault_injection;
+mod forged_headers;
 mod global_rate_limit;
 pub mod health_check;
 pub(super) mod holds;

@@ -2,15 +2,25 @@
 
 use ursa_model::{
     Kind,
-    kind::{caller::Match, mesh_traffic_permission::RuleConf},
+    kind::{
+        caller::{SpiffeIdMatch, SpiffeIdMatchType},
+        mesh_traffic_permission::{Access, RuleConf},
+    },
 };
 use ursa_policy::InboundRules;
 
 use super::{Effect, Inbound};
-use crate::plan::{
-    listener::Handler,
-    permission::{Permission, Permissions},
+use crate::{
+    encode,
+    plan::{
+        Extension,
+        listener::Handler,
+        permission::{Permission, Permissions},
+    },
 };
+
+/// The RBAC filter for callers without an identity. Its name differs from the usual one, so that the permissions of routes do not replace it.
+const DENIALS: &str = "envoy.filters.http.rbac.denials";
 
 pub(super) struct TrafficPermissions;
 
@@ -25,28 +35,84 @@ impl Effect for TrafficPermissions {
         if inbound.chain.tls.is_none() {
             return;
         }
-        let mut permissions = Permissions::new(rules);
-        if let Some(sni) = &inbound.sni {
-            permissions.leave_out_others_than(sni);
-        }
+        let mut permissions = Permissions::of(rules, inbound);
         for (_, route) in inbound.routes() {
             route.permissions = Some(permissions.clone());
         }
-        if let Handler::Tcp(tcp) = &mut inbound.chain.handler {
-            tcp.permissions = Some(permissions);
+        match &mut inbound.chain.handler {
+            Handler::Http(http) if permissions.look_at_paths() => http.protect_paths(),
+            Handler::Http(_) => {}
+            Handler::Tcp(tcp) => {
+                permissions.ignore_requests();
+                tcp.permissions = Some(permissions);
+            }
         }
     }
 }
 
+/// Applies the entries that name requests where the permissions of routes do not: to callers without an identity. Returns warnings about the
+/// entries that cannot apply as they are written. `title` names the inbound.
+pub(crate) fn complete(rules: &InboundRules, title: &str, inbound: &mut Inbound) -> Vec<String> {
+    let has_identity = inbound.chain.tls.is_some();
+    if has_identity && !inbound.is_open && inbound.protocol.is_some() {
+        return Vec::new();
+    }
+    let Permissions { mut deny, allow, .. } = Permissions::of(rules, inbound);
+    let Handler::Http(http) = &mut inbound.chain.handler else {
+        let warnings = |lists: &[Permission], effect: &str| {
+            let lists = lists.iter().filter(|list| list.matches.iter().any(Access::names_requests));
+            let warning = |list: &Permission| format!("{title} is not HTTP, so an entry of {} with a path or method {effect}", list.policy);
+            lists.map(warning).collect::<Vec<_>>()
+        };
+        return match has_identity {
+            true => [
+                warnings(&allow, "allows nothing"),
+                warnings(&deny, "denies every connection of its callers"),
+            ]
+            .concat(),
+            false => warnings(&deny, "denies nothing"),
+        };
+    };
+    retain(&mut deny, |entry| !entry.names_callers());
+    if !deny.is_empty() {
+        let denials = Permissions {
+            deny,
+            ..Permissions::default()
+        };
+        if denials.look_at_paths() {
+            http.protect_paths();
+        }
+        http.guards.insert(0, Extension::new(DENIALS, denials, encode::denials));
+    }
+    Vec::new()
+}
+
+/// Keeps the entries for which `keep` is true, and the lists that still have one.
+fn retain(lists: &mut Vec<Permission>, keep: impl Fn(&Access) -> bool) {
+    lists.iter_mut().for_each(|list| list.matches.retain(&keep));
+    lists.retain(|list| !list.matches.is_empty());
+}
+
 impl Permissions {
+    /// Builds the lists for an inbound. An egress has a chain for each SNI, which needs no entries for the others.
+    fn of(rules: &InboundRules, inbound: &Inbound) -> Self {
+        let mut all = Self::new(rules);
+        if let Some(sni) = &inbound.sni {
+            for lists in [&mut all.deny, &mut all.allow, &mut all.shadow_deny] {
+                retain(lists, |entry| entry.sni.as_ref().is_none_or(|asked| asked.value == *sni));
+            }
+        }
+        all
+    }
+
     /// Builds the lists from an inbound's rules, in order.
     fn new(rules: &InboundRules) -> Self {
         let mut out = Self::default();
         for rule in rules.iter() {
             let Some(conf) = rule.conf::<RuleConf>() else { continue };
-            let mut add = |list: fn(&mut Self) -> &mut Vec<Permission>, matches: Vec<&Match>| {
+            let mut add = |list: fn(&mut Self) -> &mut Vec<Permission>, matches: Vec<&Access>| {
                 // An empty match names nobody; validation refuses it, and Envoy would refuse the predicate.
-                let matches: Vec<Match> = matches.into_iter().filter(|m| !m.is_empty()).cloned().collect();
+                let matches: Vec<Access> = matches.into_iter().filter(|m| !m.is_empty()).cloned().collect();
                 if !matches.is_empty() {
                     list(&mut out).push(Permission {
                         policy: rule.origin.policy.to_string(),
@@ -61,14 +127,19 @@ impl Permissions {
         out
     }
 
-    /// Forgets what is about callers that ask for another SNI: an egress has many ways out, and a permission for one of them is not needed in the
-    /// others.
-    fn leave_out_others_than(&mut self, sni: &str) {
-        for list in [&mut self.deny, &mut self.allow, &mut self.shadow_deny] {
-            for permission in list.iter_mut() {
-                permission.matches.retain(|m| m.sni.as_ref().is_none_or(|asked| asked.value == sni));
+    /// Makes the lists fit a connection whose requests the proxy cannot see. An entry for some requests allows none, or denies all.
+    fn ignore_requests(&mut self) {
+        for lists in [&mut self.allow, &mut self.shadow_deny] {
+            retain(lists, |entry| !entry.names_requests());
+        }
+        for entry in self.deny.iter_mut().flat_map(|list| &mut list.matches) {
+            (entry.method, entry.path, entry.grpc) = (None, None, None);
+            if entry.is_empty() {
+                entry.spiffe_id = Some(SpiffeIdMatch {
+                    kind: SpiffeIdMatchType::Prefix,
+                    value: "spiffe://".into(),
+                });
             }
-            list.retain(|permission| !permission.matches.is_empty());
         }
     }
 }

@@ -132,7 +132,38 @@ pub(crate) struct Filter {
     pub(crate) request_mirror: Option<Mirror>,
     pub(crate) url_rewrite: Value,
     pub(crate) cors: Value,
+    pub(crate) external_auth: Option<ExternalAuth>,
     pub(crate) extension_ref: Option<Reference>,
+}
+
+/// A filter that asks a backend whether a request may pass.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct ExternalAuth {
+    pub(crate) protocol: String,
+    pub(crate) backend_ref: Reference,
+    #[serde(default)]
+    pub(crate) grpc: AuthOptions,
+    #[serde(default)]
+    pub(crate) http: AuthOptions,
+    #[serde(default)]
+    pub(crate) forward_body: ForwardBody,
+}
+
+/// The settings of [`ExternalAuth`] for one protocol.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct AuthOptions {
+    pub(crate) path: String,
+    pub(crate) allowed_headers: Vec<String>,
+    pub(crate) allowed_response_headers: Vec<String>,
+}
+
+/// The largest body that [`ExternalAuth`] sends along. Zero means that it sends none.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct ForwardBody {
+    pub(crate) max_size: u32,
 }
 
 /// Changes to the headers of a request or response.

@@ -1,6 +1,6 @@
 //! The objects of the cluster that Gateways depend on, kept up to date by watches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kube::{
@@ -82,9 +82,14 @@ pub(super) type News = (usize, Update<DynamicObject>);
 
 type Objects = BTreeMap<(String, String), DynamicObject>;
 
-/// For each watch, its type and its objects once they were read.
+/// The objects of the cluster that Gateways are made from.
 #[derive(Default)]
-pub(super) struct Inventory(Vec<(Type, Option<Objects>)>);
+pub(super) struct Inventory {
+    /// For each watch, its type and its objects once they were read.
+    watches: Vec<(Type, Option<Objects>)>,
+    /// The types that the cluster does not serve.
+    missing: BTreeSet<Type>,
+}
 
 impl Inventory {
     /// Starts the watches. Secrets and Deployments are read only in `namespaces`.
@@ -117,18 +122,25 @@ impl Inventory {
                 watch.run(to, move |told| (number, told), cancel)
             });
         }
-        Self(watches.into_iter().map(|(kind, ..)| (kind, None)).collect())
+        Self {
+            watches: watches.into_iter().map(|(kind, ..)| (kind, None)).collect(),
+            missing: BTreeSet::new(),
+        }
     }
 
     /// Applies a watch event. Returns whether the inventory changed.
     pub(super) fn take(&mut self, (number, told): News) -> bool {
-        let Some((kind, objects)) = self.0.get_mut(number) else {
+        let Some((kind, objects)) = self.watches.get_mut(number) else {
             return false;
         };
         let (kind, objects) = (*kind, objects.get_or_insert_default());
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
         match told {
-            Update::Listed(all, _) => {
+            Update::Listed(all, version) => {
+                match version {
+                    0 => self.missing.insert(kind),
+                    _ => self.missing.remove(&kind),
+                };
                 *objects = all
                     .into_iter()
                     .filter_map(|object| Some((name(&object), kept(kind, object)?)))
@@ -145,13 +157,18 @@ impl Inventory {
         }
     }
 
+    /// Whether the cluster lacks a kind in the version that Ursa reads, or does not let the zone read it.
+    pub(super) fn lacks(&self, kind: Type) -> bool {
+        self.missing.contains(&kind)
+    }
+
     /// Whether all types were listed. Before that, objects would look deleted.
     pub(super) fn is_complete(&self) -> bool {
-        self.0.iter().all(|(_, objects)| objects.is_some())
+        self.watches.iter().all(|(_, objects)| objects.is_some())
     }
 
     fn of(&self, kind: Type) -> impl Iterator<Item = &Objects> {
-        self.0
+        self.watches
             .iter()
             .filter(move |(of, _)| *of == kind)
             .filter_map(|(_, objects)| objects.as_ref())
@@ -168,8 +185,17 @@ impl Inventory {
     }
 
     #[cfg(test)]
+    pub(super) fn lose(&mut self, kind: Type) {
+        self.watches.push((kind, None));
+        self.take((self.watches.len() - 1, Update::Listed(Vec::new(), 0)));
+    }
+
+    #[cfg(test)]
     pub(super) fn with(objects: Vec<(Type, DynamicObject)>) -> Self {
-        let mut inventory = Self(objects.iter().map(|(kind, _)| (*kind, None)).collect());
+        let mut inventory = Self {
+            watches: objects.iter().map(|(kind, _)| (*kind, None)).collect(),
+            missing: BTreeSet::new(),
+        };
         for (number, (_, object)) in objects.into_iter().enumerate() {
             inventory.take((number, Update::Applied(Box::new(object))));
         }

@@ -90,6 +90,9 @@ impl Listener {
             .filter(|kind| wanted.is_empty() || wanted.iter().any(|named| means(named, kind)));
         let unknown = wanted.iter().find(|named| !possible.iter().any(|kind| means(named, kind)));
         let unknown = unknown.map(|named| format!("protocol {} takes no {}", spec.protocol, named.kind.as_deref().unwrap_or_default()));
+        let is_too_old = protocol == Some(Protocol::Tls) && context.inventory.lacks(Type::TlsRoute);
+        let unknown =
+            unknown.or_else(|| is_too_old.then(|| "the cluster serves no TLSRoute v1: install the Gateway API 1.5 or newer".to_owned()));
         let mut listener = Self {
             kinds: kinds.copied().collect(),
             accepted: match protocol {
@@ -127,7 +130,10 @@ impl Listener {
             .then(|| Why("InvalidCertificateRef", "tls.certificateRefs must name a Secret".into()));
         for named in references {
             match certificate(named, gateway, context) {
-                Ok(secret) => self.secrets.push(secret),
+                Ok((secret, refused)) => {
+                    self.secrets.push(secret);
+                    problem = problem.or(refused);
+                }
                 Err(why) => drop(problem.get_or_insert(why)),
             }
         }
@@ -171,8 +177,9 @@ impl Listener {
     }
 }
 
-/// Resolves a certificate reference. Returns the name and spec of the Secret's copy in the mesh, which belongs to this Gateway.
-fn certificate(named: &Reference, gateway: &DynamicObject, context: &Context<'_>) -> Result<(String, Value), Why> {
+/// Resolves a certificate reference. Returns the name and spec of the Secret's copy in the mesh, which belongs to this Gateway. If the Secret
+/// can no longer be served, it returns the last copy and the reason.
+fn certificate(named: &Reference, gateway: &DynamicObject, context: &Context<'_>) -> Result<((String, Value), Option<Why>), Why> {
     let invalid = |why: String| Why("InvalidCertificateRef", why);
     let (own, name) = (gateway.namespace().unwrap_or_default(), &named.name);
     let referrer = Referrer {
@@ -186,13 +193,17 @@ fn certificate(named: &Reference, gateway: &DynamicObject, context: &Context<'_>
     }
     let place = format!("/{own}/{}/{namespace}/{name}", gateway.name_any());
     let copy = hashed("", "gateway-certificate", &[&place]);
+    let last_copy = || {
+        let stored = context.view.list(Kind::Secret).find(|stored| stored.name() == copy)?;
+        Some((copy.clone(), stored.spec.to_value()))
+    };
     let Some(secret) = context.inventory.get(Type::Secret, namespace, name) else {
         // The chart no longer lists the Gateway's namespace, so its Secrets cannot be read. Nobody deleted them, so their copies stay.
         if namespace == own
             && !context.zone.runs_gateways_in(namespace)
-            && let Some(stored) = context.view.list(Kind::Secret).find(|stored| stored.name() == copy)
+            && let Some(last) = last_copy()
         {
-            return Ok((copy, stored.spec.to_value()));
+            return Ok((last, None));
         }
         let why = format!(
             "there is no Secret {namespace}/{name} with tls.crt, or its namespace is not in gateway.namespaces of the zone's chart"
@@ -200,7 +211,11 @@ fn certificate(named: &Reference, gateway: &DynamicObject, context: &Context<'_>
         return Err(invalid(why));
     };
     if let Some(why) = secret.data["problem"].as_str() {
-        return Err(invalid(format!("Secret {namespace}/{name}: {why}")));
+        let why = format!("Secret {namespace}/{name}: {why}");
+        return match last_copy() {
+            Some(last) => Ok((last, Some(invalid(format!("{why}; the listener keeps its earlier certificate"))))),
+            None => Err(invalid(why)),
+        };
     }
-    Ok((copy, secret.data.clone()))
+    Ok(((copy, secret.data.clone()), None))
 }

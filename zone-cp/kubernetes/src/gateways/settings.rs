@@ -3,7 +3,7 @@
 use kube::{ResourceExt, api::DynamicObject};
 use ursa_model::{
     Resource, ResourceKey, Violations,
-    kind::mesh_gateway::{AddressSource, ClientAddress, MeshGateway},
+    kind::mesh_gateway::{AddressSource, ClientAddress, HttpOptions, MeshGateway, PathHandling},
 };
 use ursa_state::View;
 
@@ -19,12 +19,17 @@ use crate::{
 
 /// Annotation that says where the client's address comes from: `ProxyProtocol`, `XForwardedFor`, or `XForwardedFor:N` for N trusted proxies.
 const CLIENT_ADDRESS: &str = "ursa.io/client-address";
+/// Annotations with the fields of a MeshGateway's `http`.
+const PATHS: &str = "ursa.io/paths";
+const UNDERSCORES: &str = "ursa.io/keep-underscore-headers";
+const UPGRADES: &str = "ursa.io/upgrades";
 const SERVICE_TYPE: &str = "ursa.io/service-type";
 const SERVICE_TYPES: [&str; 3] = ["LoadBalancer", "NodePort", "ClusterIP"];
 
 pub(super) struct Settings {
     pub(super) mesh: String,
     pub(super) client_address: Option<ClientAddress>,
+    pub(super) http: HttpOptions,
     pub(super) service_type: &'static str,
     pub(super) infrastructure: Infrastructure,
 }
@@ -37,9 +42,11 @@ impl Settings {
     /// Returns the settings that a stored MeshGateway was made with. The settings of the workload are defaults, because the workload of a
     /// Gateway that is not accepted is never written.
     pub(super) fn last_accepted(stored: &Resource) -> Self {
+        let spec = stored.spec::<MeshGateway>().ok();
         Self {
             mesh: stored.key.mesh().to_owned(),
-            client_address: stored.spec::<MeshGateway>().ok().and_then(|spec| spec.client_address),
+            client_address: spec.as_ref().and_then(|spec| spec.client_address),
+            http: spec.and_then(|spec| spec.http).unwrap_or_default(),
             service_type: SERVICE_TYPES[0],
             infrastructure: Infrastructure::default(),
         }
@@ -89,6 +96,7 @@ impl Settings {
         Ok(Self {
             mesh: mesh.to_owned(),
             client_address: annotation(CLIENT_ADDRESS).map(client_address).transpose()?,
+            http: http_options(annotation)?,
             service_type,
             infrastructure: options.infrastructure.clone(),
         })
@@ -111,6 +119,34 @@ fn unsupported(options: &GatewayOptions) -> Result<(), Why> {
         return invalid("spec.tls is not supported: this gateway neither requests client certificates nor presents one".into());
     }
     Ok(())
+}
+
+fn http_options<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Result<HttpOptions, Why> {
+    let lower = |name: &str| annotation(name).map(str::to_ascii_lowercase);
+    let upgrades = annotation(UPGRADES).unwrap_or_default().split(',').map(str::trim);
+    let options = HttpOptions {
+        paths: match lower(PATHS).as_deref() {
+            None => None,
+            Some("normalized") => Some(PathHandling::Normalized),
+            Some("unchanged") => Some(PathHandling::Unchanged),
+            Some(_) => return invalid(format!("annotation {PATHS} must be Normalized or Unchanged")),
+        },
+        keep_underscore_headers: match lower(UNDERSCORES).as_deref() {
+            None | Some("false") => false,
+            Some("true") => true,
+            Some(_) => return invalid(format!("annotation {UNDERSCORES} must be true or false")),
+        },
+        upgrades: upgrades.filter(|name| !name.is_empty()).map(str::to_owned).collect(),
+    };
+    let mut found = Violations::default();
+    options.validate("http", &mut found);
+    match found.0.first() {
+        Some(violation) => invalid(format!(
+            "annotation {UPGRADES} is a list with commas: each item {}",
+            violation.reason
+        )),
+        None => Ok(options),
+    }
 }
 
 fn client_address(text: &str) -> Result<ClientAddress, Why> {

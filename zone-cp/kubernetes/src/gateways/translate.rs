@@ -4,7 +4,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
-use ursa_model::{Kind, Resource, ResourceKey, kind::mesh_gateway::GatewayBackend, labels};
+use ursa_model::{
+    Kind, Resource, ResourceKey,
+    kind::mesh_gateway::{GatewayBackend, HttpOptions},
+    labels,
+};
 use ursa_state::{Op, Put, View};
 
 use super::{
@@ -236,7 +240,7 @@ impl<'a> Gateway<'a> {
             return Err(Why("ListenersNotValid", "no listener is accepted: see status.listeners".into()));
         }
         let usable = || self.listeners.iter().filter(|listener| listener.usable().is_ok());
-        let spec = json!({
+        let mut spec = json!({
             "targetRef": self.proxies(),
             "clientAddress": settings.client_address.unwrap_or_default(),
             // `kubectl port-forward` connects to the Pod's loopback address.
@@ -244,6 +248,9 @@ impl<'a> Gateway<'a> {
             "listeners": usable().map(|listener| &listener.model).collect::<Vec<_>>(),
             "backends": self.backends.values().take(MAX_BACKENDS).collect::<Vec<_>>(),
         });
+        if settings.http != HttpOptions::default() {
+            spec["http"] = json!(settings.http);
+        }
         let invalid = |why: String| Why("Invalid", why);
         let spec = Kind::MeshGateway.written(&spec).map_err(|found| invalid(found.to_string()))?.spec;
         let resource = |kind, name: &str, spec: &Value| {

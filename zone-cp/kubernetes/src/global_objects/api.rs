@@ -17,7 +17,7 @@ const MAX_TOKEN: u64 = 64 * 1024;
 /// Why a request failed. The texts are for users.
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// The same request may succeed later.
+    /// A later attempt may succeed.
     Unavailable(String),
     /// The request, the token or a role must change.
     Refused(String),

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use super::Why;
 use crate::gateway_api::{
     Reference,
-    route::{Filter, HeaderModifier, Mirror, Redirect},
+    route::{ExternalAuth, Filter, HeaderModifier, Mirror, Redirect},
 };
 
-/// Translates a filter. `refer` resolves the backend of a mirror.
+/// Translates a filter. `refer` resolves the backend of a mirror or of an authorization.
 ///
 /// # Errors
 /// Ursa has no filter of this type.
@@ -20,6 +20,10 @@ pub(super) fn translate(given: &Filter, refer: &mut impl FnMut(&Reference) -> Va
         "RequestMirror" => ("requestMirror", given.request_mirror.as_ref().map(|given| mirror(given, refer))),
         "URLRewrite" => ("urlRewrite", Some(given.url_rewrite.clone())),
         "CORS" => ("cors", Some(given.cors.clone())),
+        "ExternalAuth" => (
+            "externalAuth",
+            given.external_auth.as_ref().map(|given| external_auth(given, refer)),
+        ),
         other => return Err(format!("a filter of type {other} is not supported")),
     };
     Ok(json!({"type": given.kind, field: settings}))
@@ -57,4 +61,23 @@ fn mirror(given: &Mirror, refer: &mut impl FnMut(&Reference) -> Value) -> Value 
         mirror["percentage"] = share.to_string().into();
     }
     mirror
+}
+
+/// With HTTP, the backend always gets `authorization`, and an empty list of response headers means all. Source: Gateway API, `HTTPAuthConfig`.
+fn external_auth(given: &ExternalAuth, refer: &mut impl FnMut(&Reference) -> Value) -> Value {
+    let mut auth =
+        json!({"backendRef": refer(&given.backend_ref), "protocol": given.protocol, "requestHeaders": given.grpc.allowed_headers});
+    if given.protocol == "HTTP" {
+        let http = &given.http;
+        auth["pathPrefix"] = http.path.as_str().into();
+        auth["requestHeaders"] = http.allowed_headers.iter().map(String::as_str).chain(["authorization"]).collect();
+        auth["responseHeaders"] = match http.allowed_response_headers.as_slice() {
+            [] => json!([ursa_model::kind::external_auth::ALL_HEADERS]),
+            named => json!(named),
+        };
+    }
+    if given.forward_body.max_size > 0 {
+        auth["maxBodyBytes"] = given.forward_body.max_size.into();
+    }
+    auth
 }

@@ -138,6 +138,17 @@ fn a_route_for_a_service_has_timeouts_and_reaches_all_zones() {
 }
 
 #[test]
+fn a_consumer_needs_no_grant_for_the_parent_itself() {
+    let parent = json!({"group": "", "kind": "Service", "name": "vault", "namespace": "bank"});
+    let route = route(
+        "shop",
+        parent,
+        json!({"backendRefs": [{"name": "vault", "namespace": "bank", "port": 443}]}),
+    );
+    assert_eq!(reasons(&route, &read(&route, &[])), ["Accepted", "ResolvedRefs"]);
+}
+
+#[test]
 fn a_backend_in_another_namespace_takes_a_grant() {
     let vault = json!({"backendRefs": [{"name": "vault", "namespace": "bank", "port": 443}]});
     let route = route("shop", web(), vault);

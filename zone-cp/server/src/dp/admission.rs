@@ -84,7 +84,7 @@ pub(super) fn explain(denied: &Denied, registered: &Registered) -> String {
 /// The command that makes a token for a proxy.
 pub(super) fn token_command(registered: &Registered) -> String {
     let proxy = &registered.proxy;
-    let mut command = format!("kumactl generate dataplane-token --mesh {} --name {}", proxy.mesh, proxy.name);
+    let mut command = format!("ursactl token dataplane --mesh {} --name {}", proxy.mesh, proxy.name);
     if let Some(workload) = registered.labels.get(labels::WORKLOAD) {
         command += &format!(" --workload {workload}");
     }

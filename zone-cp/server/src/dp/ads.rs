@@ -223,6 +223,7 @@ impl AdsServer {
             binds_outbounds: meta.binds_outbounds,
             has_socket_options: meta.has_socket_options,
             delays_tcp_routes: meta.delays_tcp_routes,
+            has_ipv6: meta.has_ipv6,
             counts_outcomes: meta.counts_outcomes && self.traffic.is_enabled(),
         };
         if self.require_token {

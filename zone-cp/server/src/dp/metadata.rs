@@ -54,6 +54,8 @@ pub struct NodeMetadata {
     pub counts_outcomes: bool,
     /// Its bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,
+    /// Its machine has IPv6. Only Ursa's sidecar checks that.
+    pub has_ipv6: bool,
     /// Its bootstrap has [`ON_DEMAND`].
     pub is_on_demand: bool,
     /// The versions of the sidecar and of Envoy.
@@ -117,6 +119,11 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         dataplane,
         proxy_type: text(fields, "dataplane.proxyType"),
         advertised,
+        has_ipv6: instance.is_some()
+            && fields
+                .fields
+                .get("ipv6Enabled")
+                .is_some_and(|value| value.kind == Some(ValueKind::BoolValue(true))),
         instance: instance.map(Into::into),
         system_ca: text(fields, "systemCaPath").filter(|path| path.len() <= MAX_PATH).map(Into::into),
         spire_socket: path("spireAgent.socketPath").map(Into::into),

@@ -44,6 +44,8 @@ const SIGNED_FOR: &str = "ursa.io/signed-for";
 const RENEW_AT: &str = "ursa.io/renew-at";
 /// Shortest and longest pause after a failed request.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Shortest and longest pause after the signer has issued a certificate that cannot be used. Each further request would issue another one.
+const RETRY_UNUSABLE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// Pause after a signed CA was handed to the store. It limits the requests if the store fails, or if the signer gives only very short lives.
 const PAUSE: Duration = Duration::from_secs(10);
 /// The zone waits this long for a CA to become valid. cert-manager begins a CA's life at the time of its own clock.
@@ -82,10 +84,17 @@ struct Signed {
     pem: String,
 }
 
+/// Why a request gave no CA.
+enum NotSigned {
+    /// The signer issued nothing.
+    Refused(String),
+    Unusable(String),
+}
+
 enum State {
     /// The next request begins when this has passed.
     Waiting(Deadline),
-    Running(BoxFuture<'static, Result<Box<Signed>, String>>),
+    Running(BoxFuture<'static, Result<Box<Signed>, NotSigned>>),
     /// The CA is signed, but not stored yet.
     Signed(Box<Signed>),
 }
@@ -103,6 +112,7 @@ struct Job {
     signed_for: String,
     state: State,
     backoff: Backoff,
+    backoff_unusable: Backoff,
     failure: Option<String>,
     /// Whether the other zones have the root of the signed CA.
     root: RootSpread,
@@ -191,6 +201,7 @@ impl Job {
             signed_for: need.signed_for.clone(),
             state: State::Waiting(Deadline::after(Duration::ZERO)),
             backoff: Backoff::new(RETRY.0, RETRY.1),
+            backoff_unusable: Backoff::new(RETRY_UNUSABLE.0, RETRY_UNUSABLE.1),
             failure: None,
             root: RootSpread::Unknown,
         }
@@ -272,18 +283,23 @@ impl Job {
             return false;
         };
         self.root = RootSpread::Unknown;
+        let wait = |backoff: &mut Backoff| State::Waiting(Deadline::after(backoff.next_delay().max(RETRY.0)));
         (self.state, self.failure) = match answer {
             Ok(signed) => (State::Signed(signed), None),
-            Err(why) => (State::Waiting(Deadline::after(self.backoff.next_delay().max(RETRY.0))), Some(why)),
+            Err(NotSigned::Refused(why)) => (wait(&mut self.backoff), Some(why)),
+            Err(NotSigned::Unusable(why)) => (wait(&mut self.backoff_unusable), Some(why)),
         };
         true
     }
 }
 
-async fn request(sign: Sign, config: SignedCa, domain: TrustDomain) -> Result<Box<Signed>, String> {
-    let (request, key) = SigningRequest::new(&domain).map_err(|why| why.to_string())?;
-    let pem = format!("{}\n{key}", sign(config.signer, request, config.lifetime).await?);
-    let unusable = |why| format!("the signed CA cannot be used: {why}");
+async fn request(sign: Sign, config: SignedCa, domain: TrustDomain) -> Result<Box<Signed>, NotSigned> {
+    let (request, key) = SigningRequest::new(&domain).map_err(|why| NotSigned::Refused(why.to_string()))?;
+    let pem = format!(
+        "{}\n{key}",
+        sign(config.signer, request, config.lifetime).await.map_err(NotSigned::Refused)?
+    );
+    let unusable = |why| NotSigned::Unusable(format!("the signed CA cannot be used: {why}"));
     let ca = CertificateAuthority::load(&pem, &pem).map_err(unusable)?;
     if let Ok(early) = Duration::try_from(ca.validity().0 - OffsetDateTime::now_utc())
         && early <= MAX_SKEW

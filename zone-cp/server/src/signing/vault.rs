@@ -114,7 +114,14 @@ impl Vault {
             "max_path_length": 0,
             "ttl": format!("{}s", lifetime.as_secs()),
         });
-        let answer = self.post(&path, Some(&self.token().await?), &body).await?;
+        let token = self.token().await?;
+        let answer = self.post(&path, Some(&token), &body).await;
+        if self.settings.token_file.is_none()
+            && let Err(why) = self.post("auth/token/revoke-self", Some(&token), &json!({})).await
+        {
+            tracing::warn!("the token of the login at Vault stays valid until it expires: {why}");
+        }
+        let answer = answer?;
         let data = &answer["data"];
         let above = data["ca_chain"].as_array().into_iter().flatten().chain([&data["issuing_ca"]]);
         let certificates: Vec<&str> = std::iter::once(&data["certificate"])
@@ -124,7 +131,7 @@ impl Vault {
         Ok(certificates.join("\n"))
     }
 
-    /// A login gives a token for one request. Requests are days apart, so no token is kept or renewed.
+    /// A login gives a token for one request. Requests are days apart, so the token is revoked, and not renewed.
     async fn token(&self) -> Result<String, String> {
         let Settings {
             role,
@@ -161,7 +168,7 @@ impl Vault {
             .await
             .map_err(|why| why.to_string())?;
         let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        if status == StatusCode::OK {
+        if matches!(status, StatusCode::OK | StatusCode::NO_CONTENT) {
             return Ok(answer);
         }
         let errors = answer["errors"].as_array().into_iter().flatten().filter_map(Value::as_str);

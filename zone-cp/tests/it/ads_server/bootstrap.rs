@@ -94,7 +94,7 @@ async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() 
     let good = zone.token_for("dp-1", "backend");
     let unlabelled = backend("dp-1").replace("kuma.io/workload", "team");
     let elsewhere = backend("dp-1").replace("\"default\"", "\"other\"");
-    let way_out = "kumactl generate dataplane-token --mesh default --name dp-1 --workload backend";
+    let way_out = "ursactl token dataplane --mesh default --name dp-1 --workload backend";
     for (what, token, dataplane, status, parts) in [
         (
             "another workload",

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use ursa_model::{
-    Kind,
+    Kind, ResourceKey,
     kind::{mesh_gateway::MeshGateway, mesh_jwt::Conf},
 };
-use ursa_pki::server::ServerCertificate;
+use ursa_pki::{server::ServerCertificate, trust::Bundle};
 use ursa_policy::Policies;
 use ursa_state::View;
 
@@ -21,13 +21,20 @@ const MAX_CLIENT_SECRET: usize = 1024;
 pub struct GatewaySecrets {
     certificates: BTreeMap<String, Certificate>,
     client_secrets: BTreeMap<String, Result<SecretText, String>>,
+    /// The CAs of providers, in PEM.
+    authorities: BTreeMap<String, Result<String, String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Certificate {
     /// The Secret's content. Checking a key takes a millisecond, so the same content is not read again.
     source: Result<SecretBytes, String>,
+    /// The last content that could be used, as long as the Secret exists.
     read: Result<ServerCertificate, String>,
+    /// Why the present content is not used, if `read` is an earlier one.
+    refused: Option<String>,
+    /// The first MeshGateway that names the Secret.
+    gateway: ResourceKey,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -43,11 +50,11 @@ impl GatewaySecrets {
     pub(super) fn next(&self, mesh: &str, policies: &Policies, view: &View) -> Self {
         let mut next = Self::default();
         let gateways = policies.of(Kind::MeshGateway).iter();
-        for gateway in gateways.filter_map(|policy| policy.resource.spec::<MeshGateway>().ok()) {
+        for (key, gateway) in gateways.filter_map(|policy| Some((&policy.resource.key, policy.resource.spec::<MeshGateway>().ok()?))) {
             for name in gateway.listeners.iter().flat_map(|listener| listener.secrets()) {
                 next.certificates
                     .entry(name.to_owned())
-                    .or_insert_with(|| self.read_certificate(name, mesh, view));
+                    .or_insert_with(|| self.read_certificate(name, key, view));
             }
         }
         let rules = policies.of(Kind::MeshJWT).iter().flat_map(|policy| &policy.rules);
@@ -55,20 +62,50 @@ impl GatewaySecrets {
             for name in conf.logins().filter_map(|(_, login)| login.client_secret.secret_name()) {
                 next.client_secrets.insert(name.to_owned(), client_secret(name, mesh, view));
             }
+            for name in conf.logins().filter_map(|(_, login)| login.ca_cert.as_ref()?.secret_name()) {
+                let parse = |pem: String| Bundle::parse(&pem).map_err(|why| format!("Secret {name}: {why}"));
+                let bundle = authority::secret_text(name, mesh, view).and_then(parse);
+                next.authorities.insert(name.to_owned(), bundle.map(|bundle| bundle.to_pem()));
+            }
         }
         next
     }
 
-    fn read_certificate(&self, name: &str, mesh: &str, view: &View) -> Certificate {
-        let source = authority::secret(name, mesh, view).map(SecretBytes);
-        if let Some(known) = self.certificates.get(name).filter(|known| known.source == source) {
-            return known.clone();
+    fn read_certificate(&self, name: &str, gateway: &ResourceKey, view: &View) -> Certificate {
+        let source = authority::secret(name, gateway.mesh(), view).map(SecretBytes);
+        let (known, gateway) = (self.certificates.get(name), gateway.clone());
+        if let Some(known) = known.filter(|known| known.source == source) {
+            return Certificate { gateway, ..known.clone() };
         }
         let parse = |SecretBytes(pem)| ServerCertificate::parse(&pem).map_err(|why| format!("Secret {name}: {why}"));
+        let last_good = known.and_then(|known| known.read.as_ref().ok()).filter(|_| source.is_ok());
+        let (read, refused) = match (source.clone().and_then(parse), last_good) {
+            (Err(why), Some(last_good)) => (Ok(last_good.clone()), Some(why)),
+            (read, _) => (read, None),
+        };
         Certificate {
-            read: source.clone().and_then(parse),
             source,
+            read,
+            refused,
+            gateway,
         }
+    }
+
+    /// The certificates that gateways serve, each with the name of its Secret and a MeshGateway that names it.
+    pub fn served(&self) -> impl Iterator<Item = (&str, &ResourceKey, &ServerCertificate)> {
+        let all = self.certificates.iter();
+        all.filter_map(|(name, known)| Some((name.as_str(), &known.gateway, known.read.as_ref().ok()?)))
+    }
+
+    /// Why the present content of a Secret is not served, if [`Self::certificate`] returns an earlier one.
+    pub fn refused_renewal(&self, name: &str) -> Option<&str> {
+        self.certificates.get(name)?.refused.as_deref()
+    }
+
+    /// # Errors
+    /// Why the Secret cannot be used.
+    pub fn authorities(&self, name: &str) -> Result<&String, String> {
+        found(name, self.authorities.get(name))
     }
 
     /// # Errors

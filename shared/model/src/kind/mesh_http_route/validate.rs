@@ -311,6 +311,17 @@ impl Filter {
                 Some(cors) => cors.validate(&format!("{at}.cors"), out),
                 None => out.add(format!("{at}.cors"), "must be defined"),
             },
+            FilterType::ExternalAuth => match &self.external_auth {
+                _ if !at_gateway => out.add(
+                    format!("{at}.type"),
+                    "ExternalAuth is only for routes of a gateway: protect a service by externalAuth of a MeshTrafficPermission",
+                ),
+                Some(auth) => auth.validate(&format!("{at}.externalAuth"), true, out),
+                None => out.add(format!("{at}.externalAuth"), "must be defined"),
+            },
+        }
+        if self.external_auth.is_some() && self.kind != FilterType::ExternalAuth {
+            out.add(format!("{at}.externalAuth"), "needs a filter of its own, with type ExternalAuth");
         }
     }
 }

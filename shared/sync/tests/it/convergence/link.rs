@@ -38,7 +38,7 @@ pub fn class(way: Way) -> Class {
     match way {
         Way::Down => Class::ToZones {
             hash_suffix: true,
-            line: ReleaseLine::V3,
+            line: ReleaseLine::Ursa,
         },
         Way::Up => Class::ToGlobal {
             zone: "east".parse().unwrap(),

@@ -65,9 +65,11 @@ async fn who_is_not_the_zone_is_told_so() {
     // Our client with a wrong token reports the reason, and keeps trying.
     let zone = Zone::with(Memory::new(Role::Zone, 1), &global, "east", Token::Text(other.clone().into()));
     wait::until("the client says why", async || {
-        zone.status.borrow().last_error.as_ref().is_some_and(|e| {
-            e.contains("PermissionDenied") && e.contains("\"west\"") && e.contains("kumactl generate zone-token --zone east")
-        })
+        zone.status
+            .borrow()
+            .last_error
+            .as_ref()
+            .is_some_and(|e| e.contains("PermissionDenied") && e.contains("\"west\"") && e.contains("ursactl token zone --zone east"))
     })
     .await;
     assert_eq!(global.tasks.panics(), 0);

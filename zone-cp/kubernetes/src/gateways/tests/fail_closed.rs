@@ -221,3 +221,75 @@ fn an_invalid_backend_fails_alone() {
     assert_eq!(cluster.served(), ["/old BackendNotFound", "/vault ok"]);
     assert!(cluster.condition(Type::Gateway, "", "Accepted").starts_with("Accepted"));
 }
+
+#[test]
+fn external_authorization_is_translated_and_a_missing_service_keeps_its_filter() {
+    let mut cluster = with_web(http());
+    let mut admin = rule("/admin", "shop", "web");
+    let options = json!({"path": "/check", "allowedHeaders": ["Cookie"]});
+    let auth = json!({"protocol": "HTTP", "backendRef": {"name": "auth", "port": 80}, "http": options, "forwardBody": {"maxSize": 9}});
+    admin["filters"] = json!([{"type": "ExternalAuth", "externalAuth": auth}]);
+    cluster.put_route(Type::HttpRoute, "admin", json!({"rules": [admin]}));
+    let stored =
+        |cluster: &Cluster| cluster.stored(Kind::MeshHTTPRoute)[0]["to"][0]["rules"][0]["default"]["filters"][0]["externalAuth"].clone();
+    cluster.reconcile();
+    assert_eq!(stored(&cluster)["backendRef"]["labels"]["ursa.io/unresolved"], "BackendNotFound");
+    cluster.put_service("shop", "auth");
+    cluster.reconcile();
+    let mut auth = stored(&cluster);
+    assert_eq!(auth["backendRef"].take()["kind"], "GatewayBackend");
+    let wanted = json!({"backendRef": null, "protocol": "HTTP", "pathPrefix": "/check", "requestHeaders": ["Cookie", "authorization"],
+        "responseHeaders": ["*"], "maxBodyBytes": 9});
+    assert_eq!(auth, wanted);
+    assert_eq!(cluster.stored(Kind::MeshGateway)[0]["backends"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn a_renewal_with_the_wrong_key_keeps_the_earlier_certificate() {
+    let mut cluster = with_web(json!([listeners()[0]]));
+    let mut secret = certificate();
+    cluster.put(Type::Secret, "shop", "shop-tls", secret.clone());
+    cluster.reconcile();
+    let before = [Kind::MeshGateway, Kind::Secret].map(|kind| cluster.stored(kind));
+    secret["data"]["tls.key"] = certificate()["data"]["tls.key"].take();
+    cluster.put(Type::Secret, "shop", "shop-tls", secret);
+    cluster.restart();
+    cluster.reconcile();
+    assert_eq!([Kind::MeshGateway, Kind::Secret].map(|kind| cluster.stored(kind)), before);
+    let resolved = cluster.condition(Type::Gateway, "/listeners/0", "ResolvedRefs");
+    assert!(
+        resolved.starts_with("InvalidCertificateRef") && resolved.ends_with("keeps its earlier certificate"),
+        "{resolved}"
+    );
+}
+
+#[test]
+fn a_listener_says_that_the_cluster_has_no_tls_routes() {
+    let cluster = with_web(json!([{"name": "tls", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}}]));
+    let mut inventory = cluster.inventory();
+    inventory.lose(Type::TlsRoute);
+    let translated = translate::all(&inventory, cluster.state.view(), &cluster.zone);
+    let statuses = status::changed(&translated, &inventory, "2030-01-01T00:00:00Z");
+    assert!(
+        statuses
+            .iter()
+            .any(|(.., status)| status.to_string().contains("install the Gateway API 1.5 or newer"))
+    );
+}
+
+#[test]
+fn annotations_set_how_unusual_requests_are_treated() {
+    let mut cluster = Cluster::new();
+    let annotations = json!({"ursa.io/paths": "unchanged", "ursa.io/keep-underscore-headers": "true", "ursa.io/upgrades": "a, b/1"});
+    let wanted = json!({"paths": "Unchanged", "keepUnderscoreHeaders": true, "upgrades": ["a", "b/1"]});
+    for annotations in [annotations, json!({"ursa.io/upgrades": "h2c"})] {
+        cluster.put_gateway(annotations, http());
+        cluster.reconcile();
+        assert_eq!(cluster.stored(Kind::MeshGateway)[0]["http"], wanted);
+    }
+    assert!(
+        cluster
+            .condition(Type::Gateway, "", "Accepted")
+            .starts_with("Invalid: annotation ursa.io/upgrades")
+    );
+}

@@ -68,6 +68,10 @@ fn token_filters(from: Option<&str>) -> Value {
     ])
 }
 
+/// Maximum number of headers of a request or response. Envoy's default is 100, but HTTP/2 sends each cookie as a header, and browsers keep 180 for
+/// a site. The limit of 60 KiB for all headers stays.
+const MAX_HEADERS: u32 = 1000;
+
 /// Builds the metadata of Envoy's node.
 fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Value {
     let mut metadata = json!({
@@ -106,6 +110,10 @@ fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Va
         text("metricsKeyPath", request.metrics_resources.key_path.clone());
         text("systemCaPath", request.system_ca_path.clone());
         text("spireAgent.socketPath", request.spire_resources.socket_path.clone());
+        if !request.spire_resources.socket_path.is_empty() {
+            // Overrides the agent's setting, under which it refuses the bundles of all trust domains (SPIRE, `sdsv3/handler.go`).
+            fields.insert("disable_spiffe_cert_validation".into(), false.into());
+        }
     }
     metadata
 }
@@ -233,6 +241,8 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
         "layered_runtime": {"layers": [{"name": "kuma", "static_layer": {
             "re2.max_program_size.error_level": 4_294_967_295u64, "re2.max_program_size.warn_level": 1000,
             "envoy.reloadable_features.tcp_proxy_delay_route_selection": true,
+            "envoy.reloadable_features.max_request_headers_count": MAX_HEADERS,
+            "envoy.reloadable_features.max_response_headers_count": MAX_HEADERS,
             cluster::BY_OWN_CLUSTER: 100, cluster::BY_ADS_CLUSTER: 0}}]},
         "default_regex_engine": {"name": "envoy.regex_engines.google_re2", "typed_config": {
             "@type": "type.googleapis.com/envoy.extensions.regex_engines.v3.GoogleRE2"}},

@@ -1,0 +1,164 @@
+//! One entry of a permission's lists: callers, and optionally the requests that they make. Source: Kuma's design record 081.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    kind::{
+        caller::{Match, SniMatch, SpiffeIdMatch},
+        mesh_http_route::Method,
+    },
+    validate::Violations,
+};
+
+/// Longest path or gRPC name, in bytes.
+const MAX_PATH: usize = 1024;
+
+/// Matches callers and their requests. All fields that are set must match.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    #[serde(rename = "spiffeID", default, skip_serializing_if = "Option::is_none")]
+    pub spiffe_id: Option<SpiffeIdMatch>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sni: Option<SniMatch>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub method: Option<Method>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<RequestPath>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grpc: Option<GrpcCall>,
+}
+
+/// Matches the path of a request, without its query.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestPath {
+    #[serde(rename = "type")]
+    pub kind: RequestPathType,
+    /// The path as the application reads it, without percent-encoding.
+    pub value: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RequestPathType {
+    Exact,
+    /// Whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
+    Prefix,
+}
+
+/// Matches the calls of a gRPC service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrpcCall {
+    /// The service with its package, such as `shop.v1.Cart`.
+    pub service: String,
+    /// Absent means all methods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub method: Option<String>,
+}
+
+impl Access {
+    /// The conditions on the caller. They are empty if the entry is about every caller.
+    pub fn caller(&self) -> Match {
+        Match {
+            spiffe_id: self.spiffe_id.clone(),
+            sni: self.sni.clone(),
+        }
+    }
+
+    /// Whether the entry names a method, a path or a gRPC call, which a proxy sees only in HTTP.
+    pub fn names_requests(&self) -> bool {
+        self.method.is_some() || self.path.is_some() || self.grpc.is_some()
+    }
+
+    /// Whether the entry has a condition on the caller.
+    pub fn names_callers(&self) -> bool {
+        self.spiffe_id.is_some() || self.sni.is_some()
+    }
+
+    /// Whether no field is set. Such an entry matches nothing.
+    pub fn is_empty(&self) -> bool {
+        !self.names_callers() && !self.names_requests()
+    }
+
+    /// The condition on the path. gRPC sends a call to `/SERVICE/METHOD`.
+    pub fn request_path(&self) -> Option<RequestPath> {
+        let Some(GrpcCall { service, method }) = &self.grpc else {
+            return self.path.clone();
+        };
+        let (kind, value) = match method {
+            Some(method) => (RequestPathType::Exact, format!("/{service}/{method}")),
+            None => (RequestPathType::Prefix, format!("/{service}")),
+        };
+        Some(RequestPath { kind, value })
+    }
+
+    /// The requests in words, such as `GET /metrics` or `/api/*`. Empty if the entry is about all requests.
+    pub fn requests(&self) -> String {
+        let path = self.request_path().map(|RequestPath { kind, value }| match kind {
+            RequestPathType::Exact => value,
+            RequestPathType::Prefix => format!("{}/*", value.trim_end_matches('/')),
+        });
+        let method = self.method.map(|method| method.as_str().to_owned());
+        method.into_iter().chain(path).collect::<Vec<_>>().join(" ")
+    }
+
+    pub(super) fn validate(&self, at: &str, out: &mut Violations) {
+        if self.is_empty() {
+            out.add(at, "must specify at least one of 'spiffeID', 'sni', 'method', 'path' or 'grpc'");
+        } else if self.names_callers() {
+            self.caller().validate(at, out);
+        }
+        if let Some(Err(why)) = self.path.as_ref().map(RequestPath::check) {
+            out.add(format!("{at}.path.value"), why);
+        }
+        let Some(grpc) = &self.grpc else { return };
+        if self.path.is_some() || self.method.is_some() {
+            out.add(format!("{at}.grpc"), "cannot be combined with 'path' or 'method'");
+        }
+        let is_name = |name: &str| !name.is_empty() && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_');
+        if grpc.service.len() > MAX_PATH || !grpc.service.split('.').all(is_name) {
+            out.add(
+                format!("{at}.grpc.service"),
+                "must be a service with its package, such as shop.v1.Cart",
+            );
+        }
+        if grpc
+            .method
+            .as_ref()
+            .is_some_and(|method| method.len() > MAX_PATH || !is_name(method))
+        {
+            out.add(format!("{at}.grpc.method"), "must be the name of one method; leave it out for all");
+        }
+    }
+}
+
+impl RequestPath {
+    /// Refuses a value that no normalized path can equal, because a denial with it would deny nothing.
+    fn check(&self) -> Result<(), &'static str> {
+        let value = &self.value;
+        if !value.starts_with('/') {
+            Err("must begin with a slash")
+        } else if value.len() > MAX_PATH {
+            Err("must not be longer than 1024 bytes")
+        } else if value.contains(['*', '{']) {
+            Err("has no wildcards: write type Prefix for all paths below one")
+        } else if value.contains('%') {
+            Err("must not be percent-encoded: write the character itself")
+        } else if value.contains(['?', '#', ';', '\\']) || value.contains(char::is_control) || value.trim() != value {
+            Err("must be a path alone, without a query, parameters or white space at its end")
+        } else if value.contains("//") || value.split('/').any(|segment| matches!(segment, "." | "..")) {
+            Err("must be normalized: without '//', '.' and '..'")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether a normalized path without a query matches.
+    pub fn covers(&self, path: &str) -> bool {
+        match self.kind {
+            RequestPathType::Exact => path == self.value,
+            RequestPathType::Prefix => {
+                let rest = path.strip_prefix(self.value.trim_end_matches('/'));
+                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            }
+        }
+    }
+}

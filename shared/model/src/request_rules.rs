@@ -1,0 +1,155 @@
+//! The form of a policy for a zone that cannot decide about single requests: Kuma, or an Ursa without permissions for paths and external
+//! authorization. Such a zone would skip the fields that it does not know, and so allow more. This form allows less.
+
+use serde_json::Value;
+
+use crate::{
+    Kind,
+    kind::{
+        caller::{SpiffeIdMatch, SpiffeIdMatchType},
+        mesh_http_route::{MeshHTTPRoute, RuleConf},
+        mesh_traffic_permission::{Access, MeshTrafficPermission, Rule, RuleConf as Lists},
+    },
+};
+
+/// The characters with which a trust domain can begin (SPIFFE-ID standard, 2.1).
+const FIRST_CHARACTERS: &str = "abcdefghijklmnopqrstuvwxyz0123456789-._";
+
+/// What a zone without request rules gets in place of a policy.
+#[derive(Debug, PartialEq)]
+pub enum Fallback {
+    /// The policy has no request rules.
+    Unchanged,
+    Stricter(Value),
+    /// The policy only allows single requests, so the zone gets nothing.
+    Withheld,
+}
+
+/// Returns the form of a spec for a zone without request rules.
+pub fn fallback(kind: Kind, spec: &Value) -> Fallback {
+    let stricter = match kind {
+        Kind::MeshTrafficPermission => serde::Deserialize::deserialize(spec).ok().and_then(permission),
+        Kind::MeshHTTPRoute => serde::Deserialize::deserialize(spec).ok().and_then(route),
+        _ => None,
+    };
+    stricter.unwrap_or(Fallback::Unchanged)
+}
+
+fn stricter(spec: &impl serde::Serialize) -> Fallback {
+    serde_json::to_value(spec).map_or(Fallback::Withheld, Fallback::Stricter)
+}
+
+/// Drops what allows single requests, and denies all requests of a caller who is denied some. External authorization denies everybody.
+fn permission(mut policy: MeshTrafficPermission) -> Option<Fallback> {
+    policy.rules.iter().find(|rule| rule.default.decides_requests())?;
+    let mut denies_everybody = false;
+    for Rule { default: lists } in &mut policy.rules {
+        denies_everybody |= lists.external_auth.take().is_some();
+        denies_everybody |= lists.deny.iter().any(|entry| entry.names_requests() && !entry.names_callers());
+        lists.allow.retain(|entry| !entry.names_requests());
+        lists.allow_with_shadow_deny.retain(|entry| !entry.names_requests());
+        lists.deny.retain(Access::names_callers);
+        for entry in &mut lists.deny {
+            (entry.method, entry.path, entry.grpc) = (None, None, None);
+        }
+    }
+    if denies_everybody {
+        let default = Lists {
+            deny: everybody(),
+            ..Lists::default()
+        };
+        policy.rules = vec![Rule { default }];
+    }
+    policy.rules.retain(|rule| rule.default != Lists::default());
+    Some(if policy.rules.is_empty() {
+        Fallback::Withheld
+    } else {
+        stricter(&policy)
+    })
+}
+
+/// Prefixes that together match every SPIFFE ID. Kuma refuses the prefix `spiffe://` alone.
+fn everybody() -> Vec<Access> {
+    let entry = |first| Access {
+        spiffe_id: Some(SpiffeIdMatch {
+            kind: SpiffeIdMatchType::Prefix,
+            value: format!("spiffe://{first}"),
+        }),
+        ..Access::default()
+    };
+    FIRST_CHARACTERS.chars().map(entry).collect()
+}
+
+/// A rule with external authorization keeps its matches and loses its backends, so the gateway answers 500.
+fn route(mut policy: MeshHTTPRoute) -> Option<Fallback> {
+    let mut is_changed = false;
+    let rules = policy.to.iter_mut().flat_map(|to| &mut to.rules);
+    for rule in rules.filter(|rule| rule.default.external_auth().next().is_some()) {
+        is_changed = true;
+        rule.default = RuleConf {
+            filters: Some(Vec::new()),
+            backend_refs: Some(Vec::new()),
+            ..RuleConf::default()
+        };
+    }
+    is_changed.then(|| stricter(&policy))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn id(name: &str) -> Value {
+        json!({"type": "Exact", "value": format!("spiffe://td/{name}")})
+    }
+
+    fn of(lists: Value) -> Fallback {
+        fallback(Kind::MeshTrafficPermission, &json!({"rules": [{"default": lists}]}))
+    }
+
+    fn auth() -> Value {
+        json!({"backendRef": {"kind": "MeshService", "labels": {"app": "opa"}}, "protocol": "GRPC"})
+    }
+
+    #[test]
+    fn a_permission_allows_less_and_denies_more() {
+        assert_eq!(of(json!({"allow": [{"spiffeID": id("a")}]})), Fallback::Unchanged);
+        assert_eq!(of(json!({"allow": [{"spiffeID": id("a"), "method": "GET"}]})), Fallback::Withheld);
+        let mixed = of(json!({
+            "allow": [{"spiffeID": id("a")}, {"spiffeID": id("b"), "grpc": {"service": "a.B"}}],
+            "allowWithShadowDeny": [{"method": "GET"}],
+            "deny": [{"spiffeID": id("c"), "method": "POST"}],
+        }));
+        let wanted = json!({"allow": [{"spiffeID": id("a")}], "deny": [{"spiffeID": id("c")}]});
+        assert_eq!(mixed, Fallback::Stricter(json!({"rules": [{"default": wanted}]})));
+    }
+
+    #[test]
+    fn external_authorization_and_a_denial_for_all_callers_deny_everybody() {
+        for lists in [
+            json!({"externalAuth": auth(), "allow": [{"spiffeID": id("a")}]}),
+            json!({"deny": [{"method": "DELETE"}]}),
+        ] {
+            let Fallback::Stricter(spec) = of(lists) else {
+                panic!("it is sent")
+            };
+            assert_eq!(spec["rules"][0]["default"]["deny"].as_array().unwrap().len(), 39);
+            assert!(spec["rules"][0]["default"].get("allow").is_none());
+            (Kind::MeshTrafficPermission.descriptor().canonical)(spec).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_route_with_external_authorization_leads_nowhere() {
+        let rule = |filters: Value| json!({"matches": [{}], "default": {"filters": filters, "backendRefs": [auth()["backendRef"]]}});
+        let rules = [rule(json!([{"type": "ExternalAuth", "externalAuth": auth()}])), rule(json!([]))];
+        let spec = json!({"to": [{"targetRef": {"kind": "MeshGateway", "labels": {"a": "b"}}, "rules": rules}]});
+        let Fallback::Stricter(spec) = fallback(Kind::MeshHTTPRoute, &spec) else {
+            panic!("it is sent")
+        };
+        assert_eq!(spec["to"][0]["rules"][0]["default"], json!({"filters": [], "backendRefs": []}));
+        assert_eq!(spec["to"][0]["rules"][1]["default"]["backendRefs"].as_array().unwrap().len(), 1);
+    }
+}

@@ -1,0 +1,140 @@
+//! Connects a proxy to the services that authorize its requests, and adds the checks of MeshTrafficPermissions to an inbound.
+//! Invariant: a service that cannot be found gets a cluster without hosts, so its check fails, and is never left out.
+
+use ursa_model::{
+    Kind, Kri,
+    kind::{
+        dataplane::Inbound as ModelInbound,
+        external_auth::{AuthProtocol, ExternalAuth},
+        mesh_http_route::UNRESOLVED,
+        mesh_service::is_behind,
+        mesh_traffic_permission::RuleConf,
+    },
+    labels,
+};
+use ursa_policy::{Backend, resolve_backend};
+
+use crate::{
+    Builder, CONNECT_TIMEOUT, endpoints, names, outbound,
+    plan::{
+        Cluster,
+        cluster::{HttpVersion, Members, UpstreamHttp},
+        listener::Handler,
+    },
+    policy::{self, external_auth::Check},
+};
+
+/// Where a proxy takes the requests that are checked.
+#[derive(Clone, Copy)]
+pub(crate) enum Entrance<'a> {
+    Inbound(&'a ModelInbound),
+    /// An egress' chain to this external service.
+    Egress(&'a Kri),
+    Gateway,
+}
+
+impl Entrance<'_> {
+    /// Whether the calls to a service arrive here.
+    fn serves(self, builder: &Builder<'_>, service: &Backend<'_>) -> bool {
+        match self {
+            Self::Gateway => false,
+            Self::Egress(to) => *to == service.kri(),
+            Self::Inbound(inbound) => service.destination.members().iter().any(|member| {
+                let mut ports = member.spec.ports.iter().filter(|port| port.port == service.port.port);
+                is_behind(&member.resource, &member.spec.selector, &builder.dataplane.resource)
+                    && ports.any(|port| endpoints::stands_for(inbound, &port.target()))
+            }),
+        }
+    }
+}
+
+/// Adds what the MeshTrafficPermissions of a section ask for beside the permissions of routes. It must run after authentication is added.
+pub(crate) fn require(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, inbound: &mut policy::Inbound) {
+    let kinds = builder.matched.inbound.get(section);
+    let Some(rules) = kinds.and_then(|kinds| kinds.get(&Kind::MeshTrafficPermission)) else {
+        return;
+    };
+    let title = match entrance {
+        Entrance::Inbound(_) => format!("inbound {section}"),
+        Entrance::Egress(to) => to.to_string(),
+        Entrance::Gateway => format!("listener {section}"),
+    };
+    for warning in policy::permission::complete(rules, &title, inbound) {
+        builder.plan.warn(warning);
+    }
+    let mut checks: Vec<(ExternalAuth, &Kri)> = Vec::new();
+    for rule in rules.iter().filter(|rule| rule.conf.get("externalAuth").is_some()) {
+        let policy = &rule.origin.policy;
+        let auth = rule.conf::<RuleConf>().and_then(|conf| conf.external_auth);
+        let is_new = |auth: &ExternalAuth| checks.iter().all(|(known, of)| known != auth || of.namespace != policy.namespace);
+        checks.extend(auth.filter(is_new).map(|auth| (auth, policy)));
+    }
+    // A check of the calls to an authorization service would call that service again. Only policies of the same namespace are waived, so that a
+    // namespace cannot escape a check by naming its own service in another one.
+    let is_own = |(auth, policy): &&(ExternalAuth, &Kri)| {
+        let service = resolve_backend(&auth.backend_ref, &policy.namespace, builder.destinations);
+        service.is_some_and(|service| entrance.serves(builder, &service))
+    };
+    let waived: Vec<String> = checks.iter().filter(is_own).map(|(_, policy)| policy.namespace.clone()).collect();
+    for (conf, policy) in checks {
+        builder.reads.looked_for(display_name(&conf));
+        if waived.contains(&policy.namespace) {
+            continue;
+        }
+        let Handler::Http(http) = &mut inbound.chain.handler else {
+            builder.plan.warn(format!(
+                "{title} is not HTTP, so the external authorization of {policy} checks nothing there"
+            ));
+            continue;
+        };
+        http.protect_paths();
+        let check = Check {
+            cluster: connect(builder, &conf, policy),
+            conf,
+            at_gateway: inbound.at_gateway,
+        };
+        http.guards.extend(check.filters());
+    }
+}
+
+fn display_name(auth: &ExternalAuth) -> Option<&str> {
+    auth.backend_ref.labels.as_ref()?.get(labels::DISPLAY_NAME).map(String::as_str)
+}
+
+/// Puts the cluster of a service of the mesh into the plan, and returns its name.
+pub(crate) fn connect(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &Kri) -> String {
+    builder.reads.looked_for(display_name(auth));
+    let is_resolved = auth.backend_ref.labels.iter().all(|labels| !labels.contains_key(UNRESOLVED));
+    let service = resolve_backend(&auth.backend_ref, &policy.namespace, builder.destinations);
+    let Some(service) = service.filter(|_| is_resolved) else {
+        return missing(builder, auth, policy);
+    };
+    // The sidecar of a TCP port passes bytes on, so the service gets what this proxy speaks.
+    let is_http1 = auth.protocol == AuthProtocol::Http && !service.port.is_http_like();
+    let name = names::authorization(&service.kri(), is_http1);
+    outbound::build_system_cluster(builder, &service, &name);
+    if let Some(http) = builder
+        .plan
+        .clusters
+        .get_mut(&name)
+        .and_then(|cluster| cluster.http.as_mut())
+        .filter(|_| is_http1)
+    {
+        (http.version, http.pings) = (HttpVersion::Http1, None);
+    }
+    name
+}
+
+/// Warns that a policy's authorization service does not exist. Returns the name of a cluster without hosts.
+pub(crate) fn missing(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &Kri) -> String {
+    let effect = if auth.fail_open { "pass unchecked" } else { "get 503" };
+    builder.plan.warn(format!(
+        "the authorization service of {policy} does not exist, so requests {effect}"
+    ));
+    let nobody = Cluster {
+        http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
+        ..Cluster::new(Members::Nobody, CONNECT_TIMEOUT)
+    };
+    builder.plan.clusters.insert(names::NO_AUTHORIZATION.into(), nobody);
+    names::NO_AUTHORIZATION.into()
+}

@@ -1,0 +1,54 @@
+//! Regular expressions for the methods and paths that permissions name. They match the whole header `:path`, with its query, after Envoy has
+//! normalized it. `\C` is any byte: a dot would not match a query that is not UTF-8. Source: RE2, "Syntax".
+
+use ursa_model::kind::{
+    mesh_http_route::Method,
+    mesh_traffic_permission::{RequestPath, RequestPathType},
+};
+
+/// Paths that servers read in different ways. Those of Java leave out what follows a semicolon, so `/public/..;/admin` and `/;/admin` are `/admin`.
+pub(crate) const UNCLEAR_PATH: &str = r"[^?]*/(?:\.\.?;|;[^/?]*/)\C*";
+
+/// Which spellings of a request an entry matches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Spelling {
+    /// Only the written one. An entry that allows uses this.
+    Strict,
+    /// Also those that common servers take for the same request: other letter case, a slash at the end, parameters after a semicolon, and HEAD for
+    /// GET. An entry that denies uses this.
+    Lenient,
+}
+
+pub(super) fn method(method: Method, spelling: Spelling) -> String {
+    match (spelling, method) {
+        (Spelling::Strict, _) => method.as_str().to_owned(),
+        (Spelling::Lenient, Method::Get) => "(?i)GET|HEAD".to_owned(),
+        (Spelling::Lenient, _) => format!("(?i){}", method.as_str()),
+    }
+}
+
+pub(super) fn path(path: &RequestPath, spelling: Spelling) -> String {
+    let (flags, parameters) = match spelling {
+        Spelling::Strict => ("", ""),
+        Spelling::Lenient => ("(?i)", "(?:;[^/?]*)?"),
+    };
+    let segments = path.value.split('/').filter(|segment| !segment.is_empty());
+    let segments: String = segments.map(|segment| format!("/{}{parameters}", literal(segment))).collect();
+    let end = match (path.kind, spelling) {
+        (RequestPathType::Prefix, _) => r"(?:[/?]\C*)?",
+        (RequestPathType::Exact, Spelling::Lenient) => r"(?:/(?:;[^/?]*)?)?(?:\?\C*)?",
+        (RequestPathType::Exact, Spelling::Strict) if path.value.ends_with('/') => r"/(?:\?\C*)?",
+        (RequestPathType::Exact, Spelling::Strict) => r"(?:\?\C*)?",
+    };
+    format!("{flags}{segments}{end}")
+}
+
+/// Matches a segment whether or not a client percent-encodes its signs. Envoy has decoded letters and digits.
+fn literal(segment: &str) -> String {
+    let byte = |byte: u8| match byte {
+        _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),
+        _ if byte.is_ascii_graphic() => format!(r"(?:\x{byte:02x}|(?i:%{byte:02x}))"),
+        _ => format!("(?i:%{byte:02x})"),
+    };
+    segment.bytes().map(byte).collect()
+}

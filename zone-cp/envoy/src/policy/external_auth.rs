@@ -1,0 +1,150 @@
+//! The filters by which a proxy asks a service whether a request may pass. Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::{
+                common::mutation_rules::v3::HeaderMutationRules,
+                core::v3::{ApiVersion, GrpcService, HeaderValue, HttpUri, http_uri::HttpUpstreamType},
+            },
+            extensions::filters::http::ext_authz::v3::{
+                AuthorizationRequest, AuthorizationResponse, BufferSettings, ExtAuthz, HttpService, ext_authz::Services,
+            },
+            r#type::{
+                matcher::v3::ListStringMatcher,
+                v3::{HttpStatus, StatusCode},
+            },
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+use serde::Serialize;
+use ursa_model::kind::external_auth::{ALL_HEADERS, AuthProtocol, ExternalAuth};
+
+use super::{forged_headers, trace::grpc};
+use crate::{
+    encode::{boolean, duration, regex, text},
+    plan::{Extension, TextMatch},
+};
+
+/// Headers that carry a caller's credentials. They stay although the service may replace them, because the service must read them.
+const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
+/// Headers that describe one connection or one body, and so do not belong to the copy of a request.
+const OF_CONNECTION: [&str; 5] = ["connection", "upgrade", "transfer-encoding", "expect", "te"];
+/// Headers of an answer that `*` does not copy into the request, because they describe the answer itself.
+const OF_ANSWER: &str = "content-.*|transfer-encoding|connection|date|server|host|set-cookie|x-envoy-.*";
+/// The headers in which services for HTTP, such as oauth2-proxy and Authelia, look for the original request. The proxy sets them, so that a
+/// caller cannot name another path.
+const ORIGINAL_REQUEST: [(&str, &str); 4] = [
+    ("x-forwarded-method", "%REQ(:method)%"),
+    ("x-forwarded-host", "%REQ(:authority)%"),
+    ("x-forwarded-uri", "%REQ(:path)%"),
+    ("x-original-url", "%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%"),
+];
+/// Headers with the client's address. A gateway corrects them only when it forwards a request, which is after this filter.
+const CLIENT_ADDRESS: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
+
+/// One question to a service about each request.
+#[derive(Debug, Serialize)]
+pub(crate) struct Check {
+    pub(crate) conf: ExternalAuth,
+    /// The service's cluster.
+    pub(crate) cluster: String,
+    pub(crate) at_gateway: bool,
+}
+
+impl Check {
+    /// Returns the filters in their order.
+    pub(crate) fn filters(self) -> Vec<Extension> {
+        let is_read = |name: &str| {
+            let mut read = self.conf.request_headers.iter().map(String::as_str).chain(CREDENTIALS);
+            read.any(|read| read.eq_ignore_ascii_case(name))
+        };
+        let written = self.conf.response_headers.iter().map(String::as_str);
+        let removal = forged_headers::remove(written.filter(|name| *name != ALL_HEADERS && !is_read(name)));
+        let check = Extension::new("envoy.filters.http.ext_authz", self, Self::encode);
+        removal.into_iter().chain([check]).collect()
+    }
+
+    fn encode(&self) -> Any {
+        let conf = &self.conf;
+        let is_http = conf.protocol == AuthProtocol::Http;
+        let withheld = OF_CONNECTION
+            .iter()
+            .filter(|_| is_http)
+            .chain(CLIENT_ADDRESS.iter().filter(|_| self.at_gateway));
+        let copies_all = is_http && conf.response_headers.iter().any(|name| name == ALL_HEADERS);
+        pack_any(ExtAuthz {
+            transport_api_version: ApiVersion::V3.into(),
+            services: Some(match conf.protocol {
+                AuthProtocol::Http => Services::HttpService(self.http_service()),
+                AuthProtocol::Grpc => Services::GrpcService(GrpcService {
+                    timeout: Some(duration(conf.timeout())),
+                    ..grpc(&self.cluster)
+                }),
+            }),
+            failure_mode_allow: conf.fail_open,
+            // Envoy's default is 403, which would look like a denial.
+            status_on_error: Some(HttpStatus {
+                code: StatusCode::ServiceUnavailable.into(),
+            }),
+            allowed_headers: headers(&conf.request_headers).or_else(|| headers([ALL_HEADERS]).filter(|_| is_http)),
+            disallowed_headers: headers(withheld),
+            with_request_body: conf.max_body_bytes.map(|max_request_bytes| BufferSettings {
+                max_request_bytes,
+                ..BufferSettings::default()
+            }),
+            validate_mutations: true,
+            decoder_header_mutation_rules: copies_all.then(|| HeaderMutationRules {
+                disallow_expression: Some(regex(OF_ANSWER)),
+                ..HeaderMutationRules::default()
+            }),
+            charge_cluster_response_stats: Some(boolean(false)),
+            ..ExtAuthz::default()
+        })
+    }
+
+    fn http_service(&self) -> HttpService {
+        let client = CLIENT_ADDRESS
+            .into_iter()
+            .take(2)
+            .map(|name| (name, "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"));
+        let added = ORIGINAL_REQUEST.into_iter().chain(client.filter(|_| self.at_gateway));
+        let added = added.map(|(key, value)| HeaderValue {
+            key: key.into(),
+            value: value.into(),
+            ..HeaderValue::default()
+        });
+        HttpService {
+            server_uri: Some(HttpUri {
+                uri: format!("http://{}", self.cluster),
+                http_upstream_type: Some(HttpUpstreamType::Cluster(self.cluster.clone())),
+                timeout: Some(duration(self.conf.timeout())),
+            }),
+            // The request's path begins with a slash of its own.
+            path_prefix: self.conf.path_prefix.trim_end_matches('/').to_owned(),
+            authorization_request: Some(AuthorizationRequest {
+                headers_to_add: added.collect(),
+                ..AuthorizationRequest::default()
+            }),
+            authorization_response: Some(AuthorizationResponse {
+                allowed_upstream_headers: headers(&self.conf.response_headers),
+                // A service renews its session in an answer that allows.
+                allowed_client_headers_on_success: headers(["set-cookie"]),
+                ..AuthorizationResponse::default()
+            }),
+            ..HttpService::default()
+        }
+    }
+}
+
+/// Matches headers by name. `None` if there is no name.
+fn headers(names: impl IntoIterator<Item = impl AsRef<str>>) -> Option<ListStringMatcher> {
+    let pattern = |name: &str| match name {
+        ALL_HEADERS => TextMatch::Regex("[^:].*".into()),
+        name => TextMatch::Exact(name.to_ascii_lowercase()),
+    };
+    let patterns: Vec<_> = names.into_iter().map(|name| text(&pattern(name.as_ref()))).collect();
+    (!patterns.is_empty()).then_some(ListStringMatcher { patterns })
+}

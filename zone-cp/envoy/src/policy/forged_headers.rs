@@ -1,0 +1,62 @@
+//! Removes the headers by which a filter tells the application who calls, before that filter sets them. Otherwise a caller could forge them.
+
+use std::collections::BTreeSet;
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::common::mutation_rules::v3::{HeaderMutation, header_mutation::Action},
+            extensions::filters::http::header_mutation::v3::{HeaderMutation as HeaderFilter, Mutations},
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+
+use crate::plan::Extension;
+
+/// Returns the filter that removes these headers in every spelling, or `None` if there are none.
+pub(super) fn remove<'a>(names: impl Iterator<Item = &'a str>) -> Option<Extension> {
+    let names: BTreeSet<String> = names.flat_map(|name| spellings(&name.to_ascii_lowercase())).collect();
+    (!names.is_empty()).then(|| Extension::new("envoy.filters.http.header_mutation", names, without))
+}
+
+/// The names that an application may take for the header `name`: CGI, WSGI and PHP write `x-user` and `x_user` alike.
+fn spellings(name: &str) -> Vec<String> {
+    let mut signs = 0;
+    name.chars().fold(vec![String::new()], |known, c| {
+        let is_sign = matches!(c, '-' | '_');
+        signs += usize::from(is_sign);
+        // Each sign doubles the names. Nobody has a header with more than four.
+        let ways = if is_sign && signs <= 4 { vec!['-', '_'] } else { vec![c] };
+        let with = |way: &char| known.iter().map(|name| format!("{name}{way}")).collect::<Vec<_>>();
+        ways.iter().flat_map(with).collect()
+    })
+}
+
+fn without(headers: &BTreeSet<String>) -> Any {
+    let remove = |header: &String| HeaderMutation {
+        action: Some(Action::Remove(header.clone())),
+    };
+    pack_any(HeaderFilter {
+        mutations: Some(Mutations {
+            request_mutations: headers.iter().map(remove).collect(),
+            ..Mutations::default()
+        }),
+        ..HeaderFilter::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::spellings;
+
+    #[test]
+    fn a_header_is_removed_in_every_spelling_that_means_it() {
+        for name in ["x-user", "x_user"] {
+            assert_eq!(spellings(name), ["x-user", "x_user"]);
+        }
+        let many = spellings("a_b_c_d_e_f");
+        assert!(many.len() == 16 && many.contains(&"a_b_c_d_e_f".to_owned()));
+    }
+}
