@@ -21,7 +21,7 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 # it dynamically.
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
-.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
 help:
@@ -109,6 +109,7 @@ nightly: ## test: the long runs, four hours: chaos, simulation, fuzzing, renewal
 	@$(MAKE) --no-print-directory renewals
 	@$(MAKE) --no-print-directory test-install
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
+	@$(MAKE) --no-print-directory test-edge
 	@$(MAKE) --no-print-directory test-gateway-api
 	@$(MAKE) --no-print-directory test-gateway-api MESH=1
 	@$(MAKE) --no-print-directory demo-kubernetes CHECK=1
@@ -245,6 +246,9 @@ endif
 # With METRICS="host:5680 host:5680", the programs of a mesh of yours; docs/operate/operations.md says how to install both.
 test-providers: prerequisites envoy ## test: get certificates from Vault and SPIRE; needs vault, spire-server and spire-agent on the PATH | ONLY=vault or ONLY=spire
 	ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --test it -- --ignored providers::$(ONLY)
+
+test-edge: envoy demo-programs ## test: log in at a gateway in Chromium, with a real OpenID provider and oauth2-proxy; needs root, node and go
+	@deploy/test-bed/edge/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-edge
 
 test-monitoring: ## test: run the queries of alerts and dashboards in a real Prometheus, beside a demo
 	@.ci/prerequisites monitoring

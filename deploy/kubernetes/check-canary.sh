@@ -8,6 +8,7 @@
 # Out:   one line for each check, and a count. Exit 0 if nothing failed.
 set -euo pipefail
 out=${1:-target/kube-check-canary}
+# shellcheck source=deploy/kubernetes/two-zones.sh
 source "$(dirname "${BASH_SOURCE[0]}")/two-zones.sh"
 
 s() { kubectl -n "$shop" "$@"; }

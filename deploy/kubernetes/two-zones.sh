@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Joins two clusters in one mesh, as the zones east and west, for the checks that source it. Needs $out, a folder.
 #
 # In:    KUBECONFIGS="one two", kubectl, helm and curl. The clusters reach each other's Services of type LoadBalancer, and so does this machine. They
@@ -10,6 +11,7 @@ read -r first second <<<"${KUBECONFIGS:-}"
 : "${NAMESPACE:=ursa-check}" "${IMAGE:=localhost/ursa:0.1.0}" "${SIDECAR:=localhost/ursa-proxy:0.1.0}" "${SHELL_IMAGE:=busybox:1}"
 : "${VALUES:=}" "${PATIENCE:=90}"
 charts=$(cd "$(dirname "${BASH_SOURCE[0]}")/../charts" && pwd)
+# shellcheck source=deploy/kubernetes/lib.sh
 source "$charts/../kubernetes/lib.sh"
 export KUBECONFIG=$first
 zone=$NAMESPACE-zone shop=$NAMESPACE-shop image=image.repository=${IMAGE%:*},image.tag=${IMAGE##*:}

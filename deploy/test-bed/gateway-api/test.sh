@@ -63,6 +63,11 @@ fi
 profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS
 if [ "${MESH:-}" ]; then
   profiles=MESH-HTTP,MESH-GRPC
+  # The suite waits for a Pod in two namespaces that only the gateway's profiles fill.
+  for namespace in gateway-conformance-{app,web}-backend; do
+    node kubectl create namespace "$namespace"
+    node kubectl -n "$namespace" create deployment idle --image localhost/echo-basic:1
+  done >/dev/null
   features=(Mesh{,ClusterIPMatching,ConsumerRoute} GRPCRoute HTTPRoute{,ParentRefPort,ResponseHeaderModification} HTTPRoute30{3,7,8}RedirectStatusCode
     MeshHTTPRoute{RewritePath,SchemeRedirect,RedirectPort,RedirectPath,QueryParamMatching,NamedRouteRule})
   set -- --namespace-labels=kuma.io/sidecar-injection=enabled "--supported-features=$(IFS=, && echo "${features[*]}")" "$@"

@@ -3,10 +3,11 @@
 #
 #   KUBECONFIGS="one two" check.sh OUT [FLAG...]        `make test-kubernetes CHECKS=multi-cluster-services` calls it; flags are the suite's
 #
-# In:    what ../../kubernetes/two-zones.sh needs; Go, socat and OpenBSD's nc, of which it makes the suite's images.
+# In:    what ../../kubernetes/two-zones.sh needs; Go, dash, socat and OpenBSD's nc, of which it makes the suite's images.
 # Out:   OUT/suite.log and OUT/report.yaml; one line for each test, and a count. A test of a feature that Ursa lacks is skipped.
 set -euo pipefail
 suite=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+# shellcheck source=deploy/test-bed/clusters/lib.sh
 source "$suite/../clusters/lib.sh"
 [ $# -ge 1 ] || usage
 mkdir -p "$1"
@@ -18,11 +19,13 @@ go_for_tests -C "$suite" test -c -o "$out/suite" .
 # One image stands for both of the suite's, because no registry can be reached.
 root=$out/image
 rm -rf "$root"
-mkdir -p "$root/usr/bin"
+mkdir -p "$root"/usr/{bin,sbin}
 ln -s usr/bin "$root/bin"
 cp "$(command -v busybox)" "$(command -v socat)" "$root/usr/bin/"
 cp "$(command -v nc.openbsd)" "$root/usr/bin/nc"
 for applet in sh awk grep nslookup sleep tail tr; do ln -s busybox "$root/usr/bin/$applet"; done
+# The clients run the first sh of the PATH. BusyBox's would prefer its own nc, which lacks their options.
+cp "$(command -v dash)" "$root/usr/sbin/sh"
 ldd "$root"/usr/bin/{socat,nc} | grep -o '/[^ :]* ' | sort -u | xargs cp -L --parents -t "$root"
 "$HERE/../../images/image.py" "$out/image.tar" localhost/socat:1 "$root" 0 sh
 read -ra images < <(grep -ohP 'Image: *"\K[^"]+' "$(module sigs.k8s.io/mcs-api/conformance)/k8s_objects.go" | sort -u | sed 's|^|docker.io/|' | xargs)
@@ -32,6 +35,7 @@ for n in 1 2; do
   "$HERE/in.sh" $n kubectl apply --server-side -f "$(module sigs.k8s.io/mcs-api)/config/crd" -f "$suite/sidecars.yaml" >/dev/null
 done
 
+# shellcheck source=deploy/kubernetes/two-zones.sh
 source "$HERE/../../kubernetes/two-zones.sh"
 put meshtrafficpermissions/west '{"type":"MeshTrafficPermission","mesh":"default","name":"west","spec":{"targetRef":{"kind":"Mesh"},
   "rules":[{"default":{"allow":[{"spiffeID":{"type":"Prefix","value":"spiffe://default.west.mesh.local"}}]}}]}}' >/dev/null

@@ -1,4 +1,5 @@
 # A step of ../demo.sh: a real etcd has two members in each cluster and one on the machine.
+# shellcheck shell=bash disable=SC2154  # ../demo.sh sets the variables
 
 step "7. etcd across the three zones keeps its quorum through a rolling restart"
 manifest=$HERE/../../kubernetes/etcd.yaml

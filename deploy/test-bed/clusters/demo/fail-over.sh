@@ -1,4 +1,5 @@
 # A step of ../demo.sh: one label joins web in both clusters and on the machine, and its callers keep its name.
+# shellcheck shell=bash disable=SC2154  # ../demo.sh sets the variables
 
 step "6. http://web fails over to the other cluster, and then to the machine"
 client() { kubectl -n "$shop" exec client -c client -- "$@"; }

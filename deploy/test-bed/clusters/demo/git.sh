@@ -1,4 +1,5 @@
 # A step of ../demo.sh: Flux's library applies commits to cluster 1, and the global control plane rolls them out.
+# shellcheck shell=bash disable=SC2154  # ../demo.sh sets the variables
 
 step "5. Commits go out in waves, applied and awaited by Flux's library"
 mkdir "$out/data/git"
