@@ -50,7 +50,7 @@ const fn workload(
 }
 
 const WORKLOADS: [Workload; 6] = [
-    workload(("web", "east"), [127, 0, 1, 60], None, &[Protocol::Http1; 3]),
+    workload(("web", "east"), [127, 0, 1, 64], None, &[Protocol::Http1; 3]),
     workload(("cart", "east"), [127, 0, 1, 61], Some((Protocol::Http1, 4)), &[Protocol::Tcp]),
     workload(("db", "east"), [127, 0, 1, 62], Some((Protocol::Tcp, 2)), &[]),
     workload(
@@ -67,7 +67,7 @@ const BROKEN: &str = "pay";
 /// The time between two calls of `web` to cart, catalog and checkout.
 const PERIODS: [Duration; 3] = [Duration::from_millis(400), Duration::from_millis(250), Duration::from_millis(600)];
 /// The address at which the running demo takes `PUT /outage` and `DELETE /outage`.
-const CONTROL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 1, 60)), 18081);
+const CONTROL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 1, 64)), 18081);
 
 /// The shop's applications and its load. Dropping it ends them.
 pub struct Shop {
