@@ -49,7 +49,8 @@ fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
     let effect = match resource.kind() {
         _ if resource.zone().is_some() => return None,
         Kind::MeshTrafficPermission => {
-            "an entry with a path or method allows nothing and denies all, externalAuth denies everybody, and neither protects a gateway or a proxy without an identity"
+            "an entry that allows some requests allows none, one that denies some denies all, and externalAuth denies everybody. \
+             Gateways and proxies without an identity stay unprotected"
         }
         Kind::MeshHTTPRoute => "a rule with ExternalAuth answers 500",
         _ => return None,

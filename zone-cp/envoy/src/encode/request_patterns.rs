@@ -1,5 +1,5 @@
 //! Regular expressions for the methods and paths that permissions name. They match the whole header `:path`, with its query, after Envoy has
-//! normalized it. `\C` is any byte: a dot would not match a query that is not UTF-8. Source: RE2, "Syntax".
+//! normalized it. `\C` matches any byte, also one that is not UTF-8. Source: RE2, "Syntax".
 
 use ursa_model::kind::{
     mesh_http_route::Method,
