@@ -361,10 +361,12 @@ impl Comparison<'_> {
                 continue;
             }
             let mut text = tally.text(measure, group);
-            // The sum may have enough evidence before any edge has, and a person still needs to know where to look.
-            let edges = with
-                .iter()
-                .filter(|(edge, _)| *group == Group::All && matches!(edge, Group::Edge(_)));
+            // A sum may have enough evidence before any of its edges has, and a person still needs to know where to look.
+            let edges = with.iter().filter(|(part, _)| match (group, part) {
+                (Group::To(service), Group::Edge(edge)) => edge.to.name == *service,
+                (Group::All, Group::Edge(_)) => true,
+                _ => false,
+            });
             if let Some((worst, _)) = edges.max_by(|(_, a), (_, b)| (a.bad - a.expected).total_cmp(&(b.bad - b.expected))) {
                 text += &format!("; the worst are the {worst}");
             }

@@ -100,6 +100,27 @@ fn the_reason_names_the_calls_and_the_numbers() {
 }
 
 #[test]
+fn the_reason_names_a_caller_also_if_only_a_sum_has_enough_evidence() {
+    let reason = |seed| {
+        let usual = Calls {
+            rate: 20.0,
+            failed: 0.0,
+            ..USUAL
+        };
+        let mut mesh = Mesh::new(seed, usual);
+        mesh.changed.failed = 0.015;
+        mesh.start(&request("east, west; rest"), &[timeout("t", 1)]).unwrap();
+        mesh.finish().message
+    };
+    let reasons: Vec<String> = (0..20).map(reason).collect();
+    assert!(
+        reasons.iter().any(|reason| reason.contains("calls to payments failed")),
+        "{reasons:#?}"
+    );
+    assert!(reasons.iter().all(|reason| reason.contains("calls from web in")), "{reasons:#?}");
+}
+
+#[test]
 fn trouble_in_all_zones_pauses_and_takes_nothing_back() {
     let mut mesh = started(2, USUAL, USUAL);
     mesh.pass(100);

@@ -24,18 +24,16 @@ async fn a_change_travels_in_both_directions() {
         (Some("global"), Some("allow-frontend"))
     );
     let revision = global.memory.view().revision();
-    let (_, entries) = west.stages.since(0);
-    assert!(
-        entries
-            .iter()
-            .any(|e| e.stage == "stored" && e.revision == revision && e.subject.as_ref() == "west")
-    );
-    let (_, entries) = global.stages.since(0);
-    assert!(
-        entries
-            .iter()
-            .any(|e| e.stage == "sent" && e.revision == revision && e.subject.as_ref() == "west")
-    );
+    // Each side records its stage after the other side may have seen the change.
+    for (stages, stage) in [(&west.stages, "stored"), (&global.stages, "sent")] {
+        wait::until(stage, async || {
+            let (_, entries) = stages.since(0);
+            entries
+                .iter()
+                .any(|e| e.stage == stage && e.revision == revision && e.subject.as_ref() == "west")
+        })
+        .await;
+    }
     // From the zone to the global, in both tiers, and on to the other zone.
     west.put(Kind::MeshZoneAddress, "zone-ingress", address(10001));
     west.put(
