@@ -15,7 +15,7 @@ use crate::{
 /// The characters with which a trust domain can begin (SPIFFE-ID standard, 2.1).
 const FIRST_CHARACTERS: &str = "abcdefghijklmnopqrstuvwxyz0123456789-._";
 
-/// What a zone without request rules gets in place of a policy.
+/// The form in which KDS sends a policy to a zone that cannot authorize single requests.
 #[derive(Debug, PartialEq)]
 pub enum Fallback {
     /// The policy has no request rules.

@@ -23,7 +23,7 @@ use super::{
 /// Maximum length of a condition's message, in characters.
 const MAX_MESSAGE: usize = 4096;
 
-/// How far an object is. The texts are a reason for programs and a message for people.
+/// Whether a user's object is in effect, on its way, or stalled. The texts are a reason for programs and a message for people.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Progress {
     Ready {

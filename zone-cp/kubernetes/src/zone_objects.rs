@@ -20,7 +20,7 @@ use super::{
 /// Interval at which all objects are judged again. Their warnings depend on services, which change too often to follow each change.
 const RESYNC: Duration = Duration::from_secs(60);
 
-/// Returns how far an object is, or `None` if another task writes its status.
+/// Returns whether the zone applies an object, or `None` if another task writes its status.
 fn judge(kind: Kind, object: &DynamicObject, catalog: &Catalog, place: &Installation) -> Option<Progress> {
     let put = match objects::read(kind, object, place) {
         Ok(read) => read?.put,

@@ -52,7 +52,7 @@ pub struct MeshGateway {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HttpOptions {
-    /// What happens to `%2F` and `//` in a path. Default: `Normalized` if a route looks at paths, otherwise `Unchanged`.
+    /// Whether the listener normalizes `%2F` and `//` in request paths. Default: `Normalized` if a route matches or rewrites paths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paths: Option<PathHandling>,
     /// Passes on headers with `_` in their name. Default: they are dropped.

@@ -227,7 +227,7 @@ pub enum FilterType {
     /// Only at a gateway.
     #[serde(rename = "CORS")]
     Cors,
-    /// Only at a gateway.
+    /// Asks a service whether each request may pass. Only the routes of a gateway can have this filter.
     ExternalAuth,
 }
 

@@ -97,7 +97,7 @@ struct EnrolmentRequest {
     /// URLs of this control plane.
     addresses: Vec<String>,
     replace: bool,
-    /// `None` for one machine.
+    /// The number of machines that may join with the token. `None` means one.
     machines: Option<u32>,
 }
 

@@ -12,10 +12,10 @@ pub(crate) const UNCLEAR_PATH: &str = r"[^?]*/(?:\.\.?;|;[^/?]*/)\C*";
 /// Which spellings of a request an entry matches.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Spelling {
-    /// Only the written one. An entry that allows uses this.
+    /// Matches a method or path only as it is written. An entry that allows uses this.
     Strict,
-    /// Also those that common servers take for the same request: other letter case, a slash at the end, parameters after a semicolon, and HEAD for
-    /// GET. An entry that denies uses this.
+    /// Also matches the spellings that common servers take for the same request: other case of ASCII letters, a slash at the end, parameters after a
+    /// semicolon, and HEAD for GET. An entry that denies uses this.
     Lenient,
 }
 

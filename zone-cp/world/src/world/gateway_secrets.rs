@@ -102,6 +102,8 @@ impl GatewaySecrets {
         self.certificates.get(name)?.refused.as_deref()
     }
 
+    /// Returns the CA certificates, in PEM, of a Secret that a login names as its `caCert`.
+    ///
     /// # Errors
     /// Why the Secret cannot be used.
     pub fn authorities(&self, name: &str) -> Result<&String, String> {

@@ -22,7 +22,7 @@ use crate::{
 /// The number of places that a machine tries. Each may be taken by another machine at the same moment.
 const TRIES: usize = 64;
 
-/// Returns some places of a fleet's token that are free, in random order. None if the machine has a place already, or the token is for one machine.
+/// Returns some places of a fleet's token that are free, in random order. The list is empty if the machine has a place already, or the token is for one machine.
 ///
 /// # Errors
 /// All places are taken.
