@@ -134,6 +134,16 @@ reasons! {
     RolloutTakenBack: Warning,
     /// A user has aborted a rollout.
     RolloutAborted: Normal,
+    /// A step of a zone's drain or undrain has begun.
+    DrainProgressed: Normal,
+    /// A zone's drain or undrain waits for a person.
+    DrainPaused: Warning,
+    /// A gate has rolled back a zone's drain or undrain.
+    DrainRolledBack: Warning,
+    /// The calls of a zone go to other zones.
+    ZoneDrained: Normal,
+    /// A zone gets all its calls again.
+    ZoneUndrained: Normal,
     /// A request has started a Deployment that had no replicas.
     ScaledFromZero: Normal,
     /// Requests were held for a service that did not start.

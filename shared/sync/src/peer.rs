@@ -110,8 +110,10 @@ impl Features {
     pub const GATEWAY_ROUTES: Self = Self(1 << 8);
     /// Enforces permissions for single requests, and external authorization: [`ursa_model::request_rules`].
     pub const REQUEST_RULES: Self = Self(1 << 9);
+    /// Moves calls away from drained zones: [`ursa_model::drain`].
+    pub const ZONE_DRAINS: Self = Self(1 << 10);
 
-    const NAMES: [(Self, &'static str); 10] = [
+    const NAMES: [(Self, &'static str); 11] = [
         (Self::HASH_SUFFIX, "hash-suffix"),
         (Self::HG_MZ_SELECTOR, "hg-mz-selector"),
         (Self::PRODUCER_POLICY_FLOW, "producer-policy-flow"),
@@ -122,6 +124,7 @@ impl Features {
         (Self::ROLLOUT_SHARES, "ursa-rollout-shares"),
         (Self::GATEWAY_ROUTES, "ursa-gateway-routes"),
         (Self::REQUEST_RULES, "ursa-request-rules"),
+        (Self::ZONE_DRAINS, "ursa-zone-drains"),
     ];
 
     /// What our own node metadata announces, zone and global alike.
@@ -129,7 +132,8 @@ impl Features {
         Self(Self::HASH_SUFFIX.0 | Self::HG_MZ_SELECTOR.0 | Self::PRODUCER_POLICY_FLOW.0 | Self::ZONE_TOKEN.0 | Self::PROGRESS.0)
             .with(Self::ROLLOUT_SHARES)
             .with(Self::GATEWAY_ROUTES)
-            .with(Self::REQUEST_RULES);
+            .with(Self::REQUEST_RULES)
+            .with(Self::ZONE_DRAINS);
     /// What our zone's gRPC metadata announces.
     pub const OURS_IN_METADATA: Self = Self(Self::ZONE_PING_HEALTH.0 | Self::HASH_SUFFIX.0 | Self::PROGRESS.0);
 

@@ -26,6 +26,9 @@ pub struct ZoneInsight {
     /// The zone enforces permissions for single requests, and external authorization. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_request_rules: bool,
+    /// The zone's proxies move their calls away from drained zones. An Ursa extension.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ursa_zone_drains: bool,
 }
 
 /// The zone's sync progress, as revisions of the global control plane in decimal strings.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
 use ursa_model::{
-    Kind, Labels, Origin, Resource, ResourceKey, hash,
+    Kind, Labels, Origin, Resource, ResourceKey, drain, hash,
     kind::{config, secret::Secret, zone::Zone},
     labels::{ORIGIN, POLICY_ROLE},
     request_rules::{self, Fallback},
@@ -91,6 +91,7 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
     let flags = resource.kind().descriptor().flags;
     let name = resource.name();
     match resource.kind() {
+        Kind::Config if drain::zone_of(resource).is_some() => return Ok(Some(Features::ZONE_DRAINS)),
         Kind::Config if name != config::CLUSTER_ID => return Ok(None),
         Kind::GlobalSecret if PRIVATE_SECRETS.contains(&name) || name.starts_with(PRIVATE_SECRET_PREFIX) => return Ok(None),
         _ => {}
