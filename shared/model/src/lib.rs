@@ -24,6 +24,7 @@ pub mod on_demand;
 pub mod ownership;
 pub mod re2;
 pub mod read;
+pub mod relay;
 pub mod request_rules;
 pub mod resource;
 pub mod role;

@@ -112,8 +112,10 @@ impl Features {
     pub const REQUEST_RULES: Self = Self(1 << 9);
     /// Moves calls away from drained zones: [`ursa_model::drain`].
     pub const ZONE_DRAINS: Self = Self(1 << 10);
+    /// Tells a relay which hidden zone a call is for: [`ursa_model::relay`].
+    pub const HIDDEN_ZONES: Self = Self(1 << 11);
 
-    const NAMES: [(Self, &'static str); 11] = [
+    const NAMES: [(Self, &'static str); 12] = [
         (Self::HASH_SUFFIX, "hash-suffix"),
         (Self::HG_MZ_SELECTOR, "hg-mz-selector"),
         (Self::PRODUCER_POLICY_FLOW, "producer-policy-flow"),
@@ -125,6 +127,7 @@ impl Features {
         (Self::GATEWAY_ROUTES, "ursa-gateway-routes"),
         (Self::REQUEST_RULES, "ursa-request-rules"),
         (Self::ZONE_DRAINS, "ursa-zone-drains"),
+        (Self::HIDDEN_ZONES, "ursa-hidden-zones"),
     ];
 
     /// What our own node metadata announces, zone and global alike.
@@ -133,7 +136,8 @@ impl Features {
             .with(Self::ROLLOUT_SHARES)
             .with(Self::GATEWAY_ROUTES)
             .with(Self::REQUEST_RULES)
-            .with(Self::ZONE_DRAINS);
+            .with(Self::ZONE_DRAINS)
+            .with(Self::HIDDEN_ZONES);
     /// What our zone's gRPC metadata announces.
     pub const OURS_IN_METADATA: Self = Self(Self::ZONE_PING_HEALTH.0 | Self::HASH_SUFFIX.0 | Self::PROGRESS.0);
 

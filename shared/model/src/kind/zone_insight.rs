@@ -29,6 +29,9 @@ pub struct ZoneInsight {
     /// The zone's proxies move their calls away from drained zones. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_zone_drains: bool,
+    /// The zone's proxies tell a relay which hidden zone they call. An Ursa extension.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ursa_hidden_zones: bool,
 }
 
 /// The zone's sync progress, as revisions of the global control plane in decimal strings.

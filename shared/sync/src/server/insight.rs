@@ -97,6 +97,7 @@ impl Insights {
             z.insight.ursa_round_trip_ms = None;
             z.insight.ursa_request_rules = peer.line() == ReleaseLine::Ursa;
             z.insight.ursa_zone_drains = peer.features.contains(Features::ZONE_DRAINS);
+            z.insight.ursa_hidden_zones = peer.features.contains(Features::HIDDEN_ZONES);
             (z.subscription, z.open) = (Some(id.clone()), true);
             for old in z.insight.subscriptions.iter_mut().filter(|s| s.disconnect_time.is_none()) {
                 old.disconnect_time = Some(now.clone());

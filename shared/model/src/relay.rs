@@ -1,0 +1,107 @@
+//! The labels and SNIs of hidden zones. A hidden zone opens no port: its ingress keeps tunnels open to the ingress of another zone, its relay.
+//!
+//! A hidden zone publishes copies of its relay's MeshZoneAddresses with the label [`RELAY`]. A zone that does not know the label calls them like any other.
+
+use crate::{Labels, Resource};
+
+/// Label that names the relay, on the ingresses and the MeshZoneAddresses of a hidden zone.
+pub const RELAY: &str = "ursa.io/relay";
+/// Label of an ingress whose program can open and accept tunnels. Its value is `direct` or [`THROUGH_PROXY`].
+pub const TUNNELS: &str = "ursa.io/tunnels";
+/// Value of [`TUNNELS`] on a hidden ingress that reaches other zones through an HTTP proxy.
+pub const THROUGH_PROXY: &str = "proxy";
+/// Prefix of the labels of a MeshZoneAddress that hold the SPIFFE IDs of the zone's ingresses. Hidden zones and relays have them.
+pub const INGRESS_IDS: &str = "ursa.io/ingress-ids-";
+/// Maximum length of the published SPIFFE IDs, with a space between two of them.
+pub const MAX_IDS_LENGTH: usize = 16 * BYTES_PER_LABEL;
+/// A label value has at most 63 characters and no slash, so the IDs are written in hexadecimal.
+const BYTES_PER_LABEL: usize = 31;
+
+/// Returns the labels that publish these SPIFFE IDs. There are none if the IDs exceed [`MAX_IDS_LENGTH`].
+pub fn id_labels(ids: &[String]) -> Labels {
+    let text = Some(ids.join(" ")).filter(|text| text.len() <= MAX_IDS_LENGTH).unwrap_or_default();
+    let label = |(number, part): (usize, &[u8])| {
+        let digits = part.iter().map(|byte| format!("{byte:02x}"));
+        (format!("{INGRESS_IDS}{number}"), digits.collect())
+    };
+    (1..).zip(text.as_bytes().chunks(BYTES_PER_LABEL)).map(label).collect()
+}
+
+/// Returns the SPIFFE IDs that a MeshZoneAddress publishes. Labels that cannot be read give none.
+pub fn ingress_ids(address: &Resource) -> Vec<String> {
+    let parts = (1..=MAX_IDS_LENGTH / BYTES_PER_LABEL).map_while(|number| address.label(&format!("{INGRESS_IDS}{number}")));
+    let digits: String = parts.collect();
+    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
+    let is_id = |id: &&str| id.starts_with("spiffe://") && id.bytes().all(|byte| byte.is_ascii_graphic());
+    text.split(' ').filter(is_id).map(str::to_owned).collect()
+}
+
+/// Appends a hidden zone to an SNI that names no zone, so that the relay knows where the call goes.
+pub fn sni_via(sni: &str, zone: &str) -> String {
+    format!("{sni}.{zone}.via")
+}
+
+/// The SNI with which a hidden zone opens a tunnel.
+pub fn tunnel_sni(zone: &str) -> String {
+    format!("{zone}.tunnel")
+}
+
+/// The SNI of a probe. The ingress of the hidden zone answers it with one byte.
+pub fn probe_sni(zone: &str) -> String {
+    sni_via("probe", zone)
+}
+
+/// Returns the zone that the SNI of a call names: by [`sni_via`], or as a part of a MeshService's name, with or without the id of an instance.
+pub fn zone_of_sni(sni: &str) -> Option<&str> {
+    let parts: Vec<&str> = sni.split('.').collect();
+    match parts[..] {
+        ["sni", "msvc", _, zone, _, _] | ["sni", "msvc", _, zone, _, _, _] => Some(zone),
+        [_, "sni", "msvc", _, zone, _, _] | [_, "sni", "msvc", _, zone, _, _, _] => Some(zone),
+        [.., _, zone, "via"] => Some(zone),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Kind, ResourceKey, labels};
+
+    fn address(labels: Labels) -> Resource {
+        let key = ResourceKey::new(Kind::MeshZoneAddress, "default", "a").unwrap();
+        Resource::unstored(key, labels, serde_json::Value::Null)
+    }
+
+    #[test]
+    fn ids_survive_as_valid_labels() {
+        let ids = [
+            "spiffe://default.shop.mesh.local/ns/ursa-system/sa/ursa-zone-ingress",
+            "spiffe://a/b_",
+        ]
+        .map(str::to_owned);
+        let mut published = id_labels(&ids);
+        assert!(published.values().all(|value| labels::is_label_value(value)));
+        assert_eq!(ingress_ids(&address(published.clone())), ids);
+        published.insert(format!("{INGRESS_IDS}1"), "7".into());
+        assert!(ingress_ids(&address(published)).is_empty());
+        assert!(id_labels(&["x".repeat(MAX_IDS_LENGTH + 1)]).is_empty());
+    }
+
+    #[test]
+    fn an_sni_names_its_zone() {
+        for (sni, zone) in [
+            ("sni.msvc.default.shop.web.http", Some("shop")),
+            ("a1.sni.msvc.default.shop.team.web.80", Some("shop")),
+            ("sni.msvc.default.shop.web.via", Some("shop")),
+            ("a1.sni.mzsvc.default.web.http.shop.via", Some("shop")),
+            (&probe_sni("shop"), Some("shop")),
+            ("sni.mzsvc.default.web.http", None),
+            ("via", None),
+            ("", None),
+        ] {
+            assert_eq!(zone_of_sni(sni), zone, "{sni}");
+        }
+    }
+}
