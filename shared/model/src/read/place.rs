@@ -6,6 +6,9 @@ use serde::de;
 
 use crate::validate::one_of;
 
+/// The fields whose value determines which other fields their object needs.
+const DISCRIMINATORS: [&str; 7] = ["type", "kind", "operation", "op", "protocol", "from", "cloud"];
+
 /// A step down in a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step<'de> {
@@ -138,11 +141,22 @@ impl<'de> Fault<'de> {
     /// The part of the document that cannot be validated without this value: the value itself, or its whole object if the field determines the
     /// meaning of the others.
     pub(super) fn extent(&self) -> &[Step<'de>] {
-        match (&self.why, self.place()) {
-            (Why::NotAmong(_) | Why::Missing("type" | "kind"), [above @ .., _]) if !above.is_empty() => above,
-            (_, place) => place,
+        let is_undecided = match self.why {
+            // If only one value is allowed, the other fields can have only one meaning.
+            Why::NotAmong(values) => named(values).count() > 1,
+            Why::Missing(field) => matches!(field, "type" | "kind"),
+            Why::Unfit | Why::Message(_) => false,
+        };
+        match self.place() {
+            [above @ .., Step::Field(name)] if is_undecided && DISCRIMINATORS.contains(name) && !above.is_empty() => above,
+            place => place,
         }
     }
+}
+
+/// The values of an enum, without the empty text that some enums accept for their default.
+fn named(values: &'static [&'static str]) -> impl Iterator<Item = &'static str> {
+    values.iter().copied().filter(|value| !value.is_empty())
 }
 
 impl fmt::Display for Fault<'_> {
@@ -150,7 +164,7 @@ impl fmt::Display for Fault<'_> {
         match &self.why {
             Why::Unfit => f.write_str("has an invalid type or format"),
             Why::Missing(_) => f.write_str("is required"),
-            Why::NotAmong(values) => f.write_str(&one_of(values.iter().copied())),
+            Why::NotAmong(values) => f.write_str(&one_of(named(values))),
             Why::Message(reason) => f.write_str(reason),
         }
     }

@@ -144,6 +144,28 @@ fn all_that_is_wrong_is_told_with_what_is_allowed_there() {
     assert_eq!(found, want.map(|(field, reason)| (field.to_owned(), reason.to_owned())));
 }
 
+#[test]
+fn an_unknown_value_hides_its_neighbours_only_if_it_decides_their_meaning() {
+    let spec = json!({
+        "match": {"type": "Other", "port": 0, "protocol": "kafka"},
+        "endpoints": [{"address": "a.test", "port": "https"}],
+        "tls": {"verification": {"mode": "None", "serverName": "a b", "caCert": {"type": "Vault"}}},
+    });
+    let mut found = told(Kind::MeshExternalService, spec);
+    found.sort();
+    let want = [
+        "endpoints[0].port",
+        "match.port",
+        "match.protocol",
+        "match.type",
+        "tls.verification.caCert.type",
+        "tls.verification.mode",
+        "tls.verification.serverName",
+    ];
+    assert_eq!(found.iter().map(|(field, _)| field).collect::<Vec<_>>(), want);
+    assert_eq!(found[3].1, "must be one of: HostnameGenerator");
+}
+
 /// Also those with a type of their own, such as a duration, of which an empty text is none.
 #[test]
 fn whatever_is_missing_is_told_of_each_item() {
