@@ -319,8 +319,9 @@ mod tests {
 
     use super::*;
     use crate::cause::Revision;
-    use crate::ledger::Ledger;
+    use crate::ledger::{Ledger, Source};
     use crate::lookout::{Lookout, STEP, Touch};
+    use crate::report::{Cluster, Report};
 
     const BEGAN: u64 = 1_800_000_000;
 
@@ -483,6 +484,61 @@ mod tests {
         }
         let cause = of(&[told(&east)]).remove(0).cause.unwrap().revision;
         assert_eq!((cause.after, cause.revision), (837, 840));
+    }
+
+    /// The report that covers the change has only bad calls of the quiet edge, and also good calls of the busy one.
+    #[test]
+    fn one_change_raises_its_alarms_one_after_the_other_and_then_explains_both() {
+        const CHANGE: u64 = 201;
+        let (mut ledger, mut east, mut seen) = (Ledger::default(), Lookout::default(), Vec::new());
+        let source = Source {
+            caller: caller("east", "web"),
+            ..Source::default()
+        };
+        for second in (2..240).step_by(2) {
+            let cluster = |name: &str, requests: u64, first_bad: u64| Cluster {
+                name: name.to_owned(),
+                open: 0,
+                counts: Counts {
+                    requests,
+                    status_5xx: match second {
+                        ..CHANGE => 0,
+                        _ if second == CHANGE + 1 => first_bad,
+                        _ => requests,
+                    },
+                    ..Counts::default()
+                },
+            };
+            let report = Report {
+                mesh: "default".to_owned(),
+                number: second,
+                clusters: vec![cluster("quiet", 5, 5), cluster("busy", 45, 30)],
+                ..Report::default()
+            };
+            let now = BEGAN + second;
+            ledger.take(now, &source, &report, |name| Some(service(name)));
+            if second % STEP == 0 {
+                east.look(now, ledger.drain());
+            }
+            east.check_outages(now, &ledger);
+            if second + 1 == CHANGE {
+                let touch = Touch {
+                    mesh: "default".to_owned(),
+                    workload: source.caller.clone(),
+                    services: vec![service("quiet"), service("busy")],
+                    inbound: false,
+                };
+                east.touch(BEGAN + CHANGE, &revision(840), touch);
+            }
+            let window = Window {
+                findings: Some(east.findings(now, &ledger, |_| true, |_, _| Vec::new())),
+                ..Window::default()
+            };
+            let causes = of(&[window]).into_iter().map(|alarm| alarm.cause.unwrap());
+            seen.push(Vec::from_iter(causes.map(|c| (c.revision.revision, c.touched, c.worse))));
+        }
+        seen.dedup();
+        assert_eq!(seen, [vec![], vec![(840, 1, 1)], vec![(840, 2, 2); 2]]);
     }
 
     #[test]

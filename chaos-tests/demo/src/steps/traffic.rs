@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 use ursa_harness::browser::{self, Tab};
 use ursa_harness::client::{Api, Mode};
@@ -69,19 +69,22 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
         let (answer, _) = alarms(demo, &global, what, is_there).await?;
         demo.report.did(&format!("the {what} has appeared"), began.elapsed());
         let alarm = of_backend(&answer).context("no alarm")?;
-        let cause = &alarm["cause"];
-        let is_between = cause["after"].as_u64().zip(cause["revision"].as_u64());
         demo.report.check(
             &format!("the {what} names the revision of the wrong timeout"),
-            is_between.is_some_and(|(after, newest)| after < revision && revision <= newest) && cause["zone"].is_null(),
+            names_revision(&alarm["cause"], revision),
             format!("revision {revision}: {alarm}"),
         );
-        if is_certain {
-            // The frontend calls the backend in west, whose route sends some calls to the one in east.
-            let fits = cause["touched"] == 2 && cause["worse"] == 2;
-            demo.report.check("it explains the calls to both zones", fits, cause.to_string());
-        }
     }
+    // The frontend calls the backend in west, whose route sends some calls to the one in east. Each edge is tested alone, so one alarm may come first.
+    let is_in_both = |answer: &Value| all_of_backend(answer).filter(|alarm| alarm["certain"] == true).count() == 2;
+    let (answer, _) = alarms(demo, &global, "the backends of both zones have an alarm", is_in_both).await?;
+    let causes: Vec<&Value> = all_of_backend(&answer).map(|alarm| &alarm["cause"]).collect();
+    let fits = |cause: &&Value| names_revision(cause, revision) && cause["touched"] == 2 && cause["worse"] == 2;
+    demo.report.check(
+        "it explains the calls to both zones",
+        causes.iter().all(fits),
+        json!(causes).to_string(),
+    );
     let (told, _) = wait_through("an event reports the alarm", SOON * demo.slack, LOOK, async || {
         let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
         let told = events["items"][0]["message"].as_str().map(str::to_owned);
@@ -147,13 +150,21 @@ async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
     tab.shows("All connected zones have it").await
 }
 
-/// Finds the alarm or notice about failed calls to the backend.
-fn of_backend(answer: &Value) -> Option<Value> {
-    let alarms = answer["alarms"].as_array()?;
-    let found = alarms
-        .iter()
-        .find(|alarm| alarm["service"]["name"] == "backend" && alarm["what"] == "failed");
-    found.cloned()
+/// Whether an alarm's cause includes this revision of the global control plane.
+fn names_revision(cause: &Value, revision: u64) -> bool {
+    let range = cause["after"].as_u64().zip(cause["revision"].as_u64());
+    range.is_some_and(|(after, newest)| after < revision && revision <= newest) && cause["zone"].is_null()
+}
+
+/// The alarms and notices about failed calls to the backend: at most one for each zone.
+fn all_of_backend(answer: &Value) -> impl Iterator<Item = &Value> {
+    let alarms = answer["alarms"].as_array().into_iter().flatten();
+    alarms.filter(|alarm| alarm["service"]["name"] == "backend" && alarm["what"] == "failed")
+}
+
+/// The most urgent alarm or notice about failed calls to the backend.
+fn of_backend(answer: &Value) -> Option<&Value> {
+    all_of_backend(answer).next()
 }
 
 async fn alarms(demo: &Demo, global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
