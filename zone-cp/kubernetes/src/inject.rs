@@ -406,6 +406,8 @@ fn redirect(pod: &Value, sidecar: &Sidecar, not_redirected: &BTreeSet<u16>) -> V
 fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>) -> Value {
     let from = |field: &str| json!({"fieldRef": {"fieldPath": field}});
     let ready = json!({"path": "/ready", "port": READINESS});
+    // A gateway in a drained zone is not ready, and must not be restarted for that.
+    let started = json!({"path": "/ready?ignore-zone-drain", "port": READINESS});
     let mut args: Vec<String> = ["run", "--name=$(POD_NAME).$(POD_NAMESPACE)", TRANSPARENT, "--work-dir=/tmp/ursa"]
         .map(String::from)
         .into();
@@ -432,7 +434,7 @@ fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>
             {"name": "KUMA_CONTROL_PLANE_CA_CERT", "value": sidecar.ca_pem},
         ],
         "terminationMessagePolicy": ENDED,
-        "startupProbe": {"httpGet": ready, "periodSeconds": 1, "failureThreshold": 300},
+        "startupProbe": {"httpGet": started, "periodSeconds": 1, "failureThreshold": 300},
         "readinessProbe": {"httpGet": ready, "periodSeconds": 5, "timeoutSeconds": 3, "failureThreshold": 3},
         "resources": sidecar.resources,
         "securityContext": {"runAsUser": USER, "runAsGroup": USER, "runAsNonRoot": true, "readOnlyRootFilesystem": true,

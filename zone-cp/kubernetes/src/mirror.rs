@@ -149,11 +149,11 @@ pub(super) async fn start(
             }
         };
         match next {
-            (kind, Update::Listed(objects, _)) if missing.remove(&kind) => {
+            (kind, Update::Listed(objects, availability)) if missing.remove(&kind) => {
                 let (usable, others) = mirror.read_all(kind, &objects);
                 all.extend(usable);
                 unusable.extend(others);
-                mirror.publish(kind, Update::Listed(objects, 0));
+                mirror.publish(kind, Update::Listed(objects, availability));
             }
             other => later.push(other),
         }
@@ -193,10 +193,12 @@ struct Mirror {
     user_objects: watch::Sender<UserObjects>,
 }
 
-/// The result of a write to the cluster.
+/// The result of a request to the cluster.
 enum Done {
     Written(ResourceKey, Written),
     Noted(Option<GlobalRevision>),
+    /// Whether an object that a list lacked exists. `None`: the API server did not say.
+    Confirmed(ResourceKey, u64, Option<bool>),
 }
 
 impl Mirror {
@@ -220,6 +222,10 @@ impl Mirror {
                 self.sides.look(&view);
                 let may_write = paused.is_none() && self.until.as_mut().is_none_or(|until| !until.borrow_and_update().has_passed());
                 while may_write && under_way.len() < PARALLEL {
+                    if let Some((key, object)) = self.sides.next_unconfirmed() {
+                        under_way.push(self.confirm(key, object));
+                        continue;
+                    }
                     let Some(write) = self.sides.next_write(&view) else { break };
                     under_way.push(self.write(write));
                 }
@@ -271,6 +277,13 @@ impl Mirror {
                             }
                             self.store_or_tell(ops).await;
                         }
+                        Done::Confirmed(key, version, exists) => {
+                            if exists.is_none() {
+                                paused = paused.or_else(|| Some(Deadline::after(backoff.next_delay())));
+                            }
+                            let ops = self.sides.confirmed(key, version, exists, &view);
+                            self.store_or_tell(ops).await;
+                        }
                         Done::Noted(at) => {
                             is_noting = false;
                             if at.is_none() {
@@ -299,13 +312,14 @@ impl Mirror {
 
     async fn hear(&mut self, kind: Kind, told: Update<DynamicObject>) {
         let news = match &told {
-            Update::Listed(objects, version) => {
+            Update::Listed(objects, _) => {
+                let version = objects.iter().map(objects::version).max().unwrap_or(0);
                 let (objects, unusable) = self.read_all(kind, objects);
                 Some(News::All {
                     kind,
                     objects,
                     unusable,
-                    version: *version,
+                    version,
                 })
             }
             Update::Applied(object) => {
@@ -426,6 +440,17 @@ impl Mirror {
         .boxed()
     }
 
+    /// Asks whether an object that a list lacked exists.
+    fn confirm(&self, key: ResourceKey, object: ObjectState) -> BoxFuture<'static, Done> {
+        let api = api(&self.client, key.kind(), &object.address);
+        async move {
+            let found = api.get_opt(&object.address.name).await;
+            let found = found.inspect_err(|error| warn!(%key, error = %Chain(error), "an object cannot be read: trying again"));
+            Done::Confirmed(key, object.version, found.ok().map(|found| found.is_some()))
+        }
+        .boxed()
+    }
+
     fn write(&self, write: Write) -> BoxFuture<'static, Done> {
         let (client, place) = (self.client.clone(), self.place.clone());
         async move {
@@ -456,16 +481,17 @@ fn failed(error: &Error) -> Written {
     }
 }
 
+fn api(client: &Client, kind: Kind, at: &Address) -> Api<DynamicObject> {
+    match &at.namespace {
+        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &objects::api_resource(kind)),
+        None => Api::all_with(client.clone(), &objects::api_resource(kind)),
+    }
+}
+
 /// Makes one object match the store.
 async fn send(client: &Client, place: &Installation, write: Write) -> Result<Written, Error> {
     let Write { key, held, resource } = write;
-    let (kind, resource_type) = (key.kind(), objects::api_resource(key.kind()));
-    let api = |at: &Address| -> Api<DynamicObject> {
-        match &at.namespace {
-            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource_type),
-            None => Api::all_with(client.clone(), &resource_type),
-        }
-    };
+    let kind = key.kind();
     // A Mesh moves to another object when its owner changes. The next write creates that object.
     let has_moved =
         |resource: &Resource| kind == Kind::Mesh && held.as_ref().is_some_and(|held| held.address != objects::address(resource, place));
@@ -479,7 +505,7 @@ async fn send(client: &Client, place: &Installation, write: Write) -> Result<Wri
             preconditions: Some(expect),
             ..DeleteParams::default()
         };
-        let (api, name) = (api(&held.address), &held.address.name);
+        let (api, name) = (api(client, kind, &held.address), &held.address.name);
         return match api.delete(name, &params).await {
             Ok(_) => Ok(Written::Done(None)),
             Err(Error::Api(status)) if status.is_not_found() => Ok(Written::Done(None)),
@@ -488,7 +514,7 @@ async fn send(client: &Client, place: &Installation, write: Write) -> Result<Wri
         };
     };
     let at = objects::address(&resource, place);
-    let (api, name) = (api(&at), &at.name);
+    let (api, name) = (api(client, kind, &at), &at.name);
     let answer = match &held {
         None => api.create(&PostParams::default(), &objects::object(&resource, place)).await,
         Some(held) => {

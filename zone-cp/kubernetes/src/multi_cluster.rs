@@ -34,7 +34,7 @@ use super::{
     routes::status::{Conditions, now},
     service_routes::write_status,
     services,
-    watch::{Update, Watch},
+    watch::{Availability, Update, Watch},
 };
 
 const EXPORT: &str = "ServiceExport";
@@ -192,7 +192,7 @@ impl Importer {
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
         match update {
             // Only the list of a missing CRD has no version.
-            Update::Listed(_, 0) => drop(self.objects.remove(kind)),
+            Update::Listed(_, Availability::Missing) => drop(self.objects.remove(kind)),
             Update::Listed(all, _) => drop(
                 self.objects
                     .insert(kind, all.into_iter().map(|object| (name(&object), object)).collect()),

@@ -35,6 +35,7 @@ pub(super) enum News {
         objects: Vec<ClusterResource>,
         /// Objects that exist but are invalid.
         unusable: Vec<ResourceKey>,
+        /// The newest version of a listed object. The list itself may be newer.
         version: u64,
     },
 }
@@ -81,6 +82,8 @@ pub(super) struct Sides {
     held: BTreeMap<ResourceKey, ObjectState>,
     /// The last version of each object that this program deleted. Older watch events for it may still arrive.
     deleted: BTreeMap<ResourceKey, u64>,
+    /// The objects that a list lacked, but that may be newer than the list. Each is read once to see whether it was deleted.
+    unconfirmed: BTreeSet<ResourceKey>,
     /// The resources that the cluster does not have yet, each with the store revision since which it differs.
     behind: BTreeMap<ResourceKey, Revision>,
     by_revision: BTreeSet<(Revision, ResourceKey)>,
@@ -148,8 +151,9 @@ impl Sides {
                 version,
             } => {
                 let there: BTreeSet<&ResourceKey> = objects.iter().map(|seen| &seen.put.key).chain(&unusable).collect();
-                let known = self.held.keys().filter(|key| key.kind() == kind && !there.contains(key));
-                let gone: Vec<ResourceKey> = known.cloned().collect();
+                let absent = self.held.keys().filter(|key| key.kind() == kind && !there.contains(key));
+                let (gone, newer): (Vec<_>, Vec<_>) = absent.cloned().partition(|key| self.held[key].version < version);
+                self.unconfirmed.extend(newer);
                 let gone = gone.into_iter().map(|key| News::Gone { key, version });
                 let there = objects.into_iter().map(|seen| News::There(Box::new(seen)));
                 gone.chain(there)
@@ -201,6 +205,25 @@ impl Sides {
                 stored.map(|r| Op::delete(r.key.clone()))
             }
         }
+    }
+
+    /// Returns the next object whose existence is in doubt. Pass the cluster's answer to [`Sides::confirmed`].
+    pub(super) fn next_unconfirmed(&mut self) -> Option<(ResourceKey, ObjectState)> {
+        std::iter::from_fn(|| self.unconfirmed.pop_first()).find_map(|key| Some((key.clone(), self.held.get(&key)?.clone())))
+    }
+
+    /// Records whether the object that had this version exists, and returns the store ops. Without an answer it stays in doubt.
+    pub(super) fn confirmed(&mut self, key: ResourceKey, version: u64, exists: Option<bool>, view: &View) -> Vec<Op> {
+        match exists {
+            Some(false) => {
+                let version = version.saturating_add(1);
+                return self.news(News::Gone { key, version }, view);
+            }
+            // The watch reports it.
+            Some(true) => {}
+            None => drop(self.unconfirmed.insert(key)),
+        }
+        Vec::new()
     }
 
     /// Records the changes in the store since the last call.

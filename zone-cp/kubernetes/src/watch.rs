@@ -1,34 +1,43 @@
-//! Lists the objects of one kind, and then watches their changes. kube's own watcher is not used, because it adds 25 packages.
-//! Source: <https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes>.
+//! Runs kube's watcher for one kind, and turns its events into whole lists and single changes.
+//! Source: <https://docs.rs/kube-runtime/5.3.0/kube_runtime/watcher/fn.watcher.html>.
 
-use std::{fmt::Debug, time::Duration};
+use std::{fmt::Debug, mem, time::Duration};
 
-use futures::{StreamExt, future::BoxFuture, pin_mut};
+use futures::{StreamExt, future::BoxFuture};
 use kube::{
-    Api, Error, Resource,
-    api::{ListParams, WatchEvent, WatchParams},
+    Api, Resource,
+    core::Status,
+    runtime::watcher::{Config, Error, Event, watcher},
 };
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
-use tracing::{info, warn};
-use ursa_runtime::{Backoff, CancellationToken, error::Chain};
+use tracing::{Dispatch, info, instrument::WithSubscriber, warn};
+use ursa_runtime::{Backoff, CancellationToken, error::Chain, lease::Deadline};
 
-/// Number of objects in one page of a list.
-const PAGE: u32 = 500;
 /// The watch's version has expired, which happens after some minutes. The list must be read again.
 const GONE: u16 = 410;
 /// The CRD is not installed.
 const MISSING: u16 = 404;
 /// The account may not read the kind.
 const FORBIDDEN: u16 = 403;
+/// A failure this long after the previous one begins a new outage. The watcher does not report that it has reconnected.
+const RECOVERED: Duration = Duration::from_secs(120);
 
 /// A change of the watched objects.
 #[derive(Debug)]
 pub(super) enum Update<K> {
-    /// The full list with its version. It comes at the start, and whenever changes may have been missed. The version of a missing kind is 0.
-    Listed(Vec<K>, u64),
+    /// The full list. It comes at the start, and whenever changes may have been missed.
+    Listed(Vec<K>, Availability),
     Applied(Box<K>),
     Deleted(Box<K>),
+}
+
+/// Whether the cluster serves a kind to this program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Availability {
+    Served,
+    /// The CRD is not installed, or the account may not read the kind. Its list is empty.
+    Missing,
 }
 
 /// Lists and watches one kind.
@@ -56,133 +65,132 @@ where
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-            let (mut version, mut told): (Option<String>, String) = (None, String::new());
-            let mut is_missing = false;
-            loop {
-                let step = async {
-                    if version.is_none() {
-                        let (all, at) = match self.list().await {
-                            Err(Error::Api(status)) if self.is_missing(status.code) => {
-                                if !std::mem::replace(&mut is_missing, true) {
-                                    if status.code == FORBIDDEN {
-                                        warn!(
-                                            objects = self.what,
-                                            why = status.message,
-                                            "continuing without these objects: run `helm upgrade` to let this account read them"
-                                        );
-                                    }
-                                    let _ = to.send(tell(Update::Listed(Vec::new(), 0))).await;
-                                }
-                                return Ok(false);
-                            }
-                            listed => listed?,
-                        };
-                        is_missing = false;
-                        let number = at.parse().unwrap_or(u64::MAX);
-                        version = Some(at);
-                        let _ = to.send(tell(Update::Listed(all, number))).await;
-                    }
-                    match self.watch(&mut version, &to, &tell).await {
-                        Err(Error::Api(status)) if status.code == GONE => {
-                            version = None;
-                            Ok(true)
-                        }
-                        Err(Error::Api(status)) if self.is_missing(status.code) => {
-                            version = None;
-                            Ok(true)
-                        }
-                        ended => ended.map(|()| true),
-                    }
-                };
-                let ended = tokio::select! {
-                    biased;
-                    () = cancel.cancelled() => return,
-                    () = to.closed() => return,
-                    ended = step => ended,
-                };
-                match ended {
-                    Ok(false) => {
-                        if !backoff.wait(&cancel).await {
-                            return;
-                        }
-                    }
-                    // The API server ends every watch after some minutes.
-                    Ok(true) => {
-                        backoff.reset();
-                        if !std::mem::take(&mut told).is_empty() {
-                            info!(objects = self.what, "the cluster answers again");
-                        }
-                    }
-                    Err(error) => {
-                        let why = Chain(&error).to_string();
-                        if why != told {
-                            warn!(
-                                objects = self.what,
-                                error = why,
-                                "objects of the cluster cannot be read: trying again"
-                            );
-                            told = why;
-                        }
-                        if !backoff.wait(&cancel).await {
-                            return;
-                        }
-                    }
-                }
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => {}
+                () = to.closed() => {}
+                () = self.forward(&to, &tell, &cancel) => {}
             }
         })
     }
 
-    fn is_missing(&self, code: u16) -> bool {
-        self.may_be_missing && matches!(code, MISSING | FORBIDDEN)
-    }
-
-    /// The name as a selector.
-    fn fields(&self) -> Option<String> {
-        self.name.as_ref().map(|name| format!("metadata.name={name}"))
-    }
-
-    /// Lists all objects. Also returns the version at which the watch starts.
-    async fn list(&self) -> Result<(Vec<K>, String), Error> {
-        let mut params = ListParams::default().limit(PAGE);
-        params.label_selector.clone_from(&self.labels);
-        params.field_selector = self.fields();
-        let mut all = Vec::new();
-        loop {
-            let page = self.api.list(&params).await?;
-            all.extend(page.items);
-            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-            if params.continue_token.is_none() {
-                return Ok((all, page.metadata.resource_version.unwrap_or_default()));
-            }
-        }
-    }
-
-    async fn watch<T>(&self, version: &mut Option<String>, to: &mpsc::Sender<T>, tell: &impl Fn(Update<K>) -> T) -> Result<(), Error> {
-        let from = version.clone().unwrap_or_default();
-        let params = WatchParams {
+    async fn forward<T>(&self, to: &mpsc::Sender<T>, tell: &impl Fn(Update<K>) -> T, cancel: &CancellationToken) {
+        let config = Config {
             label_selector: self.labels.clone(),
-            field_selector: self.fields(),
-            ..WatchParams::default()
+            field_selector: self.name.as_ref().map(|name| format!("metadata.name={name}")),
+            ..Config::default()
         };
-        let events = self.api.watch(&params, &from).await?;
-        pin_mut!(events);
-        while let Some(event) = events.next().await {
-            let told = match event? {
-                WatchEvent::Added(object) | WatchEvent::Modified(object) => Update::Applied(Box::new(object)),
-                WatchEvent::Deleted(object) => Update::Deleted(Box::new(object)),
-                WatchEvent::Bookmark(bookmark) => {
-                    *version = Some(bookmark.metadata.resource_version);
+        let start = || watcher(self.api.clone(), config.clone()).boxed();
+        let (mut events, mut listed, mut is_missing) = (start(), Vec::new(), false);
+        let mut retries = Retries::new(&self.what);
+        // The watcher's own log would repeat a missing permission at every retry.
+        while let Some(event) = events.next().with_subscriber(Dispatch::none()).await {
+            let update = match event {
+                Ok(Event::Init) => {
+                    listed.clear();
                     continue;
                 }
-                WatchEvent::Error(status) => return Err(Error::Api(status)),
+                Ok(Event::InitApply(object)) => {
+                    listed.push(object);
+                    continue;
+                }
+                Ok(Event::InitDone) => {
+                    is_missing = false;
+                    Update::Listed(mem::take(&mut listed), Availability::Served)
+                }
+                Ok(Event::Apply(object)) => Update::Applied(Box::new(object)),
+                Ok(Event::Delete(object)) => Update::Deleted(Box::new(object)),
+                Err(error) => {
+                    let is_list = matches!(error, Error::InitialListFailed(_));
+                    match status(&error) {
+                        // The watcher would try some of these again with the same version, without end.
+                        Some(status) if !is_list && (status.code == GONE || self.is_missing(status)) => {
+                            events = start();
+                            if status.code == GONE {
+                                continue;
+                            }
+                        }
+                        Some(status) if self.is_missing(status) => {
+                            if !mem::replace(&mut is_missing, true) {
+                                self.warn_if_forbidden(status);
+                                let _ = to.send(tell(Update::Listed(Vec::new(), Availability::Missing))).await;
+                            }
+                        }
+                        _ => retries.fail(&error),
+                    }
+                    retries.backoff.wait(cancel).await;
+                    continue;
+                }
             };
-            if let Update::Applied(object) | Update::Deleted(object) = &told {
-                version.clone_from(&object.meta().resource_version);
-            }
-            let _ = to.send(tell(told)).await;
+            retries.succeed();
+            let _ = to.send(tell(update)).await;
         }
-        Ok(())
+    }
+
+    fn is_missing(&self, status: &Status) -> bool {
+        self.may_be_missing && matches!(status.code, MISSING | FORBIDDEN)
+    }
+
+    fn warn_if_forbidden(&self, status: &Status) {
+        if status.code == FORBIDDEN {
+            warn!(
+                objects = self.what,
+                why = status.message,
+                "continuing without these objects: run `helm upgrade` to let this account read them"
+            );
+        }
+    }
+}
+
+/// The API server's answer, if it has caused the error.
+fn status(error: &Error) -> Option<&Status> {
+    match error {
+        Error::WatchError(status)
+        | Error::InitialListFailed(kube::Error::Api(status))
+        | Error::WatchStartFailed(kube::Error::Api(status))
+        | Error::WatchFailed(kube::Error::Api(status)) => Some(status),
+        _ => None,
+    }
+}
+
+/// Paces the retries of one watch, and logs each reason for them once.
+struct Retries<'a> {
+    what: &'a str,
+    backoff: Backoff,
+    /// The last failure, and when it no longer counts.
+    last: Option<(String, Deadline)>,
+}
+
+impl<'a> Retries<'a> {
+    fn new(what: &'a str) -> Self {
+        Self {
+            what,
+            backoff: Backoff::new(Duration::from_millis(200), Duration::from_secs(10)),
+            last: None,
+        }
+    }
+
+    fn fail(&mut self, error: &Error) {
+        if self.last.take_if(|(_, recovered)| recovered.has_passed()).is_some() {
+            self.backoff.reset();
+        }
+        // The watcher's error repeats the text of its source.
+        let why = Chain(std::error::Error::source(error).unwrap_or(error)).to_string();
+        if self.last.as_ref().is_none_or(|(last, _)| *last != why) {
+            warn!(
+                objects = self.what,
+                error = why,
+                "objects of the cluster cannot be read: trying again"
+            );
+        }
+        self.last = Some((why, Deadline::after(RECOVERED)));
+    }
+
+    fn succeed(&mut self) {
+        self.backoff.reset();
+        if self.last.take().is_some() {
+            info!(objects = self.what, "the cluster answers again");
+        }
     }
 }
 
@@ -194,7 +202,7 @@ pub(super) mod tests {
     use hyper::{Request, Response, body::Bytes};
     use k8s_openapi::api::core::v1::ConfigMap;
     use kube::{Client, ResourceExt, client::Body};
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -214,45 +222,98 @@ pub(super) mod tests {
         Client::new(service, "default")
     }
 
-    #[tokio::test]
-    async fn after_changes_that_are_forgotten_all_is_read_again() {
-        let list = |version: &str, name: &str| {
-            let item = json!({"metadata": {"name": name, "resourceVersion": version}});
-            let list = json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": {"resourceVersion": version}, "items": [item]});
-            (200, list.to_string())
-        };
-        let gone = json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "reason": "Expired", "message": "too old resource version", "code": 410});
-        // An API server says it in the stream of changes, or in place of it.
-        let client = client(vec![
-            list("7", "a"),
-            (200, format!("{}\n", json!({"type": "ERROR", "object": gone}))),
-            list("8", "b"),
-            (410, gone.to_string()),
-            list("9", "c"),
-        ]);
+    fn object(name: &str, version: &str) -> Value {
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "resourceVersion": version}})
+    }
+
+    /// One page of a list. `next` is the token of the next page.
+    fn page(name: &str, next: &str) -> (u16, String) {
+        let metadata = json!({"resourceVersion": "7", "continue": next});
+        let list = json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": metadata, "items": [object(name, "7")]});
+        (200, list.to_string())
+    }
+
+    fn failure(code: u16) -> Value {
+        json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "reason": "Other", "message": "no", "code": code})
+    }
+
+    fn refusal(code: u16) -> (u16, String) {
+        (code, failure(code).to_string())
+    }
+
+    fn event(kind: &str, object: Value) -> (u16, String) {
+        (200, format!("{}\n", json!({"type": kind, "object": object})))
+    }
+
+    /// Checks the first updates that these answers of the API server cause.
+    async fn check(may_be_missing: bool, answers: Vec<(u16, String)>, expected: &[&str]) {
         let watch = Watch::<ConfigMap> {
             what: "ConfigMap".into(),
-            api: Api::namespaced(client, "default"),
+            api: Api::namespaced(client(answers), "default"),
             labels: None,
             name: None,
-            may_be_missing: false,
+            may_be_missing,
         };
-        let (to, mut told) = mpsc::channel(8);
-        let running = watch.run(to, |told| told, CancellationToken::new());
+        let describe = |update: Update<ConfigMap>| match update {
+            Update::Listed(_, Availability::Missing) => "missing".to_owned(),
+            Update::Listed(all, Availability::Served) => format!("listed {}", String::from_iter(all.iter().map(ResourceExt::name_any))),
+            Update::Applied(object) => format!("applied {}", object.name_any()),
+            Update::Deleted(object) => format!("deleted {}", object.name_any()),
+        };
+        let (to, mut updates) = mpsc::channel(8);
         let read = async {
-            let mut names = Vec::new();
-            while names.len() < 3 {
-                match told.recv().await {
-                    Some(Update::Listed(all, _)) => names.extend(all.iter().map(ResourceExt::name_any)),
-                    other => panic!("{other:?}"),
-                }
+            for expected in expected {
+                assert_eq!(updates.recv().await.as_deref(), Some(*expected));
             }
-            names
         };
-        let names = tokio::select! {
-            () = running => panic!("it runs until it is cancelled"),
-            names = read => names,
-        };
-        assert_eq!(names, ["a", "b", "c"]);
+        let deadline = Deadline::after(Duration::from_secs(600));
+        tokio::select! {
+            () = watch.run(to, describe, CancellationToken::new()) => panic!("it runs until it is cancelled"),
+            () = deadline.passed() => panic!("an update of {expected:?} does not come"),
+            () = read => {}
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_changes_that_are_forgotten_all_is_read_again() {
+        // An API server says it in the stream of changes, or in place of it.
+        let answers = vec![
+            page("a", ""),
+            event("ERROR", failure(GONE)),
+            page("b", ""),
+            refusal(GONE),
+            page("c", ""),
+        ];
+        check(false, answers, &["listed a", "listed b", "listed c"]).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_whole_lists_are_passed_on_and_a_broken_watch_continues() {
+        let answers = vec![
+            refusal(FORBIDDEN),
+            page("x", "next"),
+            refusal(GONE),
+            page("a", "next"),
+            page("b", ""),
+            event("MODIFIED", object("a", "8")),
+            refusal(503),
+            event("DELETED", object("b", "9")),
+        ];
+        check(false, answers, &["listed ab", "applied a", "deleted b"]).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_kind_may_come_and_go() {
+        for code in [MISSING, FORBIDDEN] {
+            let answers = vec![
+                refusal(code),
+                refusal(code),
+                page("a", ""),
+                refusal(code),
+                refusal(code),
+                page("b", ""),
+            ];
+            check(true, answers, &["missing", "listed a", "missing", "listed b"]).await;
+        }
     }
 }

@@ -18,7 +18,7 @@ use ursa_runtime::tasks::OnExit;
 use super::{ALL_NAMESPACES, OWNER};
 use crate::{
     gateway_api::GATEWAY_API,
-    watch::{Update, Watch},
+    watch::{Availability, Update, Watch},
 };
 
 /// Label selectors for the EndpointSlices of Services that are headless or have no selector. The slices of other Services are not needed, and change
@@ -136,10 +136,10 @@ impl Inventory {
         let (kind, objects) = (*kind, objects.get_or_insert_default());
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
         match told {
-            Update::Listed(all, version) => {
-                match version {
-                    0 => self.missing.insert(kind),
-                    _ => self.missing.remove(&kind),
+            Update::Listed(all, availability) => {
+                match availability {
+                    Availability::Missing => self.missing.insert(kind),
+                    Availability::Served => self.missing.remove(&kind),
                 };
                 *objects = all
                     .into_iter()
@@ -187,7 +187,7 @@ impl Inventory {
     #[cfg(test)]
     pub(super) fn lose(&mut self, kind: Type) {
         self.watches.push((kind, None));
-        self.take((self.watches.len() - 1, Update::Listed(Vec::new(), 0)));
+        self.take((self.watches.len() - 1, Update::Listed(Vec::new(), Availability::Missing)));
     }
 
     #[cfg(test)]

@@ -2,6 +2,7 @@ use ursa_model::Timestamp;
 use ursa_state::{Changeset, Command, HistoryId, RequestId, State};
 
 use super::{super::inject::SIDECAR, *};
+use crate::watch::Availability;
 
 fn pod(name: &str, ready: bool) -> Pod {
     serde_json::from_value(json!({
@@ -51,7 +52,7 @@ fn a_pod_is_a_dataplane_and_the_service_before_it_a_service_of_the_mesh() {
     };
     store(&mut state, vec![Op::Put(mesh)]);
     let mut cluster = Cluster::default();
-    cluster.hear(Heard::Services(Update::Listed(vec![service()], 1)));
+    cluster.hear(Heard::Services(Update::Listed(vec![service()], Availability::Served)));
     assert!(
         cluster.wanted("shop", state.view(), &place).ops.is_empty(),
         "no Pod of the mesh is behind it"
@@ -133,7 +134,7 @@ fn a_dataplane_is_where_the_node_of_its_pod_is() {
     cluster.hear(Heard::Pods(Update::Applied(Box::new(pod("web-1", true)))));
     cluster.hear(Heard::Nodes(Update::Listed(
         vec![*node("node-1", "a", "1"), *node("node-2", "b", "1")],
-        1,
+        Availability::Served,
     )));
     let labels = dataplane(&cluster).labels;
     assert_eq!(

@@ -273,3 +273,29 @@ fn an_object_that_cannot_be_used_is_not_gone() {
     );
     assert_eq!(both.sides.news(all(Vec::new()), both.state.view()), [Op::delete(b.key)]);
 }
+
+/// The list was read before one object was written, and after another was deleted. Their versions do not tell which is which.
+#[test]
+fn an_object_that_a_list_lacks_is_deleted_only_if_the_cluster_confirms_it() {
+    let mut both = Both::new();
+    for name in ["older", "deleted", "newer"] {
+        let news = both.kubectl(name, Some(put(name, Origin::Zone, "1")));
+        both.hear(news);
+    }
+    both.hear(News::All {
+        kind: Kind::MeshTimeout,
+        objects: Vec::new(),
+        unusable: Vec::new(),
+        version: 3,
+    });
+    let names = |both: &Both| Vec::from_iter(both.state.view().list(Kind::MeshTimeout).map(|r| r.name().to_owned()));
+    assert_eq!(names(&both), ["deleted", "newer"]);
+    for (name, exists) in [("deleted", None), ("deleted", Some(false)), ("newer", Some(true))] {
+        let (key, object) = both.sides.next_unconfirmed().unwrap();
+        assert_eq!(key.name(), name);
+        let ops = both.sides.confirmed(key, object.version, exists, both.state.view());
+        both.store(ops);
+    }
+    assert!(both.sides.next_unconfirmed().is_none());
+    assert_eq!(names(&both), ["newer"]);
+}
