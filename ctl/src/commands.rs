@@ -8,6 +8,7 @@ pub(crate) mod context;
 pub(crate) mod delete;
 pub(crate) mod deletions;
 pub(crate) mod describe;
+pub(crate) mod drain;
 pub(crate) mod edit;
 pub(crate) mod events;
 pub(crate) mod get;

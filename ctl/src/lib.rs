@@ -95,7 +95,7 @@ pub enum Command {
     Gui(gui::Gui),
     /// Show the zones: whether they are connected and have the newest changes
     Zones(zones::Zones),
-    /// Enroll a new zone, or handle a zone's pending deletions
+    /// Enroll, drain or undrain a zone, or handle its pending deletions
     #[command(subcommand)]
     Zone(zones::Zone),
     /// Show the proxies: whether they are connected, and why not

@@ -95,8 +95,9 @@ pub(crate) fn ask(port: u16, path: &str) -> Option<(u16, String)> {
     Some((status, body.to_owned()))
 }
 
+/// Whether a program has started and works. A gateway in a drained zone counts as ready, so that it can be upgraded there.
 pub(crate) fn is_ready(port: u16) -> bool {
-    ask(port, "/ready").is_some_and(|(status, _)| status == 200)
+    ask(port, "/ready?ignore-zone-drain").is_some_and(|(status, _)| status == 200)
 }
 
 /// Whether a program accepts connections at this address and port.

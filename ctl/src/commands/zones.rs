@@ -5,10 +5,12 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
 use ursa_api::applied::{Applied, ZoneState};
-use ursa_ctl_client::client::Client;
+use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Exit, Result};
+use ursa_rollout::drain;
 
 use super::deletions::Deletions;
+use super::drain::{Drain, DrainStatus, Steps};
 use crate::access::Access;
 use crate::health::{self, Overview};
 use crate::kinds::part;
@@ -31,6 +33,12 @@ pub struct Zones {
 pub enum Zone {
     /// Print a single-use token with which `ursactl vm install` joins a machine as a zone
     Enroll(Enroll),
+    /// Move a zone's calls to other zones in steps, and move them back if they get worse
+    Drain(Drain),
+    /// Bring a drained zone's calls back in steps
+    Undrain(Steps),
+    /// Show how far a zone's drain is, and its report
+    DrainStatus(DrainStatus),
     /// Show, confirm or cancel pending deletions: resources that were missing when a zone reconnected
     Deletions(Deletions),
 }
@@ -56,6 +64,8 @@ impl Zone {
     pub fn access(&mut self) -> &mut Access {
         match self {
             Self::Enroll(enroll) => &mut enroll.access,
+            Self::Drain(Drain { steps, .. }) | Self::Undrain(steps) => &mut steps.access,
+            Self::DrainStatus(status) => &mut status.access,
             Self::Deletions(deletions) => &mut deletions.access,
         }
     }
@@ -63,6 +73,9 @@ impl Zone {
     pub fn run(&self) -> Result<()> {
         let enroll = match self {
             Self::Enroll(enroll) => enroll,
+            Self::Drain(drain) => return drain.run(),
+            Self::Undrain(steps) => return steps.undrain(),
+            Self::DrainStatus(status) => return status.run(),
             Self::Deletions(deletions) => return deletions.run(),
         };
         let context = enroll.access.resolve()?;
@@ -111,19 +124,26 @@ impl Zones {
             Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Applied::default(),
             Err(error) => return Err(error),
         };
-        print(&table(&zones, &applied).render(width(), Paint::stdout()))
+        let drains: Vec<drain::Status> = match client.get("/zones/_drains") {
+            Ok(list) => typed(&list["items"])?,
+            Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Failed) => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        print(&table(&zones, &applied, &drains).render(width(), Paint::stdout()))
     }
 }
 
-fn table(zones: &[Value], applied: &Applied) -> Table {
-    let mut table = Table::new(["NAME", "STATUS", "CHANGES", "CONNECTED", "VERSION", "WHY"]).with_text();
+fn table(zones: &[Value], applied: &Applied, drains: &[drain::Status]) -> Table {
+    let mut table = Table::new(["NAME", "STATUS", "DRAINED", "CHANGES", "CONNECTED", "VERSION", "WHY"]).with_text();
     for zone in zones {
         let overview = Overview::of(zone);
         let (health, connection) = (overview.health(), overview.open_connection());
         let progress = applied.zones.iter().find(|other| other.name == text(zone, "/name"));
+        let drain = drains.iter().find(|drain| drain.zone == text(zone, "/name"));
         table.row([
             Cell::from(text(zone, "/name")),
             health::cell(health.state),
+            drain.map_or_else(Cell::default, drained),
             progress.map_or_else(Cell::default, |progress| behind(progress, applied.revision)),
             Cell::from(age(&connection.open_since.unwrap_or_default())),
             Cell::from(connection.version),
@@ -131,6 +151,15 @@ fn table(zones: &[Value], applied: &Applied) -> Table {
         ]);
     }
     table.without_empty()
+}
+
+/// The share of the zone's calls that go to other zones.
+fn drained(drain: &drain::Status) -> Cell {
+    match (drain.record.shift.percent, drain.record.phase) {
+        (percent, drain::Phase::Paused) => Cell::from(format!("{percent} %, paused")).colour(Colour::Yellow),
+        (0, _) => Cell::default(),
+        (percent, _) => Cell::from(format!("{percent} %")).colour(Colour::Yellow),
+    }
 }
 
 /// Whether the zone has stored everything, and if not, up to where.
@@ -155,7 +184,7 @@ mod tests {
         let applied = json!({"revision": 9, "zones": [{"name": "a", "applied": true, "stored": 9}, {"name": "b", "applied": false, "stored": 7},
             {"name": "d", "applied": false}]});
         let applied = serde_json::from_value(applied).unwrap();
-        let shown = table(&[zone("a"), zone("b"), json!({"name": "d", "zone": {}})], &applied).render(None, Paint(false));
+        let shown = table(&[zone("a"), zone("b"), json!({"name": "d", "zone": {}})], &applied, &[]).render(None, Paint(false));
         let rows: Vec<String> = shown
             .lines()
             .map(|line| line.split_whitespace().take(6).collect::<Vec<_>>().join(" "))

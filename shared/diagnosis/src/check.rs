@@ -7,7 +7,10 @@ use ursa_model::{
     Kind, Resource, Timestamp,
     kind::{mesh::DESTINATIONS, rollout::Phase},
 };
-use ursa_rollout::Active;
+use ursa_rollout::{
+    Active,
+    drain::{self, Drain},
+};
 
 use crate::{
     Evidence, Finding, Verdict,
@@ -79,6 +82,7 @@ pub fn of(evidence: &Evidence) -> Report {
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
         ("rollouts", rollouts(evidence)),
+        ("drains", drains(evidence)),
         ("destinations", destinations(evidence)),
     ];
     let checks: Vec<Check> = all.into_iter().flat_map(|(name, findings)| Check::all(name, findings)).collect();
@@ -254,6 +258,17 @@ fn rollouts(evidence: &Evidence) -> Vec<Finding> {
         Finding::new(verdict, describe_rollout(&rollout), rollout_advice(&rollout))
     };
     evidence.list(Kind::Rollout).iter().filter_map(Active::of).map(finding).collect()
+}
+
+/// Warns of each zone whose calls go to other zones, so that no drain is forgotten.
+fn drains(evidence: &Evidence) -> Vec<Finding> {
+    let finding = |Drain { zone, record, .. }: Drain| {
+        let verdict = if record.is_running() { Verdict::Ok } else { Verdict::Warning };
+        let advice = format!("`ursactl zone drain-status {zone}` shows its calls; `ursactl zone undrain {zone}` brings them back");
+        let is_shown = record.shift.percent > 0 || record.phase == drain::Phase::Paused;
+        is_shown.then(|| Finding::new(verdict, format!("Zone {zone}: {}", record.message), advice))
+    };
+    Drain::all(&evidence.catalog.durable).filter_map(finding).collect()
 }
 
 /// Suggests destinations on demand for a large mesh whose owner has not chosen yet.

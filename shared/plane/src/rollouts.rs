@@ -1,15 +1,18 @@
-//! Advances rollouts and CA rotations: the leader checks each one every second, and commits the step that is due.
+//! Advances rollouts, CA rotations and drains: the leader checks each one every second, and commits the step that is due.
 //!
 //! A step is committed only in the term in which it was decided. Otherwise it is decided again at the next check, or by the next leader.
-//! Without an active rollout or rotation there is no timer.
+//! Without an active rollout, rotation or drain there is no timer.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use tracing::{debug, info, warn};
 use ursa_backend::{Backend, NotEarly, ProposeError};
 use ursa_model::{Resource, ResourceKey, Timestamp, kind::ca_rotation::CaRotation};
-use ursa_rollout::{Active, Step, Supervisor, ca};
+use ursa_rollout::{
+    Active, Step, Supervisor, ca,
+    drain::{self, Drain},
+};
 use ursa_runtime::{CancellationToken, heartbeat};
 use ursa_state::{Catalog, Changeset, Op, RequestId, View, question::Question, survey::Survey};
 
@@ -58,7 +61,24 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
             join_all(looks).await;
         }
     };
-    cancel.run_until_cancelled(futures::future::join(rollouts, rotations)).await;
+    let drains = async {
+        let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
+        while let Some(lead) = next_look(&plane, &mut ticker, |view| active_drains(view).next().is_some()).await {
+            // A new leader watches each step again.
+            if std::mem::replace(&mut term, lead.1) != lead.1 {
+                supervisors.clear();
+            }
+            let looks = active_drains(&lead.0.durable).map(|drain| {
+                let supervisor = supervisors.remove(&drain.zone).unwrap_or_default();
+                supervise_drain(&plane, &lead, drain, supervisor).boxed()
+            });
+            let looks: Vec<_> = looks.collect();
+            supervisors = join_all(looks).await.into_iter().collect();
+        }
+    };
+    cancel
+        .run_until_cancelled(futures::future::join3(rollouts, rotations, drains))
+        .await;
     // If the store has ended, the process is about to end.
     cancel.cancelled().await;
 }
@@ -73,6 +93,25 @@ async fn supervise(plane: &Plane, (catalog, term): &Lead, rollout: Active, mut s
         commit(plane, *term, &key, &format!("{step:?}"), rollout.ops(&step, catalog, at)).await;
     }
     (key, supervisor)
+}
+
+fn active_drains(view: &View) -> impl Iterator<Item = Drain> {
+    Drain::all(view).filter(|drain| drain.record.is_active())
+}
+
+async fn supervise_drain(
+    plane: &Plane,
+    (catalog, term): &Lead,
+    drain: Drain,
+    mut supervisor: drain::Supervisor,
+) -> (String, drain::Supervisor) {
+    if let Some(zones) = plane.respondent()
+        && let Some(next) = supervisor.look(&drain, catalog, zones.as_ref(), Timestamp::now()).await
+        && let Some(op) = next.put(&drain.zone, &catalog.durable)
+    {
+        commit(plane, *term, &drain.resource.key, &next.message, vec![op]).await;
+    }
+    (drain.zone, supervisor)
 }
 
 async fn rotate(plane: &Plane, (catalog, term): &Lead, stored: &Resource, rotation: CaRotation) {

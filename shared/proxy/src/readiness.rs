@@ -1,16 +1,22 @@
 //! Whether this proxy is ready for traffic: `GET /ready` for load balancers, systemd and kubelets, as on kuma-dp's port 9902. Answers 200 `READY`, or
-//! 503 with `NOT_READY: …` or `TERMINATING`.
+//! 503 with `NOT_READY: …` or `TERMINATING`. A gateway in a drained zone is not ready. `/ready?ignore-zone-drain` leaves that out, for clients that
+//! wait for a start.
 //!
 //! Nothing else of Envoy's admin interface is reachable here, because this port may be public.
 use axum::Router;
 use axum::extract::State;
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{HeaderName, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::sync::watch;
 use ursa_runtime::Readiness;
 
 use crate::admin::Admin;
+
+/// The Envoy cluster that a control plane gives to a gateway whose zone is drained. It is `NOT_READY_CLUSTER` of `ursa_model::drain`.
+const ZONE_DRAINED: &str = "system_zone_drained";
+/// The query with which a client asks only whether the proxy works.
+const IGNORE_ZONE_DRAIN: &str = "ignore-zone-drain";
 
 /// Phase of the supervisor.
 #[derive(Clone, Debug)]
@@ -28,7 +34,7 @@ pub fn router(phase: watch::Receiver<Phase>, beside: Readiness) -> Router {
     Router::new().route("/ready", get(ready)).with_state((phase, beside))
 }
 
-async fn ready(State((phase, beside)): State<(watch::Receiver<Phase>, Readiness)>) -> Response {
+async fn ready(State((phase, beside)): State<(watch::Receiver<Phase>, Readiness)>, uri: Uri) -> Response {
     let phase = phase.borrow().clone();
     let missing = beside.unready();
     let (status, text) = match phase {
@@ -39,6 +45,9 @@ async fn ready(State((phase, beside)): State<(watch::Receiver<Phase>, Readiness)
             format!("NOT_READY: waiting for {}", missing.join(", ")),
         ),
         Phase::Running(admin) => match admin.ready().await {
+            Ok(state) if state.live && uri.query() != Some(IGNORE_ZONE_DRAIN) && is_zone_drained(&admin).await => {
+                (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY: the zone is drained".to_owned())
+            }
             Ok(state) if state.live => (StatusCode::OK, "READY".to_owned()),
             Ok(state) => (StatusCode::SERVICE_UNAVAILABLE, format!("NOT_READY: Envoy is {}", state.text)),
             // The detail (a path of this machine) is for our log, not for the network.
@@ -46,6 +55,13 @@ async fn ready(State((phase, beside)): State<(watch::Receiver<Phase>, Readiness)
         },
     };
     (status, NO_CACHE, text).into_response()
+}
+
+/// Whether Envoy has the cluster [`ZONE_DRAINED`]. Each line of its answer begins with the name of a cluster.
+async fn is_zone_drained(admin: &Admin) -> bool {
+    let (path, mut found) = (format!("/clusters?filter=%5E{ZONE_DRAINED}%24"), false);
+    let read = admin.lines(&path, |line| found |= line.split("::").next() == Some(ZONE_DRAINED));
+    read.await.is_ok() && found
 }
 
 const NO_CACHE: [(HeaderName, &str); 1] = [(header::CACHE_CONTROL, "no-cache, max-age=0")];

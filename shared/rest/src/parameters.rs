@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 26] = [
+const OWN_ROUTES: [(&str, &[&str]); 29] = [
     (
         "/events",
         &[
@@ -35,6 +35,9 @@ const OWN_ROUTES: [(&str, &[&str]); 26] = [
     ("/meshes/{mesh}/meshidentities/{name}/_rotation", &["stale"]),
     ("/who-am-i/access", &["access", "type", "mesh", "name", "stale"]),
     ("/zones/{name}/_owned", &["stale"]),
+    ("/zones/_drains", &["stale"]),
+    ("/zones/{name}/_drain", &["wait", "stale"]),
+    ("/zones/{name}/_undrain", &["wait", "stale"]),
     ("/zones/_applied", &["revision", "history", "wait", "stale"]),
     (
         "/traffic",

@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    time::Duration,
 };
 
 use ursa_model::kind::rollout::Gate;
@@ -267,9 +268,17 @@ pub struct Comparison<'a> {
 impl Comparison<'_> {
     /// Returns what got worse according to `gates`. Findings that blame the rollout come first, then single edges, then those with the most evidence.
     pub fn findings(&self, gates: &BTreeSet<Gate>) -> Vec<Finding> {
+        self.findings_with_allowance(gates, Duration::ZERO)
+    }
+
+    /// Like [`Self::findings`], but a call may take `allowance` longer before it is slow.
+    pub(crate) fn findings_with_allowance(&self, gates: &BTreeSet<Gate>, allowance: Duration) -> Vec<Finding> {
         let by_caller = self.baselines_of_callers();
         let mut findings = Vec::new();
-        let slow = [SLOW_TAIL, SLOW_TYPICAL].map(Measure::Slow);
+        let slow = [SLOW_TAIL, SLOW_TYPICAL].map(|slow| {
+            let milliseconds = slow.milliseconds + allowance.as_secs_f64() * 1000.0;
+            Measure::Slow(Slow { milliseconds, ..slow })
+        });
         for measure in [Measure::Failed, Measure::Refused, Measure::Inconclusive].into_iter().chain(slow) {
             if gates.contains(&measure.gate()) {
                 findings.extend(self.bad_calls(measure, &by_caller));

@@ -9,10 +9,12 @@
 //! ```
 //! All state is in the stored Rollout, so any node can show the [`Progress`], and a new leader can continue.
 //!
-//! CA rotations also proceed in steps, which wait for the zones' reports instead of calls: [`ca`].
+//! CA rotations also proceed in steps, which wait for the zones' reports instead of calls: [`ca`]. The drain of a zone uses the same gates:
+//! [`drain`].
 
 mod blind_spots;
 pub mod ca;
+pub mod drain;
 pub mod gates;
 mod progress;
 mod proxies;

@@ -74,15 +74,27 @@ impl Baseline {
     }
 }
 
-/// The query for the calls before a time.
+/// The query for the calls of a rollout's mesh before a time.
 fn before(rollout: &Active, time: Timestamp, now: Timestamp) -> Query {
+    Query {
+        mesh: Some(rollout.resource.mesh().to_owned()),
+        ..period_before(time, now)
+    }
+}
+
+/// The query for the calls of all meshes before a time.
+pub(crate) fn period_before(time: Timestamp, now: Timestamp) -> Query {
     // One more second, so that rounding lets no later call in.
     let ago = seconds(time, now) + 1;
     let window = match RECENT.saturating_sub(ago) {
         ..SHORTEST_BASELINE => SAVED_BASELINE,
         in_memory => in_memory.min(BASELINE),
     };
-    query(rollout, window, Some(ago))
+    Query {
+        window,
+        ago: Some(ago),
+        ..Query::default()
+    }
 }
 
 /// Whole seconds from one time to a later one.

@@ -174,6 +174,17 @@ impl Scope {
         Self::in_wave(rollout, rollout.status.wave, catalog)
     }
 
+    /// Returns a scope in which all calls of these callers, and all calls to these services, have the changes.
+    pub(crate) fn of_calls<'a>(callers: impl Iterator<Item = &'a Caller>, services: impl Iterator<Item = &'a Callee>) -> Self {
+        let mut group = Group::default();
+        group.add(Exposure::Now);
+        Self {
+            callers: callers.map(|caller| (caller.clone(), group)).collect(),
+            services: services.map(|service| (service.clone(), group)).collect(),
+            ..Self::default()
+        }
+    }
+
     pub(crate) fn in_wave(rollout: &Active, wave: usize, catalog: &Catalog) -> Self {
         let mesh = rollout.resource.mesh();
         let mut targets = Targets::default();

@@ -35,6 +35,7 @@ use super::{
     },
 };
 
+pub(super) mod drain;
 mod remote;
 
 /// Tag with the protocol of an inbound.
@@ -70,6 +71,7 @@ pub struct SharedEndpoints(Mutex<HashMap<(Kri, Reach), Arc<CachedEndpoints>>>);
 pub(super) struct CachedEndpoints {
     basis: Basis,
     pub(super) endpoints: Shared<Endpoints>,
+    pub(super) unusable: drain::Unusable,
     pub(super) warnings: Vec<String>,
 }
 
@@ -216,6 +218,9 @@ impl CachedEndpoints {
             }
         }
         remote.merge_into(&mut groups);
+        let last_resorts = groups.range((SILENT_PRIORITY, String::new())..);
+        let unusable = last_resorts.flat_map(|((_, zone), hosts)| hosts.values().map(|host| (zone.clone(), host.socket.clone())));
+        let unusable = unusable.collect();
         call_silent_ones_too(&mut groups);
         let groups = groups.into_iter().filter(|(_, hosts)| !hosts.is_empty());
         let endpoints = Endpoints {
@@ -233,6 +238,7 @@ impl CachedEndpoints {
         Self {
             basis,
             endpoints: endpoints.into(),
+            unusable,
             warnings,
         }
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ursa_model::{
-    hostname,
+    drain, hostname,
     kind::mesh_gateway::{AddressSource, Listener as ModelListener, MeshGateway, Protocol},
 };
 use ursa_policy::Parsed;
@@ -71,6 +71,11 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         if let Ok(number) = u16::try_from(listener.port) {
             ports.entry(number).or_default().push(listener);
         }
+    }
+    let (mesh, workload) = (builder.mesh, gateway.spec.workload().unwrap_or_default());
+    if mesh.drains.has_gateway(&mesh.zone, &mesh.mesh, workload) {
+        let marker = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+        builder.plan.clusters.insert(drain::NOT_READY_CLUSTER.to_owned(), marker);
     }
     let mut backends = Backends::of(gateway);
     for (number, mut listeners) in ports {

@@ -11,6 +11,7 @@ pub mod called;
 pub mod changes;
 pub mod demand;
 pub mod directory;
+pub mod drains;
 pub mod given;
 pub mod identity;
 pub mod instances;

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
-    Kind, Origin, Resource, ResourceKey, ZoneName,
+    Kind, Origin, Resource, ResourceKey, ZoneName, drain,
     kind::{
         hostname_generator::{self, HostnameGenerator},
         mesh::{Destinations, OFFLINE_ZONES, OfflineZones, is_closed},
@@ -20,6 +20,7 @@ use crate::{
     called::Memory,
     changes::{Changes, Topic},
     directory::{self, Generators},
+    drains::Drains,
     given::{Given, IdTokens, KeySets},
     identity,
     proxy::{ProxyId, Stream, Streams, Svids},
@@ -85,6 +86,8 @@ pub struct World {
     pub generators: Generators,
     /// The services and addresses that each workload has called.
     pub memory: Memory,
+    /// The zones that calls are moved away from.
+    pub drains: Arc<Drains>,
 }
 
 impl World {
@@ -102,6 +105,7 @@ impl World {
             inputs: Inputs::default(),
             generators: Arc::new([]),
             memory: Memory::default(),
+            drains: Arc::default(),
         }
     }
 
@@ -115,6 +119,15 @@ impl World {
             Some(touched) if !touched.contains_key(&Kind::HostnameGenerator) => self.generators.clone(),
             _ => generators(view, problems),
         };
+        let has_drain = |touched: &Touched| {
+            let mut configs = touched.get(&Kind::Config).into_iter().flatten();
+            configs.any(|name| name.starts_with(drain::PREFIX))
+        };
+        let drains = match of_none.is_none_or(has_drain) {
+            true => self.drains.next(view),
+            false => self.drains.clone(),
+        };
+        problems.extend(drains.problems.iter().cloned());
         for mesh in view.list(Kind::Mesh) {
             let name: Arc<str> = mesh.name().into();
             let old = self.meshes.get(&name);
@@ -130,10 +143,9 @@ impl World {
             let is_on_demand = Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand);
             let is_closed = is_closed(&mesh.labels);
             let has_same_labels = |old: &MeshWorld| (old.offline, old.is_on_demand, old.is_closed) == (offline, is_on_demand, is_closed);
+            let has_same_inputs = |old: &MeshWorld| old.is_beside(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
             let next = match (old, of_mesh) {
-                (Some(old), Some(touched)) if touched.is_empty() && has_same_labels(old) && old.is_beside(&inputs, &generators) => {
-                    old.clone()
-                }
+                (Some(old), Some(touched)) if touched.is_empty() && has_same_labels(old) && has_same_inputs(old) => old.clone(),
                 _ => {
                     let mut next = old.map_or_else(MeshWorld::default, |old| old.as_ref().clone());
                     next.mesh = name.clone();
@@ -141,6 +153,9 @@ impl World {
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
                     if (next.offline, next.is_closed) != (offline, is_closed) {
                         (next.offline, next.is_closed) = (offline, is_closed);
+                        found.topics.insert(Topic::Everything);
+                    }
+                    if std::mem::replace(&mut next.drains, drains.clone()) != drains {
                         found.topics.insert(Topic::Everything);
                     }
                     next.follow_demand(is_on_demand, old.map(Arc::as_ref), &mut found);
@@ -172,6 +187,7 @@ impl World {
             inputs,
             generators,
             memory,
+            drains,
         }
     }
 

@@ -1,5 +1,5 @@
-//! Reports events of resources, from the committed changes: created, changed, removed; the steps of rollouts and CA rotations; and a MeshIdentity that cannot
-//! issue certificates.
+//! Reports events of resources, from the committed changes: created, changed, removed; the steps of rollouts, CA rotations and drains; and a MeshIdentity
+//! that cannot issue certificates.
 //!
 //! Every change is reported once, also across restarts, unless its revision was compacted meanwhile. Events contain names of resources and
 //! nothing else of their content. Many changes of one kind in one revision become one event.
@@ -15,6 +15,7 @@ use ursa_model::{
         rollout::{Phase, RolloutStatus},
     },
 };
+use ursa_rollout::drain::{self, Drain};
 use ursa_runtime::CancellationToken;
 use ursa_state::{
     Change, RevisionChanges,
@@ -87,6 +88,7 @@ fn reports(changes: &RevisionChanges) -> Vec<Report> {
     found.extend(changes.changes.iter().filter_map(not_issued));
     found.extend(changes.changes.iter().filter_map(rollout_step));
     found.extend(changes.changes.iter().filter_map(rotation_step));
+    found.extend(changes.changes.iter().filter_map(drain_step));
     for report in &mut found {
         (report.at, report.revision) = (changes.at, Some(changes.revision));
     }
@@ -165,6 +167,19 @@ fn rotation_step(change: &Change) -> Option<Report> {
         Subject::from(&change.key),
         rotation.describe(),
     ))
+}
+
+/// The event of a zone's drain that has changed.
+fn drain_step(change: &Change) -> Option<Report> {
+    let Drain { zone, record, .. } = Drain::of(change.after.as_ref()?)?;
+    let reason = match record.phase {
+        drain::Phase::Draining | drain::Phase::Undraining => Reason::DrainProgressed,
+        drain::Phase::Drained => Reason::ZoneDrained,
+        drain::Phase::Undrained => Reason::ZoneUndrained,
+        drain::Phase::Paused => Reason::DrainPaused,
+        drain::Phase::RolledBack => Reason::DrainRolledBack,
+    };
+    Some(Report::new(reason, Subject::zone(&zone), record.message).in_zone(&zone))
 }
 
 #[cfg(test)]

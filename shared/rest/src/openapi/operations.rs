@@ -256,6 +256,34 @@ pub(super) const OPERATIONS: &[Operation] = &[
         )
     },
     Operation {
+        site: Some(true),
+        ..get("/zones/_drains", CHANGES, "The newest drain of each zone that has had one")
+    },
+    Operation {
+        site: Some(true),
+        ..get("/zones/{name}/_drain", CHANGES, "The state of a zone's drain, with its report")
+    },
+    Operation {
+        site: Some(true),
+        ..send(
+            "post",
+            "/zones/{name}/_drain",
+            CHANGES,
+            "Move a zone's calls to other zones in steps, and move them back if they get worse",
+            || json!({"dryRun": true, "bake": "1m", "extraLatency": "200ms", "ignore": [], "for": "10m", "now": false, "force": false}),
+        )
+    },
+    Operation {
+        site: Some(true),
+        ..send(
+            "post",
+            "/zones/{name}/_undrain",
+            CHANGES,
+            "Bring a drained zone's calls back in steps",
+            || json!({"bake": "1m", "now": false, "force": false}),
+        )
+    },
+    Operation {
         query: &["format", "namespace"],
         ..get("/_kri/{kri}", INSPECT, "A resource by its identifier")
     },

@@ -31,6 +31,7 @@ mod applied;
 mod authorities;
 mod changesets;
 mod crud;
+mod drains;
 mod enrolments;
 pub(crate) mod events;
 mod fields;
@@ -133,7 +134,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/enrolments", post(enrolments::post))
         .route("/enrolments/{name}/redeem", post(enrolments::redeem));
     if shared.api.site.is_global() {
-        router = router
+        router = drains::routes(router)
             .route("/zones/_applied", get(applied::get))
             .route("/zones/{name}/_owned", get(owned::get));
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use ursa_model::kind::mesh_service::Port;
 use ursa_policy::{Backend, Destination};
-use ursa_zone_world::{changes::Topic, world::MeshWorld};
+use ursa_zone_world::{changes::Topic, drains::Drains, world::MeshWorld};
 
 use super::ForAll;
 use crate::{
@@ -35,7 +35,8 @@ struct Last {
     /// The state of the mesh at that time.
     as_of: Arc<()>,
     made: Arc<CachedEndpoints>,
-    /// The endpoints with this cluster's locality order applied.
+    drains: Arc<Drains>,
+    /// The endpoints with this cluster's locality order and the drains applied.
     endpoints: Shared<Endpoints>,
 }
 
@@ -83,14 +84,21 @@ impl EdsCluster {
         };
         // Build outside the lock. Two proxies may build the same value at once, which only wastes a little work.
         let made = known.get(mesh, &to, self.reach);
-        let unchanged = last.filter(|last| Arc::ptr_eq(&last.made, &made));
+        let unchanged = last.filter(|last| Arc::ptr_eq(&last.made, &made) && Arc::ptr_eq(&last.drains, &mesh.drains));
         let now = Last {
             as_of: mesh.as_of.clone(),
-            endpoints: unchanged.map_or_else(|| self.arranged(&made.endpoints), |last| last.endpoints),
+            endpoints: unchanged.map_or_else(|| self.shifted(&made, &mesh.drains), |last| last.endpoints),
+            drains: mesh.drains.clone(),
             made,
         };
         *self.last.lock() = Some(now.clone());
         now
+    }
+
+    fn shifted(&self, made: &CachedEndpoints, drains: &Drains) -> Shared<Endpoints> {
+        let arranged = self.arranged(&made.endpoints);
+        let shifted = endpoints::drain::shift(&arranged, &made.unusable, |zone| drains.percent(zone));
+        shifted.map_or(arranged, Shared::from)
     }
 
     fn arranged(&self, endpoints: &Shared<Endpoints>) -> Shared<Endpoints> {

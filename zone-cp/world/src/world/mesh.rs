@@ -26,6 +26,7 @@ use crate::{
     authority::{Authority, Known, Surroundings},
     changes::{Changes, Topic},
     directory::{Directory, Generators, Range},
+    drains::Drains,
     given::{Given, IdTokens, KeySets},
     trusted::Trusted,
 };
@@ -93,6 +94,8 @@ pub struct MeshWorld {
     pub distances: Arc<Distances>,
     /// How services behind unreachable ingresses are treated.
     pub offline: OfflineZones,
+    /// The zones that calls are moved away from.
+    pub drains: Arc<Drains>,
     pub given: Arc<Given>,
     pub key_sets: Arc<KeySets>,
     pub id_tokens: Arc<IdTokens>,

@@ -1,0 +1,254 @@
+//! What a drain would do: what stays in the zone, what the other zones would carry, and what stands in the way.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use ursa_model::{
+    Kind, Resource,
+    kind::{
+        mesh_external_service::EGRESS_ZONE,
+        mesh_load_balancing_strategy::{Conf, LoadBalancerType},
+    },
+};
+use ursa_state::{Catalog, question::Respondent};
+use ursa_traffic::{Callee, Query};
+
+use super::{
+    services::{Services, Spanning, display_name},
+    zones,
+};
+use crate::{Sample, gates::float, scope::callee, waves::some_of};
+
+/// Seconds of traffic that the rates of a plan come from.
+const WINDOW: u64 = 60;
+/// Maximum length of each list of services. Services with more calls come first.
+const MAX_LISTED: usize = 200;
+
+/// The effect that a zone's drain would have, if it began now.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Plan {
+    /// What keeps its calls in the zone.
+    pub stays: Vec<Staying>,
+    /// The services whose calls move.
+    pub moves: Vec<Moving>,
+    /// Number of entries that the two lists leave out.
+    pub unlisted: usize,
+    /// The gateways that will report "not ready", as `mesh/workload`.
+    pub gateways: Vec<String>,
+    /// Problems that refuse the drain unless it is forced.
+    pub obstacles: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+/// A service or gateway that keeps its calls in the drained zone.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Staying {
+    pub mesh: String,
+    pub name: String,
+    pub calls_per_second: f64,
+    pub why: String,
+}
+
+/// A service whose calls leave the drained zone.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Moving {
+    pub mesh: String,
+    pub name: String,
+    /// The ready instances in the drained zone.
+    pub instances: usize,
+    /// The calls that the drained zone gets now.
+    pub calls_per_second: f64,
+    pub takers: Vec<Taker>,
+}
+
+/// A zone that takes calls of a service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Taker {
+    pub zone: String,
+    pub instances: usize,
+    /// The calls that it gets now.
+    pub calls_per_second: f64,
+    /// The calls that it gets after the drain, if every instance takes the same share.
+    pub calls_per_second_after: f64,
+}
+
+/// Calls per second, by where they go.
+#[derive(Default)]
+struct Rates {
+    /// By the index of a service of several zones, and by zone.
+    spanning: BTreeMap<(usize, String), f64>,
+    /// Calls that cannot choose a zone, by mesh and service.
+    fixed: BTreeMap<(String, Callee), f64>,
+    /// The calls that the drained zone's proxies make, by mesh and workload.
+    made: BTreeMap<(String, String), f64>,
+}
+
+impl Rates {
+    fn of(zone: &str, services: &Services, sample: &Sample) -> Self {
+        let mut rates = Self::default();
+        for (edge, counts) in &sample.edges {
+            let rate = |calls| float(calls) / float(sample.seconds.get(&edge.from.zone).copied().unwrap_or(WINDOW).max(1));
+            if edge.from.zone == zone {
+                *rates.made.entry((edge.mesh.clone(), edge.from.workload.clone())).or_default() += rate(counts.calls());
+            }
+            let Some(index) = services.index_of(edge) else {
+                *rates.fixed.entry((edge.mesh.clone(), edge.to.without_port())).or_default() += rate(counts.calls());
+                continue;
+            };
+            for (zone, tries) in &counts.zones {
+                *rates.spanning.entry((index, zone.clone())).or_default() += rate(tries.calls);
+            }
+        }
+        rates
+    }
+
+    fn in_zone(&self, index: usize, zone: &str) -> f64 {
+        self.spanning.get(&(index, zone.to_owned())).copied().unwrap_or_default()
+    }
+}
+
+impl Plan {
+    /// Builds the plan. Without `respondent`, all rates are zero.
+    pub async fn of(zone: &str, catalog: &Catalog, respondent: Option<&dyn Respondent>) -> Self {
+        let mut sample = Sample::default();
+        if let Some(respondent) = respondent {
+            let query = Query {
+                window: WINDOW,
+                ..Query::default()
+            };
+            sample.add(respondent.traffic(query).await);
+        }
+        let services = Services::of(zone, catalog);
+        let rates = Rates::of(zone, &services, &sample);
+        let mut plan = Self::default();
+        plan.obstacles
+            .extend(zones::lagging(catalog, 0).map(|(zone, lag)| lag.describe(zone)));
+        plan.add_spanning(zone, &services, &rates);
+        plan.add_fixed(zone, &services, rates, catalog);
+        plan.add_policies(catalog);
+        let missing = sample.missing.iter();
+        plan.warnings
+            .extend(missing.map(|missing| format!("the calls from zone {} are not counted: {}", missing.zone, missing.reason)));
+        plan.stays.sort_by(|a, b| b.calls_per_second.total_cmp(&a.calls_per_second));
+        plan.moves.sort_by(|a, b| b.calls_per_second.total_cmp(&a.calls_per_second));
+        plan.unlisted = plan.stays.len().saturating_sub(MAX_LISTED) + plan.moves.len().saturating_sub(MAX_LISTED);
+        plan.stays.truncate(MAX_LISTED);
+        plan.moves.truncate(MAX_LISTED);
+        plan
+    }
+
+    fn stay(&mut self, mesh: &str, name: String, calls_per_second: f64, why: &str) {
+        self.stays.push(Staying {
+            mesh: mesh.to_owned(),
+            name,
+            calls_per_second,
+            why: why.to_owned(),
+        });
+    }
+
+    fn add_spanning(&mut self, zone: &str, services: &Services, rates: &Rates) {
+        let mut stranded = Vec::new();
+        for (index, service) in services.spanning.iter().enumerate().filter(|(_, service)| service.instances > 0) {
+            let Spanning { mesh, name, takers, .. } = service;
+            let moved = rates.in_zone(index, zone);
+            if takers.is_empty() {
+                let why = some_of(service.unable.iter().map(String::as_str));
+                self.stay(mesh, name.clone(), moved, &why);
+                stranded.push(format!("{name} ({why})"));
+                continue;
+            }
+            let all = float(takers.values().sum::<usize>() as u64);
+            let taker = |(zone, instances): (&String, &usize)| Taker {
+                zone: zone.clone(),
+                instances: *instances,
+                calls_per_second: rates.in_zone(index, zone),
+                calls_per_second_after: rates.in_zone(index, zone) + moved * float(*instances as u64) / all,
+            };
+            self.moves.push(Moving {
+                mesh: mesh.clone(),
+                name: name.clone(),
+                instances: service.instances,
+                calls_per_second: moved,
+                takers: takers.iter().map(taker).collect(),
+            });
+        }
+        if !stranded.is_empty() {
+            let names = some_of(stranded.iter().map(String::as_str));
+            self.obstacles.push(format!("no other zone can take the calls of {names}"));
+        }
+    }
+
+    /// Adds what cannot move: services and gateways of this zone alone, external services behind its egress, and calls that name the zone.
+    fn add_fixed(&mut self, zone: &str, services: &Services, mut rates: Rates, catalog: &Catalog) {
+        let mut rate = |service: &Resource| {
+            let key = (service.mesh().to_owned(), callee(service));
+            rates.fixed.remove(&key).unwrap_or_default()
+        };
+        let elsewhere = catalog.durable.list(Kind::MeshService).filter(|other| other.zone() != Some(zone));
+        let elsewhere: BTreeSet<(&str, String)> = elsewhere.map(|other| (other.mesh(), display_name(other))).collect();
+        for service in &services.alone {
+            let why = match elsewhere.contains(&(service.mesh(), display_name(service))) {
+                true => "it is not joined with other zones: give it the label ursa.io/multi-zone",
+                false => "it runs nowhere else",
+            };
+            self.stay(service.mesh(), display_name(service), rate(service), why);
+        }
+        let external = catalog.durable.list(Kind::MeshExternalService);
+        for service in external.filter(|service| service.label(EGRESS_ZONE) == Some(zone)) {
+            let why = "it is called through this zone's egress";
+            self.stay(service.mesh(), display_name(service), rate(service), why);
+        }
+        for ((mesh, service), calls) in rates.fixed {
+            if service.zone == zone && service.kind == Kind::MeshService.name() && calls > 0.0 {
+                self.stay(&mesh, service.to_string(), calls, "these calls name the service of this zone");
+            }
+        }
+        for (gateway @ (mesh, workload), leaves) in &services.gateways {
+            let calls = rates.made.get(gateway).copied().unwrap_or_default();
+            match leaves {
+                true => self.gateways.push(format!("{mesh}/{workload}")),
+                false => self.stay(mesh, workload.clone(), calls, "no other zone can take this gateway's clients"),
+            }
+        }
+    }
+
+    /// Warns of the MeshLoadBalancingStrategies that change how calls move.
+    fn add_policies(&mut self, catalog: &Catalog) {
+        let (mut limiting, mut random) = (BTreeSet::new(), BTreeSet::new());
+        for policy in catalog.durable.list(Kind::MeshLoadBalancingStrategy) {
+            let spec = policy.spec.value();
+            let items = spec["to"].as_array().into_iter().flatten();
+            for conf in items.filter_map(|item| Conf::deserialize(&item["default"]).ok()) {
+                let locality = conf.locality_awareness.unwrap_or_default();
+                if locality
+                    .cross_zone
+                    .map_or(locality.local_zone.is_some(), |cross| cross.failover.is_some())
+                {
+                    limiting.insert(policy.display_name());
+                }
+                if conf.load_balancer.is_some_and(|balancer| balancer.kind == LoadBalancerType::Random) {
+                    random.insert(policy.display_name());
+                }
+            }
+        }
+        for (policies, effect) in [
+            (
+                limiting,
+                "calls move only to the zones that its fail-over rules allow, and otherwise stay",
+            ),
+            (
+                random,
+                "the balancer Random ignores weights, so the first step moves calls by the number of instances",
+            ),
+        ] {
+            if !policies.is_empty() {
+                self.warnings
+                    .push(format!("MeshLoadBalancingStrategy {}: {effect}", some_of(policies)));
+            }
+        }
+    }
+}

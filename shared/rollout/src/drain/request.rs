@@ -1,0 +1,163 @@
+//! Turns a user's request to drain or undrain a zone into the next stored state.
+
+use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use ursa_model::{Timestamp, Violations, duration::GoDuration, kind::rollout::Gate};
+use ursa_state::Catalog;
+
+use super::{
+    Drain, Goal, Phase, Plan, Record, Status,
+    services::Services,
+    zones::{self, Lag},
+};
+
+/// Default time for which each step is watched.
+const BAKE: Duration = Duration::from_secs(60);
+/// Default of [`Request::extra_latency`]: a round trip between two continents.
+const EXTRA_LATENCY: Duration = Duration::from_millis(200);
+/// Limits of the bake time. Sidecars report their calls every 2 s at best.
+const BAKE_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(3600);
+/// Limits of a drill. Zones keep per-minute data, which a new leader needs for the baseline, for one day.
+const DRILL_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(12 * 3600);
+const EXTRA_LATENCY_LIMITS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(60);
+
+/// The body of `POST /zones/{name}/_drain` and `_undrain`. Unknown fields are rejected, so that a misspelt `dryRun` cannot start a drain.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Request {
+    /// Only answer with the plan.
+    pub dry_run: bool,
+    /// How long each step is watched.
+    pub bake: Option<GoDuration>,
+    /// How much longer a call may take before the gate for slow calls counts it.
+    pub extra_latency: Option<GoDuration>,
+    /// Gates that must not stop the drain.
+    pub ignore: Option<BTreeSet<Gate>>,
+    /// Makes the drain a drill: the calls come back after the zone has been drained for this time.
+    #[serde(rename = "for")]
+    pub drill: Option<GoDuration>,
+    /// Move all calls at once, without steps and gates.
+    pub now: bool,
+    /// Accept the obstacles of the plan.
+    pub force: bool,
+}
+
+/// The answer of `POST /zones/{name}/_drain` and `_undrain`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Answer {
+    /// The plan of a drain. An undrain has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<Plan>,
+    pub status: Status,
+    pub warnings: Vec<String>,
+}
+
+/// Why a drain or undrain does not start.
+#[derive(Clone, Debug)]
+pub enum Refusal {
+    /// The request must be corrected.
+    Invalid(Violations),
+    /// The state of the zones is in the way. The text says how to continue.
+    Conflict(String),
+}
+
+impl Request {
+    /// Checks the request's own fields.
+    ///
+    /// # Errors
+    /// [`Refusal::Invalid`].
+    pub fn validate(&self, goal: Goal) -> Result<(), Refusal> {
+        let mut found = Violations::default();
+        for (field, given, limits) in [
+            ("bake", self.bake, BAKE_LIMITS),
+            ("for", self.drill, DRILL_LIMITS),
+            ("extraLatency", self.extra_latency, EXTRA_LATENCY_LIMITS),
+        ] {
+            if given.is_some_and(|given| !limits.contains(&given.0)) {
+                let (least, most) = (GoDuration(*limits.start()), GoDuration(*limits.end()));
+                found.add(field, format!("must be from {least} to {most}"));
+            }
+        }
+        if goal == Goal::Undrain && self.drill.is_some() {
+            found.add("for", "only a drain can be a drill");
+        }
+        let mut ignored = self.ignore.iter().flatten();
+        if ignored.any(|gate| !matches!(gate, Gate::Failed | Gate::Refused | Gate::Slow)) {
+            found.add("ignore", "a drain has the gates failed, refused and slow");
+        }
+        if found.is_empty() { Ok(()) } else { Err(Refusal::Invalid(found)) }
+    }
+
+    /// Returns the state in which a drain begins or continues, or `None` if the zone is drained already.
+    ///
+    /// # Errors
+    /// [`Refusal::Conflict`].
+    pub fn drain(&self, zone: &str, plan: &Plan, catalog: &Catalog, now: Timestamp) -> Result<Option<Record>, Refusal> {
+        let stored = Drain::get(&catalog.durable, zone).map(|drain| drain.record).unwrap_or_default();
+        if self.drill.is_some() && stored.shift.percent > 0 {
+            return Err(Refusal::Conflict(format!(
+                "a drill begins with all calls in the zone: run `ursactl zone undrain {zone}` first"
+            )));
+        }
+        if !stored.is_active() && stored.shift.percent == Goal::Drain.percent() {
+            return Ok(None);
+        }
+        if !plan.obstacles.is_empty() && !self.force {
+            return Err(needs_force(&plan.obstacles.join("; ")));
+        }
+        let mut record = stored.clone();
+        record.shift.gateways = Services::of(zone, catalog).leaving_gateways();
+        Ok(Some(self.start(record, Goal::Drain, catalog, now)))
+    }
+
+    /// Returns the state in which an undrain begins or continues, or `None` if the zone has all its calls already.
+    ///
+    /// # Errors
+    /// [`Refusal::Conflict`].
+    pub fn undrain(&self, zone: &str, catalog: &Catalog, now: Timestamp) -> Result<Option<Record>, Refusal> {
+        let stored = Drain::get(&catalog.durable, zone).map(|drain| drain.record).unwrap_or_default();
+        if !stored.is_active() && stored.shift.percent == 0 {
+            return Ok(None);
+        }
+        if !zones::is_online(catalog, zone) && !self.force {
+            return Err(needs_force(&format!("zone {zone} is offline, and may be unable to take calls")));
+        }
+        Ok(Some(self.start(stored, Goal::Undrain, catalog, now)))
+    }
+
+    /// A request for the goal that is being approached watches the current step again, and keeps the settings that it does not name.
+    fn start(&self, mut record: Record, goal: Goal, catalog: &Catalog, now: Timestamp) -> Record {
+        let continues = record.is_active() && record.goal == goal;
+        if !continues {
+            record = Record {
+                shift: record.shift,
+                bake: GoDuration(BAKE),
+                extra_latency: GoDuration(EXTRA_LATENCY),
+                ..Record::default()
+            };
+            record.turn(goal, now);
+        }
+        let is_holding = record.phase == Phase::Drained;
+        record.bake = self.bake.unwrap_or(record.bake);
+        record.extra_latency = self.extra_latency.unwrap_or(record.extra_latency);
+        record.ignore = self.ignore.clone().unwrap_or(record.ignore);
+        (record.drill, record.forced) = (self.drill, self.force);
+        let absent = zones::lagging(catalog, 0).filter(|(_, lag)| self.force && *lag != Lag::Behind);
+        record.without = absent.map(|(zone, _)| zone.to_owned()).collect();
+        match continues {
+            _ if self.now => record.finish("at once, without gates", now),
+            true if is_holding => record.finish("the drill has become a drain", now),
+            true => record.begin_step(record.shift.percent, "the step is watched again", now),
+            false => record.advance("", now),
+        }
+        record
+    }
+}
+
+fn needs_force(why: &str) -> Refusal {
+    Refusal::Conflict(format!(
+        "{why}. To continue in spite of this, add --force (\"force\": true at the API)"
+    ))
+}

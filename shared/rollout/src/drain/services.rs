@@ -1,0 +1,202 @@
+//! What runs in a zone, and which other zones can take its calls.
+//!
+//! Time: linear in the services and Dataplanes, if every MeshMultiZoneService selects by display name.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use ursa_model::{
+    Kind, Resource, ResourceKey, instances,
+    kind::{
+        dataplane_insight::DataplaneInsight,
+        mesh_gateway::MeshGateway,
+        mesh_multi_zone_service::MeshMultiZoneService,
+        mesh_service::{MeshService, ServiceState},
+        zone::Zone,
+    },
+    labels,
+    service_labels::Group,
+};
+use ursa_state::Catalog;
+use ursa_traffic::{Callee, Caller, Edge};
+
+use super::{Drain, Goal};
+use crate::scope::{callee, insight};
+
+/// Maximum number of gateways of one zone that report "not ready". Every zone stores their names.
+const MAX_GATEWAYS: usize = 200;
+
+/// A service of several zones, of which the drained zone is one.
+#[derive(Clone, Debug)]
+pub(super) struct Spanning {
+    pub(super) mesh: String,
+    pub(super) name: String,
+    /// The ready instances in the drained zone.
+    pub(super) instances: usize,
+    /// The other zones that can take its calls, with their ready instances.
+    pub(super) takers: BTreeMap<String, usize>,
+    /// Why each remaining zone cannot take its calls.
+    pub(super) unable: BTreeSet<String>,
+}
+
+/// The services and gateways of one zone.
+#[derive(Debug, Default)]
+pub(super) struct Services {
+    pub(super) spanning: Vec<Spanning>,
+    /// The index in `spanning`, by the mesh and by each name under which the service is called.
+    called_as: BTreeMap<(String, Callee), usize>,
+    /// The zone's services with ready instances that belong to no service of several zones.
+    pub(super) alone: Vec<Arc<Resource>>,
+    /// The zone's gateways by mesh and workload, each with whether another zone can take its clients.
+    pub(super) gateways: BTreeMap<(String, String), bool>,
+    /// The proxies of these gateways in all zones, as callers.
+    pub(super) gateway_callers: BTreeSet<Caller>,
+}
+
+/// The name of a service for messages, such as `web.shop`.
+pub(super) fn display_name(service: &Resource) -> String {
+    match Group::of_generated(service) {
+        Some(group) => format!("{}.{}", group.name, group.namespace),
+        None => Callee {
+            zone: String::new(),
+            ..callee(service)
+        }
+        .to_string(),
+    }
+}
+
+/// The number of ready instances. A zone that lists none counts as one.
+fn ready_instances(service: &Resource) -> usize {
+    match service.spec::<MeshService>() {
+        Ok(spec) if spec.state == ServiceState::Available => instances::from_labels(&service.labels).len().max(1),
+        _ => 0,
+    }
+}
+
+impl Services {
+    pub(super) fn of(zone: &str, catalog: &Catalog) -> Self {
+        let view = &catalog.durable;
+        let is_leaving = |drain: &Drain| drain.record.shift.percent > 0 && (drain.record.goal == Goal::Drain || !drain.record.is_running());
+        let drained: BTreeSet<String> = Drain::all(view).filter(is_leaving).map(|drain| drain.zone).collect();
+        let mut found = Self::default();
+        for mesh in view.list(Kind::Mesh) {
+            found.add_services(zone, mesh.name(), &drained, catalog);
+            found.add_gateways(zone, mesh.name(), &drained, catalog);
+        }
+        found
+    }
+
+    fn add_services(&mut self, zone: &str, mesh: &str, drained: &BTreeSet<String>, catalog: &Catalog) {
+        let view = &catalog.durable;
+        let all: Vec<&Arc<Resource>> = view.list_in(Kind::MeshService, mesh).collect();
+        let mut by_name: BTreeMap<&str, Vec<&Arc<Resource>>> = BTreeMap::new();
+        for service in &all {
+            by_name.entry(service.display_name()).or_default().push(service);
+        }
+        let with_ingress: BTreeSet<&str> = view
+            .list_in(Kind::MeshZoneAddress, mesh)
+            .filter_map(|address| address.zone())
+            .collect();
+        let is_disabled = |zone: &str| {
+            let stored = ResourceKey::new(Kind::Zone, "", zone).ok().and_then(|key| view.get(&key));
+            stored.is_some_and(|stored| stored.spec::<Zone>().is_ok_and(|spec| !spec.is_enabled()))
+        };
+        let mut shared = BTreeSet::new();
+        for multi in view.list_in(Kind::MeshMultiZoneService, mesh) {
+            let Ok(MeshMultiZoneService { selector, .. }) = multi.spec() else {
+                continue;
+            };
+            let wanted = &selector.mesh_service.match_labels;
+            let candidates = wanted
+                .get(labels::DISPLAY_NAME)
+                .map_or(Some(&all), |name| by_name.get(name.as_str()));
+            let members = candidates.into_iter().flatten().filter(|service| service.matches_labels(wanted));
+            let (own, others): (Vec<&&Arc<Resource>>, Vec<_>) = members.partition(|service| service.zone() == Some(zone));
+            if own.is_empty() || others.is_empty() {
+                continue;
+            }
+            let mut service = Spanning {
+                mesh: mesh.to_owned(),
+                name: display_name(multi),
+                instances: own.iter().map(|member| ready_instances(member)).sum(),
+                takers: BTreeMap::new(),
+                unable: BTreeSet::new(),
+            };
+            for member in &others {
+                let (other, instances) = (member.zone().unwrap_or_default(), ready_instances(member));
+                let why = match instances {
+                    _ if drained.contains(other) => "is drained too",
+                    _ if is_disabled(other) => "is disabled",
+                    0 => "has no ready instance",
+                    _ if !with_ingress.contains(other) => "has no ingress",
+                    _ => {
+                        *service.takers.entry(other.to_owned()).or_default() += instances;
+                        continue;
+                    }
+                };
+                service.unable.insert(format!("{other} {why}"));
+            }
+            // Services that have joined by a label are also called under their own names.
+            let joined = own.iter().chain(&others).filter(|_| Group::of_generated(multi).is_some());
+            for name in joined.map(|member| callee(member)).chain([callee(multi)]) {
+                self.called_as.insert((mesh.to_owned(), name), self.spanning.len());
+            }
+            shared.extend(own.iter().map(|member| &member.key));
+            self.spanning.push(service);
+        }
+        let own = all.into_iter().filter(|service| service.zone() == Some(zone));
+        let alone = own.filter(|service| !shared.contains(&service.key) && ready_instances(service) > 0);
+        self.alone.extend(alone.cloned());
+    }
+
+    fn add_gateways(&mut self, zone: &str, mesh: &str, drained: &BTreeSet<String>, catalog: &Catalog) {
+        let gateways = catalog.durable.list_in(Kind::MeshGateway, mesh);
+        let workloads = gateways.filter_map(|gateway| Some(gateway.spec::<MeshGateway>().ok()?.workload()?.to_owned()));
+        let mut proxies: BTreeMap<String, Vec<Arc<Resource>>> = workloads.map(|workload| (workload, Vec::new())).collect();
+        if proxies.is_empty() {
+            return;
+        }
+        for proxy in catalog.list_in(Kind::Dataplane, mesh) {
+            proxies
+                .get_mut(proxy.workload())
+                .into_iter()
+                .for_each(|all| all.push(proxy.clone()));
+        }
+        let can_take_over = |proxy: &Arc<Resource>| {
+            let insight = insight(catalog, proxy).and_then(|insight| insight.spec::<DataplaneInsight>().ok());
+            proxy.zone().is_some_and(|other| other != zone && !drained.contains(other))
+                && insight.is_some_and(|insight| insight.is_online())
+        };
+        for (workload, proxies) in proxies {
+            if proxies.iter().any(|proxy| proxy.zone() == Some(zone)) {
+                self.gateway_callers.extend(proxies.iter().map(|proxy| Caller {
+                    zone: proxy.zone().unwrap_or_default().to_owned(),
+                    namespace: proxy.label(labels::K8S_NAMESPACE).unwrap_or_default().to_owned(),
+                    workload: workload.clone(),
+                }));
+                let has_room = self.gateways.values().filter(|leaves| **leaves).count() < MAX_GATEWAYS;
+                let leaves = has_room && proxies.iter().any(can_take_over);
+                self.gateways.insert((mesh.to_owned(), workload), leaves);
+            }
+        }
+    }
+
+    /// The gateways that report "not ready" once the zone is fully drained.
+    pub(super) fn leaving_gateways(&self) -> BTreeSet<(String, String)> {
+        let leaving = self.gateways.iter().filter(|(_, leaves)| **leaves);
+        leaving.map(|(gateway, _)| gateway.clone()).collect()
+    }
+
+    /// The names under which the services of several zones are called.
+    pub(super) fn callees(&self) -> impl Iterator<Item = &Callee> {
+        self.called_as.keys().map(|(_, callee)| callee)
+    }
+
+    /// Returns the index in `spanning` of the service that an edge calls. A call that names the service of another zone always goes to that zone.
+    pub(super) fn index_of(&self, edge: &Edge) -> Option<usize> {
+        let index = self.called_as.get(&(edge.mesh.clone(), edge.to.without_port())).copied();
+        index.filter(|_| edge.to.zone.is_empty() || edge.to.zone == edge.from.zone)
+    }
+}

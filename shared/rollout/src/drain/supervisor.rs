@@ -1,0 +1,320 @@
+//! Decides the next step of one drain. Only the leader has a supervisor.
+//!
+//! In: the stored drain, the catalog, the zones' traffic, the time. Out: the next [`Record`], or none.
+//! Invariants: a step passes only after all zones have stored it and one supervisor has watched it for the whole bake time. A drain ends only after
+//! the calls were seen to leave. A running drain that cannot continue pauses, and a drill then brings its calls back instead.
+
+use std::collections::BTreeSet;
+
+use ursa_model::{Timestamp, drain::DRAINED, kind::rollout::Gate};
+use ursa_state::{Catalog, question::Respondent};
+use ursa_traffic::{Counts, Edge, Query, ledger::RECENT};
+
+use super::{
+    Drain, Goal, Period, Phase, Record,
+    services::Services,
+    zones::{self, Lag},
+};
+use crate::{
+    Baseline, Sample, Scope,
+    gates::{Comparison, Finding, float},
+    sample::{period_before, seconds},
+    waves::some_of,
+};
+
+/// Maximum seconds for which a step waits for a zone, or for an obstacle to end.
+const MAX_PATIENCE: u64 = 60;
+/// Seconds after a first finding from which later calls must confirm it. A restart of one instance fails calls only briefly.
+const CONFIRM_AFTER: u64 = 2;
+/// Maximum seconds between two checks of the calls.
+const LONGEST_PAUSE: u64 = 5;
+/// Seconds after which zones without a baseline are asked again.
+const BASELINE_AGAIN: u64 = 30;
+/// Limits, in seconds, of the newest calls that must show that the zone is empty. Sidecars report every 2 to 30 s.
+const LAST_CALLS: (u64, u64) = (4, 30);
+/// A caller has left the zone if less than this share of its attempts goes there. Single retries may use it as the last resort.
+const LEFT_BELOW: f64 = 0.05;
+/// Maximum number of zones in one period of a report.
+const REPORTED_ZONES: usize = 8;
+
+/// Watches one drain on the leader and decides its next step. It holds only state that a new leader can rebuild.
+#[derive(Debug, Default)]
+pub struct Supervisor {
+    /// The start of the drain or undrain that the baseline belongs to.
+    started: String,
+    baseline: Baseline,
+    baseline_asked: Option<Timestamp>,
+    step: StepWatch,
+}
+
+/// What a supervisor knows of the current step.
+#[derive(Debug, Default)]
+struct StepWatch {
+    /// The revision that stored the step.
+    revision: u64,
+    first_look: Timestamp,
+    last_look: Timestamp,
+    /// When all zones were first seen to have the step.
+    since: Option<Timestamp>,
+    /// Calls after this time must confirm a finding.
+    confirm_from: Option<Timestamp>,
+}
+
+/// The inputs of one check.
+struct Check<'a> {
+    drain: &'a Drain,
+    catalog: &'a Catalog,
+    respondent: &'a dyn Respondent,
+    now: Timestamp,
+    services: Services,
+}
+
+impl Supervisor {
+    /// Checks an active drain, and returns its next state if a step is due. Call it about once a second.
+    pub async fn look(&mut self, drain: &Drain, catalog: &Catalog, respondent: &dyn Respondent, now: Timestamp) -> Option<Record> {
+        let record = &drain.record;
+        if self.started != record.started {
+            *self = Self::default();
+            self.started.clone_from(&record.started);
+        }
+        if self.step.revision != drain.resource.mod_revision {
+            self.step = StepWatch {
+                revision: drain.resource.mod_revision,
+                first_look: now,
+                ..StepWatch::default()
+            };
+        }
+        let (bake, lag) = (record.bake.0.as_secs(), lag(drain, catalog));
+        let patience = bake.saturating_mul(4).min(MAX_PATIENCE);
+        if lag.is_none() {
+            self.step.since.get_or_insert(now);
+        }
+        // Seconds since the step was due to end, if it is.
+        let overdue = match (record.phase, record.drill, self.step.since) {
+            (Phase::Paused, ..) => None,
+            (Phase::Drained, Some(time), _) => seconds(record.step_started(), now).checked_sub(time.0.as_secs()),
+            (_, _, Some(since)) => seconds(since, now).checked_sub(bake),
+            (_, _, None) => (seconds(self.step.first_look, now) >= patience).then_some(patience),
+        };
+        if overdue.is_none() && seconds(self.step.last_look, now) < (bake / 30).min(LONGEST_PAUSE) {
+            return None;
+        }
+        self.step.last_look = now;
+        let check = Check {
+            drain,
+            catalog,
+            respondent,
+            now,
+            services: Services::of(&drain.zone, catalog),
+        };
+        self.complete_baseline(&check).await;
+        let sample = check.last(seconds(record.step_started(), now).min(RECENT)).await;
+        let findings = self.findings(&check, sample.clone());
+        if let Some(why) = self.confirm(&check, &findings).await {
+            return check.roll_back(self.with_period(&check).await, &why);
+        }
+        let overdue = overdue?;
+        if record.phase == Phase::Drained {
+            return Some(check.bring_back(self.with_period(&check).await, "the time of the drill is over"));
+        }
+        let obstacle = match lag.or_else(|| findings.first().map(|finding| finding.text.clone())) {
+            None => check.missing_numbers(&sample),
+            found => found,
+        };
+        let obstacle = match obstacle {
+            None => check.remaining_calls().await,
+            found => found,
+        };
+        match obstacle {
+            None => Some(check.advance(self.with_period(&check).await)),
+            Some(_) if overdue < patience => None,
+            Some(why) => Some(check.stop(self.with_period(&check).await, &why)),
+        }
+    }
+
+    async fn complete_baseline(&mut self, check: &Check<'_>) {
+        let is_due = |asked| !self.baseline.wave.missing.is_empty() && seconds(asked, check.now) >= BASELINE_AGAIN;
+        if self.baseline_asked.is_none_or(is_due) {
+            self.baseline_asked = Some(check.now);
+            let query = period_before(check.drain.record.started(), check.now);
+            self.baseline.wave.add(check.respondent.traffic(query).await);
+        }
+    }
+
+    /// Returns what got worse. Calls that the draining zone itself fails are left out: a zone is often drained because it fails.
+    fn findings(&self, check: &Check<'_>, mut sample: Sample) -> Vec<Finding> {
+        let Drain { zone, record, .. } = check.drain;
+        let is_fault_of_zone = |edge: &Edge, counts: &Counts| {
+            let failed_in_zone = counts.zones.get(zone).map_or(0, |tries| tries.failed);
+            let all_failed: u64 = counts.zones.values().map(|tries| tries.failed).fold(0, u64::saturating_add);
+            failed_in_zone > all_failed / 2 || (edge.to.zone == *zone && check.services.index_of(edge).is_none())
+        };
+        if record.goal == Goal::Drain {
+            sample.edges.retain(|edge, counts| !is_fault_of_zone(edge, counts));
+        }
+        let gates = [Gate::Failed, Gate::Refused, Gate::Slow].into_iter();
+        let gates: BTreeSet<Gate> = gates.filter(|gate| !record.ignore.contains(gate)).collect();
+        let comparison = Comparison {
+            scope: &check.scope(),
+            before: &self.baseline,
+            now: &sample,
+        };
+        comparison.findings_with_allowance(&gates, record.extra_latency.0)
+    }
+
+    /// Returns the text of a finding that later calls have confirmed.
+    async fn confirm(&mut self, check: &Check<'_>, findings: &[Finding]) -> Option<String> {
+        let blaming: Vec<&Finding> = findings.iter().filter(|finding| finding.blames_rollout).collect();
+        if blaming.is_empty() {
+            self.step.confirm_from = None;
+            return None;
+        }
+        let from = *self.step.confirm_from.get_or_insert(Timestamp(check.now.0 + CONFIRM_AFTER * 1000));
+        let window = Some(seconds(from, check.now).min(RECENT)).filter(|window| *window > 0)?;
+        let again = self.findings(check, check.last(window).await);
+        let is_confirmed = |finding: &&Finding| again.iter().any(|again| again.blames_rollout && again.gate == finding.gate);
+        blaming.into_iter().find(is_confirmed).map(|finding| finding.text.clone())
+    }
+
+    /// Returns the stored record, with the calls of the current step added to its report.
+    async fn with_period(&self, check: &Check<'_>) -> Record {
+        let mut record = check.drain.record.clone();
+        if record.report.is_empty() {
+            record.add_period(check.period("before", record.from, &self.baseline.wave));
+        }
+        let name = match (record.phase, record.goal) {
+            (Phase::Drained, _) => "drained",
+            (_, Goal::Drain) => "draining",
+            (_, Goal::Undrain) => "undraining",
+        };
+        // The history has whole minutes, so subtract one minute to exclude calls from before the step.
+        let elapsed = seconds(record.step_started(), check.now);
+        let window = elapsed.min(RECENT).max(elapsed.saturating_sub(60)).min(Query::MAX_WINDOW);
+        record.add_period(check.period(name, record.shift.percent, &check.last(window).await));
+        record
+    }
+}
+
+/// Returns why the zones do not follow the current step yet. An undrain does not wait for other zones that cannot follow, because they do no harm.
+fn lag(drain: &Drain, catalog: &Catalog) -> Option<String> {
+    let matters = |(zone, lag): &(&str, Lag)| match (lag, drain.record.goal) {
+        (Lag::Behind, _) => true,
+        _ if drain.record.without.contains(*zone) => false,
+        (_, Goal::Drain) => true,
+        (_, Goal::Undrain) => *lag == Lag::Offline && *zone == drain.zone,
+    };
+    let lagging = zones::lagging(catalog, drain.resource.mod_revision).filter(matters);
+    let texts: Vec<String> = lagging.map(|(zone, lag)| lag.describe(zone)).collect();
+    (!texts.is_empty()).then(|| some_of(texts.iter().map(String::as_str)))
+}
+
+impl Check<'_> {
+    /// The calls of all meshes in the last `window` seconds.
+    async fn last(&self, window: u64) -> Sample {
+        let query = Query {
+            window: window.max(1),
+            ..Query::default()
+        };
+        let mut sample = Sample::default();
+        sample.add(self.respondent.traffic(query).await);
+        sample
+    }
+
+    fn scope(&self) -> Scope {
+        Scope::of_calls(self.services.gateway_callers.iter(), self.services.callees())
+    }
+
+    fn period(&self, name: &str, percent: u8, sample: &Sample) -> Period {
+        let scope = self.scope();
+        let sum = sample.sum(|edge| scope.has_changes(edge));
+        let mut zones: Vec<(String, u64)> = sum.zones.iter().map(|(zone, tries)| (zone.clone(), tries.calls)).collect();
+        zones.sort_by_key(|(zone, calls)| (*zone != self.drain.zone, std::cmp::Reverse(*calls)));
+        Period {
+            name: name.to_owned(),
+            percent,
+            seconds: sample.seconds.values().copied().max().unwrap_or(0),
+            calls: sum.calls(),
+            failed: sum.failed(),
+            p99: sum.latency.quantile(0.99).map(f64::ceil),
+            zones: zones.into_iter().take(REPORTED_ZONES).collect(),
+        }
+    }
+
+    fn missing_numbers(&self, sample: &Sample) -> Option<String> {
+        let record = &self.drain.record;
+        let is_needed = |zone: &String| !record.without.contains(zone) && (record.goal == Goal::Drain || *zone == self.drain.zone);
+        let missing = sample.missing.iter().find(|missing| is_needed(&missing.zone))?;
+        Some(format!("there are no numbers of zone {}: {}", missing.zone, missing.reason))
+    }
+
+    /// In the last step of a drain, returns the calls that should have left the zone and still go there. Callers use a drained zone as their last
+    /// resort, so without this check a drain could end although no other zone serves them.
+    async fn remaining_calls(&self) -> Option<String> {
+        let Drain { zone, record, .. } = self.drain;
+        if record.goal != Goal::Drain || record.shift.percent < DRAINED {
+            return None;
+        }
+        let sample = self.last((record.bake.0.as_secs() / 2).clamp(LAST_CALLS.0, LAST_CALLS.1)).await;
+        let remaining = sample.edges.iter().filter_map(|(edge, counts)| {
+            let service = self.services.spanning.get(self.services.index_of(edge)?)?;
+            let is_accepted = record.without.contains(&edge.from.zone) || (record.forced && service.takers.is_empty());
+            let all: f64 = counts.zones.values().map(|tries| float(tries.calls)).sum();
+            let in_zone = counts.zones.get(zone)?.calls;
+            (!is_accepted && in_zone > 0 && float(in_zone) >= all * LEFT_BELOW).then_some((in_zone, &edge.from, &service.name))
+        });
+        let (_, from, service) = remaining.max_by_key(|(calls, ..)| *calls)?;
+        Some(format!(
+            "calls from {from} in {} to {service} still go to {zone}: the other zones fail or cannot be reached, or a MeshLoadBalancingStrategy \
+             allows none of them",
+            from.zone
+        ))
+    }
+
+    fn is_zone_online(&self) -> bool {
+        zones::is_online(self.catalog, &self.drain.zone)
+    }
+
+    fn advance(&self, mut record: Record) -> Record {
+        let passed = record.report.last().cloned().unwrap_or_default();
+        if record.goal == Goal::Drain {
+            record.shift.gateways = self.services.leaving_gateways();
+        }
+        let why = format!(
+            "the last step passed with {} calls, of which {} failed",
+            passed.calls, passed.failed
+        );
+        record.advance(&why, self.now);
+        record
+    }
+
+    /// Rolls back after a failed gate. Calls never go back to a zone that is offline, so the drain then pauses instead.
+    fn roll_back(&self, mut record: Record, why: &str) -> Option<Record> {
+        match record.phase {
+            _ if record.goal == Goal::Undrain || self.is_zone_online() => record.roll_back(why),
+            Phase::Paused => return None,
+            _ => record.pause(&format!("{why}; the calls do not go back, because the zone is offline")),
+        }
+        Some(record)
+    }
+
+    /// Stops at an obstacle. A drill does not wait for a person.
+    fn stop(&self, mut record: Record, why: &str) -> Record {
+        if record.drill.is_some() && record.goal == Goal::Drain {
+            record.problem = Some(why.to_owned());
+            return self.bring_back(record, &format!("the drill ends early, because {why}"));
+        }
+        record.pause(why);
+        record
+    }
+
+    /// Ends a drill: its calls come back in steps.
+    fn bring_back(&self, mut record: Record, why: &str) -> Record {
+        if self.is_zone_online() {
+            record.turn(Goal::Undrain, self.now);
+            record.advance(why, self.now);
+        } else {
+            record.pause(&format!("{why}; the calls do not go back, because the zone is offline"));
+        }
+        record
+    }
+}

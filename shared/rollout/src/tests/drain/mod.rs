@@ -1,0 +1,249 @@
+//! Drains of zone east, on simulated time.
+
+use serde_json::{Value, json};
+use ursa_model::Kind;
+
+use self::zones::Zones;
+use super::mesh::put;
+use crate::drain::{Goal, Phase, Record, Status, Supervisor};
+
+mod zones;
+
+/// Every step of a drill, as its phase and per cent.
+const DRILL: [(Phase, u8); 7] = [
+    (Phase::Draining, 10),
+    (Phase::Draining, 50),
+    (Phase::Draining, 100),
+    (Phase::Drained, 100),
+    (Phase::Undraining, 90),
+    (Phase::Undraining, 50),
+    (Phase::Undraining, 0),
+];
+
+fn state(record: &Record) -> (Phase, u8) {
+    (record.phase, record.shift.percent)
+}
+
+/// Starts a drain, and lets it reach a step. Without a drill, the steps of an undrain follow a finished drain.
+fn in_step(step: (Phase, u8), mut request: Value) -> Zones {
+    let mut zones = Zones::new();
+    request["bake"] = json!("15s");
+    zones.ask("east", Goal::Drain, request).unwrap();
+    if state(&zones.until(|record| state(record) == step)) != step {
+        zones.ask("east", Goal::Undrain, json!({"bake": "15s"})).unwrap();
+    }
+    assert_eq!(state(&zones.until(|record| state(record) == step)), step);
+    zones
+}
+
+#[test]
+fn the_plan_lists_what_stays_and_what_the_others_carry() {
+    let mut zones = Zones::new();
+    let plan = zones.plan("east");
+    let stays = Vec::from_iter(plan.stays.iter().map(|one| (&*one.name, one.calls_per_second, &*one.why)));
+    assert_eq!(stays, [("ledger", 300.0, "it runs nowhere else")]);
+    let takers = plan.moves[0].takers.iter();
+    let takers = Vec::from_iter(takers.map(|one| (&*one.zone, one.calls_per_second, one.calls_per_second_after)));
+    assert_eq!(takers, [("north", 100.0, 150.0), ("west", 100.0, 150.0)]);
+    assert_eq!((plan.obstacles.len(), plan.warnings.len()), (0, 0));
+
+    zones.put_in("west", Kind::MeshService, "ledger", json!({"state": "Available"}));
+    let local_only = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"localityAwareness": {"localZone": {}}}}]});
+    zones.apply(vec![put(Kind::MeshLoadBalancingStrategy, "near", local_only)]);
+    let plan = zones.plan("east");
+    assert!(plan.stays[0].why.contains("ursa.io/multi-zone"), "{plan:?}");
+    assert!(
+        plan.warnings[0].starts_with("MeshLoadBalancingStrategy near: calls move only"),
+        "{plan:?}"
+    );
+}
+
+#[test]
+fn a_drill_takes_every_step_and_reports_each() {
+    let mut zones = Zones::new();
+    zones.ask("east", Goal::Drain, json!({"for": "10m"})).unwrap();
+    for step in DRILL {
+        assert_eq!(state(&zones.record()), step);
+        zones.until(|record| state(record) != step);
+    }
+    let record = zones.record();
+    assert_eq!(state(&record), (Phase::Undrained, 0));
+    assert!(record.message.contains("the drill has passed"), "{}", record.message);
+    let in_east = record
+        .report
+        .iter()
+        .map(|period| period.zones.get("east").map_or(0, |calls| calls / period.seconds));
+    assert_eq!(Vec::from_iter(in_east), [100, 90, 50, 0, 0, 10, 50, 100]);
+    assert_eq!((&*record.report[4].name, record.report[4].seconds), ("drained", 540));
+}
+
+#[test]
+fn calls_that_get_worse_in_any_step_go_back() {
+    for step in DRILL {
+        let mut zones = in_step(step, json!({"for": "1m"}));
+        let (failing, back) = if step.0 == Phase::Undraining { ("east", 100) } else { ("west", 0) };
+        zones.failing.insert(failing);
+        let record = zones.finish();
+        assert_eq!(state(&record), (Phase::RolledBack, back), "{step:?}: {}", record.message);
+        assert!(record.message.contains("to web failed"), "{}", record.message);
+    }
+}
+
+#[test]
+fn only_latency_beyond_the_allowance_rolls_back() {
+    for (request, end) in [
+        (json!({}), Phase::RolledBack),
+        (json!({"extraLatency": "1s"}), Phase::Drained),
+        (json!({"ignore": ["slow"]}), Phase::Drained),
+    ] {
+        let mut zones = Zones::new();
+        zones.far_latency = 500.0;
+        zones.ask("east", Goal::Drain, request.clone()).unwrap();
+        assert_eq!(zones.finish().phase, end, "{request}");
+    }
+}
+
+#[test]
+fn a_zone_that_begins_to_fail_is_still_drained() {
+    let mut zones = in_step(DRILL[0], json!({}));
+    zones.failing.insert("east");
+    assert_eq!(state(&zones.finish()), (Phase::Drained, 100));
+}
+
+#[test]
+fn a_drain_whose_calls_do_not_leave_pauses_and_a_drill_fails() {
+    let mut zones = in_step(DRILL[0], json!({}));
+    zones.is_stuck = true;
+    let record = zones.finish();
+    assert_eq!(state(&record), (Phase::Paused, 100));
+    assert!(
+        record.message.contains("from shop in east to web still go to east"),
+        "{}",
+        record.message
+    );
+    zones.ask("east", Goal::Drain, json!({"now": true})).unwrap();
+    assert_eq!(state(&zones.record()), (Phase::Drained, 100));
+
+    let mut zones = in_step(DRILL[0], json!({"for": "1m"}));
+    zones.is_stuck = true;
+    let record = zones.finish();
+    assert_eq!(state(&record), (Phase::Undrained, 0));
+    assert!(
+        record.message.contains("the drill has failed (calls from shop"),
+        "{}",
+        record.message
+    );
+}
+
+#[test]
+fn a_new_leader_in_any_step_watches_it_again_and_ends_as_told() {
+    for step in DRILL {
+        let mut zones = in_step(step, json!({"for": "10m"}));
+        zones.pass(10);
+        zones.is_leaderless = true;
+        zones.pass(200);
+        (zones.is_leaderless, zones.supervisor) = (false, Supervisor::default());
+        zones.pass(10);
+        assert_eq!(state(&zones.record()), step, "the bake time begins again");
+        let record = zones.finish();
+        assert_eq!((state(&record), record.problem), ((Phase::Undrained, 0), None), "{step:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_compares_with_the_calls_before_the_drain() {
+    let mut zones = in_step(DRILL[1], json!({}));
+    zones.is_leaderless = true;
+    zones.failing.insert("west");
+    zones.pass(400);
+    (zones.is_leaderless, zones.supervisor) = (false, Supervisor::default());
+    assert_eq!(state(&zones.finish()), (Phase::RolledBack, 0));
+}
+
+#[test]
+fn a_lost_zone_or_network_in_any_step_pauses_or_ends_as_told() {
+    let steps = DRILL.into_iter().filter(|step| step.0 != Phase::Drained);
+    let faults = [("east", true), ("east", false), ("west", true), ("west", false)];
+    for (step, (zone, is_offline)) in steps.flat_map(|step| faults.map(|fault| (step, fault))) {
+        // The fault comes before the zone has the step, or while the step is watched.
+        for seconds in [0, 5] {
+            let (mut zones, case) = (in_step(step, json!({})), format!("{step:?}, {zone}, {is_offline}, {seconds}"));
+            let goal = zones.record().goal;
+            let end = if goal == Goal::Drain {
+                (Phase::Drained, 100)
+            } else {
+                (Phase::Undrained, 0)
+            };
+            zones.pass(seconds);
+            if is_offline { &mut zones.offline } else { &mut zones.cut_off }.insert(zone);
+            let record = zones.finish();
+            if goal == Goal::Drain || zone == "east" {
+                assert_eq!(state(&record), (Phase::Paused, step.1), "{case}");
+            }
+            if state(&record) != end {
+                assert_eq!(record.phase, Phase::Paused, "{case}");
+                assert!(record.message.contains(&format!("zone {zone}")), "{case}: {}", record.message);
+            }
+            (zones.offline, zones.cut_off) = Default::default();
+            zones.pass(2);
+            zones.ask("east", goal, json!({})).unwrap();
+            assert_eq!(state(&zones.finish()), end, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_drill_that_loses_a_zone_never_sends_calls_back_to_an_offline_one() {
+    for (step, zone) in DRILL.into_iter().flat_map(|step| [(step, "east"), (step, "west")]) {
+        let mut zones = in_step(step, json!({"for": "1m"}));
+        zones.offline.insert(zone);
+        let end = if zone == "east" {
+            (Phase::Paused, step.1)
+        } else {
+            (Phase::Undrained, 0)
+        };
+        assert_eq!(state(&zones.finish()), end, "{step:?}, {zone}");
+    }
+    let mut zones = in_step(DRILL[1], json!({}));
+    (zones.offline, zones.failing) = (["east"].into(), ["west"].into());
+    zones.pass(200);
+    assert_eq!(state(&zones.record()), (Phase::Paused, 50));
+    assert!(zones.ask("east", Goal::Undrain, json!({})).unwrap_err().contains("offline"));
+}
+
+#[test]
+fn zones_that_cannot_follow_are_named_and_need_force() {
+    let mut zones = Zones::new();
+    (zones.older, zones.offline) = (["west"].into(), ["north"].into());
+    zones.pass(1);
+    let why = zones.ask("east", Goal::Drain, json!({})).unwrap_err();
+    for part in ["zone north is offline", "callers in zone west do not follow", "--force"] {
+        assert!(why.contains(part), "{why}");
+    }
+    zones.ask("east", Goal::Drain, json!({"force": true})).unwrap();
+    assert_eq!(zones.finish().phase, Phase::Drained);
+    zones.pass(1);
+    assert_eq!(Status::of("east", &zones.catalog()).not_following.len(), 2);
+}
+
+#[test]
+fn drains_that_together_would_empty_a_service_need_force() {
+    let mut zones = Zones::new();
+    for zone in ["north", "west"] {
+        zones.ask(zone, Goal::Drain, json!({})).unwrap();
+    }
+    let why = zones.ask("east", Goal::Drain, json!({})).unwrap_err();
+    assert!(why.contains("web (north is drained too, west is drained too)"), "{why}");
+    zones.is_stuck = true;
+    zones.ask("east", Goal::Drain, json!({"force": true})).unwrap();
+    assert_eq!(zones.finish().phase, Phase::Drained);
+}
+
+#[test]
+fn a_step_of_the_leader_and_a_request_of_a_person_never_both_apply() {
+    let mut zones = in_step(DRILL[0], json!({}));
+    let late = zones.record().put("east", &zones.catalog().durable).unwrap();
+    zones.ask("east", Goal::Undrain, json!({"now": true})).unwrap();
+    assert!(!zones.apply(vec![late]));
+    assert_eq!(state(&zones.record()), (Phase::Undrained, 0));
+}

@@ -1,0 +1,262 @@
+//! Three zones on simulated time. In each, `shop` calls `web`, which runs in all zones, and `ledger`, which runs only in east.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::FutureExt;
+use serde_json::{Value, json};
+use ursa_model::{
+    Kind, Labels, Resource, Timestamp,
+    labels::{self, Site},
+};
+use ursa_state::{
+    Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State,
+    observed::Observation,
+    question::{self, Answer, Question, Respondent},
+};
+use ursa_traffic::{Callee, Caller, Counts, Edge, Query, Window, counts::Tries, ledger::Flow, picture::Missing};
+
+use crate::{
+    drain::{Drain, Goal, Plan, Record, Refusal, Request, Supervisor},
+    tests::mesh::{ZONES, key, put},
+};
+
+/// Calls per second of each edge.
+const RATE: u64 = 100;
+
+pub(super) struct Zones {
+    state: State,
+    observed: Observed,
+    seconds: Vec<Vec<(Edge, Counts)>>,
+    pub(super) supervisor: Supervisor,
+    /// The global control plane has no leader.
+    pub(super) is_leaderless: bool,
+    /// Zones whose control plane has ended.
+    pub(super) offline: BTreeSet<&'static str>,
+    /// Zones that get nothing and answer nothing, although they still count as connected.
+    pub(super) cut_off: BTreeSet<&'static str>,
+    /// Zones that do not know drains.
+    pub(super) older: BTreeSet<&'static str>,
+    /// Zones whose instances fail every call.
+    pub(super) failing: BTreeSet<&'static str>,
+    /// The callers in east find no other zone.
+    pub(super) is_stuck: bool,
+    /// Milliseconds that a call to another zone takes.
+    pub(super) far_latency: f64,
+    /// The revision and the per cent of east's drain that each zone has stored.
+    stored: BTreeMap<&'static str, (u64, u8)>,
+}
+
+impl Zones {
+    /// With six minutes of calls.
+    pub(super) fn new() -> Self {
+        let mut zones = Self {
+            state: State::default(),
+            observed: Observed::default(),
+            seconds: Vec::new(),
+            supervisor: Supervisor::default(),
+            is_leaderless: false,
+            offline: [].into(),
+            cut_off: [].into(),
+            older: [].into(),
+            failing: [].into(),
+            is_stuck: false,
+            far_latency: 80.0,
+            stored: [].into(),
+        };
+        let web = json!({"selector": {"meshService": {"matchLabels": {labels::DISPLAY_NAME: "web"}}}, "ports": [{"port": 80}]});
+        zones.apply(vec![
+            put(Kind::Mesh, "default", json!({})),
+            put(Kind::MeshMultiZoneService, "web", web),
+        ]);
+        for zone in ZONES {
+            zones.apply(vec![put(Kind::Zone, zone, json!({}))]);
+            zones.put_in(
+                zone,
+                Kind::MeshZoneAddress,
+                "ingress",
+                json!({"address": "192.0.2.1", "port": 10001}),
+            );
+            zones.put_in(zone, Kind::MeshService, "web", json!({"state": "Available"}));
+        }
+        zones.put_in("east", Kind::MeshService, "ledger", json!({"state": "Available"}));
+        zones.pass(360);
+        zones
+    }
+
+    pub(super) fn put_in(&mut self, zone: &str, kind: Kind, name: &str, spec: Value) {
+        let Op::Put(put) = put(kind, &format!("{name}-{zone}"), spec) else {
+            unreachable!()
+        };
+        let labels = labels::computed(Site::Zone(zone), kind, "default", name, Labels::new(), None);
+        assert!(self.apply(vec![Op::Put(Put { labels, ..put })]));
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp((1_800_000_000 + self.seconds.len() as u64) * 1000)
+    }
+
+    pub(super) fn catalog(&self) -> Catalog {
+        Catalog {
+            role: Role::Global,
+            durable: self.state.view().clone(),
+            observed: self.observed.view(),
+        }
+    }
+
+    /// Whether the changeset is committed.
+    pub(super) fn apply(&mut self, ops: Vec<Op>) -> bool {
+        let index = self.state.applied_index() + 1;
+        let set = Changeset::atomic(RequestId(index.into()), self.now(), ops);
+        self.state.apply(index, &Command::Change(set)).rejected.is_none()
+    }
+
+    pub(super) fn plan(&self, zone: &str) -> Plan {
+        Plan::of(zone, &self.catalog(), Some(self)).now_or_never().unwrap()
+    }
+
+    /// Sends a request, as the API takes it. `Err` is the text of a conflict.
+    pub(super) fn ask(&mut self, zone: &str, goal: Goal, request: Value) -> Result<(), String> {
+        let (request, catalog): (Request, _) = (serde_json::from_value(request).unwrap(), self.catalog());
+        request.validate(goal).unwrap();
+        let next = match goal {
+            Goal::Drain => request.drain(zone, &self.plan(zone), &catalog, self.now()),
+            Goal::Undrain => request.undrain(zone, &catalog, self.now()),
+        };
+        match next {
+            Ok(next) => assert!(next.is_none_or(|next| self.apply(vec![next.put(zone, &catalog.durable).unwrap()]))),
+            Err(Refusal::Conflict(why)) => return Err(why),
+            Err(invalid) => panic!("{invalid:?}"),
+        }
+        Ok(())
+    }
+
+    /// The drain of east.
+    pub(super) fn record(&self) -> Record {
+        Drain::get(self.state.view(), "east").map(|drain| drain.record).unwrap_or_default()
+    }
+
+    fn sync(&mut self) {
+        let (view, percent) = (self.state.view(), self.record().shift.percent);
+        for zone in ZONES {
+            let is_older = self.older.contains(zone);
+            if !self.offline.contains(zone) && !self.cut_off.contains(zone) {
+                self.stored.insert(zone, (view.revision(), if is_older { 0 } else { percent }));
+            }
+            let ended = self.offline.contains(zone).then_some("2027-01-01T00:00:00Z");
+            let spec = json!({
+                "subscriptions": [{"connectTime": "2027-01-01T00:00:00Z", "disconnectTime": ended}],
+                "ursaProgress": {"history": view.history_id().to_string(), "stored": self.stored[zone].0.to_string()},
+                "ursaZoneDrains": !is_older,
+            });
+            let insight = Observation::Put {
+                key: key(Kind::ZoneInsight, zone),
+                labels: Labels::new(),
+                spec: spec.into(),
+                status: None,
+                owner: None,
+            };
+            self.observed.apply(self.now(), [insight]);
+        }
+    }
+
+    /// One second of calls from a zone to a service. `shares` has the calls by the zone that serves them.
+    fn calls(&self, from: &str, to: Callee, shares: &[(&str, u64)]) -> (Edge, Counts) {
+        let mut counts = Counts::default();
+        for &(zone, calls) in shares.iter().filter(|(_, calls)| *calls > 0) {
+            let failed = if self.failing.contains(zone) { calls } else { 0 };
+            (counts.requests, counts.classified) = (counts.requests + calls, counts.classified + calls);
+            counts.status_5xx += failed;
+            counts.latency.count(if zone == from { 2.0 } else { self.far_latency }, calls);
+            if to.zone.is_empty() {
+                counts.add_tries(zone, Tries { calls, failed });
+            }
+        }
+        let from = Caller {
+            zone: from.to_owned(),
+            workload: "shop".to_owned(),
+            ..Caller::default()
+        };
+        let mesh = "default".to_owned();
+        (Edge { mesh, from, to }, counts)
+    }
+
+    /// Lets time pass, with a check of the leader each second.
+    pub(super) fn pass(&mut self, seconds: u64) {
+        let callee = |kind: Kind, zone: &str, name: &str| Callee {
+            kind: kind.name().to_owned(),
+            zone: zone.to_owned(),
+            name: name.to_owned(),
+            ..Callee::default()
+        };
+        for _ in 0..seconds {
+            self.sync();
+            let second = ZONES.into_iter().flat_map(|zone| {
+                let moves = zone == "east" && !self.is_stuck;
+                let moved = if moves { u64::from(self.stored[zone].1) } else { 0 };
+                let shares = [(zone, RATE - moved), ("west", moved / 2), ("north", moved / 2)];
+                [
+                    self.calls(zone, callee(Kind::MeshMultiZoneService, "", "web"), &shares),
+                    self.calls(zone, callee(Kind::MeshService, "east", "ledger"), &[("east", RATE)]),
+                ]
+            });
+            self.seconds.push(second.collect());
+            let catalog = self.catalog();
+            let drain = Drain::get(&catalog.durable, "east").filter(|drain| drain.record.is_active() && !self.is_leaderless);
+            let Some(drain) = drain else { continue };
+            let mut supervisor = std::mem::take(&mut self.supervisor);
+            let next = supervisor.look(&drain, &catalog, self, self.now()).now_or_never().unwrap();
+            self.supervisor = supervisor;
+            assert!(next.is_none_or(|next| self.apply(vec![next.put("east", &catalog.durable).unwrap()])));
+        }
+    }
+
+    /// Lets time pass until the drain of east is as wanted, or has ended or paused.
+    pub(super) fn until(&mut self, is_wanted: impl Fn(&Record) -> bool) -> Record {
+        for _ in 0..3600 {
+            let record = self.record();
+            if is_wanted(&record) || !record.is_running() {
+                return record;
+            }
+            self.pass(1);
+        }
+        panic!("it is still running: {:?}", self.record());
+    }
+
+    pub(super) fn finish(&mut self) -> Record {
+        self.until(|_| false)
+    }
+}
+
+impl Respondent for Zones {
+    fn ask(&self, _: &Resource, _: Question) -> Answer {
+        unreachable!("drains ask no proxy")
+    }
+
+    fn traffic(&self, query: Query) -> question::Traffic {
+        let end = self.seconds.len().saturating_sub(usize::try_from(query.ago.unwrap_or(0)).unwrap());
+        let seconds = &self.seconds[end.saturating_sub(usize::try_from(query.window).unwrap())..end];
+        let of_zone = |name: &str| {
+            let zone = name.to_owned();
+            if self.offline.contains(name) || self.cut_off.contains(name) {
+                let reason = "it does not answer".to_owned();
+                return Err(Missing { zone, reason });
+            }
+            let edges = self.seconds[0].iter().enumerate().filter(|(_, (edge, _))| edge.from.zone == name);
+            let flows = edges.map(|(at, (edge, _))| {
+                let mut flow = Flow {
+                    edge: edge.clone(),
+                    ..Flow::default()
+                };
+                seconds.iter().for_each(|second| flow.counts.add(&second[at].1));
+                flow
+            });
+            Ok(Window {
+                zone,
+                seconds: seconds.len() as u64,
+                flows: flows.collect(),
+                ..Window::default()
+            })
+        };
+        Box::pin(std::future::ready(ZONES.map(of_zone).into()))
+    }
+}

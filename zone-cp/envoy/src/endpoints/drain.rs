@@ -1,0 +1,205 @@
+//! Moves calls away from drained zones, by changing the priorities and weights of one caller's endpoints.
+//!
+//! A moved call goes where it would go if the drained zone had no endpoints, so a caller's locality and fail-over rules still apply.
+//!
+//! Invariants: no endpoint is removed, so a service that no other zone can serve stays reachable. The first priority keeps its number, because Envoy's
+//! workers get the priorities of an update one by one, and must find a host in between.
+//!
+//! Source: Envoy, <https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/priority>.
+
+use std::collections::BTreeSet;
+
+use ursa_model::drain::DRAINED;
+
+use super::remote::greatest_common_divisor;
+use crate::plan::{Endpoints, Socket, endpoint::Group};
+
+/// Upper limit for the sum of the weights in one priority. A hash ring grows with the ratio of this sum to the smallest weight.
+const MAX_TOTAL_WEIGHT: u128 = 100_000;
+
+/// The ingresses, each with its zone, that do not respond or lead to no ready instance. Calls are never moved to them.
+pub(crate) type Unusable = BTreeSet<(String, Socket)>;
+
+/// Returns the endpoints with each zone's `percent` of calls moved to other zones, or `None` if nothing changes.
+pub(crate) fn shift(endpoints: &Endpoints, unusable: &Unusable, percent: impl Fn(&str) -> u8) -> Option<Endpoints> {
+    // The per cent that a group gives away, or `None` if it can take no calls.
+    let moved = |group: &Group| {
+        let mut sockets = group.endpoints.iter().map(|host| (group.zone.clone(), host.socket.clone()));
+        sockets.any(|socket| !unusable.contains(&socket)).then(|| percent(&group.zone))
+    };
+    if endpoints.groups.iter().all(|group| percent(&group.zone) == 0) {
+        return None;
+    }
+    let mut groups: Vec<(Option<u8>, Group)> = endpoints.groups.iter().map(|group| (moved(group), group.clone())).collect();
+    if !groups.iter().any(|(moved, _)| moved.is_some_and(|moved| moved < DRAINED)) {
+        return None;
+    }
+    let first = groups.iter().map(|(_, group)| group.priority).min()?;
+    if groups.iter().any(|(moved, _)| *moved == Some(DRAINED)) {
+        make_last_resort(&mut groups, first);
+    }
+    share_first_priority(&mut groups, first);
+    let mut groups: Vec<Group> = groups.into_iter().map(|(_, group)| group).collect();
+    groups.sort_by(|a, b| (a.priority, &a.zone, &a.sub_zone).cmp(&(b.priority, &b.zone, &b.sub_zone)));
+    let shifted = Endpoints {
+        groups,
+        overprovisioning: endpoints.overprovisioning,
+    };
+    (shifted != *endpoints).then_some(shifted)
+}
+
+/// Puts fully drained zones after all other usable groups. Only unusable groups come later.
+fn make_last_resort(groups: &mut [(Option<u8>, Group)], first: u32) {
+    let rank = |moved: Option<u8>, group: &Group| (moved.is_none(), moved == Some(DRAINED), group.priority);
+    let ranks: BTreeSet<_> = groups.iter().map(|(moved, group)| rank(*moved, group)).collect();
+    for (moved, group) in groups {
+        let earlier = ranks.range(..rank(*moved, group)).count();
+        group.priority = first.saturating_add(u32::try_from(earlier).unwrap_or(u32::MAX));
+    }
+}
+
+/// Gives a part of the calls of partly drained zones in the first priority to the best groups that are not drained. These join the first priority.
+fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32) {
+    let takers = groups.iter().filter(|(moved, _)| *moved == Some(0));
+    let Some(best) = takers.map(|(_, group)| group.priority).min() else {
+        return;
+    };
+    let is_taker = |moved: Option<u8>, group: &Group| moved == Some(0) && group.priority == best;
+    let (mut given, mut of_takers) = (0, 0);
+    for (moved, group) in groups.iter_mut() {
+        let weight: u128 = weights(group).map(|weight| u128::from(*weight)).sum();
+        if is_taker(*moved, group) {
+            of_takers += weight;
+        } else if group.priority == first {
+            given += weight * u128::from(moved.unwrap_or(0));
+        }
+    }
+    if given == 0 {
+        return;
+    }
+    // Every weight is multiplied by 100 times `of_takers`, so that all shares are whole numbers.
+    let whole = u128::from(DRAINED);
+    let taker_factor = given + if best == first { whole * of_takers } else { 0 };
+    let mut scaled: Vec<(u128, &mut u32)> = Vec::new();
+    for (moved, group) in groups {
+        let factor = match is_taker(*moved, group) {
+            true => taker_factor,
+            false if group.priority == first => (whole - u128::from(moved.unwrap_or(0))) * of_takers,
+            false => continue,
+        };
+        group.priority = first;
+        scaled.extend(weights(group).map(|weight| (u128::from(*weight) * factor, weight)));
+    }
+    let total: u128 = scaled.iter().map(|(exact, _)| exact).sum();
+    let limit = total.min(MAX_TOTAL_WEIGHT);
+    for (exact, weight) in &mut scaled {
+        **weight = u32::try_from(*exact * limit / total.max(1)).unwrap_or(u32::MAX).max(1);
+    }
+    let divisor = scaled.iter().map(|(_, weight)| **weight).fold(0, greatest_common_divisor);
+    scaled.into_iter().for_each(|(_, weight)| *weight /= divisor.max(1));
+}
+
+/// The weights that decide a group's share: its own if the cluster weighs localities, otherwise those of its hosts.
+fn weights(group: &mut Group) -> impl Iterator<Item = &mut u32> {
+    let hosts = if group.weight.is_some() {
+        &mut []
+    } else {
+        group.endpoints.as_mut_slice()
+    };
+    group.weight.iter_mut().chain(hosts.iter_mut().map(|host| &mut host.weight))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::endpoint::Endpoint;
+
+    fn group(zone: &str, priority: u32, hosts: u16) -> Group {
+        let host = |port| Endpoint {
+            socket: Socket {
+                ip: [192, 0, 2, 1].into(),
+                port,
+            },
+            other: None,
+            lane: None,
+            weight: 1,
+            tags: [].into(),
+        };
+        Group {
+            zone: zone.to_owned(),
+            sub_zone: String::new(),
+            priority,
+            weight: None,
+            endpoints: (1..=hosts).map(host).collect(),
+        }
+    }
+
+    /// Describes each priority after the shift, with the zones' shares of it in per cent.
+    fn after(groups: &[Group], drains: &[(&str, u8)], unusable: &[&str]) -> String {
+        let endpoints = Endpoints {
+            groups: groups.to_vec(),
+            overprovisioning: None,
+        };
+        let down = groups.iter().filter(|group| unusable.contains(&group.zone.as_str()));
+        let down = down.flat_map(|group| group.endpoints.iter().map(|host| (group.zone.clone(), host.socket.clone())));
+        let percent = |zone: &str| drains.iter().find(|(name, _)| *name == zone).map_or(0, |(_, percent)| *percent);
+        let Some(shifted) = shift(&endpoints, &down.collect(), percent) else {
+            return "unchanged".to_owned();
+        };
+        assert_eq!(shifted.len(), endpoints.len(), "no endpoint is removed");
+        assert_eq!(shifted.groups[0].priority, groups[0].priority);
+        let weight = |group: &Group| weights(&mut group.clone()).map(|weight| f64::from(*weight)).sum::<f64>();
+        let priorities = shifted.groups.chunk_by(|a, b| a.priority == b.priority).map(|groups| {
+            let total: f64 = groups.iter().map(weight).sum();
+            let share = |group: &Group| format!("{} {:.0}", group.zone, weight(group) * 100.0 / total);
+            groups.iter().map(share).collect::<Vec<_>>().join(", ")
+        });
+        priorities.collect::<Vec<_>>().join(" > ")
+    }
+
+    #[test]
+    fn callers_in_the_drained_zone_move_to_the_next_priority() {
+        let groups = [group("east", 0, 7), group("north", 1, 1), group("west", 1, 3), group("far", 2, 5)];
+        assert_eq!(after(&groups, &[], &[]), "unchanged");
+        assert_eq!(after(&groups, &[("east", 20)], &[]), "east 80, north 5, west 15 > far 100");
+        assert_eq!(after(&groups, &[("east", 100)], &[]), "north 25, west 75 > far 100 > east 100");
+    }
+
+    #[test]
+    fn callers_in_other_zones_keep_their_preferences() {
+        let without_own = [group("east", 1, 2), group("west", 1, 2)];
+        assert_eq!(after(&without_own, &[("east", 50)], &[]), "east 25, west 75");
+        assert_eq!(after(&without_own, &[("east", 100)], &[]), "west 100 > east 100");
+        let with_own = [group("north", 0, 1), group("east", 1, 2), group("west", 1, 2)];
+        assert_eq!(after(&with_own, &[("east", 50)], &[]), "unchanged");
+        assert_eq!(after(&with_own, &[("east", 100)], &[]), "north 100 > west 100 > east 100");
+    }
+
+    #[test]
+    fn calls_stay_if_no_other_zone_can_take_them() {
+        let groups = [group("east", 0, 1), group("west", 1, 1)];
+        for percent in [10, 100] {
+            assert_eq!(after(&groups[..1], &[("east", percent)], &[]), "unchanged");
+            assert_eq!(after(&groups, &[("east", percent)], &["west"]), "unchanged");
+            assert_eq!(after(&groups, &[("east", percent), ("west", 100)], &[]), "unchanged");
+        }
+        let groups = [group("east", 0, 1), group("north", 1, 1), group("west", 2, 1)];
+        assert_eq!(after(&groups, &[("east", 100)], &["north"]), "west 100 > east 100 > north 100");
+        let two = [("east", 10), ("north", 100)];
+        assert_eq!(after(&groups, &two, &[]), "east 90, west 10 > north 100");
+    }
+
+    #[test]
+    fn weighted_localities_keep_their_ratio_and_large_weights_fit() {
+        let weighted = |zone, priority, weight| Group {
+            weight: Some(weight),
+            ..group(zone, priority, 2)
+        };
+        let groups = [
+            weighted("east", 0, 900_000_000),
+            weighted("east", 0, 100_000_000),
+            weighted("west", 1, 840),
+        ];
+        assert_eq!(after(&groups, &[("east", 50)], &[]), "east 45, east 5, west 50");
+    }
+}

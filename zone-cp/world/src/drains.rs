@@ -1,0 +1,44 @@
+//! The zones that calls are moved away from, as the global control plane has stored them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use ursa_model::{
+    Kind,
+    drain::{self, DRAINED, Shift},
+};
+use ursa_state::View;
+
+/// The zones that are drained in part or fully.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Drains {
+    shifts: BTreeMap<String, Shift>,
+    /// A message for each stored drain that cannot be read. Its zone keeps its calls.
+    pub problems: Vec<String>,
+}
+
+impl Drains {
+    /// Reads the drains in `view`. Returns `self` again if they are the same, so that callers can compare by pointer.
+    pub(crate) fn next(self: &Arc<Self>, view: &View) -> Arc<Self> {
+        let mut next = Self::default();
+        for stored in view.list(Kind::Config) {
+            let Some(zone) = drain::zone_of(stored) else { continue };
+            match drain::read::<Shift>(stored) {
+                Ok(shift) if shift.percent > 0 => drop(next.shifts.insert(zone.to_owned(), shift)),
+                Ok(_) => {}
+                Err(why) => next.problems.push(format!("the drain of zone {zone} is left out: {why}")),
+            }
+        }
+        if next == **self { self.clone() } else { Arc::new(next) }
+    }
+
+    /// Per cent of a zone's calls that go to other zones instead.
+    pub fn percent(&self, zone: &str) -> u8 {
+        self.shifts.get(zone).map_or(0, |shift| shift.percent.min(DRAINED))
+    }
+
+    /// Whether the proxies of a gateway's workload report "not ready" to their load balancers.
+    pub fn has_gateway(&self, zone: &str, mesh: &str, workload: &str) -> bool {
+        let drained = self.shifts.get(zone).filter(|shift| shift.percent >= DRAINED);
+        drained.is_some_and(|shift| shift.gateways.contains(&(mesh.to_owned(), workload.to_owned())))
+    }
+}
