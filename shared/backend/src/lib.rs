@@ -5,6 +5,7 @@
 mod backend;
 pub mod bootstrap;
 pub mod defaults;
+pub mod fleet;
 pub mod keys;
 mod site;
 

@@ -162,7 +162,7 @@ pub fn issue<C: Claims>(
     let life = Duration::try_from(valid_for).ok().filter(|life| *life >= Duration::SECOND);
     let expires_at = life.and_then(|life| now.checked_add(life)).ok_or(IssueError::Validity(valid_for))?;
     let begin = now.saturating_sub(BACKDATE).unix_timestamp();
-    let jti = Uuid::new_v4().to_string();
+    let jti = claims.id().unwrap_or_else(|| Uuid::new_v4().to_string());
     let registered = Registered {
         exp: expires_at.unix_timestamp(),
         nbf: begin,

@@ -147,9 +147,11 @@ fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Optio
     None
 }
 
-/// Keys and revocations of tokens. Rolling them back along with other resources could lock everybody out, or accept a revoked token again.
+/// Keys and revocations of tokens, and enrolments. Rolling them back along with other resources could lock everybody out, or accept a revoked token again.
 fn is_credential(key: &ResourceKey) -> bool {
-    rules::token_family(key.kind(), key.mesh(), key.name()).is_some() || (key.kind() == Kind::GlobalSecret && key.name() == ADMIN_TOKEN)
+    key.kind() == Kind::Enrolment
+        || rules::token_family(key.kind(), key.mesh(), key.name()).is_some()
+        || (key.kind() == Kind::GlobalSecret && key.name() == ADMIN_TOKEN)
 }
 
 /// The put that restores a resource, if it would be valid today.

@@ -9,6 +9,7 @@ use time::OffsetDateTime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
+use ursa_backend::fleet;
 use ursa_model::{Timestamp, ZoneName};
 use ursa_runtime::{backoff::Backoff, lease::Deadline};
 use ursa_state::{Changeset, Observed, Op, OpResult, RequestId, View, events::Recorder, pieces};
@@ -89,6 +90,7 @@ impl Reconciler {
             let mut key_sets = Fetcher::new(by_https(), self.issuer_keys.clone());
             let mut id_tokens = Renewer::new(id_tokens::by_https());
             let mut signing = Signing::new(self.sign.clone()).waiting_for(self.other_zones.clone());
+            let mut places_checked = self.views.borrow().revision();
             let mut all_due = Deadline::after(GRACE_CHECK);
             loop {
                 // Read the connections before the view: a proxy stores its Dataplane before it counts as connected, so the view then has it.
@@ -141,6 +143,10 @@ impl Reconciler {
                 let mut ops = pending.ops(&world, &view, &now_connected, &mut problems);
                 ops.extend(signing.look(&world, &view, OffsetDateTime::now_utc()));
                 ops.extend(leases.expired(&view, &now_connected, &touched));
+                if checks_all || fleet::has_revoked_since(&view, places_checked) {
+                    ops.extend(fleet::upkeep(&view, Timestamp::now()));
+                }
+                places_checked = view.revision();
                 let calls = self.connections.take_calls();
                 ops.extend(called::ops(&world, &calls, day(Timestamp::now()), checks_all));
                 self.tell_new(problems, &mut known_problems);

@@ -18,7 +18,15 @@ pub trait Claims: Serialize + Sized {
     /// # Errors
     /// [`Error::WrongKind`], or [`Error::Malformed`].
     fn from_claims(claims: &Folded) -> Result<Self, Error>;
+
+    /// The token's id, if these claims determine it. Otherwise each token gets a random one.
+    fn id(&self) -> Option<String> {
+        None
+    }
 }
+
+/// Prefix of the id of a token that names a machine.
+const MACHINE_ID: &str = "machine.";
 
 /// Claims of a dataplane token. They restrict which proxies may use it; an empty field restricts nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -35,6 +43,9 @@ pub struct DataplaneClaims {
     pub proxy_type: String,
     /// Value of its label `kuma.io/workload`.
     pub workload: String,
+    /// The machine of a fleet that the token belongs to. It is a part of the token's id, so a renewed token has the same id.
+    #[serde(skip)]
+    pub machine: Option<String>,
 }
 
 /// Claims of a zone token.
@@ -70,7 +81,12 @@ impl Claims for DataplaneClaims {
             tags: claims.value("tags")?,
             proxy_type: claims.value("type")?,
             workload: claims.value("workload")?,
+            machine: claims.text("jti")?.and_then(|id| id.strip_prefix(MACHINE_ID)).map(str::to_owned),
         })
+    }
+
+    fn id(&self) -> Option<String> {
+        self.machine.as_ref().map(|machine| format!("{MACHINE_ID}{machine}"))
     }
 }
 

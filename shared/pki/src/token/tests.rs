@@ -31,6 +31,7 @@ fn frontend() -> DataplaneClaims {
         tags: BTreeMap::from([("version".into(), vec!["1".into(), "2".into()])]),
         proxy_type: "dataplane".into(),
         workload: "frontend".into(),
+        machine: None,
     }
 }
 

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use axum::{body::Body, response::IntoResponse};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{StatusCode, Uri, header};
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp, Violations,
@@ -202,10 +202,10 @@ fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
         stored.is_ok_and(|stored| stored.has_ended(Timestamp(now.0.saturating_sub(KEPT))))
     };
     let all = call.catalog.list(Kind::Enrolment);
-    // The records of a fleet's machines are deleted with their owner.
+    // The place of a fleet's machine stays as long as the machine does.
     let old = all
         .iter()
-        .filter(|resource| resource.owner.is_none())
+        .filter(|resource| resource.owner.is_none() && resource.label(ursa_backend::fleet::MACHINE).is_none())
         .filter(is_over)
         .take(MAX_REMOVED)
         .map(|resource| Op::Delete {
@@ -270,7 +270,7 @@ fn host(url: &str) -> Option<String> {
 
 /// `POST /enrolments/{id}/redeem`: exchanges the secret of an enrolment token for a credential. No other token is needed.
 pub(super) async fn redeem(call: Call, body: Body) -> Answer {
-    let entrance = entrance(&call)?;
+    entrance(&call)?;
     let mut fields = Fields::read(&call, body).await?;
     let (secret, installation) = (fields.text("secret"), fields.text("installation"));
     fields.end()?;
@@ -314,48 +314,22 @@ pub(super) async fn redeem(call: Call, body: Body) -> Answer {
             "a zone {name} is online already; to put this machine in its place, have a token made with \"replace\": true"
         )));
     }
-    let places = fleet::free_places(&call, &stored, &enrolment, &installation)?;
-    let mesh = enrolment.mesh.clone().unwrap_or_default();
-    let issued = match enrolment.purpose {
-        Purpose::Zone => {
-            let claims = ZoneClaims {
-                zone: name.clone(),
-                scope: vec!["cp".to_owned()],
-            };
-            sign(&call, Family::zone(), String::new(), claims, MACHINE_LIFE, name.clone()).await?
-        }
-        Purpose::Workload => {
-            let claims = DataplaneClaims {
-                mesh: mesh.clone(),
-                workload: name.clone(),
-                ..DataplaneClaims::default()
-            };
-            let subject = format!("{mesh}/{name}");
-            sign(&call, Family::dataplane(&mesh), mesh.clone(), claims, MACHINE_LIFE, subject).await?
-        }
+    let used = Used {
+        installation: installation.clone(),
+        at: Timestamp::now().rfc3339(),
+        from: call.caller.peer.map(|peer| peer.ip().to_string()).unwrap_or_default(),
     };
-    let scheme = if enrolment.purpose == Purpose::Zone { "grpcs" } else { "https" };
-    let hosts = enrolment.addresses.iter().filter_map(|address| host(address));
-    let addresses: Vec<String> = hosts.map(|host| format!("{scheme}://{host}:{}", entrance.port)).collect();
-    let valid_until = Timestamp(u64::try_from(issued.expires_at.unix_timestamp()).unwrap_or_default() * 1000).rfc3339();
-    let answer = json!({
-        "kind": enrolment.purpose, "name": name, "mesh": enrolment.mesh, "ca": entrance.ca_pem.as_ref(), "addresses": addresses,
-        "token": issued.token, "validUntil": valid_until,
-    });
+    if let Some(limit) = enrolment.machines {
+        return fleet::admit(&call, stored.name(), limit, &enrolment, used).await;
+    }
+    let answer = credential(&call, &enrolment, None).await?;
     if enrolment.used.is_some() {
         return Ok(json(StatusCode::OK, &answer));
     }
     let used = Enrolment {
-        used: Some(Used {
-            installation: installation.clone(),
-            at: Timestamp::now().rfc3339(),
-            from: call.caller.peer.map(|peer| peer.ip().to_string()).unwrap_or_default(),
-        }),
+        used: Some(used),
         ..enrolment
     };
-    if used.machines.is_some() {
-        return fleet::admit(&call, &stored.key, &places, used, &answer).await;
-    }
     // The version check lets only one of two concurrent machines succeed.
     let op = put(stored.key.clone(), stored.labels.clone(), &used, Expect::Version(stored.version))?;
     let write = write(stored.key.to_string(), vec![op], WriteId::of(&call, installation.as_bytes())?);
@@ -366,4 +340,37 @@ pub(super) async fn redeem(call: Call, body: Body) -> Answer {
         None => json(StatusCode::OK, &answer),
     })
     .await)
+}
+
+/// Signs the credential of an enrolled machine, and returns the answer that contains it. `machine` names a machine of a fleet.
+async fn credential(call: &Call, enrolment: &Enrolment, machine: Option<String>) -> Result<Value, Error> {
+    let (entrance, name) = (entrance(call)?, &enrolment.name);
+    let mesh = enrolment.mesh.clone().unwrap_or_default();
+    let issued = match enrolment.purpose {
+        Purpose::Zone => {
+            let claims = ZoneClaims {
+                zone: name.clone(),
+                scope: vec!["cp".to_owned()],
+            };
+            sign(call, Family::zone(), String::new(), claims, MACHINE_LIFE, name.clone()).await?
+        }
+        Purpose::Workload => {
+            let claims = DataplaneClaims {
+                mesh: mesh.clone(),
+                workload: name.clone(),
+                machine,
+                ..DataplaneClaims::default()
+            };
+            let subject = format!("{mesh}/{name}");
+            sign(call, Family::dataplane(&mesh), mesh.clone(), claims, MACHINE_LIFE, subject).await?
+        }
+    };
+    let scheme = if enrolment.purpose == Purpose::Zone { "grpcs" } else { "https" };
+    let hosts = enrolment.addresses.iter().filter_map(|address| host(address));
+    let addresses: Vec<String> = hosts.map(|host| format!("{scheme}://{host}:{}", entrance.port)).collect();
+    let valid_until = Timestamp(u64::try_from(issued.expires_at.unix_timestamp()).unwrap_or_default() * 1000).rfc3339();
+    Ok(json!({
+        "kind": enrolment.purpose, "name": name, "mesh": enrolment.mesh, "ca": entrance.ca_pem.as_ref(), "addresses": addresses,
+        "token": issued.token, "validUntil": valid_until,
+    }))
 }

@@ -20,7 +20,7 @@ use ursa_runtime::error::Chain;
 
 use super::{Answer, fields::Fields, text};
 use crate::{audit, auth::User, call::Call, error::Error};
-use ursa_backend::keys;
+use ursa_backend::{fleet, keys};
 
 const INVALID: &str = "Invalid request";
 const ISSUE: &str = "Could not issue a token";
@@ -39,6 +39,7 @@ pub(super) async fn dataplane(call: Call, body: Body) -> Answer {
         tags: fields.texts_by_key("tags"),
         proxy_type: fields.text("type"),
         workload: fields.text("workload"),
+        machine: None,
     };
     let valid_for = fields.text("validFor");
     fields.end()?;
@@ -138,32 +139,39 @@ pub(super) async fn renew(call: Call, body: Body) -> Answer {
     fields.end()?;
     let claimed = Claimed::of(shown.trim()).ok_or_else(|| Error::invalid_field(INVALID, "token", "is not a zone or proxy token"))?;
     match claimed.kind {
-        token::Kind::Zone => renewed::<ZoneClaims>(&call, shown.trim(), Family::zone(), claimed, |claims| claims.zone.clone()).await,
+        token::Kind::Zone => renewed::<ZoneClaims>(&call, shown.trim(), Family::zone(), claimed, |claims| Some(claims.zone.clone())).await,
         _ => {
             let family = Family::dataplane(&claimed.mesh);
             renewed::<DataplaneClaims>(&call, shown.trim(), family, claimed, |claims| {
-                format!("{}/{}", claims.mesh, claims.name)
+                let holds_place = |machine: &str| fleet::holds_place(&call.catalog.durable, machine);
+                let is_valid = claims.machine.as_deref().is_none_or(holds_place);
+                is_valid.then(|| format!("{}/{}", claims.mesh, claims.name))
             })
             .await
         }
     }
 }
 
+/// Issues the successor of a token. `subject` names its owner, or returns `None` if the owner may no longer have a token.
 async fn renewed<C: Claims + Send + 'static>(
     call: &Call,
     shown: &str,
     family: Family,
     claimed: Claimed,
-    subject: fn(&C) -> String,
+    subject: impl FnOnce(&C) -> Option<String>,
 ) -> Answer {
     let secrets = keys::of_family(&call.catalog, &family, &claimed.mesh);
     let known = family.read(keys::named(&secrets));
     let valid = token::validate::<C>(shown, &known.keys, &known.revoked, OffsetDateTime::now_utc());
-    let valid = valid.map_err(|reason| {
+    let valid = valid.and_then(|valid| match subject(&valid.claims) {
+        Some(subject) => Ok((valid, subject)),
+        None => Err(token::Error::Revoked { jti: valid.jti }),
+    });
+    let (valid, subject) = valid.map_err(|reason| {
         audit::token_refused(call.caller.peer, &call.method, call.uri.path(), &reason);
         Error::unauthenticated()
     })?;
-    let subject = format!("{}, in the place of {}", subject(&valid.claims), valid.jti);
+    let subject = format!("{subject}, in the place of {}", valid.jti);
     issue(call, family, claimed.mesh, valid.claims, claimed.life, subject).await
 }
 

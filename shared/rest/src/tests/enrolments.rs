@@ -1,6 +1,9 @@
 //! Tokens that let one machine in, or a fleet of machines.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use ursa_backend::fleet::MACHINE;
 use ursa_state::observed::Observation;
 
 use super::*;
@@ -142,6 +145,135 @@ async fn a_fleet_joins_at_once_up_to_its_limit() {
     let record = json!({"id": format!("{id}-1"), "secret": token["secret"]});
     redeem(&server, &record, admitted[0].0).await.is(403);
     server.delete(&format!("/enrolments/{id}")).await.is(200);
-    assert_eq!(listed().await, 0);
     redeem(&server, &token, admitted[0].0).await.is(403);
+    assert_eq!(listed().await, 20, "machines that have joined stay");
+    renew(&server, &admitted[1].1.json()).await.is(200);
+}
+
+/// A zone with a token for this many machines.
+async fn fleet(machines: u32) -> (Server, Value) {
+    let server = Server::zone().await;
+    let token = token(
+        &server,
+        json!({"name": "web", "machines": machines, "addresses": ["https://10.0.0.1:5682"]}),
+    )
+    .await;
+    (server, token)
+}
+
+async fn renew(server: &Server, credential: &Value) -> Got {
+    server.post("/tokens/renew", json!({"token": credential["token"]})).await
+}
+
+/// The machine that a credential names.
+fn machine(credential: &Value) -> String {
+    let payload = URL_SAFE_NO_PAD.decode(credential["token"].as_str().unwrap().split('.').nth(1).unwrap());
+    let claims: Value = serde_json::from_slice(&payload.unwrap()).unwrap();
+    claims["jti"].as_str().unwrap().strip_prefix("machine.").unwrap().to_owned()
+}
+
+fn place(credential: &Value) -> String {
+    format!("/enrolments/{}", machine(credential).rsplit_once('.').unwrap().0)
+}
+
+/// Stores the Dataplane of a machine, as its zone does.
+fn connect(server: &Server, name: &str, credential: &Value) {
+    let spec = json!({"networking": {"address": "10.0.0.2"}});
+    server.store(Kind::Dataplane, "default", name, &[(MACHINE, &machine(credential))], spec);
+}
+
+fn apply(server: &Server, ops: Vec<Op>) {
+    let set = Changeset::atomic(RequestId(Uuid::new_v4().as_u128()), Timestamp::now(), ops);
+    assert!(server.memory.apply(&Command::Change(set)).rejected.is_none());
+}
+
+fn disconnect(server: &Server, name: &str) {
+    apply(
+        server,
+        vec![Op::delete(ResourceKey::new(Kind::Dataplane, "default", name).unwrap())],
+    );
+}
+
+/// Runs the zone's upkeep of places as it was this many minutes ago.
+fn upkeep(server: &Server, minutes_ago: u64) {
+    let then = Timestamp(Timestamp::now().0 - minutes_ago * 60_000);
+    apply(server, ursa_backend::fleet::upkeep(&server.memory.now().durable, then));
+}
+
+#[tokio::test]
+async fn a_deleted_place_revokes_its_credential_and_all_renewals() {
+    let (server, token) = fleet(2).await;
+    let (first, other) = (
+        redeem(&server, &token, "vm-1").await.json(),
+        redeem(&server, &token, "vm-2").await.json(),
+    );
+    let renewed = json!({"token": renew(&server, &first).await.is(200).text()});
+    let before = server.memory.now().durable.revision();
+    server.delete(&place(&first)).await.is(200);
+    server.post("/_rollback", json!({"to": before})).await.is(200);
+    let successor = redeem(&server, &token, "vm-3").await.is(200).json();
+    assert_eq!(place(&successor), place(&first));
+    for (credential, status) in [(first, 401), (renewed, 401), (other, 200), (successor, 200)] {
+        renew(&server, &credential).await.is(status);
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_request_gives_no_credential_without_a_place() {
+    let (server, token) = fleet(2).await;
+    let lost = redeem(&server, &token, "vm-1").await.is(200).json();
+    let repeated = redeem(&server, &token, "vm-1").await.is(200).json();
+    assert_eq!(place(&repeated), place(&lost));
+    renew(&server, &lost).await.is(401);
+    assert!(!server.admin_get("/enrolments").await.is(200).text().contains("vm-1"));
+
+    connect(&server, "web-1", &repeated);
+    let second = redeem(&server, &token, "vm-1").await.is(200).json();
+    assert_ne!(place(&second), place(&repeated));
+    connect(&server, "web-2", &second);
+    upkeep(&server, 0);
+    disconnect(&server, "web-1");
+    redeem(&server, &token, "vm-1").await.is(403);
+    renew(&server, &repeated).await.is(200);
+}
+
+#[tokio::test]
+async fn a_machine_that_has_vanished_gives_its_place_to_a_new_one() {
+    let (server, token) = fleet(4).await;
+    let mut joined = BTreeMap::new();
+    for name in ["runs", "returns", "reboots", "vanishes"] {
+        let credential = redeem(&server, &token, name).await.is(200).json();
+        connect(&server, name, &credential);
+        joined.insert(name, credential);
+    }
+    disconnect(&server, "returns");
+    disconnect(&server, "vanishes");
+    upkeep(&server, 61);
+    disconnect(&server, "reboots");
+    upkeep(&server, 50);
+    connect(&server, "returns", &joined["returns"]);
+    let new = redeem(&server, &token, "new").await.is(200).json();
+    assert_eq!(place(&new), place(&joined["vanishes"]));
+    redeem(&server, &token, "too-many").await.is(403);
+    for (name, credential) in &joined {
+        renew(&server, credential).await.is(if *name == "vanishes" { 401 } else { 200 });
+    }
+}
+
+#[tokio::test]
+async fn the_place_of_a_machine_that_stays_away_is_deleted() {
+    const DAY: u64 = 24 * 60;
+    let (server, token) = fleet(2).await;
+    let (gone, back) = (
+        redeem(&server, &token, "vm-1").await.json(),
+        redeem(&server, &token, "vm-2").await.json(),
+    );
+    upkeep(&server, 31 * DAY);
+    connect(&server, "web-2", &back);
+    upkeep(&server, 2 * DAY);
+    renew(&server, &gone).await.is(200);
+    disconnect(&server, "web-2");
+    upkeep(&server, 0);
+    server.admin_get(&place(&gone)).await.is(404);
+    renew(&server, &back).await.is(200);
 }

@@ -241,6 +241,7 @@ impl AdsServer {
             if new.given.is_some() && !auth::may_be_egress(&claims) {
                 registered.labels.remove(labels::LISTENER_ZONE_EGRESS);
             }
+            registered.name_machine(claims.machine, new.given.is_some())?;
         }
         self.connections
             .check(&proxy, &new.peer)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use time::OffsetDateTime;
 use tokio::sync::watch;
+use ursa_backend::fleet;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{dataplane::Dataplane, secret::Secret},
@@ -23,6 +24,10 @@ pub enum Denied {
     NoToken,
     #[error("dataplane token refused: {0}")]
     Token(#[from] token::Error),
+    #[error(
+        "machine {0} has no place in its fleet in this zone: the place was deleted, or the machine was away for too long; join again with an invitation"
+    )]
+    NoPlace(String),
     #[error("mesh {0:?} has no dataplane token signing key")]
     NoKey(String),
     #[error("the token is for {claim} {token:?}, the proxy is {proxy:?}")]
@@ -108,7 +113,10 @@ impl Tokens {
             let valid = before.validate(token, now);
             valid.map_err(|of_before| if is_of_another_key(&of_before) { error } else { of_before })
         })?;
-        Ok(valid.claims)
+        match valid.claims.machine {
+            Some(machine) if !fleet::holds_place(&self.views.borrow(), &machine) => Err(Denied::NoPlace(machine)),
+            _ => Ok(valid.claims),
+        }
     }
 
     /// Returns verifiers for the keys of a mesh, and for the keys that this zone used before it had a global. Both sets use the same serial numbers,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tonic::Status;
+use ursa_backend::fleet::MACHINE;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp, ZoneName,
     kind::{
@@ -60,6 +61,16 @@ impl Registered {
         if let Ok(canonical) = serde_json::to_value(&self.spec) {
             self.canonical = Arc::new(canonical);
         }
+    }
+
+    /// Labels the Dataplane with the fleet's machine that its token names, which then counts as present. `is_sent`: the proxy sent the Dataplane.
+    pub(super) fn name_machine(&mut self, machine: Option<String>, is_sent: bool) -> Result<(), Status> {
+        match machine {
+            Some(_) if !is_sent => return Err(Status::failed_precondition("a machine of a fleet must send its own Dataplane")),
+            Some(machine) => self.labels.insert(MACHINE.into(), machine),
+            None => self.labels.remove(MACHINE),
+        };
+        Ok(())
     }
 
     /// Returns warnings about outbounds to services that do not exist in this zone.

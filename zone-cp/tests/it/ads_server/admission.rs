@@ -8,6 +8,7 @@ use tonic::Code;
 use ursa_model::{Kind, ResourceKey};
 use ursa_pki::token::{self, DataplaneClaims, SigningKey};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
+use ursa_state::{Op, View};
 use ursa_test_kit::{patience, wait};
 
 use super::{ack, ingress_request, ingress_token};
@@ -244,6 +245,41 @@ async fn a_token_without_name_takes_no_other_proxys_place() {
     assert!(status.message().contains("exists"), "{status}");
     let after = zone.store.view().get(&before.key).unwrap().clone();
     assert_eq!(before, after);
+}
+
+#[tokio::test]
+async fn a_machine_of_a_fleet_is_disconnected_and_refused_when_its_place_is_deleted() {
+    const MACHINE: &str = "ursa.io/machine";
+    let zone = TestZone::start().await;
+    let place = json!({"purpose": "workload", "name": "backend", "digest": "0".repeat(64), "expires": "2036-01-01T00:00:00Z"});
+    zone.store.put(vec![put(Kind::Enrolment, "", "f-1", &[(MACHINE, "f-1.a")], place)]);
+    let token = |machine: &str| {
+        zone.token(&DataplaneClaims {
+            mesh: MESH.into(),
+            machine: Some(machine.into()),
+            ..DataplaneClaims::default()
+        })
+    };
+    let request = || first_request("default.dp-1", Some(&with_label(MACHINE, "f-2.b")));
+    let refusal = async |machine| {
+        let (_keep, mut responses) = zone.stream(Some(&token(machine)), request()).await;
+        let status = wait::within("a refusal", responses.message()).await.expect_err("let in");
+        assert!(
+            status.code() == Code::Unauthenticated && status.message().contains("has no place"),
+            "{status}"
+        );
+    };
+    refusal("f-1.earlier").await;
+    let (_keep, mut responses) = zone.stream(Some(&token("f-1.a")), request()).await;
+    responses.message().await.unwrap().unwrap();
+    let machines = |view: &View| Vec::from_iter(view.list(Kind::Dataplane).map(|d| d.labels[MACHINE].clone()));
+    assert_eq!(machines(&zone.store.view()), ["f-1.a"]);
+
+    zone.store
+        .put(vec![Op::delete(ResourceKey::new(Kind::Enrolment, "", "f-1").unwrap())]);
+    wait::within("the stream ends", async { while let Ok(Some(_)) = responses.message().await {} }).await;
+    refusal("f-1.a").await;
+    assert_eq!(machines(&zone.store.view()), [""; 0]);
 }
 
 #[tokio::test]

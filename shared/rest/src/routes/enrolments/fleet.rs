@@ -1,18 +1,21 @@
 //! Admits the machines of a fleet: many that join with one token.
 //!
-//! A token for N machines has N places. A machine takes one by creating the Enrolment `ID-PLACE`, which must not exist. So the limit holds when
-//! machines join at the same time, and they do not wait for each other.
+//! A token for N machines has N places. A machine takes one by writing the Enrolment `ID-NUMBER`, which must not have changed since it was read. So the
+//! limit holds when machines join at the same time, and they do not wait for each other. [`ursa_backend::fleet`] says how long a machine keeps its place.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use axum::response::IntoResponse;
 use http::StatusCode;
-use serde_json::Value;
-use ursa_model::{Kind, Labels, Resource, ResourceKey, kind::enrolment::Enrolment};
-use ursa_state::{Expect, Op, Put};
+use ursa_backend::fleet::{self, INSTALLATION, MACHINE, REPLACED_AFTER};
+use ursa_model::{
+    Kind, Labels, Resource, ResourceKey, Timestamp,
+    kind::enrolment::{Enrolment, Used},
+};
+use ursa_state::{Expect, View};
 use uuid::Uuid;
 
-use super::{Answer, CREATE, write};
+use super::{Answer, CREATE, MACHINE_LIFE, credential, digest, put, write};
 use crate::{
     call::{Call, json},
     error::Error,
@@ -22,75 +25,78 @@ use crate::{
 /// The number of places that a machine tries. Each may be taken by another machine at the same moment.
 const TRIES: usize = 64;
 
-/// Returns some places of a fleet's token that are free, in random order. The list is empty if the machine has a place already, or the token is for one machine.
-///
-/// # Errors
-/// All places are taken.
-pub(super) fn free_places(call: &Call, stored: &Resource, enrolment: &Enrolment, installation: &str) -> Result<Vec<String>, Error> {
-    let Some(limit) = enrolment.machines else { return Ok(Vec::new()) };
-    let all = call.catalog.list(Kind::Enrolment);
-    let joined = || all.iter().filter(|record| record.owner.as_ref() == Some(&stored.key));
-    if joined().any(|record| record.label(INSTALLATION) == Some(&label(installation))) {
-        return Ok(Vec::new());
+/// Returns the places that a machine may take: its own if it has not connected yet, else free ones, else those of machines that have vanished.
+fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(String, Expect)> {
+    let prefix = format!("{id}-");
+    let places = view.list(Kind::Enrolment).filter(|place| place.name().starts_with(&prefix));
+    let taken: BTreeMap<&str, &Resource> = places.map(|place| (place.name(), place.as_ref())).collect();
+    let present = fleet::present(view);
+    let absent = || {
+        let places = taken.values().copied();
+        places.filter(|place| place.label(MACHINE).is_some_and(|machine| !present.contains(machine)))
+    };
+    let take_over = |place: &Resource| (place.name().to_owned(), Expect::Version(place.version));
+    if let Some(own) = absent().find(|place| place.label(INSTALLATION) == Some(installation)) {
+        return vec![take_over(own)];
     }
-    let taken: BTreeSet<&str> = joined().map(|record| record.name()).collect();
-    let names = (1..=limit).map(|place| format!("{}-{place}", stored.name()));
-    let mut free: Vec<String> = names.filter(|name| !taken.contains(name.as_str())).collect();
-    if free.is_empty() {
+    let names = (1..=limit).map(|number| format!("{prefix}{number}"));
+    let mut free: Vec<_> = names
+        .filter(|name| !taken.contains_key(name.as_str()))
+        .map(|name| (name, Expect::Absent))
+        .collect();
+    free.sort_by_cached_key(|_| Uuid::new_v4());
+    let now = Timestamp::now();
+    let mut vanished: Vec<&Resource> = absent()
+        .filter(|place| fleet::absent_for(place, now) >= Some(REPLACED_AFTER))
+        .collect();
+    vanished.sort_by_key(|place| std::cmp::Reverse(fleet::absent_for(place, now)));
+    free.into_iter().chain(vanished.into_iter().map(take_over)).take(TRIES).collect()
+}
+
+/// Gives a machine one of the `limit` places of the token `id`, and answers with its credential. An earlier credential of that place stops working.
+pub(super) async fn admit(call: &Call, id: &str, limit: u32, token: &Enrolment, used: Used) -> Answer {
+    // Only a digest is stored, so that nobody who reads the place can repeat the machine's request.
+    let installation: String = digest(&used.installation).chars().take(32).collect();
+    let places = candidates(&call.catalog.durable, id, limit, &installation);
+    if places.is_empty() {
         return Err(Error::not_enrolled(format!(
-            "{limit} machines have joined with this token, which is its limit; have a new one made"
+            "{limit} machines have joined with this token, which is its limit, and none has been gone for an hour; have a new one made, \
+             or free a place with `ursactl delete enrolment {id}-NUMBER`"
         )));
     }
-    free.sort_by_cached_key(|_| Uuid::new_v4());
-    free.truncate(TRIES);
-    Ok(free)
-}
-
-/// The label by which a machine finds its place again if the answer was lost.
-const INSTALLATION: &str = "ursa.io/installation";
-
-/// The value of [`INSTALLATION`]. A machine's own id may be too long for a label.
-fn label(installation: &str) -> String {
-    super::digest(installation).chars().take(32).collect()
-}
-
-/// Stores `used` at the first of `places` that is still free, and answers with the machine's credential.
-pub(super) async fn admit(call: &Call, fleet: &ResourceKey, places: &[String], used: Enrolment, answer: &Value) -> Answer {
-    let installation = used.used.as_ref().map(|used| label(&used.installation)).unwrap_or_default();
+    let life = u64::try_from(MACHINE_LIFE.as_millis()).unwrap_or(u64::MAX);
     let record = Enrolment {
         // No secret has this digest, so the record is no token.
-        digest: "0".repeat(used.digest.len()),
+        digest: "0".repeat(token.digest.len()),
+        expires: Timestamp(Timestamp::now().0.saturating_add(life)).rfc3339(),
+        used: Some(Used {
+            installation: installation.clone(),
+            ..used
+        }),
         machines: None,
-        ..used
+        ..token.clone()
     };
-    let spec = serde_json::to_value(record).map_err(|_| Error::internal(CREATE))?;
-    for place in places {
-        let put = Put {
-            key: ResourceKey::new(Kind::Enrolment, "", place).map_err(|_| Error::internal(CREATE))?,
-            labels: Labels::from([(INSTALLATION.to_owned(), installation.clone())]),
-            spec: spec.clone(),
-            status: None,
-            owner: Some(fleet.clone()),
-            expect: Expect::Absent,
-        };
-        let id = WriteId::of(call, format!("{installation} {place}").as_bytes())?;
-        let response = commit_with(
-            call,
-            write(put.key.to_string(), vec![Op::Put(put)], id),
-            |applied, _, _| match applied.rejected {
-                Some(_) => StatusCode::CONFLICT.into_response(),
-                None => json(StatusCode::OK, answer),
-            },
-        );
+    for (place, expect) in places {
+        let machine = format!("{place}.{:016x}", Uuid::new_v4().as_u64_pair().1);
+        let labels = Labels::from([
+            (INSTALLATION.to_owned(), installation.clone()),
+            (MACHINE.to_owned(), machine.clone()),
+        ]);
+        let key = ResourceKey::new(Kind::Enrolment, "", &place).map_err(|_| Error::internal(CREATE))?;
+        let ops = vec![put(key.clone(), labels, &record, expect)?];
+        let write = write(key.to_string(), ops, WriteId::of(call, machine.as_bytes())?);
+        let response = commit_with(call, write, |applied, _, _| match applied.rejected {
+            Some(_) => StatusCode::CONFLICT.into_response(),
+            None => StatusCode::OK.into_response(),
+        });
         let response = response.await;
-        if response.status() != StatusCode::CONFLICT {
-            return Ok(response);
+        match response.status() {
+            StatusCode::CONFLICT => {}
+            StatusCode::OK => return Ok(json(StatusCode::OK, &credential(call, token, Some(machine)).await?)),
+            _ => return Ok(response),
         }
     }
-    match places {
-        [] => Ok(json(StatusCode::OK, answer)),
-        _ => Err(Error::not_enrolled(
-            "the token was revoked, or other machines have just taken its free places; try again to see which",
-        )),
-    }
+    Err(Error::not_enrolled(
+        "other machines have just taken the token's free places; try again",
+    ))
 }
