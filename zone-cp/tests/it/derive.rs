@@ -348,6 +348,25 @@ fn a_service_that_lost_its_proxies_becomes_unavailable_and_goes_after_the_grace(
 }
 
 #[test]
+fn a_service_that_lost_its_last_proxy_counts_none_on_machines_and_in_a_cluster() {
+    let mut z = Zone::new();
+    let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "backend"}}}, "ports": [{"port": 8080}]});
+    let of_cluster = [("kuma.io/origin", "zone"), ("kuma.io/managed-by", ursa_model::labels::OF_CLUSTER)];
+    z.apply(vec![put(Kind::MeshService, "of-pods", spec, &of_cluster)]);
+    for (op, count) in [
+        (backend("backend-1", "127.0.2.10"), 1),
+        (Op::delete(key(Kind::Dataplane, "backend-1")), 0),
+    ] {
+        z.apply(vec![op]);
+        z.settle(Timestamp(1_000));
+        for name in ["backend", "of-pods"] {
+            let counts = &z.get(Kind::MeshService, name).unwrap()["status"]["dataplaneProxies"];
+            assert_eq!(*counts, json!({"healthy": count, "total": count}), "{name}");
+        }
+    }
+}
+
+#[test]
 fn a_workload_that_is_no_label_is_reported() {
     let mut z = Zone::new();
     z.apply(vec![dataplane(

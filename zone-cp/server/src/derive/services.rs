@@ -366,11 +366,13 @@ fn without_proxies(stored: &Parsed<MeshService>, now: Timestamp) -> Option<Op> {
             let mut labels = r.labels.clone();
             labels.retain(|key, _| !instances::is_label(key));
             labels.insert(labels::DELETION_GRACE.into(), now.0.to_string());
+            let mut status: MeshServiceStatus = r.status().unwrap_or_default();
+            (status.dataplane_proxies.healthy, status.dataplane_proxies.total) = (Some(0), Some(0));
             Some(Op::Put(Put {
                 key: r.key.clone(),
                 labels,
                 spec: serde_json::to_value(spec).ok()?,
-                status: None,
+                status: serde_json::to_value(status).ok(),
                 owner: None,
                 expect: Expect::Present,
             }))
