@@ -69,9 +69,13 @@ impl Target {
                 Ok(self)
             }
             several => {
-                let names = several
-                    .iter()
-                    .map(|one| format!("{} (zone {})", text(one, "/name"), label(one, "kuma.io/zone")));
+                let names = several.iter().map(|one| {
+                    let (name, zone) = (text(one, "/name"), label(one, "kuma.io/zone"));
+                    match label(one, crate::resource::NAMESPACE) {
+                        "" => format!("{name} (zone {zone})"),
+                        namespace => format!("{name} (zone {zone}, namespace {namespace})"),
+                    }
+                });
                 let names: Vec<String> = names.collect();
                 Err(Error::usage(format!(
                     "there are several of the name {name:?}: {}",

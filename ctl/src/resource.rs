@@ -3,6 +3,11 @@ use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, Result};
 
+/// Label with the name that a resource has in the zone that made it.
+pub(crate) const DISPLAY_NAME: &str = "kuma.io/display-name";
+/// Label with the Kubernetes namespace of a resource.
+pub(crate) const NAMESPACE: &str = "k8s.kuma.io/namespace";
+
 /// Fields that a control plane adds to a resource. It ignores them in a write.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
 /// Prefix of the labels that a control plane computes.

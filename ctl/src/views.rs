@@ -4,7 +4,7 @@ use serde_json::Value;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::Kind;
 use crate::moment::age;
-use crate::resource::{items, label, text};
+use crate::resource::{DISPLAY_NAME, NAMESPACE, items, label, text};
 use crate::table::{Cell, Table};
 use crate::terminal::Colour;
 
@@ -49,13 +49,22 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     };
     let mut head = vec!["NAME"];
     head.extend(own);
+    if let Some(zone) = head.iter().position(|column| *column == "ZONE") {
+        head.insert(zone + 1, "NAMESPACE");
+    }
     if meshes && kind.is_in_mesh() {
         head.insert(1, "MESH");
     }
     if wide {
         head.extend(["CHANGED", "LABELS", "KRI"]);
+        head.extend(has_display_name(kind).then_some("STORED-NAME"));
     }
     head
+}
+
+/// Whether a table shows the name that a resource has in its zone. A policy's could name another policy, which `delete` would then delete.
+fn has_display_name(kind: &Kind) -> bool {
+    matches!(kind.name.as_str(), "Dataplane" | "MeshService" | "Workload")
 }
 
 /// Computes a cell that comes from the health of a proxy, a zone or a service. `None` for other columns.
@@ -83,7 +92,9 @@ fn health_field(overview: &Overview, column: &str) -> Option<Cell> {
 /// Computes one cell. A type-specific column is requested only for its type.
 fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
     match (kind.name.as_str(), column) {
-        (_, "NAME") => text(resource, "/name").into(),
+        (_, "NAME") if has_display_name(kind) && !label(resource, DISPLAY_NAME).is_empty() => label(resource, DISPLAY_NAME).into(),
+        (_, "NAME" | "STORED-NAME") => text(resource, "/name").into(),
+        (_, "NAMESPACE") => label(resource, NAMESPACE).into(),
         (_, "MESH") => text(resource, "/mesh").into(),
         (_, "ZONE") => label(resource, ZONE).into(),
         (_, "AGE") => age(text(resource, "/creationTime")).into(),
@@ -170,6 +181,25 @@ mod tests {
 
     use super::*;
     use crate::terminal::Paint;
+
+    #[test]
+    fn proxies_and_services_are_named_as_in_their_cluster() {
+        let resource = json!({"name": "web-x7b2", "labels": {DISPLAY_NAME: "web", NAMESPACE: "shop", ZONE: "east"}});
+        for (name, shown, stored) in [
+            ("Dataplane", "web", Some("web-x7b2")),
+            ("MeshService", "web", Some("web-x7b2")),
+            ("MeshTimeout", "web-x7b2", None),
+        ] {
+            let kind = Kind {
+                name: name.to_owned(),
+                ..Kind::default()
+            };
+            let head = head(&kind, false, true);
+            let cell = |column| head.contains(&column).then(|| field(&kind, &resource, column));
+            let expected = [Some(shown), Some("shop"), stored].map(|text| text.map(Cell::from));
+            assert_eq!(["NAME", "NAMESPACE", "STORED-NAME"].map(cell), expected, "{name}");
+        }
+    }
 
     #[test]
     fn columns_without_content_are_left_out() {
