@@ -20,6 +20,7 @@ use ursa_runtime::{ExitStatus, version};
 mod cni;
 mod config;
 mod names;
+mod own_variables;
 mod resource;
 mod transparent;
 
@@ -59,6 +60,8 @@ const AFTER_RUN: &str = "\
 Who the proxy is, one of:
   --dataplane-file FILE    brings its own Dataplane (a VM); mesh and name are in it
   --name NAME --mesh MESH  a Dataplane that exists at the control plane
+
+In a Dataplane, {{ own.address }} is the address from which this machine reaches the control plane, and {{ own.hostname }} is its short host name.
 
 Example:
   dataplane run --cp-address https://zone-cp:5678 --ca-cert-file ca.crt --dataplane-token-file token \\

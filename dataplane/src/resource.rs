@@ -1,4 +1,4 @@
-//! Reads the Dataplane resource that a proxy brings along: a template with variables, whose values come from flags.
+//! Reads the Dataplane resource that a proxy brings along: a template with variables, whose values come from flags or from [`own_variables`].
 //!
 //! `{{ name }}` has the same meaning as in kuma-dp, which renders Mustache. A variable without a value is an error. The schema is checked by the
 //! control plane.
@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use tracing::debug;
 use ursa_runtime::document;
 
-use crate::Config;
+use crate::{Config, own_variables};
 
 /// Maximum size of a Dataplane. A typical one has a few KiB.
 const MAX_BYTES: u64 = 1024 * 1024;
@@ -42,6 +42,9 @@ pub enum Error {
         "the Dataplane's template cannot be filled in: {reason} (only {{{{ variables }}}} are known; give their values with --dataplane-var)"
     )]
     Template { reason: String },
+    /// The value of a variable about this machine cannot be found.
+    #[error("the value of {name} cannot be found; give it with --dataplane-var {name}=VALUE")]
+    OwnVariable { name: &'static str, source: std::io::Error },
     /// Neither YAML nor JSON.
     #[error("the Dataplane cannot be read: {reason}")]
     Document { reason: String },
@@ -60,7 +63,7 @@ pub(crate) fn read(config: &Config) -> Result<Option<Dataplane>, Error> {
         (None, Some(text)) => text.clone(),
         (None, None) => return Ok(None),
     };
-    let text = render(&template, &config.dataplane_vars)?;
+    let text = render(&template, &own_variables::add(&template, config)?)?;
     debug!(text, "filled in the Dataplane");
     parse(&text).map(Some)
 }
@@ -188,6 +191,24 @@ networking:
         assert_eq!(json["networking"]["address"], "127.0.2.10");
         assert_eq!(json["networking"]["inbound"][0]["port"], 8080);
         assert_eq!(json["labels"]["kuma.io/workload"], "backend");
+    }
+
+    #[test]
+    fn a_container_finds_its_own_address_and_name_unless_they_are_given() {
+        let template = "{type: Dataplane, mesh: m, name: 'web-{{ own.hostname }}', networking: {address: '{{ own.address }}'}}";
+        let read = |variables, control_planes: &[&str]| {
+            let mut config = config(template, variables);
+            config.proxy.control_plane.addresses = control_planes.iter().map(|url| (*url).to_owned()).collect();
+            read(&config).map(Option::unwrap)
+        };
+        let found = read(&[], &["no URL", "https://127.0.0.1"]).unwrap();
+        assert!(found.json.contains(r#""address":"127.0.0.1""#), "{found:?}");
+        let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap().to_lowercase();
+        assert_eq!(found.name.strip_prefix("web-"), hostname.trim().split('.').next());
+        let error = read(&[], &["no URL"]).unwrap_err().to_string();
+        assert!(error.contains("--dataplane-var own.address="), "{error}");
+        let given = read(&[("own.address", "10.0.0.7"), ("own.hostname", "1")], &["no URL"]).unwrap();
+        assert!(given.name == "web-1" && given.json.contains("10.0.0.7"), "{given:?}");
     }
 
     #[test]
