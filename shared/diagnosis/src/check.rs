@@ -169,7 +169,12 @@ pub fn connections(proxies: &[Named]) -> Vec<Finding> {
     ];
     let mut found: Vec<Finding> = states.into_iter().filter_map(finding).collect();
     if found.is_empty() && all > 0 {
-        found.push(Finding::ok(format!("All {all} proxies are connected and ready")));
+        found.push(Finding::ok(
+            match proxies.iter().filter(|proxy| proxy.health.state == State::Idle).count() {
+                0 => format!("All {all} proxies are connected and ready"),
+                idle => format!("{} of {all} proxies are connected and ready; the others are idle", all - idle),
+            },
+        ));
     }
     found
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use ursa_model::{
     Kind, Resource, ResourceKey, Timestamp,
     kind::{
-        dataplane::{Dataplane, ListenerState},
+        dataplane::{Dataplane, ListenerState, NO_SERVICE_PORT},
         dataplane_insight::DataplaneInsight,
         zone_insight::ZoneInsight,
     },
@@ -13,6 +13,11 @@ use ursa_model::{
 use ursa_state::Catalog;
 
 use crate::{Evidence, listed};
+
+/// Label in which a zone records that a proxy is `starting`, or `draining` with an optional suffix.
+const PHASE: &str = "ursa.io/phase";
+/// A proxy that is still starting, or is still there after its drain, counts as offline after this many milliseconds.
+const PHASE_GRACE: u64 = 120_000;
 
 /// How well a proxy, a zone or a service works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +29,7 @@ pub enum State {
     /// It is there, and calls to it fail.
     Failing,
     Offline,
-    /// A service has no proxy or no calls, and nothing shows a fault.
+    /// It takes no calls, and nothing shows a fault: a service without proxies or calls, or a proxy that starts or stops.
     Idle,
     /// This control plane does not know.
     #[default]
@@ -59,6 +64,11 @@ pub struct Health {
 }
 
 impl Health {
+    /// Whether a proxy with this health is known to take no calls.
+    pub(crate) fn takes_no_calls(&self) -> bool {
+        matches!(self.state, State::Offline | State::Idle)
+    }
+
     pub fn new(state: State, reason: impl Into<String>) -> Self {
         Self {
             state,
@@ -125,11 +135,14 @@ pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, 
         .listeners
         .iter()
         .filter(|listener| listener.state != ListenerState::Ready);
-    let mut reasons: Vec<String> = inbounds.map(|inbound| format!("inbound {} is not ready", inbound.port)).collect();
+    // A Pod that no Service selects, such as a Job's, has a placeholder inbound that says whether the Pod is ready.
+    let (placeholders, inbounds): (Vec<_>, Vec<_>) = inbounds.map(|inbound| inbound.port).partition(|port| *port == NO_SERVICE_PORT);
+    let mut reasons: Vec<String> = inbounds.iter().map(|port| format!("inbound {port} is not ready")).collect();
     reasons.extend(listeners.map(|listener| format!("listener {} is not ready", listener.port)));
-    let is_closed = !reasons.is_empty() && reasons.len() == networking.inbound.len() + networking.listeners.len();
+    let is_closed = !reasons.is_empty() && reasons.len() + placeholders.len() == networking.inbound.len() + networking.listeners.len();
     reasons.extend(expired_at(insight, now).map(|_| "its certificate has expired".to_owned()));
     let state = match reasons.is_empty() {
+        true if !placeholders.is_empty() => return Health::new(State::Idle, "its Pod is not ready, and no service sends calls to it"),
         true => State::Online,
         false if is_closed => State::Offline,
         false => State::Degraded,
@@ -139,9 +152,17 @@ pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, 
 
 /// Judges a stored Dataplane. `here` is the zone of this control plane.
 pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now: Timestamp) -> Health {
-    match dataplane.zone().filter(|zone| is_zone_offline(catalog, here, zone)) {
-        Some(zone) => Health::in_disconnected_zone(zone),
-        None => of_connection(&dataplane.spec().unwrap_or_default(), insight_of(catalog, dataplane).as_ref(), now),
+    if let Some(zone) = dataplane.zone().filter(|zone| is_zone_offline(catalog, here, zone)) {
+        return Health::in_disconnected_zone(zone);
+    }
+    let insight = insight_of(catalog, dataplane);
+    let health = of_connection(&dataplane.spec().unwrap_or_default(), insight.as_ref(), now);
+    let is_recent = now.0 < dataplane.modified.0.saturating_add(PHASE_GRACE);
+    let is_connected = insight.is_some_and(|insight| insight.is_online());
+    match dataplane.label(PHASE).and_then(|phase| phase.split('.').next()) {
+        Some("starting") if is_recent && health.state == State::Offline => Health::new(State::Idle, "it is starting"),
+        Some("draining") if is_recent || is_connected => Health::new(State::Idle, "it is shutting down"),
+        _ => health,
     }
 }
 
@@ -175,7 +196,7 @@ pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String>
         .filter(of_zone)
         .filter(|proxy| proxy.label(labels::LISTENER_ZONE_INGRESS).is_some());
     let ingresses: Vec<_> = ingresses.collect();
-    let is_offline = |ingress: &&std::sync::Arc<Resource>| of_proxy(catalog, here.as_deref(), ingress, *now).state == State::Offline;
+    let is_offline = |ingress: &&std::sync::Arc<Resource>| of_proxy(catalog, here.as_deref(), ingress, *now).takes_no_calls();
     let is_lost = || evidence.lost.iter().any(|lost| lost.zone == zone && lost.is_ingress());
     let callers: Vec<&str> = evidence.cannot_reach(zone).collect();
     if !ingresses.is_empty() && ingresses.iter().all(is_offline) {

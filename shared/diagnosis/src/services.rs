@@ -76,7 +76,7 @@ fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evid
         service.health = Health::in_disconnected_zone(zone);
         return;
     }
-    let is_ready = |proxy: &&&Resource| health::of_proxy(catalog, here.as_deref(), proxy, *now).state != State::Offline;
+    let is_ready = |proxy: &&&Resource| !health::of_proxy(catalog, here.as_deref(), proxy, *now).takes_no_calls();
     let (ready, total) = (behind.iter().filter(is_ready).count(), behind.len());
     let selected = spec.selector.dataplane_labels.as_ref();
     let workload = selected.and_then(|selected| selected.match_labels.get(labels::WORKLOAD));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use ursa_model::{Kind, Labels, labels::LISTENER_ZONE_INGRESS};
+use ursa_model::{Kind, Labels, Timestamp, kind::dataplane::NO_SERVICE_PORT, labels::LISTENER_ZONE_INGRESS};
 use ursa_rollout::start;
 use ursa_state::Op;
 use ursa_traffic::cause::Revision;
@@ -88,6 +88,42 @@ fn a_zone_that_has_lost_its_ingress_fails_also_after_the_dataplane_is_gone() {
     );
     mesh.offline("gate-1");
     assert!(failures(&evidence(&mesh))[0].ends_with("the ingress of zone west is offline"));
+}
+
+#[test]
+fn the_pod_of_a_job_that_has_ended_is_no_failure() {
+    let mesh = mesh();
+    let networking = json!({"address": "10.1.0.4", "inbound": [{"port": NO_SERVICE_PORT, "state": "NotReady"}]});
+    mesh.proxy("job-1", labels("east", &[]), networking);
+    let checks = check::of(&evidence(&mesh));
+    let of_proxies = checks.checks.iter().find(|check| check.check == "connections").unwrap();
+    assert_eq!(
+        of_proxies.finding.message,
+        "3 of 4 proxies are connected and ready; the others are idle"
+    );
+    assert_eq!(checks.verdict, Verdict::Ok);
+    mesh.offline("job-1");
+    assert_eq!(failures(&evidence(&mesh)), ["1 of 4 proxies are offline: job-1 in east"]);
+}
+
+#[test]
+fn an_ingress_that_is_replaced_is_no_failure_unless_it_takes_too_long_or_was_the_last() {
+    for phase in ["starting", "draining", "draining.1f2e"] {
+        let mesh = mesh();
+        let ingress = |name, phase: &[(&str, &str)], state| {
+            let labels = labels("west", &[&[(LISTENER_ZONE_INGRESS, "enabled")], phase].concat());
+            let listener = json!({"type": "ZoneIngress", "address": "192.0.2.9", "port": 10001, "state": state});
+            mesh.proxy(name, labels, json!({"address": "192.0.2.9", "listeners": [listener]}));
+        };
+        ingress("gate-1", &[("ursa.io/phase", phase)], "NotReady");
+        assert!(failures(&evidence(&mesh))[0].ends_with("the ingress of zone west is offline"));
+        ingress("gate-2", &[], "Ready");
+        assert_eq!(failures(&evidence(&mesh)), [""; 0], "{phase}");
+        mesh.offline("gate-1");
+        assert_eq!(failures(&evidence(&mesh)), [""; 0], "{phase}");
+        let later = Evidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 120_000));
+        assert_eq!(failures(&later), ["1 of 5 proxies are offline: gate-1 in west"]);
+    }
 }
 
 /// Adds the Pod `NAME` of the workload `kw` in the namespace `shop`, with its service as a headless Service gives it.
