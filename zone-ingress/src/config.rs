@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use ursa_model::ZoneName;
 use ursa_proxy::{ProxyArgs, ProxyConfig};
 use ursa_runtime::config::{Error, Problems};
 
@@ -34,6 +35,8 @@ pub struct Config {
     pub advertised_address: Option<String>,
     /// Port at which other zones reach the ingress. Unset: `port`.
     pub advertised_port: Option<u16>,
+    /// Name of the zone that relays calls to this one, which then needs no inbound port. Unset: other zones connect directly.
+    pub relay: Option<String>,
     /// Port of a zone egress in the same Envoy, through which this zone's proxies reach external services. Unset: none.
     pub egress_port: Option<u16>,
     /// The Envoy and its control plane.
@@ -51,6 +54,7 @@ impl Default for Config {
             port: PORT,
             advertised_address: None,
             advertised_port: None,
+            relay: None,
             egress_port: None,
             proxy: ProxyConfig::default(),
         }
@@ -79,6 +83,14 @@ impl Config {
         problems.check(self.egress_port != Some(self.port), || {
             "--egress-port must differ from --port".to_owned()
         });
+        if let Some(relay) = &self.relay {
+            problems.check(relay.parse::<ZoneName>().is_ok(), || {
+                format!("--relay {relay:?} is not the name of a zone; `ursactl zones` lists them")
+            });
+            problems.check(self.advertised_address.is_none() && self.advertised_port.is_none(), || {
+                "--relay excludes --advertised-address and --advertised-port: other zones use the relay's address".to_owned()
+            });
+        }
         if let Some(host) = &self.advertised_address {
             problems.check(is_host(host), || {
                 format!("--advertised-address {host:?} is neither an IP address nor a host name")
@@ -95,7 +107,9 @@ fn is_host(text: &str) -> bool {
     match text.parse::<IpAddr>() {
         Ok(address) => !address.is_unspecified(),
         // With a last label of digits, the text is probably a mistyped IP address.
-        Err(_) => text.len() <= MAX_HOST && text.split('.').all(label) && !text.ends_with(|c: char| c.is_ascii_digit()),
+        Err(_) => {
+            text.len() <= MAX_HOST && text.split('.').all(label) && text.rsplit('.').next().is_some_and(|last| last.parse::<u64>().is_err())
+        }
     }
 }
 
@@ -117,6 +131,10 @@ pub struct RunArgs {
     /// Port at which other zones reach the ingress [default: --port]
     #[arg(long, value_name = "PORT", help_heading = "Zone ingress")]
     advertised_port: Option<u16>,
+
+    /// Hide this zone: keep tunnels open to the ingress of ZONE, which relays calls, so that no inbound port is needed
+    #[arg(long, value_name = "ZONE", help_heading = "Zone ingress")]
+    relay: Option<String>,
 
     /// Also act as the zone's egress, on this port; the token needs the tag kuma.io/listener-zoneegress=enabled
     #[arg(long, value_name = "PORT", help_heading = "Zone ingress")]
@@ -158,6 +176,7 @@ impl RunArgs {
             "port": self.port,
             "advertised_address": given(&self.advertised_address),
             "advertised_port": self.advertised_port,
+            "relay": given(&self.relay),
             "egress_port": self.egress_port,
             "proxy": self.proxy.overrides(),
         })
@@ -213,11 +232,16 @@ mod tests {
         for part in ["--egress-port must differ", "\"1.2.3.4.5\"", "--advertised-port must not be 0"] {
             assert!(error.contains(part), "{part} is missing in: {error}");
         }
+        let error = load(&["--address=::1", "--relay=Hub", "--advertised-port=443"]).unwrap_err();
+        assert!(
+            error.contains("is not the name of a zone") && error.contains("--relay excludes"),
+            "{error}"
+        );
     }
 
     #[test]
     fn hosts_are_names_or_addresses() {
-        for good in ["10.0.0.1", "fd00::1", "ingress.east.example.com", "lb"] {
+        for good in ["10.0.0.1", "fd00::1", "ingress.east.example.com", "lb", "ingress-1"] {
             assert!(is_host(good), "{good}");
         }
         for bad in ["", "0.0.0.0", "a..b", "-a", "http://x", "a:1", "10.0.0"] {

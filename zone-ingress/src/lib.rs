@@ -2,7 +2,8 @@
 //! destinations outside the mesh.
 //!
 //! It makes its Dataplane itself, and tells the zone control plane the address at which other zones reach it. The control plane withdraws that
-//! address when the proxy leaves. Running Envoy is in [`ursa_proxy`]; Envoy's configuration comes from the zone control plane.
+//! address when the proxy leaves. A hidden zone has no such address, and opens tunnels to a relay instead (`tunnels`).
+//! Running Envoy is in [`ursa_proxy`]; Envoy's configuration comes from the zone control plane.
 #![warn(unreachable_pub)]
 #![cfg_attr(
     test,
@@ -17,6 +18,7 @@ use ursa_runtime::{ExitStatus, version};
 
 mod config;
 mod resource;
+mod tunnels;
 
 pub use config::{Config, RunArgs};
 pub use resource::{ADVERTISED_ADDRESS, ADVERTISED_PORT, spec};
@@ -68,5 +70,12 @@ pub enum Error {
 pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
     let config = args.load()?;
     warn_of_unknown_kuma_variables(&Cli::command());
-    Ok(program::start(&config, config.proxy.clone(), spec(&config), args.proxy.host())?)
+    let tunnels = tunnels::companion(config.relay.is_some().then(|| (config.address, config.port).into()));
+    Ok(program::start_with(
+        &config,
+        config.proxy.clone(),
+        spec(&config),
+        args.proxy.host(),
+        Some(tunnels),
+    )?)
 }

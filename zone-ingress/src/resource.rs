@@ -4,7 +4,10 @@
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
+use ursa_model::labels::WORKLOAD;
+use ursa_model::relay::{RELAY, THROUGH_PROXY, TUNNELS};
 use ursa_proxy::ProxySpec;
+use ursa_runtime::outbound::Connector;
 
 use crate::Config;
 
@@ -13,14 +16,15 @@ use crate::Config;
 pub const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
 /// Key in the dynamic metadata: the port at which other zones reach this ingress, as decimal text.
 pub const ADVERTISED_PORT: &str = "ursa.io/advertised-port";
-/// Label that a workload's identity is made from.
-const WORKLOAD: &str = "kuma.io/workload";
 
 /// Identity and settings of this zone ingress. The config must have been checked.
 pub fn spec(config: &Config) -> ProxySpec {
     let mesh = config.meshes.first().cloned().unwrap_or_default();
     let mut spec = ProxySpec::new(mesh.clone(), &config.name);
     spec.dataplane = Some(dataplane(config, &mesh).to_string());
+    if config.relay.is_some() {
+        return spec;
+    }
     let advertised = config.advertised_address.clone().unwrap_or_else(|| config.address.to_string());
     let port = config.advertised_port.unwrap_or(config.port);
     spec.dynamic_metadata.insert(ADVERTISED_ADDRESS.to_owned(), advertised);
@@ -37,6 +41,9 @@ fn dataplane(config: &Config, mesh: &str) -> Value {
     }
     let mut labels = config.labels.clone();
     labels.insert(WORKLOAD.to_owned(), config.workload.clone());
+    let uses_proxy = config.relay.is_some() && Connector::from_environment().has_proxy();
+    labels.insert(TUNNELS.to_owned(), if uses_proxy { THROUGH_PROXY } else { "direct" }.to_owned());
+    labels.extend(config.relay.clone().map(|relay| (RELAY.to_owned(), relay)));
     json!({
         "type": "Dataplane",
         "mesh": mesh,
@@ -60,7 +67,8 @@ mod tests {
         let spec = spec(&config);
         let made: Value = serde_json::from_str(spec.dataplane.as_deref().unwrap()).unwrap();
         let wanted = json!({
-            "type": "Dataplane", "mesh": "default", "name": "zone-ingress", "labels": {"kuma.io/workload": "zone-ingress"},
+            "type": "Dataplane", "mesh": "default", "name": "zone-ingress",
+            "labels": {"kuma.io/workload": "zone-ingress", "ursa.io/tunnels": "direct"},
             "networking": {"address": "127.0.2.2", "listeners": [
                 {"type": "ZoneIngress", "address": "127.0.2.2", "port": 10001, "name": "ingress"},
                 {"type": "ZoneEgress", "address": "127.0.2.2", "port": 10002, "name": "egress"},

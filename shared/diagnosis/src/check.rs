@@ -15,6 +15,7 @@ use ursa_rollout::{
 use crate::{
     Evidence, Finding, Verdict,
     health::{self, DISABLED, Named, State},
+    hidden_zones,
     incident::{self, Incident},
     listed, service_calls,
     services::Services,
@@ -78,6 +79,7 @@ pub fn of(evidence: &Evidence) -> Report {
                 own_ingress(evidence)
             },
         ),
+        ("hidden-zones", hidden_zones::findings(evidence)),
         ("connections", connections(&proxy_healths)),
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),

@@ -12,6 +12,7 @@ pub mod connected;
 mod evidence;
 mod finding;
 pub mod health;
+mod hidden_zones;
 pub mod incident;
 pub mod inspect;
 pub mod service_calls;

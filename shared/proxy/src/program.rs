@@ -55,6 +55,9 @@ pub enum Error {
     /// The async runtime cannot start.
     #[error("cannot start the runtime")]
     Runtime(#[source] std::io::Error),
+    /// A Unix socket in the working folder cannot be created.
+    #[error("cannot listen at {}; a socket's path has at most 107 bytes, so try a shorter --work-dir", path.display())]
+    Socket { path: PathBuf, source: std::io::Error },
     /// A port is taken, or may not be used.
     #[error("cannot listen on {address} for {purpose}; choose another with {flag}")]
     Listen {
@@ -85,6 +88,8 @@ pub struct Beside {
     pub registry: SharedRegistry,
     /// The names of the mesh, from the control planes that give the bootstrap.
     pub names: NamesFeed,
+    /// The working folder, which holds the sockets that Envoy shares with this process.
+    pub work_dir: PathBuf,
     /// The working folder, if it is kept from one run to the next.
     pub kept_dir: Option<PathBuf>,
     /// The supervisor's current phase.
@@ -185,13 +190,14 @@ pub fn run(
             tasks: late.clone(),
             registry,
             names: NamesFeed::new(client.clone(), &spec.mesh, &spec.name, token.clone()),
+            work_dir: folder.path.clone(),
             kept_dir: config.work_dir.is_some().then(|| folder.path.clone()),
             phases,
             readiness: [readiness.clone(), beside],
         };
         let questions = Questions::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
         let traffic = Traffic::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
-        start_reports(&beside, (questions, traffic), &folder.path, spec.transparent_proxy.is_some());
+        start_reports(&beside, (questions, traffic), spec.transparent_proxy.is_some());
         if let Some(start) = companion {
             start(beside).await?;
         }
@@ -239,7 +245,7 @@ async fn change_token(client: &Client, spec: &ProxySpec, file: &Path) -> Result<
 }
 
 /// Starts the tasks that export metrics, report traffic and answer the control plane's questions.
-fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), folder: &Path, redirected: bool) {
+fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), redirected: bool) {
     let Beside {
         tasks,
         registry,
@@ -252,7 +258,7 @@ fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), fo
         registry: registry.clone(),
         feed: names.clone(),
         phases: phases.clone(),
-        folder: folder.to_owned(),
+        folder: beside.work_dir.clone(),
         redirected,
     });
     tasks.spawn("zone-watch", OnExit::Ignore, |cancel| {

@@ -70,6 +70,11 @@ impl Connector {
         }
     }
 
+    /// Whether `HTTPS_PROXY` is set.
+    pub fn has_proxy(&self) -> bool {
+        !self.proxy.is_empty()
+    }
+
     /// Connects to `host:port`, for TLS.
     ///
     /// # Errors

@@ -284,6 +284,17 @@ pub fn public_client_config(ca_pem: Option<&[u8]>) -> Result<ClientConfig, Error
     Ok(config.with_no_client_auth())
 }
 
+/// Returns one TLS record with a ClientHello for `server_name`. It leads a connection through proxies that route by SNI; no handshake follows.
+/// Returns `None` if `server_name` is not a DNS name.
+pub fn client_hello(server_name: &str) -> Option<Vec<u8>> {
+    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(Versions::Tls13.list());
+    let config = config.ok()?.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+    let mut connection = rustls::ClientConnection::new(Arc::new(config), server_name.to_owned().try_into().ok()?).ok()?;
+    let mut record = Vec::new();
+    connection.write_tls(&mut record).ok()?;
+    Some(record)
+}
+
 /// The certificates of a PEM file, at least one. Other text around them is ignored.
 fn given(ca_pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
     let text = crate::text::decode(ca_pem).map_err(|_| pem::BINARY.to_owned());

@@ -68,6 +68,7 @@ impl Encoder {
             names: plan.names,
             chosen: plan.chosen,
             metrics: plan.metrics.map(|metrics| metrics.settings).unwrap_or_default(),
+            tunnels: plan.tunnels.unwrap_or_default(),
             warnings,
             endpoint_source: None,
         }

@@ -25,8 +25,8 @@ use ursa_zone_world::{
     world::{Egresses, List, MeshWorld, egress_zone},
 };
 
-pub(super) use self::remote::lane_suffix;
 use self::remote::{HASH_KEY, RemoteEndpoints};
+pub(super) use self::remote::{lane_suffix, relayed_sni};
 use super::{
     Reads,
     plan::{
@@ -125,7 +125,7 @@ impl Basis {
 }
 
 /// Returns the newest version of another zone's service. The index of destinations keeps an older one if only the instances have changed.
-fn newest<'a>(mesh: &'a MeshWorld, service: &'a Arc<Parsed<MeshService>>) -> &'a Arc<Parsed<MeshService>> {
+pub(super) fn newest<'a>(mesh: &'a MeshWorld, service: &'a Arc<Parsed<MeshService>>) -> &'a Arc<Parsed<MeshService>> {
     let stored = mesh.services.get(service.resource.name());
     stored.filter(|_| !is_local(&service.resource)).unwrap_or(service)
 }
@@ -195,7 +195,7 @@ impl CachedEndpoints {
     fn of(mesh: &MeshWorld, to: &Backend<'_>, reach: Reach, basis: Basis) -> Self {
         let (mut groups, mut warnings) = (Groups::new(), Vec::new());
         let mut remote = RemoteEndpoints::default();
-        let suffix = (reach == Reach::Lanes).then(|| lane_suffix(to)).flatten();
+        let suffix = (reach == Reach::Lanes).then(|| lane_suffix(mesh, to)).flatten();
         if let Some(service) = to.destination.outside() {
             match egress_zone(mesh, service) {
                 Some(zone) => remote.add_zone(mesh, zone, &service.resource, &mut warnings),

@@ -34,6 +34,11 @@ pub fn to_egresses(service: &str) -> String {
     format!("self_zoneingress_to_{service}")
 }
 
+/// Listener of a hidden zone's ingress that forwards calls to an HTTP proxy.
+pub fn forward(port: u16) -> String {
+    format!("self_zoneingress_forward_{port}")
+}
+
 /// Listener of a zone egress.
 pub fn zone_egress(section: &str) -> String {
     format!("self_zoneegress_dp_{section}")

@@ -67,7 +67,7 @@ impl MeshTls {
     }
 
     /// The calling side.
-    fn upstream(&self, sni: String, sans: Vec<String>) -> UpstreamTls {
+    pub(super) fn upstream(&self, sni: String, sans: Vec<String>) -> UpstreamTls {
         UpstreamTls {
             sni,
             sans,

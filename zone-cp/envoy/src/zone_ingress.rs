@@ -1,5 +1,5 @@
-//! Builds the listeners of a zone ingress. It passes TLS through, and routes by SNI to a local service or to this zone's egress. It has no TLS
-//! context, so it needs no identity and cannot read the traffic.
+//! Builds the listeners of a zone ingress. It passes TLS through, and routes by SNI to a local service or to this zone's egress. It cannot
+//! read the traffic, and needs an identity only for the [`tunnels`] of hidden zones.
 //!
 //! A port is known by the SNI with its name, and also by the one with its number: a Kuma 2.14 proxy with an explicit outbound writes
 //! the section as the outbound does, and an outbound can only say a number (docs/guides/migrate-from-kuma.md).
@@ -24,7 +24,7 @@ use ursa_zone_world::{phase, services::is_local, world::is_egress};
 
 use super::{
     Builder, CONNECT_TIMEOUT, encode,
-    endpoints::{Reach, lane_suffix},
+    endpoints::{Reach, lane_suffix, relayed_sni},
     names,
     plan::{
         Cluster, Listener, Socket,
@@ -35,6 +35,8 @@ use super::{
     },
     policy,
 };
+
+mod tunnels;
 
 /// The filter state with the position of a connection's SNI on the hash ring of the instances.
 const LANE: &str = "ursa.lane";
@@ -127,10 +129,10 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
             cluster.slow_start = service_labels::slow_start(destination.service_labels());
             policy::ingress(builder.matched, &section, &sni, &mut chain, &mut cluster);
             by_number.extend(sni_of(resource, &port.port.to_string()).map(|number| (number, sni.clone())));
-            if lane_suffix(&to).is_some() {
-                let wildcard = format!("*.{sni}");
-                let lanes = build_lanes(builder, &to, &wildcard, chain.clone(), cluster.clone());
-                chains.insert(wildcard, lanes);
+            chain.server_names.extend(relayed_sni(mesh, &to, &mesh.zone, &sni));
+            if lane_suffix(mesh, &to).is_some() {
+                let lanes = build_lanes(builder, &to, chain.clone(), cluster.clone());
+                chains.insert(format!("*.{sni}"), lanes);
             }
             chains.insert(sni, chain);
             let endpoints = builder
@@ -141,7 +143,8 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
             builder.plan.clusters.insert(cluster_name, cluster);
         }
     }
-    if chains.is_empty() {
+    let of_tunnels = tunnels::build(builder, &section, &socket);
+    if chains.is_empty() && of_tunnels.is_empty() {
         return;
     }
     // A name always wins over a number: another port may have this port's number as its name.
@@ -163,18 +166,18 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
         first_bytes: None,
         pipe: None,
         public: None,
-        chains: chains.into_values().collect(),
+        chains: chains.into_values().chain(of_tunnels).collect(),
         tags: phase::shown(&builder.dataplane.resource),
     };
     builder.listen(&name, listener);
 }
 
 /// Turns copies of a port's chain and cluster into those for its lanes. They keep the port's policies, and count in its statistics.
-fn build_lanes(builder: &mut Builder<'_>, to: &Backend<'_>, wildcard: &str, mut chain: FilterChain, mut cluster: Cluster) -> FilterChain {
+fn build_lanes(builder: &mut Builder<'_>, to: &Backend<'_>, mut chain: FilterChain, mut cluster: Cluster) -> FilterChain {
     let port = to.kri().to_string();
     let name = format!("{port}_lanes");
     chain.name = Some(name.clone());
-    chain.server_names = vec![wildcard.to_owned()];
+    chain.server_names.iter_mut().for_each(|sni| sni.insert_str(0, "*."));
     let position = Extension::new("envoy.filters.network.set_filter_state", LANE, encode::crossing::ring_position);
     chain.filters.push(position);
     if let Handler::Tcp(tcp) = &mut chain.handler {

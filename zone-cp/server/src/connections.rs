@@ -77,6 +77,8 @@ struct StreamState {
     names: watch::Sender<Option<Arc<Records>>>,
     /// The MeshMetric settings for the sidecar process. `None`: Envoy has not accepted a configuration yet.
     metrics: watch::Sender<Option<Arc<Settings>>>,
+    /// The settings for the tunnels of an ingress. `None`: Envoy has not accepted a configuration yet.
+    tunnels: watch::Sender<Option<Arc<Settings>>>,
     /// The proxy's newest configuration, or `None` before the first is built.
     served: Mutex<Option<Arc<ProxySnapshot>>>,
     /// The listener for Envoy's admin interface, once somebody has needed it.

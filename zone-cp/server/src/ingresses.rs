@@ -1,7 +1,8 @@
 //! Probes the ingresses of other zones, so that a failed zone does not break calls from this one. The global cannot know this, because a zone works
 //! without it.
 //! In: the worlds, and which zones' endpoints the connected proxies have. Out: [`Silent`] and [`Distances`] for the next world, an event and a metric.
-//! A probe opens a TCP connection to the address that proxies use, and sends nothing. `zone-cp/envoy/src/endpoints/remote.rs` uses the result.
+//! A probe opens a TCP connection to the address that proxies use, and sends nothing. A probe of a hidden zone also crosses its tunnel.
+//! `zone-cp/envoy/src/endpoints/remote.rs` uses the result.
 
 use std::{collections::BTreeSet, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -15,17 +16,24 @@ use prometheus_client::{
     metrics::{family::Family, gauge::Gauge},
     registry::Registry,
 };
-use tokio::{net::TcpStream, sync::watch, time::Instant};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    sync::watch,
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-use ursa_model::kind::mesh::OFFLINE_ZONES;
+use ursa_model::{kind::mesh::OFFLINE_ZONES, relay};
 use ursa_runtime::{
     heartbeat,
     lease::{Deadline, within},
+    outbound::Connector,
+    tls::client_hello,
 };
 use ursa_state::events::{Reason, Recorder, Report, Subject};
 use ursa_zone_world::{
-    addresses::{Distance, Distances, Silent, Socket},
+    addresses::{Distance, Distances, IngressKey, Silent, authority},
     changes::Topic,
     world::{MeshWorld, World},
 };
@@ -176,7 +184,8 @@ impl Prober {
     /// are under way.
     fn measure_new_zones(&self, distances: &mut ZoneDistances, running: usize) -> Vec<Probe> {
         let world = self.worlds.borrow().clone();
-        let all: Vec<_> = spanning(&world).flat_map(ingresses_of).collect();
+        let all = spanning(&world).flat_map(ingresses_of);
+        let all: Vec<_> = all.filter(|(_, ingress)| *ingress.zone != *world.zone.as_str()).collect();
         let zones: BTreeSet<_> = all.iter().map(|(_, ingress)| ingress.zone.clone()).collect();
         distances.retain(|zone| zones.contains(zone));
         let new = all.into_iter().filter(|(_, ingress)| distances.add(&ingress.zone, Instant::now()));
@@ -190,9 +199,13 @@ impl Prober {
         Event::Wanted(wanted(&world, &self.connections))
     }
 
-    fn tell(&self, reason: Reason, socket: &Socket, ingress: &Ingress) {
-        let zone = ingress.zone.as_ref();
+    fn tell(&self, reason: Reason, key: &IngressKey, ingress: &Ingress) {
+        let (zone, socket) = (ingress.zone.as_ref(), &key.socket);
         let message = match reason {
+            Reason::IngressSilent if key.hidden_zone.is_some() => {
+                warn!(other = zone, %socket, "a hidden zone does not answer through its relay");
+                format!("it does not answer through its relay at {socket}; the log of its ingress says why no tunnel is open")
+            }
             Reason::IngressSilent => {
                 warn!(other = zone, %socket, "an ingress of another zone does not answer");
                 format!(
@@ -220,7 +233,8 @@ fn wanted(world: &World, connections: &Connections) -> Ingresses {
     let mut wanted = Ingresses::new();
     for (name, mesh) in &world.meshes {
         for (socket, ingress) in ingresses_of(mesh) {
-            if connections.is_read(name, &Topic::Ingresses(ingress.zone.clone())) {
+            // A hidden zone also probes itself, so that a missing tunnel shows before anybody calls.
+            if ingress.zone == mesh.zone || connections.is_read(name, &Topic::Ingresses(ingress.zone.clone())) {
                 wanted.entry(socket).or_insert(ingress);
             }
         }
@@ -234,16 +248,22 @@ fn spanning(world: &World) -> impl Iterator<Item = &MeshWorld> {
     meshes.filter(|mesh| !mesh.multi_zone_services.is_empty())
 }
 
-/// The ingresses of the other zones of a mesh that may be probed.
-fn ingresses_of(mesh: &MeshWorld) -> Vec<(Socket, Ingress)> {
+/// The ingresses of a mesh that may be probed: those of other zones, and those of this zone if it is hidden.
+fn ingresses_of(mesh: &MeshWorld) -> Vec<(IngressKey, Ingress)> {
     let mut all = Vec::new();
     for address in mesh.addresses.iter() {
-        let Some(zone) = address.resource.zone().filter(|zone| *zone != &*mesh.zone) else {
+        let is_probed = |zone: &&str| **zone != *mesh.zone || mesh.relays.relay_of(zone).is_some();
+        let Some(zone) = address.resource.zone().filter(is_probed) else {
             continue;
         };
         let sockets = mesh.ingress_sockets(&address.spec.address, address.spec.port).into_iter();
         let allowed = sockets.filter(|(socket, _)| can_be_probed(socket.ip));
-        all.extend(allowed.map(|(socket, other)| (socket, Ingress { zone: zone.into(), other })));
+        let ingress = |other| Ingress {
+            zone: zone.into(),
+            other,
+            behind_proxy: (!mesh.relays.forward_ports.is_empty()).then(|| (address.spec.address.clone(), address.spec.port)),
+        };
+        all.extend(allowed.map(|(socket, other)| (mesh.ingress_key(zone, &socket), ingress(other))));
     }
     all
 }
@@ -258,26 +278,40 @@ fn can_be_probed(ip: IpAddr) -> bool {
 }
 
 /// A running probe. It yields the ingress, its zone, and the round trip if the ingress answers.
-type Probe = BoxFuture<'static, (Socket, Arc<str>, Option<Duration>)>;
+type Probe = BoxFuture<'static, (IngressKey, Arc<str>, Option<Duration>)>;
 
-fn probe(socket: Socket, ingress: Ingress) -> Probe {
+fn probe(key: IngressKey, ingress: Ingress) -> Probe {
     Box::pin(async move {
-        let mut took = connect_time(&socket, &ingress).await;
+        let once = async || within(PATIENCE, Box::pin(round_trip(&key, &ingress))).await.ok()?.ok();
+        let mut took = once().await;
         // A lost packet or a busy machine may have caused the delay.
         if let Some(first) = took.filter(|first| Distance::of(*first) > Distance::Region) {
-            took = Some(first.min(connect_time(&socket, &ingress).await.unwrap_or(first)));
+            took = Some(first.min(once().await.unwrap_or(first)));
         }
-        (socket, ingress.zone, took)
+        (key, ingress.zone, took)
     })
 }
 
-/// The time after which one of an ingress' addresses accepts a connection, if one does.
-async fn connect_time(socket: &Socket, ingress: &Ingress) -> Option<Duration> {
-    let addresses = [Some(socket.ip), ingress.other.filter(|ip| can_be_probed(*ip))];
-    let connect = |ip: IpAddr| -> BoxFuture<'static, io::Result<TcpStream>> { Box::pin(TcpStream::connect((ip, socket.port))) };
+/// Measures the time after which one of an ingress' addresses accepts a connection, or a hidden zone answers through its relay.
+async fn round_trip(key: &IngressKey, ingress: &Ingress) -> io::Result<Duration> {
     let began = Instant::now();
-    let any = future::select_ok(addresses.into_iter().flatten().map(connect));
-    matches!(within(PATIENCE, any).await, Ok(Ok(_))).then(|| began.elapsed())
+    // The key then has a socket of this zone's own ingress, which accepts every connection.
+    if let (Some((host, port)), None) = (&ingress.behind_proxy, &key.hidden_zone) {
+        if host.parse().is_ok_and(|ip| !can_be_probed(ip)) {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        Connector::from_environment().connect_to(&authority(host, *port)).await?;
+        return Ok(began.elapsed());
+    }
+    let addresses = [Some(key.socket.ip), ingress.other.filter(|ip| can_be_probed(*ip))];
+    let connect = |ip: IpAddr| -> BoxFuture<'static, io::Result<TcpStream>> { Box::pin(TcpStream::connect((ip, key.socket.port))) };
+    let connecting = future::select_ok(addresses.into_iter().flatten().map(connect));
+    let (mut connection, _) = connecting.await?;
+    let Some(zone) = &key.hidden_zone else { return Ok(began.elapsed()) };
+    let hello = client_hello(&relay::probe_sni(zone)).ok_or(io::ErrorKind::InvalidInput)?;
+    let began = Instant::now();
+    connection.write_all(&hello).await?;
+    connection.read_u8().await.map(|_| began.elapsed())
 }
 
 #[cfg(test)]

@@ -181,7 +181,9 @@ async fn resolve(lookup: Lookup, name: &str) -> Result<Addresses, String> {
 fn names_in(world: &World) -> BTreeSet<String> {
     let of_mesh = |mesh: &Arc<ursa_zone_world::world::MeshWorld>| {
         let proxies = mesh.hostnames.values().map(String::as_str);
-        let ingresses = mesh.addresses.iter().map(|a| a.spec.address.as_str());
+        // An HTTP proxy resolves the names of ingresses itself.
+        let direct = mesh.addresses.iter().filter(|_| mesh.relays.forward_ports.is_empty());
+        let ingresses = direct.map(|a| a.spec.address.as_str());
         let names = proxies.chain(ingresses).filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err());
         names.map(str::to_owned).collect::<Vec<_>>()
     };

@@ -133,7 +133,7 @@ fn unreachable_zones(world: &World) -> Vec<(String, String)> {
         for zone in zones {
             let addresses = mesh.zone_addresses(zone);
             let sockets: Vec<_> = addresses.flat_map(|(address, port)| mesh.ingress_sockets(address, port)).collect();
-            if !sockets.is_empty() && sockets.iter().all(|(socket, _)| mesh.silent.contains(socket)) {
+            if !sockets.is_empty() && sockets.iter().all(|(socket, _)| mesh.is_silent(zone, socket)) {
                 unreachable.push((mesh.mesh.to_string(), zone.to_owned()));
             }
         }

@@ -278,7 +278,7 @@ fn a_service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
         ip: [127, 0, 2, 2].into(),
         port: 10001,
     };
-    east.silent = [ingress].into();
+    east.silent = [ingress.into()].into();
     closed(&mut east, "none of whose ingresses answers");
 
     let mut west = west(&Addresses::default());

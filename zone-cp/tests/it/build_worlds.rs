@@ -176,7 +176,7 @@ proptest! {
                 zone.lose(nth);
             }
         }
-        zone.silent = silent.into_iter().map(|(ip, port)| socket(ip, port)).collect();
+        zone.silent = silent.into_iter().map(|(ip, port)| socket(ip, port).into()).collect();
         let second = zone.next_world(&first);
         // As the server's, it knows what the first world's proxies have in common.
         let encoder = Encoder::default();
@@ -396,7 +396,7 @@ fn ingresses_that_do_not_answer_are_called_last() {
 
     let (west, north) = (socket("127.0.2.2", 10001), socket("127.0.3.2", 10001));
     let mut one = zone.clone();
-    one.silent = [west.clone()].into();
+    one.silent = [west.clone().into()].into();
     let world = one.next_world(&first);
     assert_eq!(has(&world, "all-1"), is(&[("east", 0), ("north", 1), ("west", 2)]));
     assert_eq!(has(&world, "west-1"), is(&[("west", 1)]), "there is no other");
@@ -419,7 +419,7 @@ fn ingresses_that_do_not_answer_are_called_last() {
     one.put_raw(Kind::Mesh, "", MESH, label("keep"), json!({}), None);
     assert_eq!(has(&one.next_world(&withdrawn), "all-1"), all_answer);
 
-    zone.silent = [west, north].into();
+    zone.silent = [west.into(), north.into()].into();
     assert_eq!(has(&zone.next_world(&world), "all-1"), all_answer, "none is better than the other");
 }
 

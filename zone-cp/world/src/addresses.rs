@@ -22,8 +22,31 @@ impl std::fmt::Display for Socket {
     }
 }
 
+/// Joins a host and a port as a URL does, with brackets around an IPv6 address.
+pub fn authority(host: &str, port: u32) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
+/// Identifies an ingress of another zone. A relay and its hidden zones have the same socket, and each of them can fail alone.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IngressKey {
+    pub socket: Socket,
+    /// The zone behind the socket, if that is a hidden zone.
+    pub hidden_zone: Option<Arc<str>>,
+}
+
+impl From<Socket> for IngressKey {
+    fn from(socket: Socket) -> Self {
+        Self { socket, hidden_zone: None }
+    }
+}
+
 /// The ingresses of other zones that do not respond.
-pub type Silent = BTreeSet<Socket>;
+pub type Silent = BTreeSet<IngressKey>;
 
 /// How far away another zone is. There are few steps, because a change replaces Envoy's clusters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,7 +21,7 @@ pub enum Topic {
     AnyEndpoint,
     /// This zone's egresses.
     Egresses,
-    /// Which ingresses of this other zone answer.
+    /// Which ingresses of the named zone answer. For the local zone: which of its ingresses carry tunnels.
     Ingresses(Arc<str>),
     /// The tokens with which egresses call functions.
     IdTokens,

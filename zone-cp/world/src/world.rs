@@ -33,6 +33,7 @@ mod in_force;
 mod material;
 mod mesh;
 mod permitted;
+mod relays;
 mod selection;
 mod sockets;
 mod stamps;
@@ -44,6 +45,7 @@ pub use material::{Material, Materials};
 pub use mesh::{ByName, List, MeshWorld};
 use mesh::{NOTHING, Touched};
 pub use permitted::Permitted;
+pub use relays::{FORWARD_PORTS, Relays, uses_proxy};
 pub use selection::Selection;
 pub use stamps::{Stamp, Stamps};
 

@@ -103,6 +103,8 @@ pub struct ProxySnapshot {
     pub chosen: Option<Arc<Chosen>>,
     /// The metrics settings for the sidecar process.
     pub metrics: Arc<Settings>,
+    /// The settings for the tunnels of an ingress.
+    pub tunnels: Arc<Settings>,
     /// A message for each part that could not be built, for the proxy's insight and the log.
     pub warnings: Vec<String>,
     /// Rebuilds only the endpoints. `None`: they need a full build, as for an ingress or a gateway.

@@ -7,7 +7,7 @@ use ursa_state::Catalog;
 use ursa_traffic::{Edge, Reason, picture::Figures};
 
 use super::{Ends, Finding, Step};
-use crate::{Evidence, check, incident, listed};
+use crate::{Evidence, check, hidden_zones, incident, listed};
 
 /// One finding for each rollout whose changes these calls already pass. The other steps judge by those changes.
 pub(super) fn rollouts(catalog: &Catalog, edge: &Edge) -> Vec<Finding> {
@@ -49,7 +49,7 @@ pub fn last_minute(ends: &Ends, evidence: &Evidence) -> Option<Figures> {
     Some(Figures::of(&flow.counts, flow.open, ursa_traffic::lookout::MINUTE)).filter(|figures| figures.calls > 0)
 }
 
-/// The findings for the last minute's calls, and for their alarms. Only an alarm fails: calls may have failed before a repair.
+/// The findings for the last minute's calls, and for their alarms. Only an alarm or a missing tunnel fails: calls may have failed before a repair.
 pub fn findings(ends: &Ends, evidence: &Evidence) -> Vec<Finding> {
     let missing = evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone);
     let calls = match (last_minute(ends, evidence), missing) {
@@ -88,5 +88,10 @@ pub fn findings(ends: &Ends, evidence: &Evidence) -> Vec<Finding> {
         check::of_incident(&incident)
     });
     let alarms = alarms.map(|finding| Finding::new(Step::Alarm, finding.verdict, finding.message, finding.advice));
-    [calls].into_iter().chain(alarms).collect()
+    let zone = &ends.edge.to.zone;
+    let tunnel = (*zone != ends.edge.from.zone && hidden_zones::has_no_tunnel(evidence, zone)).then(|| {
+        let message = format!("Hidden zone {zone} has no tunnel to its relay");
+        Finding::failed(Step::Gateway, message, hidden_zones::TUNNEL_ADVICE)
+    });
+    tunnel.into_iter().chain([calls]).chain(alarms).collect()
 }

@@ -12,6 +12,7 @@ use super::{
     mesh::{Connection, MeshState, listed},
     name::Found,
 };
+use crate::hidden_zones::{self, HiddenZone};
 
 const BY_NAME: &str = "calls it by name";
 
@@ -148,6 +149,12 @@ fn online(state: &MeshState<'_>, proxies: &[Arc<Parsed<Dataplane>>]) -> bool {
 }
 
 fn ingress(state: &MeshState<'_>, zone: &str) -> Finding {
+    let hidden = hidden_zones::of_mesh(state.catalog, state.mesh)
+        .into_iter()
+        .find(|one| one.zone == zone);
+    if let Some((why, advice)) = hidden.as_ref().and_then(HiddenZone::problem) {
+        return Finding::failed(Step::Gateway, format!("Hidden zone {zone} has no tunnel: {why}"), advice);
+    }
     let addresses = state.catalog.list_in(Kind::MeshZoneAddress, state.mesh);
     let addresses = addresses.iter().filter(|address| address.zone() == Some(zone));
     let texts = addresses.map(|address| {
@@ -172,8 +179,9 @@ fn ingress(state: &MeshState<'_>, zone: &str) -> Finding {
         );
     }
     let addresses = listed(addresses.iter().map(String::as_str));
-    Finding::ok(
-        Step::Gateway,
-        format!("It is reached through the ingress of zone {zone}, at {addresses}"),
-    )
+    let message = match hidden {
+        Some(HiddenZone { relay, .. }) => format!("Zone {zone} is hidden, and reached through its relay {relay}, at {addresses}"),
+        None => format!("It is reached through the ingress of zone {zone}, at {addresses}"),
+    };
+    Finding::ok(Step::Gateway, message)
 }

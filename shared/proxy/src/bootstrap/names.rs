@@ -35,16 +35,25 @@ pub(crate) struct Topic {
     path: &'static str,
     /// Name of the topic in the log.
     what: &'static str,
+    /// Most proxies do not need the topic, so a control plane without its route causes no warning.
+    is_optional: bool,
 }
 
 const NAMES: Topic = Topic {
     path: "/names",
     what: "names of the mesh",
+    is_optional: false,
 };
 /// The proxy's MeshMetric settings, in the format that Kuma sends to `kuma-dp`.
 pub(crate) const METRICS: Topic = Topic {
     path: "/meshmetric",
     what: "settings for metrics",
+    is_optional: false,
+};
+const TUNNELS: Topic = Topic {
+    path: "/tunnels",
+    what: "settings for tunnels",
+    is_optional: true,
 };
 /// Timeout for the TCP and TLS handshakes.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
@@ -163,6 +172,15 @@ impl NamesFeed {
     /// responds.
     pub fn follow<'a>(&'a self, changed: impl FnMut(Names) + Send + 'a, cancel: &'a CancellationToken) -> BoxFuture<'a, ()> {
         self.follow_topic(&NAMES, changed, cancel)
+    }
+
+    /// Watches an ingress' settings for the tunnels of hidden zones, as [`Self::follow`] watches the names.
+    pub fn follow_tunnels<'a, T: DeserializeOwned + Send + 'a>(
+        &'a self,
+        changed: impl FnMut(T) + Send + 'a,
+        cancel: &'a CancellationToken,
+    ) -> BoxFuture<'a, ()> {
+        self.follow_topic(&TUNNELS, changed, cancel)
     }
 
     /// Watches any topic, as [`Self::follow`] watches the names.
@@ -325,7 +343,8 @@ impl Pauses {
         self.silence.get_or_insert_with(|| Deadline::after(WARN_AFTER));
         let lasts = self.lasts() || matches!(interruption, Interruption::Refused(..));
         let asked = control_plane.to_string();
-        if lasts && self.logged.get(&asked) != Some(&error) {
+        let is_expected = self.topic.is_optional && matches!(interruption, Interruption::Unknown);
+        if lasts && !is_expected && self.logged.get(&asked) != Some(&error) {
             warn!(%control_plane, error, "no {}; the last known ones stay in use", self.topic.what);
             self.logged.insert(asked, error);
         }

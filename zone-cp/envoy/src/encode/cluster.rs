@@ -138,7 +138,11 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             .as_ref()
             .map(|plan| tls(plan, cluster.leg == Some(Leg::ToIngress)))
             .or_else(|| cluster.server_tls.as_ref().map(outside::tls))
-            .or_else(|| cluster.sends_addresses.then(on_demand::send_addresses)),
+            .or_else(|| {
+                cluster
+                    .sends_addresses
+                    .then(|| on_demand::send_addresses(cluster.leg == Some(Leg::ToTunnel)))
+            }),
         ..Message::default()
     };
     if let Some(leg) = cluster.leg {

@@ -10,7 +10,9 @@ use envoy_types::{
         envoy::{
             config::{
                 cluster::v3::{Cluster, UpstreamConnectionOptions},
-                core::v3::{SocketOption, SubstitutionFormatString, TcpKeepalive, socket_option, substitution_format_string::Format},
+                core::v3::{
+                    SocketOption, SubstitutionFormatString, TcpKeepalive, TlvEntry, socket_option, substitution_format_string::Format,
+                },
                 listener::v3::Listener,
             },
             extensions::filters::{
@@ -63,7 +65,7 @@ pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
     let options: &[_] = match leg {
         // Envoy queues all that it has read from the application at once, before it pauses reading. The limit above bounds that.
-        Leg::ToApplication => return,
+        Leg::ToApplication | Leg::ToTunnel => return,
         Leg::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
         Leg::ToIngress => {
             message.upstream_connection_options = Some(UpstreamConnectionOptions {
@@ -104,6 +106,18 @@ pub(super) fn lane_address(ingress: &Socket, lane: &str) -> Socket {
     Socket {
         ip: Ipv4Addr::new(239, digest[0], digest[1], digest[2]).into(),
         port: u16::from_be_bytes([digest[3], digest[4]]).max(1),
+    }
+}
+
+/// Builds the field of a PROXY header that `zone-ingress/src/tunnels/header.rs` reads.
+pub(super) fn purpose(format: &str) -> TlvEntry {
+    TlvEntry {
+        r#type: 0xE0,
+        format_string: Some(SubstitutionFormatString {
+            format: Some(Format::TextFormatSource(inline_text(format))),
+            ..SubstitutionFormatString::default()
+        }),
+        ..TlvEntry::default()
     }
 }
 

@@ -118,7 +118,7 @@ pub(super) fn encode(name: &str, listener: &Listener) -> Message {
         on_demand::listen_at_pipe(&mut message, path);
     }
     if listener.crosses_zones {
-        super::crossing::listener(&mut message, listener.source != Source::HandedOver);
+        super::crossing::listener(&mut message, listener.source != Source::HandedOver && listener.pipe.is_none());
     }
     match listener.public {
         Some(transport) => gateway::listener(message, transport),
@@ -418,6 +418,7 @@ fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
             UpstreamConnectMode::Immediate
         }
         .into(),
+        proxy_protocol_tlvs: Vec::from_iter(tcp.purpose.as_deref().map(super::crossing::purpose)),
         on_demand: tcp.waits_for_cluster.map(on_demand::wait_for_cluster),
         max_early_data_bytes: tcp.decides_at_handshake.then(|| uint(0)),
         ..TcpMessage::default()

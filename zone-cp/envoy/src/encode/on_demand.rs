@@ -103,7 +103,8 @@ pub(super) fn listen_at_pipe(listener: &mut Listener, path: &str) {
     listener.listener_filters.insert(0, read_header);
 }
 
-pub(super) fn send_addresses() -> TransportSocket {
+/// Builds the transport that begins each connection with a PROXY header. `with_purpose` adds the fields that the TCP proxy sets.
+pub(super) fn send_addresses(with_purpose: bool) -> TransportSocket {
     let socket = |name: &str, config: Any| TransportSocket {
         name: name.into(),
         config_type: Some(transport_socket::ConfigType::TypedConfig(config)),
@@ -111,6 +112,7 @@ pub(super) fn send_addresses() -> TransportSocket {
     let transport = ProxyProtocolUpstreamTransport {
         config: Some(ProxyProtocolConfig {
             version: Version::V2.into(),
+            pass_through_tlvs: with_purpose.then(Default::default),
             ..ProxyProtocolConfig::default()
         }),
         transport_socket: Some(socket("envoy.transport_sockets.raw_buffer", pack_any(RawBuffer {}))),

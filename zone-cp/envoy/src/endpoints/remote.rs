@@ -14,7 +14,7 @@ use ursa_model::{
         mesh::{OFFLINE_ZONES, OfflineZones},
         mesh_service::{MeshService, ServiceState},
     },
-    labels,
+    labels, relay,
 };
 use ursa_policy::{Backend, Parsed};
 use ursa_zone_world::world::MeshWorld;
@@ -30,8 +30,17 @@ const MAX_SNI: usize = 253;
 const INSTANCE_WEIGHT: u32 = 840;
 
 /// Returns the SNI that the lanes of a port end with at its zone's ingress, or `None` if the port has no lanes.
-pub(crate) fn lane_suffix(to: &Backend<'_>) -> Option<String> {
-    with_lanes(to, to.sni()?)
+pub(crate) fn lane_suffix(mesh: &MeshWorld, to: &Backend<'_>) -> Option<String> {
+    let sni = to.sni()?;
+    with_lanes(to, relayed_sni(mesh, to, &mesh.zone, &sni).unwrap_or(sni))
+}
+
+/// Returns the SNI that leads through a relay to `zone`, if that zone is hidden and `sni` is shared by all zones. A relay and its hidden zones have
+/// one address, so only the SNI tells them apart.
+pub(crate) fn relayed_sni(mesh: &MeshWorld, to: &Backend<'_>, zone: &str, sni: &str) -> Option<String> {
+    mesh.relays.relay_of(zone)?;
+    let is_shared = to.destination.outside().is_none() && relay::zone_of_sni(sni) != Some(zone);
+    Some(relay::sni_via(sni, zone)).filter(|relayed| is_shared && relayed.len() <= MAX_SNI)
 }
 
 /// Returns `sni` if the port has lanes under it. A TCP port needs none, because the ingress balances its connections.
@@ -57,15 +66,17 @@ impl RemoteEndpoints {
         };
         let ids = instances::from_labels(&service.resource.labels);
         self.has_instances |= !ids.is_empty();
-        let suffix = to.sent_sni().and_then(|sni| with_lanes(to, sni));
+        let sni = to.sent_sni();
+        let relayed = sni.as_deref().and_then(|sni| relayed_sni(mesh, to, zone, sni));
+        let suffix = relayed.clone().or(sni).and_then(|sni| with_lanes(to, sni));
         let count = u32::try_from(ids.len()).unwrap_or(1).max(1);
         for (priority, ingress) in ingresses(mesh, zone, &service.resource, warnings) {
             // A zone without a ready instance is the last resort: its state may be out of date, or a call may start an instance.
             let is_empty = service.spec.state == ServiceState::Unavailable;
             let priority = if is_empty { SILENT_PRIORITY } else { priority };
             let Some(suffix) = suffix.as_ref().filter(|_| !ids.is_empty()) else {
-                let weight = ingress.weight * count;
-                self.all.push((priority, zone.to_owned(), Endpoint { weight, ..ingress }));
+                let (weight, lane) = (ingress.weight * count, relayed.clone());
+                self.all.push((priority, zone.to_owned(), Endpoint { weight, lane, ..ingress }));
                 continue;
             };
             for id in &ids {
@@ -117,7 +128,7 @@ fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Ve
             ));
         }
         for (socket, other) in sockets {
-            let is_silent = mesh.offline != OfflineZones::Keep && mesh.silent.contains(&socket);
+            let is_silent = mesh.offline != OfflineZones::Keep && mesh.is_silent(zone, &socket);
             if is_silent { &mut silent } else { &mut answering }.insert(socket, other);
         }
     }

@@ -62,6 +62,8 @@ pub enum Leg {
     FromIngress,
     /// From the instance's sidecar to its HTTP application. Its answers share a connection to the caller.
     ToApplication,
+    /// From an ingress to a Unix socket of its program, which carries tunnels.
+    ToTunnel,
 }
 
 /// Where the hosts of a cluster come from.

@@ -282,6 +282,7 @@ impl TcpProxy {
             max_connect_attempts: None,
             back_off: None,
             hashed_state: None,
+            purpose: None,
             permissions: None,
             decides_at_handshake: false,
             waits_for_cluster: None,
@@ -345,6 +346,9 @@ pub struct TcpProxy {
     /// The filter state whose hash chooses the host, if the cluster has a hash ring.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hashed_state: Option<&'static str>,
+    /// A format string for the PROXY header, which tells the `zone-ingress` program what the connection is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<String>,
     /// Who may connect. Absent: anybody who gets this far.
     pub permissions: Option<Permissions>,
     /// The permissions apply as soon as the TLS handshake has ended, and not only at the caller's first byte.

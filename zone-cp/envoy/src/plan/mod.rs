@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use serde::Serialize;
 use ursa_model::kind::mesh_proxy_patch::Modification;
 use ursa_zone_world::{demand::Chosen, directory::Records};
+use ursa_zone_xds::snapshot::Settings;
 
 pub mod balancer;
 pub mod check;
@@ -49,6 +50,9 @@ pub struct Plan {
     pub patches: Vec<Modification>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<Metrics>,
+    /// The settings for the `zone-ingress` program, in a hidden zone or a relay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tunnels: Option<Arc<Settings>>,
     /// Names that the application beside the proxy may call, where its connections are redirected.
     #[serde(skip)]
     pub names: Option<Arc<Records>>,

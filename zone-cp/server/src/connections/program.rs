@@ -1,8 +1,10 @@
-//! The hostnames and metrics settings for a proxy's sidecar process. They belong to the proxy's stream, because Envoy must have the listeners first.
+//! The hostnames and settings for a proxy's sidecar process. They belong to the proxy's stream, because Envoy must have the listeners first.
 
 use std::sync::Arc;
+
+use tokio::sync::watch;
 use ursa_zone_world::directory::Records;
-use ursa_zone_xds::snapshot::Settings;
+use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
 
 use super::{Connection, Registration};
 
@@ -19,10 +21,18 @@ impl Connection {
 
     /// Waits until the version of the metrics settings differs from `known`. `None`: the stream ended first.
     pub async fn metrics_other_than(&self, known: Option<&str>) -> Option<Arc<Settings>> {
-        let mut metrics = self.state.metrics.subscribe();
-        let differ = |metrics: &Option<Arc<Settings>>| metrics.as_ref().is_some_and(|metrics| Some(metrics.version.as_ref()) != known);
+        self.other_than(self.state.metrics.subscribe(), known).await
+    }
+
+    /// Waits until the version of the settings for tunnels differs from `known`. `None`: the stream ended first.
+    pub async fn tunnels_other_than(&self, known: Option<&str>) -> Option<Arc<Settings>> {
+        self.other_than(self.state.tunnels.subscribe(), known).await
+    }
+
+    async fn other_than(&self, mut settings: watch::Receiver<Option<Arc<Settings>>>, known: Option<&str>) -> Option<Arc<Settings>> {
+        let differ = |settings: &Option<Arc<Settings>>| settings.as_ref().is_some_and(|settings| Some(settings.version.as_ref()) != known);
         tokio::select! {
-            metrics = metrics.wait_for(differ) => metrics.ok()?.clone(),
+            settings = settings.wait_for(differ) => settings.ok()?.clone(),
             () = self.state.ended.cancelled() => None,
         }
     }
@@ -41,12 +51,10 @@ impl Registration {
         });
     }
 
-    /// Records that Envoy has the listeners for these metrics settings.
-    pub(crate) fn has_metrics(&self, next: &Arc<Settings>) {
-        self.state.metrics.send_if_modified(|metrics| {
-            let differs = metrics.as_ref() != Some(next);
-            *metrics = Some(next.clone());
-            differs
-        });
+    /// Records that Envoy has the listeners for the settings in this snapshot.
+    pub(crate) fn has_settings(&self, snapshot: &ProxySnapshot) {
+        for (current, next) in [(&self.state.metrics, &snapshot.metrics), (&self.state.tunnels, &snapshot.tunnels)] {
+            current.send_if_modified(|current| current.replace(next.clone()).as_ref() != Some(next));
+        }
     }
 }

@@ -11,6 +11,7 @@ use ursa_model::{
         mesh_zone_address::{DERIVED_LABELS, DRAINING, MeshZoneAddress},
     },
     labels,
+    relay::INGRESS_IDS,
 };
 use ursa_state::{Expect, Op, Put, View};
 use ursa_zone_world::{
@@ -18,7 +19,7 @@ use ursa_zone_world::{
     world::{MeshWorld, World},
 };
 
-use super::serving;
+use super::{relayed, serving};
 use crate::connections::{Connected, Connection};
 
 /// Value of the label `kuma.io/managed-by` on a derived MeshZoneAddress.
@@ -34,8 +35,10 @@ pub fn wanted(
     problems: &mut Vec<String>,
 ) -> Vec<Op> {
     let draining: Vec<_> = serving::draining_ingresses(mesh, connected).collect();
+    let ids = relayed::id_labels(mesh);
     let derived_labels = |is_draining: bool| {
         let mut labels = mesh.egresses.labels();
+        labels.extend(ids.clone());
         labels.extend(is_draining.then(|| (DRAINING.to_owned(), "true".to_owned())));
         labels
     };
@@ -43,6 +46,7 @@ pub fn wanted(
     let mut ops: Vec<Op> = of_clusters
         .filter_map(|address| with_labels(&address.resource, derived_labels(!draining.is_empty())))
         .collect();
+    ops.extend(relayed::wanted(mesh, view, &derived_labels(!draining.is_empty())));
     for (proxy, advertised) in advertised.iter().filter(|(p, _)| p.mesh == mesh.mesh) {
         let Some(dataplane) = mesh.dataplanes.get(&proxy.name) else {
             continue;
@@ -70,14 +74,7 @@ pub fn wanted(
             continue;
         };
         let Ok(spec) = serde_json::to_value(spec) else { continue };
-        let mut wanted_labels = Labels::from([
-            (labels::DISPLAY_NAME.into(), proxy.name.as_ref().into()),
-            (labels::MESH.into(), mesh.mesh.as_ref().into()),
-            (labels::ORIGIN.into(), "zone".into()),
-            (labels::ZONE.into(), world.zone.as_str().into()),
-            (labels::ENV.into(), "universal".into()),
-            (labels::MANAGED_BY.into(), MANAGED_BY.into()),
-        ]);
+        let mut wanted_labels = own_labels(mesh, &proxy.name);
         let shares_address = |ingress: &&Connection| ingress.new.advertised.as_ref() == Some(advertised);
         wanted_labels.extend(derived_labels(draining.iter().any(shares_address)));
         match view.get(&key).map(Arc::as_ref) {
@@ -98,6 +95,18 @@ pub fn wanted(
     ops
 }
 
+/// Returns the labels that every derived address of this zone has.
+pub(super) fn own_labels(mesh: &MeshWorld, name: &str) -> Labels {
+    Labels::from([
+        (labels::DISPLAY_NAME.into(), name.into()),
+        (labels::MESH.into(), mesh.mesh.as_ref().into()),
+        (labels::ORIGIN.into(), "zone".into()),
+        (labels::ZONE.into(), mesh.zone.as_ref().into()),
+        (labels::ENV.into(), "universal".into()),
+        (labels::MANAGED_BY.into(), MANAGED_BY.into()),
+    ])
+}
+
 /// Whether an address was generated from a Service of this zone's Kubernetes cluster.
 fn is_of_cluster(world: &World, address: &Resource) -> bool {
     address.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER) && address.zone() == Some(world.zone.as_str())
@@ -106,7 +115,7 @@ fn is_of_cluster(world: &World, address: &Resource) -> bool {
 /// Returns the op that replaces the derived labels of an address, or `None` if it has these.
 fn with_labels(stored: &Resource, derived: Labels) -> Option<Op> {
     let mut labels = stored.labels.clone();
-    labels.retain(|key, _| !DERIVED_LABELS.contains(&key.as_str()));
+    labels.retain(|key, _| !DERIVED_LABELS.contains(&key.as_str()) && !key.starts_with(INGRESS_IDS));
     labels.extend(derived);
     (labels != stored.labels).then(|| {
         Op::Put(Put {

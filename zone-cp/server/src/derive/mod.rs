@@ -5,6 +5,7 @@ pub mod addresses;
 pub mod called;
 pub mod given;
 pub(crate) mod pending;
+mod relayed;
 pub mod rotation;
 pub mod services;
 pub(crate) mod serving;

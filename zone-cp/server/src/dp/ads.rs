@@ -9,7 +9,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status};
 use tracing::{Instrument, info_span, warn};
-use ursa_model::{Kind, ResourceKey, labels};
+use ursa_model::{Kind, ResourceKey, labels, relay};
 use ursa_proto::discovery::DeltaDiscoveryRequest;
 use ursa_runtime::{
     lease, serve,
@@ -237,6 +237,9 @@ impl AdsServer {
                     warn!(%proxy, "its token does not let it publish an address of the zone: the token needs the tag kuma.io/listener-zoneingress: enabled");
                 }
                 meta.advertised = None;
+            }
+            if new.given.is_some() && !auth::may_carry_tunnels(&claims, self.registrar.in_pods) {
+                registered.labels.remove(relay::TUNNELS);
             }
             if new.given.is_some() && !auth::may_be_egress(&claims) {
                 registered.labels.remove(labels::LISTENER_ZONE_EGRESS);

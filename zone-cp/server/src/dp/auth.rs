@@ -171,6 +171,11 @@ pub fn may_be_egress(claims: &DataplaneClaims) -> bool {
     has_tag(claims, labels::LISTENER_ZONE_EGRESS)
 }
 
+/// Whether a token lets its proxy open and accept tunnels: that of an ingress does. In a cluster, an ingress' token has only the tag of an egress.
+pub fn may_carry_tunnels(claims: &DataplaneClaims, in_pods: bool) -> bool {
+    may_advertise(claims) || (in_pods && may_be_egress(claims))
+}
+
 fn has_tag(claims: &DataplaneClaims, listener: &str) -> bool {
     let allowed = claims.tags.get(listener);
     allowed.is_some_and(|allowed| allowed.iter().any(|a| a == "enabled"))

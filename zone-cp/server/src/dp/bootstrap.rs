@@ -339,6 +339,13 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
             "other zones are not told the address of this ingress, because its token does not let it publish one; a token that does: {command}"
         ));
     }
+    let may_not_tunnel = |claims| !auth::may_carry_tunnels(claims, bootstrap.registrar.in_pods);
+    if registered.labels.contains_key(ursa_model::relay::RELAY) && claims.as_ref().is_some_and(may_not_tunnel) {
+        let command = admission::token_command(&registered);
+        warnings.push(format!(
+            "it opens no tunnel to its relay, because its token is not that of an ingress; a token that is: {command}"
+        ));
+    }
     if registered.spec.zone_listeners().1 && claims.as_ref().is_some_and(|claims| !auth::may_be_egress(claims)) {
         let command = admission::token_command(&registered);
         warnings.push(format!(

@@ -1,5 +1,5 @@
 //! `POST /names`: a long poll for the hostnames that an application may call, for its sidecar's DNS resolver. `POST /meshmetric` works the same way
-//! for the sidecar's metrics settings. Both are Ursa extensions; a stock control plane answers 404.
+//! for the sidecar's metrics settings, and `POST /tunnels` for an ingress' tunnels. All are Ursa extensions; a stock control plane answers 404.
 //! In: the proxy's name, its dataplane token, and the version that it has. Out: the names, as soon as they differ from that version.
 //! Invariant: a name is served only while the proxy's Envoy has a listener for it, or can ask for one.
 //!
@@ -34,7 +34,7 @@ use crate::connections::Connections;
 /// Largest request, in bytes: two names, a version and a token.
 const MAX_BODY: usize = 64 * 1024;
 
-/// State of the handlers for `POST /names` and `POST /meshmetric`.
+/// State of the handlers for `POST /names`, `POST /meshmetric` and `POST /tunnels`.
 #[derive(Clone)]
 pub struct Names {
     pub registrar: Registrar,
@@ -53,11 +53,12 @@ struct Request {
     version: Option<String>,
 }
 
-/// Builds the router for `POST /names` and `POST /meshmetric`.
+/// Builds the router for `POST /names`, `POST /meshmetric` and `POST /tunnels`.
 pub fn router(names: Names) -> Router {
     Router::new()
         .route("/names", post(tell_names))
         .route("/meshmetric", post(tell_metrics))
+        .route("/tunnels", post(tell_tunnels))
         .layer(DefaultBodyLimit::max(MAX_BODY))
         .with_state(names)
 }
@@ -67,6 +68,7 @@ pub fn router(names: Names) -> Router {
 enum Topic {
     Names,
     Metrics,
+    Tunnels,
 }
 
 async fn tell_names(names: State<Names>, ending: Extension<Ending>, body: Bytes) -> Response {
@@ -75,6 +77,10 @@ async fn tell_names(names: State<Names>, ending: Extension<Ending>, body: Bytes)
 
 async fn tell_metrics(names: State<Names>, ending: Extension<Ending>, body: Bytes) -> Response {
     handle(Topic::Metrics, names, ending, body).await
+}
+
+async fn tell_tunnels(names: State<Names>, ending: Extension<Ending>, body: Bytes) -> Response {
+    handle(Topic::Tunnels, names, ending, body).await
 }
 
 async fn handle(topic: Topic, State(names): State<Names>, Extension(Ending(ending)): Extension<Ending>, body: Bytes) -> Response {
@@ -120,6 +126,7 @@ impl Names {
             let content = match topic {
                 Topic::Names => connection.names_other_than(known).await.map(|names| names.json()),
                 Topic::Metrics => connection.metrics_other_than(known).await.map(|metrics| metrics.json()),
+                Topic::Tunnels => connection.tunnels_other_than(known).await.map(|tunnels| tunnels.flat_json()),
             };
             if let Some(content) = content {
                 return Ok(content);

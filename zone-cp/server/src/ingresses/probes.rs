@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 use ursa_runtime::backoff;
-use ursa_zone_world::addresses::{Silent, Socket};
+use ursa_zone_world::addresses::{IngressKey, Silent};
 
 /// Maximum interval between probes of an ingress. Half of it is random jitter, so that zones do not probe in step.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
@@ -25,18 +25,20 @@ pub(super) struct Ingress {
     pub zone: Arc<str>,
     /// The ingress' address in the other IP family.
     pub other: Option<IpAddr>,
+    /// The ingress' own address and port, if this zone reaches it through an HTTP proxy.
+    pub behind_proxy: Option<(String, u32)>,
 }
 
 /// Ingresses by where they take connections.
-pub(super) type Ingresses = BTreeMap<Socket, Ingress>;
+pub(super) type Ingresses = BTreeMap<IngressKey, Ingress>;
 
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     /// Sets the ingresses to probe.
     Wanted(Ingresses),
     /// A probe ended.
-    Answered(Socket),
-    Missed(Socket),
+    Answered(IngressKey),
+    Missed(IngressKey),
     /// The time of [`Probes::next`] has come.
     Due,
 }
@@ -44,9 +46,9 @@ pub(super) enum Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// Start a probe. It must end with [`Event::Answered`] or [`Event::Missed`].
-    Probe(Socket, Ingress),
-    FellSilent(Socket, Ingress),
-    AnswersAgain(Socket, Ingress),
+    Probe(IngressKey, Ingress),
+    FellSilent(IngressKey, Ingress),
+    AnswersAgain(IngressKey, Ingress),
 }
 
 #[derive(Debug)]
@@ -66,7 +68,7 @@ impl Known {
 /// The probe schedule and the results for each ingress, as a pure state machine.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    known: BTreeMap<Socket, Known>,
+    known: BTreeMap<IngressKey, Known>,
     under_way: usize,
 }
 
@@ -78,8 +80,8 @@ impl Probes {
                 self.want(wanted, now, random);
                 Vec::new()
             }
-            Event::Answered(socket) => self.ended(&socket, true, now, random),
-            Event::Missed(socket) => self.ended(&socket, false, now, random),
+            Event::Answered(key) => self.ended(&key, true, now, random),
+            Event::Missed(key) => self.ended(&key, false, now, random),
             Event::Due => self.begin(now),
         }
     }
@@ -92,7 +94,7 @@ impl Probes {
 
     pub(super) fn silent(&self) -> Silent {
         let silent = self.known.iter().filter(|(_, known)| known.is_silent());
-        silent.map(|(socket, _)| socket.clone()).collect()
+        silent.map(|(key, _)| key.clone()).collect()
     }
 
     /// Returns each ingress, and whether it is unreachable.
@@ -101,9 +103,9 @@ impl Probes {
     }
 
     fn want(&mut self, wanted: Ingresses, now: Instant, random: f64) {
-        self.known.retain(|socket, _| wanted.contains_key(socket));
-        for (socket, ingress) in wanted {
-            let known = self.known.entry(socket).or_insert_with(|| Known {
+        self.known.retain(|key, _| wanted.contains_key(key));
+        for (key, ingress) in wanted {
+            let known = self.known.entry(key).or_insert_with(|| Known {
                 ingress: ingress.clone(),
                 misses: 0,
                 due: Some(now + AGAIN.mul_f64(random)),
@@ -114,28 +116,22 @@ impl Probes {
 
     /// Starts the probes that are due, most overdue first.
     fn begin(&mut self, now: Instant) -> Vec<Action> {
-        let due = self
-            .known
-            .iter_mut()
-            .filter_map(|(socket, known)| Some((known.due?, socket, known)));
+        let due = self.known.iter_mut().filter_map(|(key, known)| Some((known.due?, key, known)));
         let mut due: Vec<_> = due.filter(|(at, _, _)| *at <= now).collect();
         due.sort_by_key(|(at, _, _)| *at);
-        let begun = due
-            .into_iter()
-            .take(AT_ONCE.saturating_sub(self.under_way))
-            .map(|(_, socket, known)| {
-                known.due = None;
-                Action::Probe(socket.clone(), known.ingress.clone())
-            });
+        let begun = due.into_iter().take(AT_ONCE.saturating_sub(self.under_way)).map(|(_, key, known)| {
+            known.due = None;
+            Action::Probe(key.clone(), known.ingress.clone())
+        });
         let begun: Vec<_> = begun.collect();
         self.under_way += begun.len();
         begun
     }
 
-    fn ended(&mut self, socket: &Socket, answered: bool, now: Instant, random: f64) -> Vec<Action> {
+    fn ended(&mut self, key: &IngressKey, answered: bool, now: Instant, random: f64) -> Vec<Action> {
         self.under_way = self.under_way.saturating_sub(1);
         // The ingress may have been removed in the meantime.
-        let Some(known) = self.known.get_mut(socket) else {
+        let Some(known) = self.known.get_mut(key) else {
             return Vec::new();
         };
         let was_silent = known.is_silent();
@@ -143,8 +139,8 @@ impl Probes {
         let step = if known.misses == 0 || known.is_silent() { INTERVAL } else { AGAIN };
         known.due = Some(now + backoff::delay(step, step, 0, random));
         match (was_silent, known.is_silent()) {
-            (false, true) => vec![Action::FellSilent(socket.clone(), known.ingress.clone())],
-            (true, false) => vec![Action::AnswersAgain(socket.clone(), known.ingress.clone())],
+            (false, true) => vec![Action::FellSilent(key.clone(), known.ingress.clone())],
+            (true, false) => vec![Action::AnswersAgain(key.clone(), known.ingress.clone())],
             _ => Vec::new(),
         }
     }
@@ -155,20 +151,20 @@ mod tests {
     use std::collections::{BTreeSet, VecDeque};
 
     use proptest::prelude::*;
+    use ursa_zone_world::addresses::Socket;
 
     use super::*;
 
-    fn socket(port: u16) -> Socket {
-        Socket {
-            ip: [127, 0, 0, 1].into(),
-            port,
-        }
+    fn socket(port: u16) -> IngressKey {
+        let ip = [127, 0, 0, 1].into();
+        Socket { ip, port }.into()
     }
 
     fn ingresses(ports: impl IntoIterator<Item = u16>) -> Ingresses {
         let ingress = Ingress {
             zone: "west".into(),
             other: None,
+            behind_proxy: None,
         };
         ports.into_iter().map(|port| (socket(port), ingress.clone())).collect()
     }
@@ -219,7 +215,7 @@ mod tests {
             let (mut probes, mut now) = (Probes::default(), Instant::now());
             let mut under_way = VecDeque::new();
             // Misses in a row, counted anew.
-            let mut misses: BTreeMap<Socket, u32> = BTreeMap::new();
+            let mut misses: BTreeMap<IngressKey, u32> = BTreeMap::new();
             for (what, number, answered, random) in steps {
                 let actions = match what {
                     0 => {
@@ -246,7 +242,7 @@ mod tests {
                     _ => None,
                 }));
                 prop_assert!(under_way.len() <= AT_ONCE);
-                let silent: BTreeSet<Socket> = misses.iter().filter(|(_, n)| **n >= MISSES).map(|(socket, _)| socket.clone()).collect();
+                let silent: BTreeSet<IngressKey> = misses.iter().filter(|(_, n)| **n >= MISSES).map(|(socket, _)| socket.clone()).collect();
                 prop_assert_eq!(probes.silent(), silent);
                 // Whoever is not under way has its turn.
                 prop_assert!(under_way.len() == AT_ONCE || misses.keys().all(|s| under_way.contains(s)) || probes.next().is_some());

@@ -120,7 +120,7 @@ pub fn ids_of_other_zone(mesh: &MeshWorld, zone: &str) -> Result<Vec<String>, St
     }
     let is_silent = |address: &&Arc<Parsed<MeshZoneAddress>>| {
         let sockets = mesh.ingress_sockets(&address.spec.address, address.spec.port);
-        !sockets.is_empty() && sockets.iter().all(|(socket, _)| mesh.silent.contains(socket))
+        !sockets.is_empty() && sockets.iter().all(|(socket, _)| mesh.is_silent(zone, socket))
     };
     if mesh.offline != OfflineZones::Keep && addresses.iter().all(is_silent) {
         return Err(format!("it is called through zone {zone} alone, none of whose ingresses answers"));

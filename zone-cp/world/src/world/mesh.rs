@@ -20,7 +20,9 @@ use ursa_model::{
 use ursa_policy::{Destinations, Parsed, Policies, Policy, SharedRules};
 use ursa_state::View;
 
-use super::{Egresses, GatewaySecrets, Inputs, Materials, Permitted, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material};
+use super::{
+    Egresses, GatewaySecrets, Inputs, Materials, Permitted, Relays, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material,
+};
 use crate::{
     addresses::{Distances, Names, Silent},
     authority::{Authority, Known, Surroundings},
@@ -56,8 +58,9 @@ pub struct MeshWorld {
     pub ingresses: Arc<BTreeSet<Arc<str>>>,
     /// This zone's egresses, through which external services are reached.
     pub egresses: Arc<Egresses>,
-    /// The ingress addresses of all zones.
+    /// The ingress addresses of all zones. The list also gets a new pointer when the sockets that lead to them change.
     pub addresses: List<MeshZoneAddress>,
+    pub relays: Arc<Relays>,
     /// An identity gets a new pointer when its CA changes, so that comparisons by pointer notice.
     pub identities: List<MeshIdentity>,
     /// The state of each identity's CA in this zone.
@@ -181,12 +184,13 @@ impl MeshWorld {
             let was = std::mem::replace(&mut self.silent, inputs.silent.clone());
             // Ingresses that came or went concern everybody in any case.
             for address in self.addresses.iter() {
-                let has_changed = |(socket, _): &(_, _)| was.contains(socket) != self.silent.contains(socket);
-                let is_changed = self
+                let Some(zone) = address.resource.zone() else { continue };
+                let has_changed = |(socket, _): &(_, _)| was.contains(&self.ingress_key(zone, socket)) != self.is_silent(zone, socket);
+                if self
                     .ingress_sockets(&address.spec.address, address.spec.port)
                     .iter()
-                    .any(has_changed);
-                if let Some(zone) = address.resource.zone().filter(|_| is_changed) {
+                    .any(has_changed)
+                {
                     changes.topics.insert(Topic::Ingresses(zone.into()));
                 }
             }
@@ -199,6 +203,7 @@ impl MeshWorld {
                 self.egresses = Arc::new(egresses);
                 changes.topics.insert(Topic::Egresses);
             }
+            self.follow_tunnel_ingress(before.as_ref(), after.as_ref(), &mut changes);
             self.index(&before, &after, &mut changes);
         }
         let custom_changes = self.directory.custom_changes;
@@ -214,6 +219,7 @@ impl MeshWorld {
         if is_touched(Kind::MeshZoneAddress) {
             let next = self.list(view, Kind::MeshZoneAddress, &self.addresses.clone());
             if !same_list(&next, &self.addresses) {
+                self.relays = Arc::new(self.relays.with_addresses(&self.zone, &next));
                 self.addresses = next;
                 changes.topics.insert(Topic::Everything);
             }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use super::MeshWorld;
-use crate::addresses::Socket;
+use crate::addresses::{IngressKey, Socket};
 
 impl MeshWorld {
     /// Parses an IP address, or returns the resolved address of a name. `None`: the name is not resolved yet.
@@ -28,8 +28,30 @@ impl MeshWorld {
             .filter(move |a| seen.insert(*a))
     }
 
+    /// Returns the key under which the ingress of `zone` at `socket` is probed.
+    pub fn ingress_key(&self, zone: &str, socket: &Socket) -> IngressKey {
+        IngressKey {
+            socket: socket.clone(),
+            hidden_zone: self.relays.relay_of(zone).map(|_| zone.into()),
+        }
+    }
+
+    /// Whether the ingress of `zone` at `socket` does not answer probes.
+    pub fn is_silent(&self, zone: &str, socket: &Socket) -> bool {
+        self.silent.contains(&self.ingress_key(zone, socket))
+    }
+
     /// All sockets behind the address of an ingress, each with its address in the other IP family. A DNS name may have several.
+    ///
+    /// A hidden zone behind an HTTP proxy reaches the address through its own ingresses, so it gets their sockets.
     pub fn ingress_sockets(&self, address: &str, port: u32) -> Vec<(Socket, Option<IpAddr>)> {
+        if !self.relays.forward_ports.is_empty() {
+            let port = self.relays.forward_ports.get(&(address.to_owned(), port)).copied();
+            let forwarders = self.relays.forwarders().filter_map(|ingress| self.ingress_listener(ingress));
+            return forwarders
+                .filter_map(|socket| Some((Socket { port: port?, ..socket }, None)))
+                .collect();
+        }
         match self.socket(address, port) {
             Some(socket) if address.parse::<IpAddr>().is_ok() => vec![(socket, None)],
             Some(Socket { port, .. }) => self.names.all(address).map(|(ip, other)| (Socket { ip, port }, other)).collect(),

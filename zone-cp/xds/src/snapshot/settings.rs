@@ -1,4 +1,4 @@
-//! Metrics settings for the sidecar process.
+//! Settings for the program beside an Envoy: those of MeshMetric, and those of tunnels.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// The MeshMetric settings that a sidecar process gets, with their version.
+/// One kind of settings for the program beside an Envoy, with their version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Settings {
     /// Hash of the content; empty for nothing.
@@ -23,7 +23,14 @@ impl Settings {
         }
     }
 
-    /// Kuma's form, with the version. Source: Kuma, `pkg/plugins/policies/meshmetric/dpapi/api.go`.
+    /// Returns the fields of the settings, and the version beside them.
+    pub fn flat_json(&self) -> Value {
+        let mut fields = self.content.as_object().cloned().unwrap_or_default();
+        fields.insert("version".into(), json!(self.version));
+        fields.into()
+    }
+
+    /// Returns MeshMetric settings in Kuma's form, with the version. Source: Kuma, `pkg/plugins/policies/meshmetric/dpapi/api.go`.
     pub fn json(&self) -> Value {
         let metrics = match &self.content {
             // Without a MeshMetric, send an empty object.

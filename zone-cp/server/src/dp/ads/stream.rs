@@ -294,7 +294,7 @@ impl<'a> StreamTask<'a> {
         // A rejection affects single listeners, and a call to a missing one fails at once.
         if self.machine.runs_all() || self.machine.refuses() {
             self.registration.has_names(built.snapshot.names.as_ref());
-            self.registration.has_metrics(&built.snapshot.metrics);
+            self.registration.has_settings(&built.snapshot);
         }
         if !self.progress.serving && self.progress.listens(&built.snapshot, &self.inbounds) {
             self.progress.serving = true;

@@ -1,0 +1,273 @@
+//! Builds Envoy's side of the tunnels between a hidden zone and its relay, and the settings of the `zone-ingress` program, which multiplexes them.
+//!
+//! | in | a connection | goes to the program as |
+//! |---|---|---|
+//! | a relay | with the SNI of a hidden zone's tunnel, and that zone's certificate | `tunnel:ZONE` |
+//! | a relay | with an SNI that no other chain has | `call:SNI` |
+//! | a hidden zone | with the SNI of its probe | `probe:` |
+//! | a hidden zone behind an HTTP proxy | to the port of another zone's address | `forward:HOST:PORT` |
+//!
+//! A relay has no chains for the services of hidden zones, so their changes drain no connection. The program's side is in `zone-ingress/src/tunnels`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde_json::json;
+use ursa_model::{
+    kind::{
+        caller::{SpiffeIdMatch, SpiffeIdMatchType},
+        mesh_service::{MeshService, ServiceState},
+        mesh_traffic_permission::Access,
+    },
+    relay::{self, RELAY},
+    sni::sni as sni_of,
+};
+use ursa_policy::{Destination, Parsed};
+use ursa_zone_world::{
+    addresses::authority,
+    world::{FORWARD_PORTS, egress_zone, uses_proxy},
+};
+use ursa_zone_xds::snapshot::Settings;
+
+use crate::{
+    Builder, CONNECT_TIMEOUT, names,
+    plan::{
+        Cluster, Listener, Socket,
+        cluster::{Leg, Members},
+        listener::{Direction, DownstreamTls, FilterChain, Handler, Source, TcpProxy},
+        permission::{Permission, Permissions},
+    },
+    policy,
+    tls::{MeshTls, Security},
+};
+
+/// The cluster of the program's socket.
+const PROGRAM: &str = "self_zoneingress_program";
+/// The listener that takes a hidden zone's tunnels from the program, and the cluster that returns them with TLS.
+const DIAL: &str = "self_zoneingress_dial";
+/// Envoy's limit of connections to the program. The program has its own, lower limit.
+const MAX_CONNECTIONS: u32 = 100_000;
+/// Maximum number of other ingresses that a relay asks for a tunnel.
+const MAX_SIBLINGS: usize = 32;
+
+/// Adds the listeners, clusters and settings for tunnels. Returns the chains for the ingress' listener, which listens at `socket`.
+pub(super) fn build(builder: &mut Builder<'_>, section: &str, socket: &Socket) -> Vec<FilterChain> {
+    let (mesh, own) = (builder.mesh, &builder.dataplane.resource);
+    let files = builder.files.clone().filter(|_| mesh.relays.ingresses.contains_key(own.name()));
+    let Some(files) = files.filter(|_| builder.plan.tunnels.is_none()) else {
+        return Vec::new();
+    };
+    let path = |name: &str| format!("{}/{name}.sock", files.workdir.trim_end_matches('/'));
+    let chains = match own.label(RELAY) {
+        Some(relay) => hidden_zone(builder, relay, socket, path),
+        None if mesh.relays.zones_behind(&mesh.zone).next().is_some() => relay_zone(builder, section),
+        None => return Vec::new(),
+    };
+    let mut program = pipe_cluster(path("relay"));
+    program.sends_addresses = true;
+    builder.plan.clusters.insert(PROGRAM.into(), program);
+    chains
+}
+
+fn pipe_cluster(path: String) -> Cluster {
+    let mut cluster = Cluster::new(Members::Pipe(path), CONNECT_TIMEOUT);
+    cluster.leg = Some(Leg::ToTunnel);
+    cluster.breaker.limits.max_connections = Some(MAX_CONNECTIONS);
+    cluster.breaker.limits.max_pending_requests = Some(MAX_CONNECTIONS);
+    cluster
+}
+
+/// Returns a TCP proxy to the program, whose statistics have this name. `purpose` is a format string.
+fn to_program(name: &str, purpose: String) -> TcpProxy {
+    TcpProxy {
+        stat_prefix: format!("self_zoneingress_{name}"),
+        purpose: Some(purpose),
+        ..TcpProxy::to(PROGRAM)
+    }
+}
+
+fn named_chain(name: String, server_names: Vec<String>, tcp: TcpProxy) -> FilterChain {
+    FilterChain {
+        name: Some(name),
+        server_names,
+        ..FilterChain::new(Handler::Tcp(tcp))
+    }
+}
+
+fn listener(socket: Socket, tcp: TcpProxy) -> Listener {
+    Listener {
+        socket,
+        source: Source::OwnSocket,
+        direction: Direction::Unspecified,
+        tls_inspector: false,
+        crosses_zones: true,
+        first_bytes: None,
+        pipe: None,
+        public: None,
+        chains: vec![FilterChain::new(Handler::Tcp(tcp))],
+        tags: BTreeMap::new(),
+    }
+}
+
+/// Returns the ingress' own TLS settings, or why it has none.
+fn own_tls<'a>(builder: &'a Builder<'_>) -> Result<&'a MeshTls, String> {
+    match &builder.security {
+        Security::Mutual(own) => Ok(own),
+        Security::None => Err("a tunnel needs a certificate, and no MeshIdentity selects this ingress".into()),
+        Security::Broken(why) => Err(format!("a tunnel needs a certificate, and {why}")),
+    }
+}
+
+fn relay_zone(builder: &mut Builder<'_>, section: &str) -> Vec<FilterChain> {
+    let mesh = builder.mesh;
+    let zones: BTreeSet<&str> = mesh.relays.zones_behind(&mesh.zone).collect();
+    let mut calls = named_chain(
+        "relay".into(),
+        Vec::new(),
+        to_program("relay", "call:%REQUESTED_SERVER_NAME%".into()),
+    );
+    // The cluster also carries tunnels, so policies change only the chain.
+    let mut unused = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
+    policy::ingress(builder.matched, section, "", &mut calls, &mut unused);
+    let mut chains = vec![calls];
+    for zone in &zones {
+        match tunnel_chain(builder, zone) {
+            Ok(chain) => chains.push(chain),
+            Err(why) => builder.plan.warn(format!("hidden zone {zone} cannot open a tunnel: {why}")),
+        }
+    }
+    builder.reads.ingresses(&mesh.zone);
+    let others = mesh
+        .relays
+        .ingresses
+        .iter()
+        .filter(|(name, _)| *name != builder.dataplane.resource.name());
+    let siblings = others.filter_map(|(_, ingress)| Some(mesh.ingress_listener(ingress)?.to_string()));
+    let siblings: Vec<String> = siblings.take(MAX_SIBLINGS).collect();
+    let settings = json!({"hiddenZones": zones, "siblings": siblings, "sharedNames": shared_names(builder, &zones)});
+    builder.plan.tunnels = Some(Arc::new(Settings::new(settings)));
+    chains
+}
+
+/// Builds the chain that accepts the tunnels of one hidden zone, and only from that zone's ingresses.
+fn tunnel_chain(builder: &Builder<'_>, zone: &str) -> Result<FilterChain, String> {
+    let (own, ids) = (own_tls(builder)?, builder.mesh.ingress_ids(zone));
+    if ids.is_empty() {
+        return Err("it has published no identity of its ingress".into());
+    }
+    let exactly = |id: &String| Access {
+        spiffe_id: Some(SpiffeIdMatch {
+            kind: SpiffeIdMatchType::Exact,
+            value: id.clone(),
+        }),
+        ..Access::default()
+    };
+    let mut tcp = to_program("tunnel", format!("tunnel:{zone}"));
+    // The handshake checks a prefix of the ID, so the permission checks all of it.
+    tcp.permissions = Some(Permissions {
+        allow: vec![Permission {
+            policy: "tunnel".into(),
+            matches: ids.iter().map(exactly).collect(),
+        }],
+        ..Permissions::default()
+    });
+    let sni = relay::tunnel_sni(zone);
+    Ok(FilterChain {
+        tls: Some(DownstreamTls {
+            prefixes: ids,
+            ..own.downstream()
+        }),
+        ..named_chain(sni.clone(), vec![sni], tcp)
+    })
+}
+
+/// Returns the hidden zones that serve each SNI without a zone. Older zones and Kuma send such SNIs for a MeshMultiZoneService, and all zones for a
+/// pinned external service.
+fn shared_names<'a>(builder: &mut Builder<'a>, hidden: &BTreeSet<&str>) -> BTreeMap<String, BTreeSet<&'a str>> {
+    let (mesh, mut names) = (builder.mesh, BTreeMap::new());
+    for destination in builder.destinations.iter() {
+        let zones: BTreeSet<&str> = match destination {
+            Destination::Service(..) => continue,
+            Destination::External(_) => {
+                let pinned = destination.outside().and_then(|service| egress_zone(mesh, service));
+                pinned.into_iter().filter(|zone| hidden.contains(zone)).collect()
+            }
+            Destination::MultiZone(_) => {
+                let members = destination.members().iter();
+                let members = members.filter(|member| member.resource.zone().is_some_and(|zone| hidden.contains(zone)));
+                let members: Vec<_> = members.map(|member| crate::endpoints::newest(mesh, member)).collect();
+                members.iter().for_each(|member| builder.reads.behind(&member.resource));
+                let is_empty = |member: &&Arc<Parsed<MeshService>>| member.spec.state == ServiceState::Unavailable;
+                // As for callers, a zone without a ready instance is the last resort.
+                let are_all_empty = members.iter().all(is_empty);
+                let usable = members.into_iter().filter(|member| are_all_empty || !is_empty(member));
+                usable.filter_map(|member| member.resource.zone()).collect()
+            }
+        };
+        let sections = destination.ports().iter().flat_map(|port| [port.section(), port.port.to_string()]);
+        let snis = sections.filter_map(|section| sni_of(destination.resource(), &section));
+        names.extend(snis.filter(|_| !zones.is_empty()).map(|sni| (sni, zones.clone())));
+    }
+    names
+}
+
+fn hidden_zone(builder: &mut Builder<'_>, relay: &str, socket: &Socket, path: impl Fn(&str) -> String) -> Vec<FilterChain> {
+    let mesh = builder.mesh;
+    let settings = match dial_cluster(builder, relay, path("uplink")) {
+        Ok(cluster) => {
+            builder.plan.clusters.insert(DIAL.into(), cluster);
+            // The socket only tells this listener from others in the plan.
+            let mut dial = listener(Socket { port: 0, ..*socket }, TcpProxy::to(DIAL));
+            dial.pipe = Some(path("dial"));
+            builder.listen(DIAL, dial);
+            let addresses: Vec<String> = mesh.zone_addresses(relay).map(|(host, port)| authority(host, port)).collect();
+            json!({"relayAddresses": addresses})
+        }
+        Err(why) => {
+            builder.plan.warn(format!("other zones cannot call this hidden zone: {why}"));
+            json!({"problem": why})
+        }
+    };
+    builder.plan.tunnels = Some(Arc::new(Settings::new(settings)));
+    if uses_proxy(builder.dataplane) {
+        forward_listeners(builder, socket);
+    }
+    let sni = relay::probe_sni(&mesh.zone);
+    vec![named_chain(sni.clone(), vec![sni], to_program("probe", "probe:".into()))]
+}
+
+/// Builds the cluster that adds TLS to a tunnel. It accepts only the relay's ingresses.
+fn dial_cluster(builder: &Builder<'_>, relay: &str, uplink: String) -> Result<Cluster, String> {
+    let mesh = builder.mesh;
+    if let Some(problem) = mesh.relay_problem(relay) {
+        return Err(problem);
+    }
+    let (own, ids) = (own_tls(builder)?, mesh.ingress_ids(relay));
+    if ids.is_empty() {
+        return Err(format!(
+            "its relay {relay} has not published the identity of its ingress yet; if this lasts, `ursactl check` says why"
+        ));
+    }
+    Ok(Cluster {
+        tls: Some(own.upstream(relay::tunnel_sni(&mesh.zone), ids)),
+        ..pipe_cluster(uplink)
+    })
+}
+
+/// Adds a listener for each address of another zone. This zone's proxies call it instead, and the program passes the call to the HTTP proxy.
+fn forward_listeners(builder: &mut Builder<'_>, socket: &Socket) {
+    let ports = &builder.mesh.relays.forward_ports;
+    if ports.len() == FORWARD_PORTS.len() {
+        let limit = ports.len();
+        builder.plan.warn(format!(
+            "at most {limit} addresses of other zones can be called through an HTTP proxy"
+        ));
+    }
+    for ((host, remote_port), port) in ports {
+        // A host has no percent sign, which would begin a command of the format string.
+        let tcp = to_program("forward", format!("forward:{}", authority(host, *remote_port).replace('%', "")));
+        builder.listen(&names::forward(*port), listener(Socket { port: *port, ..*socket }, tcp));
+    }
+}

@@ -1,0 +1,71 @@
+//! Derives the MeshZoneAddresses of a hidden zone: a copy of each address of its relay. Pure.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde_json::json;
+use ursa_model::{
+    Kind, Labels, ResourceKey, hash,
+    kind::mesh_zone_address::DRAINING,
+    labels,
+    relay::{self, RELAY},
+};
+use ursa_state::{Expect, Op, Put, View};
+use ursa_zone_world::world::MeshWorld;
+
+use super::addresses::{MANAGED_BY, own_labels};
+
+/// Returns the labels with the SPIFFE IDs of this zone's ingresses, if the zone is hidden or a relay.
+pub(super) fn id_labels(mesh: &MeshWorld) -> Labels {
+    let has_tunnels = mesh.relays.own_relay().is_some() || mesh.relays.zones_behind(&mesh.zone).next().is_some();
+    match has_tunnels {
+        true => relay::id_labels(&mesh.own_ingress_ids()),
+        false => Labels::new(),
+    }
+}
+
+/// Returns the ops that make the stored copies match the relay's addresses. Each copy also gets the labels in `derived`.
+pub(super) fn wanted(mesh: &MeshWorld, view: &View, derived: &Labels) -> Vec<Op> {
+    let mut copies: BTreeMap<ResourceKey, Put> = BTreeMap::new();
+    let relay = mesh.relays.own_relay().filter(|relay| mesh.relay_problem(relay).is_none());
+    for address in mesh.addresses.iter() {
+        let Some(relay) = relay.filter(|relay| address.resource.zone() == Some(relay)) else {
+            continue;
+        };
+        let name = hash::hashed(&mesh.mesh, "relay", &[&address.spec.address, &address.spec.port.to_string()]);
+        let Ok(key) = ResourceKey::new(Kind::MeshZoneAddress, &mesh.mesh, &name) else {
+            continue;
+        };
+        let copy = copies.entry(key.clone()).or_insert_with(|| {
+            let mut labels = own_labels(mesh, &name);
+            labels.extend(derived.clone());
+            labels.insert(RELAY.into(), relay.into());
+            Put {
+                key,
+                labels,
+                spec: json!(address.spec),
+                status: None,
+                owner: ResourceKey::mesh_itself(&mesh.mesh).ok(),
+                expect: Expect::Any,
+            }
+        });
+        // The zone's callers pass the relay's ingresses, so they must also leave one of those that drains.
+        copy.labels.extend(
+            address
+                .resource
+                .label(DRAINING)
+                .map(|value| (DRAINING.to_owned(), value.to_owned())),
+        );
+    }
+    let stored = mesh.addresses.iter().map(|address| &address.resource);
+    let stale = stored.filter(|stored| {
+        let is_ours = stored.zone() == Some(&*mesh.zone) && stored.label(labels::MANAGED_BY) == Some(MANAGED_BY);
+        is_ours && stored.label(RELAY).is_some() && !copies.contains_key(&stored.key)
+    });
+    let deletions: Vec<Op> = stale.map(|stored| Op::delete(stored.key.clone())).collect();
+    let is_stored = |copy: &Put| {
+        let stored = view.get(&copy.key).map(Arc::as_ref);
+        stored.is_some_and(|stored| stored.spec == copy.spec && stored.labels == copy.labels)
+    };
+    let puts = copies.into_values().filter(|copy| !is_stored(copy));
+    puts.map(Op::Put).chain(deletions).collect()
+}

@@ -1,0 +1,118 @@
+//! Limits the memory of all tunnels. A stream's window must cover a long, fast link, but a slow reader leaves that much in memory. So the windows
+//! of all streams shrink as unread bytes pile up: SETTINGS_INITIAL_WINDOW_SIZE also changes open streams (RFC 9113, section 6.9.2).
+use std::time::Duration;
+
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::watch;
+use ursa_runtime::lease::{Deadline, passed};
+
+const MIB: u32 = 1024 * 1024;
+/// The usual window of a stream. It allows 800 Mbit/s at a round trip of 80 ms.
+pub(super) const FULL_WINDOW: u32 = 8 * MIB;
+/// The window of a stream under the greatest memory pressure.
+const SMALLEST_WINDOW: u32 = 64 * 1024;
+/// The window of a whole tunnel. It is large, so that stalled streams do not stall the others.
+pub(super) const TUNNEL_WINDOW: u32 = 1024 * MIB;
+/// Above this many unread bytes, a stream that exceeds the smallest window is reset.
+const MAX_BYTES: i64 = 256 * MIB as i64;
+
+/// Returns the window of each stream while so many bytes are unread.
+fn window_at(unread: i64) -> u32 {
+    match unread / i64::from(MIB) {
+        ..64 => FULL_WINDOW,
+        64..128 => MIB,
+        _ => SMALLEST_WINDOW,
+    }
+}
+
+/// Counts the bytes that have arrived from all tunnels and wait for a reader.
+pub(super) struct Backlog {
+    unread: Gauge,
+    window: watch::Sender<u32>,
+}
+
+impl Backlog {
+    pub(super) fn new(unread: Gauge) -> Self {
+        Self {
+            unread,
+            window: watch::Sender::new(FULL_WINDOW),
+        }
+    }
+
+    /// Returns an empty share for one stream.
+    pub(super) fn share(&self) -> Share<'_> {
+        Share { all: self, bytes: 0 }
+    }
+
+    /// Returns a watch of the window that streams should have.
+    pub(super) fn window(&self) -> WindowWatch {
+        WindowWatch {
+            wanted: self.window.subscribe(),
+            retry: None,
+        }
+    }
+
+    fn change(&self, by: i64) {
+        let before = self.unread.inc_by(by);
+        if window_at(before) != window_at(before + by) {
+            self.window.send_modify(|window| *window = window_at(self.unread.get()));
+        }
+    }
+}
+
+/// The unread bytes of one stream. Dropping it subtracts them from the [`Backlog`].
+pub(super) struct Share<'a> {
+    all: &'a Backlog,
+    bytes: usize,
+}
+
+impl Share<'_> {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Counts bytes that have arrived. Returns `false` if the stream must be reset to save memory.
+    pub(super) fn add(&mut self, bytes: usize) -> bool {
+        self.bytes += bytes;
+        self.all.change(bytes.cast_signed() as i64);
+        self.all.unread.get() <= MAX_BYTES || self.bytes <= SMALLEST_WINDOW as usize
+    }
+
+    /// Subtracts bytes that the reader has taken.
+    pub(super) fn remove(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.all.change(-(bytes.cast_signed() as i64));
+    }
+}
+
+impl Drop for Share<'_> {
+    fn drop(&mut self) {
+        self.remove(self.bytes);
+    }
+}
+
+/// Tells a tunnel when to change the window of its streams.
+pub(super) struct WindowWatch {
+    wanted: watch::Receiver<u32>,
+    retry: Option<Deadline>,
+}
+
+impl WindowWatch {
+    pub(super) fn now(&self) -> u32 {
+        *self.wanted.borrow()
+    }
+
+    /// Waits until the window must be set, and returns it. Cancel-safe.
+    pub(super) async fn changed(&mut self) -> u32 {
+        tokio::select! {
+            _ = self.wanted.changed() => {}
+            () = passed(self.retry.as_ref()) => {}
+        }
+        self.now()
+    }
+
+    /// Records the result of setting the window. h2 refuses new settings until the peer has acknowledged the last ones, so a failure is retried.
+    pub(super) fn applied(&mut self, result: Result<(), h2::Error>) {
+        self.retry = result.is_err().then(|| Deadline::after(Duration::from_millis(50)));
+    }
+}

@@ -1,0 +1,61 @@
+//! Reads the PROXY protocol header with which Envoy begins each connection to this program.
+//! Source: <https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>, section 2.2.
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+pub(super) const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
+/// A header without addresses. Envoy's listeners at Unix sockets expect a header too.
+pub(super) const EMPTY: &[u8; 16] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
+/// The type of the TLV that holds the purpose: the first of those that are reserved for applications.
+pub(super) const PURPOSE: u8 = 0xE0;
+
+/// The reason why Envoy passes a connection to this program. Its text is `kind:value`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// A tunnel of this hidden zone. Envoy checks that the peer is that zone's ingress.
+    Tunnel(String),
+    /// A connection with this SNI, which names no service of this zone.
+    Call(String),
+    /// A call from this zone to the ingress at this `host:port`.
+    Forward(String),
+    /// A probe of this hidden zone.
+    Probe,
+}
+
+/// Reads the header and nothing after it.
+pub(super) async fn read(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Purpose> {
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "the PROXY header has no known purpose");
+    let mut start = [0; 14];
+    socket.read_exact(&mut start).await?;
+    if !start.starts_with(SIGNATURE) {
+        return Err(invalid());
+    }
+    let mut rest = vec![0; socket.read_u16().await?.into()];
+    socket.read_exact(&mut rest).await?;
+    let addresses = match start[13] >> 4 {
+        1 => 12,
+        2 => 36,
+        3 => 216,
+        _ => 0,
+    };
+    rest.get(addresses..).and_then(purpose).ok_or_else(invalid)
+}
+
+fn purpose(mut fields: &[u8]) -> Option<Purpose> {
+    let text = loop {
+        let ([kind, high, low], rest) = fields.split_first_chunk()?;
+        let (value, rest) = rest.split_at_checked(u16::from_be_bytes([*high, *low]).into())?;
+        if *kind == PURPOSE {
+            break std::str::from_utf8(value).ok()?;
+        }
+        fields = rest;
+    };
+    match text.split_once(':')? {
+        ("tunnel", zone) => Some(Purpose::Tunnel(zone.to_owned())),
+        ("call", sni) => Some(Purpose::Call(sni.to_owned())),
+        ("forward", address) => Some(Purpose::Forward(address.to_owned())),
+        ("probe", _) => Some(Purpose::Probe),
+        _ => None,
+    }
+}

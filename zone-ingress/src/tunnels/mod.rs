@@ -1,0 +1,280 @@
+//! The tunnels through which a hidden zone is called. Envoy does all TLS, so this program holds no key and reads no call.
+//!
+//! ```text
+//! caller ─▶ relay's Envoy ─▶ [`relay`] ═▶ relay's Envoy ══ tunnel ══ hidden Envoy ═▶ [`hidden`] ─▶ hidden ingress ─▶ sidecar
+//! ```
+//! The hidden zone dials a tunnel, and is then its HTTP/2 server. Each connection of a caller is one stream, which always ends at the zone's own ingress.
+//! Envoy passes connections to this program at one Unix socket, each with a [`header`] that says what it is. `zone-cp/envoy/src/zone_ingress/tunnels.rs`
+//! builds Envoy's side, and `chaos-tests/tests/it/clouds/hidden.rs` tests both.
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use socket2::SockRef;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpStream, UnixListener, UnixStream};
+use tokio::sync::{Semaphore, watch};
+use tracing::{debug, warn};
+use ursa_proxy::program::{Beside, Companion, Error as StartError};
+use ursa_proxy::readiness::Phase;
+use ursa_runtime::error::Chain;
+use ursa_runtime::lease::within;
+use ursa_runtime::outbound::Connector;
+use ursa_runtime::throttle::Throttle;
+use ursa_runtime::{Backoff, CancellationToken, OnExit, Tasks};
+
+mod backlog;
+mod control;
+mod header;
+mod hidden;
+mod metrics;
+mod relay;
+mod settings;
+mod siblings;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use backlog::Backlog;
+use header::Purpose;
+use metrics::Metrics;
+use relay::Relay;
+use settings::Settings;
+
+/// Name of the socket at which Envoy passes connections to this program.
+const SOCKET: &str = "relay.sock";
+/// Maximum number of connections from Envoy at one time: tunnels, calls and calls through an HTTP proxy.
+const MAX_CONNECTIONS: usize = 50_000;
+/// Bytes that the kernel may queue for a socket on a call's path. Queued bytes of a download delay every other call in the tunnel.
+const QUEUE: u32 = 32 * 1024;
+/// Timeout for a step that stays on this machine or in this zone.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the handshakes of a new tunnel.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a tunnel or a call has ended.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Http2(#[from] h2::Error),
+    #[error("the other end does not respond")]
+    Timeout,
+    #[error("the other end has closed the tunnel")]
+    Closed,
+    /// This program refuses the connection.
+    #[error("{}", .0.text())]
+    Refused(Refusal),
+}
+
+impl From<ursa_runtime::lease::Expired> for Error {
+    fn from(_: ursa_runtime::lease::Expired) -> Self {
+        Self::Timeout
+    }
+}
+
+/// Why a connection is refused. The name of the variant is a label of `ingress_tunnel_refusals_total`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, prometheus_client::encoding::EncodeLabelValue)]
+enum Refusal {
+    UnknownName,
+    NoTunnel,
+    Stopping,
+    TooManyTunnels,
+    TooManyStreams,
+    TooManyConnections,
+    TooMuchMemory,
+}
+
+impl Refusal {
+    fn text(self) -> &'static str {
+        match self {
+            Self::UnknownName => "the SNI names no service of a hidden zone",
+            Self::NoTunnel => "the hidden zone has no tunnel to this relay; the log of its ingress says why",
+            Self::Stopping => "this ingress is stopping",
+            Self::TooManyTunnels => "the hidden zone has too many tunnels; run fewer ingresses there",
+            Self::TooManyStreams => "all tunnels of the hidden zone are full; run more ingresses there",
+            Self::TooManyConnections => "this ingress has too many connections; run more ingresses",
+            Self::TooMuchMemory => "too many bytes wait for slow readers",
+        }
+    }
+}
+
+/// The state that all tunnels and calls of this process share.
+struct Context {
+    tasks: Tasks,
+    /// `None` until the control plane has answered.
+    settings: watch::Receiver<Option<Arc<Settings>>>,
+    /// Cancelled when this ingress begins to drain.
+    stopping: CancellationToken,
+    backlog: Backlog,
+    metrics: Metrics,
+    connector: Connector,
+    log_limit: Throttle,
+}
+
+impl Context {
+    /// Counts and logs a refusal. Other errors are the usual ends of connections.
+    fn report(&self, what: &str, error: &Error) {
+        let Error::Refused(refusal) = error else {
+            return debug!(what, error = %Chain(error), "a connection has ended");
+        };
+        self.metrics.refused(*refusal);
+        // Anybody can send an unknown name, and a stopping ingress refuses tunnels on purpose.
+        let is_usual = matches!(refusal, Refusal::UnknownName | Refusal::Stopping);
+        if let Some(repeated) = self.log_limit.pass(refusal.text()).filter(|_| !is_usual) {
+            warn!(what, repeated, "a connection is refused: {error}");
+        }
+    }
+}
+
+/// Returns the part of the program that runs beside Envoy. `hidden` is the address of this ingress, if its zone is hidden.
+pub(crate) fn companion(hidden: Option<SocketAddr>) -> Companion {
+    Box::new(move |beside| Box::pin(async move { start(beside, hidden) }))
+}
+
+fn start(beside: Beside, hidden: Option<SocketAddr>) -> Result<(), StartError> {
+    let Beside {
+        tasks, names, work_dir, ..
+    } = beside;
+    let path = work_dir.join(SOCKET);
+    let listener = match listen(&path) {
+        Ok(listener) => listener,
+        Err(source) if hidden.is_some() => return Err(StartError::Socket { path, source }),
+        Err(error) => {
+            warn!(socket = %path.display(), %error, "this ingress cannot relay calls to hidden zones; try a shorter --work-dir");
+            return Ok(());
+        }
+    };
+    let (newest, settings) = watch::channel(None);
+    let metrics = Metrics::default();
+    metrics.register(&mut beside.registry.lock());
+    let context = Arc::new(Context {
+        tasks: tasks.clone(),
+        settings,
+        stopping: CancellationToken::new(),
+        backlog: Backlog::new(metrics.buffered.clone()),
+        metrics,
+        connector: Connector::from_environment(),
+        log_limit: Throttle::default(),
+    });
+    let (mut phases, stopping) = (beside.phases.clone(), context.stopping.clone());
+    spawn(&tasks, "tunnels-drain", async move {
+        if phases.wait_for(|phase| matches!(phase, Phase::Terminating)).await.is_ok() {
+            stopping.cancel();
+        }
+    });
+    let mut phases = beside.phases;
+    spawn(&tasks, "tunnel-settings", async move {
+        // The control plane knows a proxy only after its Envoy has connected.
+        if phases.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_ok() {
+            let changed = |settings: Settings| drop(newest.send_replace(Some(Arc::new(settings))));
+            names.follow_tunnels(changed, &CancellationToken::new()).await;
+        }
+    });
+    if let Some(ingress) = hidden {
+        hidden::start(&context, ingress, &work_dir);
+    }
+    spawn(&tasks, "tunnel-socket", accept(listener, Arc::new(Relay::new(context))));
+    Ok(())
+}
+
+/// Runs `work` as a task until it ends or Envoy has exited.
+fn spawn(tasks: &Tasks, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    let work = Box::pin(work);
+    tasks.spawn(name, OnExit::Contain, |cancel| async move {
+        cancel.run_until_cancelled(work).await;
+    });
+}
+
+/// Listens at a Unix socket that only this user may connect to.
+fn listen(path: &Path) -> io::Result<UnixListener> {
+    // An earlier run may have left the file. If it cannot be removed, `bind` reports that.
+    let _ = std::fs::remove_file(path);
+    let listener = UnixListener::bind(path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Serves the connections that Envoy passes to this program.
+async fn accept(listener: UnixListener, relay: Arc<Relay>) {
+    let (context, places) = (&relay.context, Arc::new(Semaphore::new(MAX_CONNECTIONS)));
+    let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+    loop {
+        let socket = match listener.accept().await {
+            Ok((socket, _)) => socket,
+            Err(error) => {
+                if let Some(repeated) = context.log_limit.pass("accept") {
+                    warn!(%error, repeated, "cannot accept a connection from Envoy");
+                }
+                backoff.wait(&CancellationToken::new()).await;
+                continue;
+            }
+        };
+        backoff.reset();
+        let Ok(place) = places.clone().try_acquire_owned() else {
+            context.report("Envoy", &Error::Refused(Refusal::TooManyConnections));
+            continue;
+        };
+        let relay = relay.clone();
+        spawn(&context.tasks, "tunnel-connection", async move {
+            serve(socket, &relay).await;
+            drop(place);
+        });
+    }
+}
+
+async fn serve(mut socket: UnixStream, relay: &Relay) {
+    let context = &relay.context;
+    let purpose = match within(LOCAL_TIMEOUT, header::read(&mut socket)).await {
+        Ok(Ok(purpose)) => purpose,
+        Ok(Err(error)) => return context.report("Envoy", &error.into()),
+        Err(_) => return context.report("Envoy", &Error::Timeout),
+    };
+    limit_queue(&socket);
+    let (what, served) = match &purpose {
+        Purpose::Tunnel(zone) => (zone.as_str(), Box::pin(relay.hold(zone, socket)).await),
+        Purpose::Call(sni) => (sni.as_str(), Box::pin(relay.call(sni, socket)).await),
+        Purpose::Forward(address) => (address.as_str(), Box::pin(forward(context, address, socket)).await),
+        Purpose::Probe => ("probe", answer_probe(socket).await),
+    };
+    if let Err(error) = served {
+        context.report(what, &error);
+    }
+}
+
+/// Passes a call from this zone to the ingress of another, through the HTTP proxy.
+async fn forward(context: &Context, address: &str, mut socket: UnixStream) -> Result<(), Error> {
+    let mut remote = connect_out(context, address).await.inspect_err(|error| {
+        if let Some(repeated) = context.log_limit.pass(address) {
+            warn!(address, repeated, error = %Chain(error), "cannot reach the ingress of another zone");
+        }
+    })?;
+    tokio::io::copy_bidirectional(&mut socket, &mut remote).await?;
+    Ok(())
+}
+
+/// Connects to the ingress of another zone, through the proxy in `HTTPS_PROXY` if there is one.
+async fn connect_out(context: &Context, address: &str) -> Result<TcpStream, Error> {
+    /// Allows for one lost SYN, and leaves time to try another address.
+    const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+    let remote = within(CONNECT_TIMEOUT, Box::pin(context.connector.connect_to(address))).await??;
+    SockRef::from(&remote).set_tcp_notsent_lowat(QUEUE)?;
+    Ok(remote)
+}
+
+/// Answers a probe with one byte. It has come through the relay, a tunnel and this zone's Envoy.
+async fn answer_probe(mut socket: UnixStream) -> Result<(), Error> {
+    socket.write_all(b"+").await?;
+    // Closing a socket with unread bytes resets it, and the answer could be lost.
+    within(HANDSHAKE_TIMEOUT, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await??;
+    Ok(())
+}
+
+/// Shortens the send queue of a Unix socket. If that fails, calls only wait longer behind downloads.
+fn limit_queue(socket: &UnixStream) {
+    let _ = SockRef::from(socket).set_send_buffer_size(QUEUE as usize);
+}

@@ -1,0 +1,125 @@
+//! Copies bytes between a socket and one stream of a tunnel. A half-close passes in both directions, and an error ends both.
+use std::collections::VecDeque;
+use std::future::poll_fn;
+
+use bytes::{Buf, Bytes, BytesMut};
+use h2::{RecvStream, SendStream};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::backlog::FULL_WINDOW;
+use super::control::LastHeard;
+use super::metrics::Counted;
+use super::{Context, Error, Refusal};
+
+/// Maximum number of calls' streams in one tunnel.
+pub(super) const MAX_STREAMS: u32 = 4096;
+/// Bytes that are read from a socket at once: one HTTP/2 frame.
+const CHUNK: usize = 16 * 1024;
+/// A stream with more unread bytes than this gets a smaller window. It may carry many calls, and they all wait behind these bytes.
+const STANDING_QUEUE: usize = 256 * 1024;
+
+/// Copies until both directions have ended. Sending begins before `receiver` is ready, which saves a round trip.
+pub(super) async fn splice(
+    context: &Context,
+    heard: &LastHeard,
+    socket: impl AsyncRead + AsyncWrite,
+    sender: SendStream<Bytes>,
+    receiver: impl Future<Output = Result<RecvStream, h2::Error>>,
+) -> Result<(), Error> {
+    let _counted = Counted::new(&context.metrics.streams);
+    let (reader, writer) = tokio::io::split(socket);
+    let receiving = async { receive(context, heard, receiver.await?, writer).await };
+    tokio::try_join!(send(reader, sender), receiving).map(drop)
+}
+
+async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>) -> Result<(), Error> {
+    let mut buffer = BytesMut::new();
+    loop {
+        if buffer.capacity() < CHUNK / 4 {
+            buffer = BytesMut::with_capacity(CHUNK);
+        }
+        let read = tokio::select! {
+            biased;
+            reason = poll_fn(|cx| stream.poll_reset(cx)) => return Err(h2::Error::from(reason?).into()),
+            read = socket.read_buf(&mut buffer) => read?,
+        };
+        if read == 0 {
+            return Ok(stream.send_data(Bytes::new(), true)?);
+        }
+        let mut chunk = buffer.split().freeze();
+        // Without reserved capacity, h2 would buffer without a limit.
+        stream.reserve_capacity(chunk.len());
+        while !chunk.is_empty() {
+            while stream.capacity() == 0 {
+                poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(Error::Closed)??;
+            }
+            stream.send_data(chunk.split_to(stream.capacity().min(chunk.len())), false)?;
+        }
+    }
+}
+
+async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, mut socket: impl AsyncWrite + Unpin) -> Result<(), Error> {
+    let (mut queue, mut unread) = (Queue::default(), context.backlog.share());
+    // Credit that the sender does not get back, because the reader is slower than the tunnel.
+    let (mut withheld, mut window) = (0, context.backlog.window());
+    let mut is_open = true;
+    while is_open || !queue.is_empty() {
+        let credit = tokio::select! {
+            biased;
+            written = socket.write(queue.front()), if !queue.is_empty() => {
+                let written = written?;
+                queue.advance(written);
+                unread.remove(written);
+                let may_withhold = window.now() == FULL_WINDOW && withheld + written + 2 * STANDING_QUEUE <= FULL_WINDOW as usize;
+                if unread.bytes() > STANDING_QUEUE && may_withhold {
+                    withheld += written;
+                    continue;
+                }
+                let returned = if queue.is_empty() { withheld.min(written) } else { 0 };
+                withheld -= returned;
+                written + returned
+            }
+            data = stream.data(), if is_open => {
+                heard.renew();
+                match data.transpose()? {
+                    Some(data) if !unread.add(data.len()) => return Err(Error::Refused(Refusal::TooMuchMemory)),
+                    Some(data) => queue.push(&data),
+                    None => is_open = false,
+                }
+                continue;
+            }
+            // A smaller window may be less than the withheld credit, and the stream would stall.
+            _ = window.changed(), if withheld > 0 => std::mem::take(&mut withheld),
+        };
+        stream.flow_control().release_capacity(credit)?;
+    }
+    Ok(socket.shutdown().await?)
+}
+
+/// Bytes that wait for a socket. They are copied, because a small frame would keep h2's whole read buffer in memory.
+#[derive(Default)]
+struct Queue(VecDeque<BytesMut>);
+
+impl Queue {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn front(&self) -> &[u8] {
+        self.0.front().map_or(&[], |block| block)
+    }
+
+    fn push(&mut self, bytes: &[u8]) {
+        match self.0.back_mut() {
+            _ if bytes.is_empty() => {}
+            Some(last) if last.len() + bytes.len() <= CHUNK => last.extend_from_slice(bytes),
+            _ => self.0.push_back(bytes.into()),
+        }
+    }
+
+    /// Removes bytes of [`Self::front`].
+    fn advance(&mut self, bytes: usize) {
+        self.0.front_mut().into_iter().for_each(|block| block.advance(bytes));
+        self.0.pop_front_if(|block| block.is_empty());
+    }
+}

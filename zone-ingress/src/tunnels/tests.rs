@@ -1,0 +1,181 @@
+//! Both ends of tunnels in one process. Plain copies between sockets stand in for the Envoys.
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
+use ursa_test_kit::wait;
+
+use super::*;
+
+const MIB: usize = 1024 * 1024;
+
+fn context(settings: Settings) -> Arc<Context> {
+    let metrics = Metrics::default();
+    Arc::new(Context {
+        tasks: Tasks::new(),
+        settings: watch::channel(Some(Arc::new(settings))).1,
+        stopping: CancellationToken::new(),
+        backlog: Backlog::new(metrics.buffered.clone()),
+        metrics,
+        connector: Connector::from_environment(),
+        log_limit: Throttle::default(),
+    })
+}
+
+/// Passes a connection to the relay as its Envoy does.
+async fn connect(relay: &Arc<Relay>, purpose: &str) -> UnixStream {
+    let (mut envoy, program) = UnixStream::pair().unwrap();
+    let length = |bytes: usize| u16::try_from(bytes).unwrap().to_be_bytes();
+    let fields = [
+        &[0; 12][..],
+        &[1, 0, 1, 9, header::PURPOSE],
+        &length(purpose.len()),
+        purpose.as_bytes(),
+    ]
+    .concat();
+    let header = [&header::SIGNATURE[..], &[0x21, 0x11], &length(fields.len()), &fields].concat();
+    envoy.write_all(&header).await.unwrap();
+    let relay = relay.clone();
+    tokio::spawn(async move { serve(program, &relay).await });
+    envoy
+}
+
+/// A hidden zone. Its ingress sends the zone's name, and then echoes. After the byte `!` it sends zeros without end.
+struct HiddenZone {
+    context: Arc<Context>,
+    _work_dir: tempfile::TempDir,
+}
+
+async fn hidden_zone(relay: &Arc<Relay>, zone: &str) -> HiddenZone {
+    let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (entrance, ingress, work_dir) = (bind().await, bind().await, tempfile::tempdir().unwrap());
+    let context = context(Settings {
+        relay_addresses: vec![entrance.local_addr().unwrap().to_string()],
+        ..Settings::default()
+    });
+    let (dial, uplink) = (
+        listen(&work_dir.path().join(hidden::DIAL)).unwrap(),
+        work_dir.path().join(hidden::UPLINK),
+    );
+    hidden::start(&context, ingress.local_addr().unwrap(), work_dir.path());
+    tokio::spawn(async move {
+        while let Ok((mut plain, _)) = dial.accept().await {
+            plain.read_exact(&mut [0; header::EMPTY.len()]).await.unwrap();
+            let mut encrypted = UnixStream::connect(&uplink).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut plain, &mut encrypted).await });
+        }
+    });
+    let (relay, purpose) = (relay.clone(), format!("tunnel:{zone}"));
+    tokio::spawn(async move {
+        while let Ok((mut outside, _)) = entrance.accept().await {
+            outside.set_nodelay(true).unwrap();
+            let mut inside = connect(&relay, &purpose).await;
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut outside, &mut inside).await });
+        }
+    });
+    let zone = zone.to_owned();
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = ingress.accept().await {
+            let ((mut reader, mut writer), zone) = (socket.into_split(), zone.clone());
+            tokio::spawn(async move {
+                writer.write_all(zone.as_bytes()).await?;
+                match reader.read_u8().await? {
+                    b'!' => tokio::io::copy(&mut tokio::io::repeat(0), &mut writer).await,
+                    _ => tokio::io::copy(&mut reader, &mut writer).await,
+                }
+            });
+        }
+    });
+    HiddenZone {
+        context,
+        _work_dir: work_dir,
+    }
+}
+
+fn relay_of(zones: &[String], shared: &[(&str, &[&str])]) -> Arc<Relay> {
+    let shared = shared
+        .iter()
+        .map(|(sni, zones)| (sni.to_string(), zones.iter().map(|zone| zone.to_string()).collect()));
+    Arc::new(Relay::new(context(Settings {
+        hidden_zones: zones.iter().cloned().collect(),
+        shared_names: BTreeMap::from_iter(shared),
+        ..Settings::default()
+    })))
+}
+
+/// Sends `text`, closes this direction, and returns the whole answer.
+async fn call(relay: &Arc<Relay>, sni: &str, text: &str) -> String {
+    let (mut socket, mut answer) = (connect(relay, &format!("call:{sni}")).await, String::new());
+    let (mut reader, mut writer) = socket.split();
+    let send = async { writer.write_all(format!(" {text}").as_bytes()).await.and(writer.shutdown().await) };
+    let _ = wait::within("the call ends", futures::future::join(send, reader.read_to_string(&mut answer))).await;
+    answer
+}
+
+async fn has_tunnels(context: &Context, count: usize) {
+    let tunnels = async || context.metrics.tunnels.get();
+    wait::for_state("the tunnels are open", tunnels, |open| *open == count as i64).await;
+}
+
+#[tokio::test]
+async fn each_of_100_zones_gets_its_own_calls() {
+    let names: Vec<String> = (0..100).map(|number| format!("zone-{number}")).collect();
+    let relay = relay_of(&names, &[("sni.mzsvc.default.web.http", &["gone", "zone-7"])]);
+    let _zones = join_all(names.iter().map(|zone| hidden_zone(&relay, zone))).await;
+    has_tunnels(&relay.context, 200).await;
+    for zone in &names {
+        assert_eq!(
+            call(&relay, &format!("sni.msvc.default.{zone}.web.80"), "!").await,
+            format!("{zone}!")
+        );
+    }
+    assert_eq!(call(&relay, "a1.sni.mzsvc.default.web.http.zone-3.via", "").await, "zone-3");
+    for _ in 0..10 {
+        assert_eq!(call(&relay, "a1.sni.mzsvc.default.web.http", "").await, "zone-7");
+    }
+    assert_eq!(call(&relay, "sni.msvc.default.other.web.80", "").await, "");
+    let large = "x".repeat(20 * MIB);
+    assert!(call(&relay, "a.zone-1.via", &large).await == format!("zone-1{large}"));
+}
+
+#[tokio::test]
+async fn a_zone_has_a_limited_number_of_tunnels() {
+    let relay = relay_of(&["shop".to_owned()], &[]);
+    let _ingresses = join_all((0..=relay::MAX_TUNNELS / 2).map(|_| hidden_zone(&relay, "shop"))).await;
+    let mut registry = prometheus_client::registry::Registry::default();
+    relay.context.metrics.register(&mut registry);
+    let metrics = async || {
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        text
+    };
+    wait::for_state("a tunnel is refused", metrics, |text| text.contains("TooManyTunnels")).await;
+    has_tunnels(&relay.context, relay::MAX_TUNNELS).await;
+}
+
+#[tokio::test]
+async fn stalled_readers_use_limited_memory_lose_nothing_and_stall_no_other_call() {
+    let relay = relay_of(&["shop".to_owned()], &[]);
+    let zone = hidden_zone(&relay, "shop").await;
+    has_tunnels(&relay.context, 2).await;
+    // With full windows, these streams would hold 1,600 MiB.
+    let mut stalled = join_all((0..200).map(|_| connect(&relay, "call:a.shop.via"))).await;
+    for socket in &mut stalled {
+        socket.write_all(b"!").await.unwrap();
+    }
+    let (metrics, window) = (&relay.context.metrics, relay.context.backlog.window());
+    wait::until("the windows are smallest", async || window.now() < MIB as u32).await;
+    let text = "x".repeat(MIB);
+    assert!(call(&relay, "a.shop.via", &text).await == format!("shop{text}"));
+    assert!(metrics.buffered.get() < 200 * MIB as i64, "{}", metrics.buffered.get());
+    assert_eq!(metrics.streams.get(), 200, "no stream was reset");
+    wait::within("a stalled stream continues", stalled[0].read_exact(&mut vec![0; 10 * MIB]))
+        .await
+        .unwrap();
+
+    drop(stalled);
+    let is_free = async || (metrics.buffered.get(), metrics.streams.get(), zone.context.metrics.streams.get());
+    wait::for_state("both ends free the streams", is_free, |left| *left == (0, 0, 0)).await;
+    assert_eq!((window.now(), metrics.tunnels.get()), (backlog::FULL_WINDOW, 2));
+}
