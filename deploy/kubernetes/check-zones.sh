@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Joins two Kubernetes clusters in one mesh, and checks that Pods of one call services of the other by name, that one stands in for the other, and
-# that an upgrade of a zone loses no call.
+# Joins two Kubernetes clusters in one mesh, and checks that Pods of one call services of the other by name, that one stands in for the other,
+# that an upgrade of a zone loses no call, and that a zone without a load balancer is called through a relay.
 #
 #   KUBECONFIGS="one two" check-zones.sh [OUT]        `make kube-check-zones` calls it
 #
@@ -60,5 +60,12 @@ check "an upgrade of the other zone's chart replaces all its Pods" lacks "$old" 
 kubectl -n "$shop" exec client -c client -- sh -c ': >/tmp/stop'
 wait $!
 check "  and no call to that zone failed" has '^0 of [1-9][0-9]' tail -n 1 "$out/upgrade"
+
+on "$second" helm upgrade ursa "$charts/ursa-zone" -n "$zone" --reuse-values --set ingress.relay=east >>"$out/helm.log"
+check "with a relay, the other zone has no load balancer" lacks LoadBalancer on "$second" kubectl -n "$zone" get services
+check "  and publishes the address of its relay" has '"ursa.io/relay":"east"' get meshzoneaddresses
+check "  through which it is called" answers "web.$shop.svc.west.mesh.local" west
+check "  also under the name of the Service" answers web west
+check "  and for the server outside of the mesh" answers outside.extsvc.mesh.local outside
 
 result

@@ -85,11 +85,21 @@ pub(crate) fn global_cp(names: &[String]) -> File {
     File::new(Plane::Global.configuration(), text, Reader::ControlPlane)
 }
 
-/// The configuration of the ingress, which is also the egress. `advertised` is its public host name, if it has one.
-pub(crate) fn zone_ingress(name: &str, address: IpAddr, advertised: Option<&str>) -> File {
-    let advertised = advertised
-        .map(|host| format!("advertised_address: {}\n", json!(host)))
-        .unwrap_or_default();
+/// How other zones reach the ingress of this machine.
+#[derive(Clone, Copy)]
+pub(crate) enum IngressRoute<'a> {
+    OwnAddress,
+    HostName(&'a str),
+    Relay(&'a str),
+}
+
+/// The configuration of the ingress, which is also the egress.
+pub(crate) fn zone_ingress(name: &str, address: IpAddr, route: IngressRoute<'_>) -> File {
+    let advertised = match route {
+        IngressRoute::OwnAddress => String::new(),
+        IngressRoute::HostName(host) => format!("advertised_address: {}\n", json!(host)),
+        IngressRoute::Relay(zone) => format!("relay: {}\n", json!(zone)),
+    };
     let control_planes = ["https://localhost:5678".to_owned()];
     let text = format!(
         "{FILE_HEADER} systemctl restart ursa-zone-ingress\n\
@@ -247,13 +257,17 @@ mod tests {
             (&json!(2), &json!("[fd00::5]:5683"))
         );
         assert_eq!((&zone["cluster"]["first_start"], &zone["zone"]), (&json!("join"), &json!("east")));
-        let ingress = read(&zone_ingress(INGRESS, address, Some("lb.example.com")));
+        let ingress = read(&zone_ingress(INGRESS, address, IngressRoute::HostName("lb.example.com")));
         assert_eq!(
             (&ingress["address"], &ingress["advertised_address"]),
             (&json!("fd00::5"), &json!("lb.example.com"))
         );
         assert_eq!(ingress["proxy"]["readiness"]["port"], 9902);
-        assert_eq!(read(&zone_ingress(INGRESS, address, None))["advertised_address"], Value::Null);
+        assert_eq!(
+            read(&zone_ingress(INGRESS, address, IngressRoute::OwnAddress))["advertised_address"],
+            Value::Null
+        );
+        assert_eq!(read(&zone_ingress(INGRESS, address, IngressRoute::Relay("no")))["relay"], "no");
     }
 
     #[test]

@@ -43,7 +43,10 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
     if !arguments.dry_run {
         system::check_rights()?;
     }
-    let record = Record::read()?;
+    let mut record = Record::read()?;
+    if arguments.relay.is_some() || arguments.advertised_address.is_some() {
+        record.relay = arguments.relay.clone().unwrap_or_default();
+    }
     if arguments.global {
         return global::install(arguments, problems, record);
     }
@@ -68,6 +71,11 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
     if record.is_global && matches!(token.kind, Kind::Zone | Kind::Node) {
         return Err(Stop::refused(
             "this machine is a global control plane, and a zone needs the same ports: use another machine for the zone",
+        ));
+    }
+    if arguments.relay.is_some() && matches!(token.kind, Kind::Workload | Kind::GlobalNode) {
+        return Err(Stop::usage(
+            "--relay is for the machines of a zone's control plane, and this token is not for one",
         ));
     }
     match token.kind {
@@ -174,9 +182,13 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     if journal.is_empty() {
         println!("This machine is the zone {zone} already: nothing was changed.");
     } else {
+        let from_zones = match record.relay.as_str() {
+            "" => format!("{INGRESS_PORT}  from other zones"),
+            relay => format!("no port from other zones: they call through zone {relay}, and `ursactl check` says whether that works"),
+        };
         println!(
             "This machine is the zone {zone}, and connected to its global control plane.\n\n\
-            Others must reach {address} at:\n  {INGRESS_PORT}  from other zones\n  5678, {EGRESS_PORT}  from proxies of this zone on other machines\n  \
+            Others must reach {address} at:\n  {from_zones}\n  5678, {EGRESS_PORT}  from proxies of this zone on other machines\n  \
             5682  from people, by ursactl\n\n\
             A service of this machine:   sudo ursactl vm add-workload web --port 8080\n\
             One of another machine:      sudo ursactl vm invite web\n\
@@ -209,7 +221,12 @@ fn zone_file(record: &Record, name: &str, global: &[String], address: IpAddr) ->
 }
 
 fn ingress_file(record: &Record, arguments: &Install, address: IpAddr) -> File {
-    configuration::zone_ingress(&node::ingress(record.node), address, arguments.advertised_address.as_deref())
+    let route = match (record.relay.as_str(), &arguments.advertised_address) {
+        ("", None) => configuration::IngressRoute::OwnAddress,
+        ("", Some(host)) => configuration::IngressRoute::HostName(host),
+        (relay, _) => configuration::IngressRoute::Relay(relay),
+    };
+    configuration::zone_ingress(&node::ingress(record.node), address, route)
 }
 
 fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: IpAddr) -> Result<()> {

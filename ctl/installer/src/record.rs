@@ -73,6 +73,9 @@ pub(crate) struct Record {
     /// The public host name of a global control plane, if it has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub advertised: String,
+    /// The relay of a hidden zone. Empty if other zones connect directly.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub relay: String,
     /// Where a zone connects to its global control plane.
     pub global: Vec<String>,
     /// URLs of the zone control plane that the proxies ask.

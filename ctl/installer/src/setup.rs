@@ -27,6 +27,9 @@ pub struct Install {
     /// Public host name of this machine, such as a load balancer's; zones use it to reach this zone or global control plane
     #[arg(long, value_name = "HOST", value_parser = host)]
     pub advertised_address: Option<String>,
+    /// Hide this zone: other zones call it through the ingress of ZONE, so it needs no inbound port. An empty name undoes this
+    #[arg(long, value_name = "ZONE", value_parser = relay, conflicts_with_all = ["global", "advertised_address"])]
+    pub relay: Option<String>,
     #[command(flatten, next_help_heading = "For the token of a workload")]
     pub service: Service,
     /// Unpacked bundle to install the package from, if it is missing; install.sh sets this
@@ -38,6 +41,15 @@ pub struct Install {
     /// Overwrite files that were edited by hand
     #[arg(long, help_heading = "How")]
     pub force: bool,
+}
+
+/// Validates the name of a relay zone, which may be empty.
+fn relay(text: &str) -> std::result::Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    match text.len() <= 63 && text.bytes().all(is_allowed) {
+        true => Ok(text.to_owned()),
+        false => Err("give the name of a zone; `ursactl zones` lists them".to_owned()),
+    }
 }
 
 /// Validates a host name or IP address for use in a certificate.

@@ -52,6 +52,7 @@ ingress:
   enabled: true
   replicas: 2                   # spread over nodes and availability zones, with a disruption budget
   address: ""                   # host:port for other zones, if not that of the load balancer
+  relay: ""                     # hides this zone: the zone that relays calls to it, instead of a load balancer; docs/guides/hide-a-zone.md
   service: { type: LoadBalancer, port: 10001, annotations: {}, loadBalancerSourceRanges: [] }
   serviceAccount: { annotations: {} }
   resources:

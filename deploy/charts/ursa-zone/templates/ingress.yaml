@@ -14,6 +14,8 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 automountServiceAccountToken: false
+{{- if and $ingress.relay $ingress.address }}{{ fail "ingress.relay excludes ingress.address: other zones use the relay's address" }}{{ end }}
+{{- if not $ingress.relay }}
 ---
 {{- /* The zone control plane tells other zones the address of this Service: zone-cp/kubernetes/src/pods.rs. */}}
 apiVersion: v1
@@ -37,6 +39,7 @@ spec:
   {{- end }}
   selector: { app.kubernetes.io/name: {{ $app }}, app.kubernetes.io/instance: {{ $.Release.Name }} }
   ports: [{ name: ingress, port: {{ $ingress.service.port }}, targetPort: ingress }]
+{{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -103,6 +106,9 @@ spec:
             - --mesh={{ .name }}
             - --address=$(POD_IP)
             - --egress-port=10002
+            {{- with $ingress.relay }}
+            - --relay={{ . }}
+            {{- end }}
             - --cp-address=https://{{ include "service" $ }}.{{ $.Release.Namespace }}.svc:5678
             - --ca-cert-file=/var/run/ursa/ca.crt
             - --account-token-file=/var/run/ursa/token
@@ -118,6 +124,7 @@ spec:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
             - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+            {{- if $ingress.relay }}{{ with include "proxy" $ }}{{ . | trim | nindent 12 }}{{ end }}{{ end }}
           ports:
             - { name: ingress, containerPort: 10001 }
             - { name: ready, containerPort: 9902 }
