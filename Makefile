@@ -184,7 +184,7 @@ bench-calls: prerequisites envoy ## bench: the cost of a call between zones, thr
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
 	@exec $(TARGET)/release/bench scale calls --out $(TARGET)/bench --envoy "$(envoy_bin)" $(addprefix --policy ,$(POLICY))
 
-bench-clouds: prerequisites envoy ## bench: writes, fail-over and calls at round trips of 20, 80 and 280 ms, beside the bare link; 10 minutes | ROUND_TRIPS=ms,ms
+bench-clouds: prerequisites envoy ## bench: writes, fail-over and calls at round trips of 20, 80 and 280 ms, beside the bare link and through a relay; 14 minutes | ROUND_TRIPS=ms,ms
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
 	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
 	@exec $(TARGET)/release/bench scale clouds --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ROUND_TRIPS),--round-trips $(ROUND_TRIPS))

@@ -1,6 +1,7 @@
 //! Control planes with default settings on hosts of a [`Network`], whose links can have the delay, loss and rate of links between clouds.
 //!
-//! Each node of the global has a host, and so has each of the zones `east` and `west`. [`proxies`] adds Envoys and applications to the zones.
+//! Each node of the global has a host, and so has each of the zones `east`, `west` and `hub`. [`proxies`] adds Envoys and applications to the zones.
+pub mod balancer;
 pub mod proxies;
 
 use std::collections::BTreeMap;
@@ -83,7 +84,7 @@ pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result
     Ok(Box::pin(waited).await?.0)
 }
 
-/// A global control plane, two zones, and the network between them. Dropping it kills all programs.
+/// A global control plane, its zones, and the network between them. Dropping it kills all programs.
 pub struct Clouds {
     programs: BTreeMap<String, Child>,
     pub network: Network,
@@ -91,6 +92,8 @@ pub struct Clouds {
     pub nodes: Vec<Host>,
     pub east: Host,
     pub west: Host,
+    /// The host of a third zone, which tests of hidden zones start as their relay.
+    pub hub: Host,
     pub paths: Paths,
     /// The environment variables of the proxies that start from now on.
     pub proxy_environment: Vec<(&'static str, String)>,
@@ -108,6 +111,7 @@ impl Clouds {
             nodes: (0..nodes).map(|_| network.add_host()).collect(),
             east: network.add_host(),
             west: network.add_host(),
+            hub: network.add_host(),
             network,
             paths,
             proxy_environment: Vec::new(),
@@ -295,10 +299,14 @@ impl Clouds {
         command
     }
 
-    /// Returns the host of zone `east` or `west`.
+    /// Returns the host of zone `east`, `west` or `hub`.
     #[must_use]
     pub fn host(&self, zone: &str) -> &Host {
-        if zone == "east" { &self.east } else { &self.west }
+        match zone {
+            "east" => &self.east,
+            "hub" => &self.hub,
+            _ => &self.west,
+        }
     }
 
     fn client(&self, host: &Host, ca_file: &str, folder: &str) -> anyhow::Result<HostApi> {

@@ -1,6 +1,7 @@
 //! Measures what distance costs, as ratios to the bare link in the same run: writes, a change's way to a zone, fail-over, and calls between zones.
 //!
-//! The global's three nodes and the two zones are all equally far from each other. All settings are defaults.
+//! The global's three nodes and the two zones are all equally far from each other. All settings are defaults. [`hidden`] then repeats the calls
+//! through a relay.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ use ursa_harness::report::{Report, milliseconds};
 use ursa_harness::times::Times;
 use ursa_test_kit::links::Link;
 use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol, Server};
+
+mod hidden;
 
 /// Number of writes, changes and warm calls at each distance.
 const SAMPLES: u32 = 20;
@@ -80,6 +83,7 @@ async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) ->
     let mesh = clouds.caller(Destination::West, Protocol::Http1).await?;
     let near = warm_call(&mesh).await?;
     report.fact("a warm call without distance", milliseconds(near));
+    let mut direct = Vec::new();
     for round_trip in round_trips {
         report.step(&format!("Round trip: {}", milliseconds(*round_trip)));
         let link = Link::new(*round_trip);
@@ -95,15 +99,22 @@ async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) ->
             round_trip: *round_trip,
         };
         let measured = warm_call(&bare).await?;
+        let warm = warm_call(&mesh).await?;
         results.add(
             "a warm call, less the call without distance",
-            warm_call(&mesh).await?.saturating_sub(near),
+            warm.saturating_sub(near),
             measured,
             Some(1.1),
         );
         let term = clouds.node(1)?.get("/cluster").await?["term"].take();
         changes(&clouds, measured, &mut results).await?;
-        downloads(&clouds, link, [&bare, &mesh], &mut results).await?;
+        let [download, beside_downloads] = downloads(&clouds, link, [&bare, &mesh], &mut results).await?;
+        direct.push(hidden::Direct {
+            round_trip: *round_trip,
+            warm_call: warm,
+            download,
+            beside_downloads,
+        });
 
         let later = clouds.node(1)?.get("/cluster").await?["term"].take();
         results
@@ -111,7 +122,7 @@ async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) ->
             .check("no new leader was elected", term == later, format!("term {term}, then {later}"));
         results.add("fail-over", fail_over(&mut clouds).await?, measured, None);
     }
-    Ok(())
+    Box::pin(hidden::measure(&mut clouds, &direct, report)).await
 }
 
 /// Adds the results for one distance to a report.
@@ -158,13 +169,17 @@ async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<
     downloads.iter().try_for_each(|outcome| succeeded(outcome).map(drop))
 }
 
-/// Times downloads, and small calls beside them, in turn without and with the mesh.
-async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: &mut Results<'_>) -> anyhow::Result<()> {
+async fn download(caller: &Caller) -> anyhow::Result<Duration> {
+    succeeded(&caller.call(Call::default().download(Body::bytes(DOWNLOAD.1))).await)
+}
+
+/// Times downloads, and small calls beside them, in turn without and with the mesh. Returns both medians with the mesh.
+async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: &mut Results<'_>) -> anyhow::Result<[Duration; 2]> {
     let [mut alone, mut beside] = <[[Times; 2]; 2]>::default();
     for _ in 0..DOWNLOADS {
         for (index, caller) in callers.into_iter().enumerate() {
             clouds.link_zones(link.megabits(DOWNLOAD.0));
-            alone[index].record(succeeded(&caller.call(Call::default().download(Body::bytes(DOWNLOAD.1))).await)?);
+            alone[index].record(download(caller).await?);
             clouds.link_zones(link.megabits(LOAD.0));
             beside_downloads(caller, &mut beside[index]).await?;
         }
@@ -176,7 +191,7 @@ async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: 
     ] {
         results.add(name, mesh.quantile(quantile), bare.quantile(quantile), limit);
     }
-    Ok(())
+    Ok([alone, beside].map(|[_, mesh]| mesh.quantile(0.5)))
 }
 
 /// Changes a policy, so that it has `seconds` as its idle timeout. Returns the time until the acknowledgement.

@@ -78,14 +78,22 @@ impl Clouds {
     /// # Errors
     /// If its sidecar does not become ready.
     pub async fn start_backend(&mut self, number: u8) -> anyhow::Result<Vec<Server>> {
+        self.start_backend_in("west", number).await
+    }
+
+    /// Starts the instance `backend-<number>` in a zone. Returns its servers, in the order of [`PORTS`].
+    ///
+    /// # Errors
+    /// If its sidecar does not become ready.
+    pub async fn start_backend_in(&mut self, zone: &str, number: u8) -> anyhow::Result<Vec<Server>> {
         let (name, ip) = (format!("backend-{number}"), Ipv4Addr::new(127, 0, 1, number));
         let mut servers = Vec::new();
         for (port, protocol, _) in PORTS {
             let server = Server::start(name.clone(), protocol, (ip, APPLICATION + port).into());
-            servers.push(self.west.run(server).await);
+            servers.push(self.host(zone).run(server).await);
         }
         let inbound = PORTS.map(|(port, _, name)| json!({"port": port, "servicePort": APPLICATION + port, "name": name, "protocol": name}));
-        self.start_sidecar("west", (&name, "backend"), ip, json!({"inbound": inbound}))
+        self.start_sidecar(zone, (&name, "backend"), ip, json!({"inbound": inbound}))
             .await?;
         Ok(servers)
     }
@@ -95,11 +103,20 @@ impl Clouds {
     /// # Errors
     /// If it does not become ready.
     pub async fn start_ingress(&mut self, number: u8, port: u16) -> anyhow::Result<()> {
+        let flags = ["--port", &port.to_string(), "--advertised-port", &port::INGRESS.to_string()];
+        self.start_ingress_in("west", number, &flags).await
+    }
+
+    /// Starts the ingress `ingress-<number>` of a zone, at the address of its host, with these flags.
+    ///
+    /// # Errors
+    /// If it does not become ready.
+    pub async fn start_ingress_in(&mut self, zone: &str, number: u8, flags: &[&str]) -> anyhow::Result<()> {
         let (name, mut command) = (format!("ingress-{number}"), self.command("zone-ingress"));
-        command.args(["run", "--name", &name, "--address", &self.west.address().to_string()]);
-        command.args(["--port", &port.to_string(), "--advertised-port", &port::INGRESS.to_string()]);
+        command.args(["run", "--name", &name, "--address", &self.host(zone).address().to_string()]);
+        command.args(flags);
         let token = json!({"workload": "zone-ingress", "tags": {"kuma.io/listener-zoneingress": ["enabled"]}});
-        self.start_proxy("west", &name, Ipv4Addr::new(127, 0, 3, number), token, command)
+        self.start_proxy(zone, &name, Ipv4Addr::new(127, 0, 3, number), token, command)
             .await
     }
 

@@ -1,13 +1,11 @@
 //! Calls between zones through real Envoys, judged by what the callers saw.
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use serde_json::json;
-use tokio::net::{TcpListener, TcpStream};
+use ursa_harness::clouds::balancer::Balancer;
 use ursa_harness::clouds::proxies::{Destination, PORTS, resource};
 use ursa_harness::clouds::{Clouds, until};
 use ursa_harness::mesh::topology::port;
@@ -16,10 +14,10 @@ use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Outcome, Protocol};
 
 use super::{clouds, link};
 
-const DESTINATIONS: [Destination; 2] = [Destination::West, Destination::AllZones];
+pub(super) const DESTINATIONS: [Destination; 2] = [Destination::West, Destination::AllZones];
 
 /// Starts the control planes and the frontend.
-async fn mesh(data: &tempfile::TempDir) -> Option<Clouds> {
+pub(super) async fn mesh(data: &tempfile::TempDir) -> Option<Clouds> {
     let mut clouds = clouds(data, 1)?;
     clouds.start_global(port::KDS).await.unwrap();
     clouds.start_zones().await.unwrap();
@@ -27,7 +25,7 @@ async fn mesh(data: &tempfile::TempDir) -> Option<Clouds> {
 }
 
 /// Makes calls at the same time, and counts them by the instance that answered. Failed calls count under `failed`.
-async fn shares(caller: &Caller, calls: impl Iterator<Item = Call>) -> BTreeMap<String, usize> {
+pub(super) async fn shares(caller: &Caller, calls: impl Iterator<Item = Call>) -> BTreeMap<String, usize> {
     let mut shares = BTreeMap::new();
     for outcome in join_all(calls.map(|call| caller.call(call))).await {
         let instance = outcome.instance.clone().filter(|_| outcome.is_ok());
@@ -36,7 +34,7 @@ async fn shares(caller: &Caller, calls: impl Iterator<Item = Call>) -> BTreeMap<
     shares
 }
 
-fn calls(count: usize) -> impl Iterator<Item = Call> {
+pub(super) fn calls(count: usize) -> impl Iterator<Item = Call> {
     std::iter::repeat_n(Call::default(), count)
 }
 
@@ -121,27 +119,12 @@ async fn calls_pass_at_280_ms_and_after_a_nat_has_forgotten_their_connections() 
     join_all(callers.iter().map(recovers)).await;
 }
 
-/// Forwards each new connection to the port that `target` has at that moment, like a load balancer.
-async fn balance(listener: TcpListener, target: Arc<AtomicU16>) {
-    while let Ok((mut client, _)) = listener.accept().await {
-        let address = (listener.local_addr().unwrap().ip(), target.load(Ordering::Relaxed));
-        tokio::spawn(async move {
-            let mut server = TcpStream::connect(address).await?;
-            client.set_nodelay(true).and(server.set_nodelay(true))?;
-            tokio::io::copy_bidirectional(&mut client, &mut server).await
-        });
-    }
-}
-
 #[tokio::test]
 async fn an_ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     let data = tempfile::tempdir().unwrap();
     let Some(mut clouds) = mesh(&data).await else { return };
     clouds.link_zones(link(20));
-    let (address, target) = (clouds.west.socket(port::INGRESS), Arc::new(AtomicU16::new(11_001)));
-    let shared = target.clone();
-    let listen = async move { drop(tokio::spawn(balance(TcpListener::bind(address).await.unwrap(), shared))) };
-    clouds.west.run(listen).await;
+    let balancer = Balancer::start(&clouds.west, port::INGRESS, 11_001).await.unwrap();
     clouds.start_ingress(1, 11_001).await.unwrap();
     clouds.start_ingress(2, 11_002).await.unwrap();
     let _backend = clouds.start_backend(1).await.unwrap();
@@ -166,7 +149,7 @@ async fn an_ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     heard.await.unwrap();
     let is_withdrawn = async || clouds.log("ingress-1").contains("draining: waiting for connections to end");
     wait::until("the ingress waits for its connections", is_withdrawn).await;
-    target.store(11_002, Ordering::Relaxed);
+    balancer.send_to(11_002);
     wait::within("the ingress stops", stopping.wait()).await.unwrap();
 
     let outcomes = join_all(load.into_iter().map(|calls| calls.stop())).await.concat();

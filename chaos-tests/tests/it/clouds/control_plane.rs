@@ -118,7 +118,7 @@ async fn a_large_write_passes_a_slow_link_and_reaches_a_zone() {
 }
 
 /// Serves `CONNECT`, and records the address of each tunnel.
-async fn serve_tunnels(listener: TcpListener, tunnels: Arc<Mutex<Vec<String>>>) {
+pub(super) async fn serve_tunnels(listener: TcpListener, tunnels: Arc<Mutex<Vec<String>>>) {
     while let Ok((client, _)) = listener.accept().await {
         let tunnels = tunnels.clone();
         tokio::spawn(async move {

@@ -1,6 +1,7 @@
 //! Ursa with default settings over links as they are between clouds. The tests judge results; `make bench-clouds` measures times.
 mod calls;
 mod control_plane;
+mod hidden;
 
 use std::time::Duration;
 

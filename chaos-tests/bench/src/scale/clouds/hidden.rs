@@ -1,0 +1,90 @@
+//! Hides zone west behind a NAT and the relay `hub`, and compares calls to it with the direct calls of the same run. The relay is beside the caller.
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use tokio::time::Instant;
+use ursa_harness::clouds::proxies::Destination;
+use ursa_harness::clouds::{Clouds, until};
+use ursa_harness::mesh::topology::port;
+use ursa_harness::report::{Report, milliseconds};
+use ursa_harness::times::Times;
+use ursa_test_kit::links::Link;
+use ursa_test_kit::workloads::{Call, Caller, Protocol};
+
+use super::{DOWNLOAD, DOWNLOADS, LOAD, Results, SMALL_CALLS, beside_downloads, download, succeeded, warm_call};
+
+/// The time within which calls must work again after a fault.
+const MAX_RECOVERY: Duration = Duration::from_secs(10);
+
+/// The medians of calls to zone west through its own ingress, at one distance.
+pub(super) struct Direct {
+    pub(super) round_trip: Duration,
+    pub(super) warm_call: Duration,
+    pub(super) download: Duration,
+    pub(super) beside_downloads: Duration,
+}
+
+pub(super) async fn measure(clouds: &mut Clouds, direct: &[Direct], report: &mut Report) -> anyhow::Result<()> {
+    report.step("Zone west becomes a hidden zone");
+    clouds.signal("ingress-1", Signal::SIGTERM)?.wait().await?;
+    clouds.network.cut(&clouds.east, &clouds.west);
+    clouds.start_zone("hub", port::KDS, &[]).await?;
+    clouds.start_ingress_in("hub", 2, &[]).await?;
+    let nat = clouds.network.add_nat(&[&clouds.west], Duration::from_secs(350));
+    clouds.start_ingress_in("west", 3, &["--relay", "hub"]).await?;
+    let caller = clouds.caller(Destination::West, Protocol::Http1).await?;
+    for direct in direct {
+        report.step(&format!(
+            "A hidden zone against the direct way, at {}",
+            milliseconds(direct.round_trip)
+        ));
+        let (link, round_trip) = (Link::new(direct.round_trip), direct.round_trip);
+        let set_link = |clouds: &Clouds, link| clouds.network.set_link(&clouds.hub, &clouds.west, link);
+        set_link(clouds, link);
+        let mut results = Results { report, round_trip };
+        results.add("hidden: a warm call", warm_call(&caller).await?, direct.warm_call, Some(1.1));
+        let [mut alone, mut beside] = <[Times; 2]>::default();
+        for _ in 0..DOWNLOADS {
+            set_link(clouds, link.megabits(DOWNLOAD.0));
+            alone.record(download(&caller).await?);
+            set_link(clouds, link.megabits(LOAD.0));
+            beside_downloads(&caller, &mut beside).await?;
+        }
+        results.add("hidden: a download", alone.quantile(0.5), direct.download, Some(1.1));
+        let name = "hidden: a small call beside downloads, median";
+        results.add(name, beside.quantile(0.5), direct.beside_downloads, Some(2.0));
+
+        set_link(clouds, link);
+        let began = Instant::now();
+        nat.forget_connections();
+        recovery("the NAT forgets", &caller, began, &mut results).await?;
+        let began = Instant::now();
+        clouds.signal("ingress-2", Signal::SIGKILL)?.wait().await?;
+        clouds.start_ingress_in("hub", 2, &[]).await?;
+        recovery("the relay is killed and started again", &caller, began, &mut results).await?;
+    }
+    Ok(())
+}
+
+/// Reports the time from `began` until a call succeeds. Calls overlap, so that a hanging one does not delay the result.
+async fn recovery(fault: &str, caller: &Caller, began: Instant, results: &mut Results<'_>) -> anyhow::Result<()> {
+    let steady = caller.call_steadily(Call::default(), SMALL_CALLS);
+    let first = until("a call succeeds", async || {
+        let outcomes = caller.outcomes();
+        let later = outcomes.iter().filter(|outcome| outcome.started >= began);
+        let ends = later.filter_map(|outcome| Some(outcome.started + succeeded(outcome).ok()?));
+        ends.min().ok_or_else(|| anyhow::anyhow!("all calls fail"))
+    });
+    let took = first.await? - began;
+    drop(steady);
+    let name = format!("hidden: calls work again after {fault}");
+    results
+        .report
+        .about(&format!("{} ms: {name}", results.round_trip.as_millis()), took.as_secs_f64());
+    results.report.check(
+        &format!("{name}: within {MAX_RECOVERY:?}"),
+        took <= MAX_RECOVERY,
+        milliseconds(took),
+    );
+    Ok(())
+}
