@@ -1,4 +1,4 @@
-//! One module for each command of the program, or for a few that belong together.
+//! The commands of `ursactl`. Each module has one command, or a few related ones.
 pub(crate) mod apply;
 pub(crate) mod auth;
 pub(crate) mod ca;

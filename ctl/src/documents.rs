@@ -1,4 +1,4 @@
-//! Reads the resources that people keep in files: YAML with several documents, JSON, lists, whole folders, standard input.
+//! Reads resources from files: YAML with several documents, JSON, lists, whole folders, standard input.
 //!
 //! All files are read and checked before anything is changed, so that a mistake in the last one does not leave half of the work done.
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ pub(crate) struct Document {
     pub mesh: String,
     pub name: String,
     pub value: Value,
-    /// The file, and which document in it.
+    /// The file that the resource came from, and its position in that file.
     pub origin: String,
 }
 
@@ -99,7 +99,7 @@ impl Files {
     }
 }
 
-/// The texts of a file, of a folder, or of standard input, each with its name.
+/// Reads a file, a folder or standard input. Returns each text with the name of its source.
 fn texts(path: &Path, recursive: bool) -> Result<Vec<(String, String)>> {
     if path == Path::new("-") {
         let mut bytes = Vec::new();
@@ -207,7 +207,7 @@ fn filled(text: &str, variables: &BTreeMap<String, String>) -> Result<String> {
     Ok(out + rest)
 }
 
-/// The documents of a text. A line that begins with `---` separates them, wherever it stands (YAML 1.2, 9.1.2).
+/// Splits a text into documents. Any line that begins with `---` is a separator (YAML 1.2, 9.1.2).
 fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
     let is_mark = |line: &str| {
         line.strip_prefix("---")
@@ -261,7 +261,7 @@ fn parse(text: &str) -> std::result::Result<Value, String> {
     if !text.trim_start().starts_with('{') {
         return document::from_yaml(text);
     }
-    // JSON, most likely; but YAML can begin with a brace too.
+    // The text is probably JSON, but YAML can also begin with a brace.
     document::from_json(text).or_else(|reason| document::from_yaml(text).map_err(|_| reason))
 }
 

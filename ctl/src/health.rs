@@ -39,20 +39,20 @@ struct ServiceSpec {
     state: ursa_model::kind::mesh_service::ServiceState,
 }
 
-/// What a proxy's or zone's newest connection says. The texts are empty if it does not say.
+/// Details of the newest connection of a proxy or zone. Unknown values are empty.
 #[derive(Debug, Default)]
 pub(crate) struct Connection {
-    /// When it began, if it is open.
+    /// The start time of the connection, if it is still open.
     pub open_since: Option<String>,
     /// The version of the sidecar, or of the zone's control plane.
     pub version: String,
     pub envoy_version: String,
-    /// The configurations that were refused on it.
+    /// Number of configurations that were rejected on this connection.
     pub refused: u64,
 }
 
 impl Overview {
-    /// Reads an overview. One in an unknown form has the state `unknown`, with that reason.
+    /// Parses an overview. If its format is unknown, the state is `unknown` and the reason says so.
     pub(crate) fn of(resource: &Value) -> Self {
         typed(resource).unwrap_or_else(|error| Self {
             health: Some(Health::new(State::Unknown, error.to_string())),
@@ -120,7 +120,7 @@ pub(crate) fn cell(state: State) -> Cell {
     Cell::from(state.name()).colour(colour(state))
 }
 
-/// The reason of a state, with the time since it came about.
+/// Formats the reason for a state, and how long ago it arose.
 pub(crate) fn reason(health: &Health) -> String {
     match &health.since {
         Some(since) => format!("{} {} ago", health.reason, age(since)),
@@ -128,7 +128,7 @@ pub(crate) fn reason(health: &Health) -> String {
     }
 }
 
-/// Adds to zones or MeshServices the health that takes their calls into account. Other kinds, and other control planes, change nothing.
+/// Adds the health that includes call statistics to zones or MeshServices. Does nothing for other kinds, or if the control plane does not report it.
 pub(crate) fn judge(client: &mut Client, kind: &str, mesh: &str, resources: &mut [Value]) -> Result<()> {
     let path = match kind {
         "Zone" => "/_health".to_owned(),

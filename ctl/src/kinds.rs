@@ -1,4 +1,4 @@
-//! The types of resources that a control plane has, found by the words that people use for them: `MeshTimeout`, `meshtimeouts`, `mt`.
+//! The resource types of a control plane, and their lookup by name, plural or short name: `MeshTimeout`, `meshtimeouts`, `mt`.
 use serde::Deserialize;
 pub(crate) use ursa_client::part;
 use ursa_ctl_client::client::Client;
@@ -87,7 +87,7 @@ impl Kind {
         self.scope.eq_ignore_ascii_case("mesh")
     }
 
-    /// Path of the list in a mesh; without a mesh, of all.
+    /// Returns the path of the list in one mesh, or in all meshes if `mesh` is empty.
     pub(crate) fn list(&self, mesh: &str) -> String {
         match self.is_in_mesh() && !mesh.is_empty() {
             true => format!("/meshes/{}/{}", part(mesh), self.path),
@@ -154,7 +154,7 @@ impl Kinds {
         &self.0
     }
 
-    /// The type that a word means.
+    /// Finds the type that a word on the command line refers to.
     pub(crate) fn find(&self, word: &str) -> Result<&Kind> {
         let wanted = plain(word);
         // Accept the common names of types.

@@ -280,7 +280,7 @@ fn dispatch(command: &Command) -> Result<()> {
         Command::Complete(complete) => complete.run(),
         Command::Help { words } => help(words),
         Command::Version(version) => version.run(),
-        // It prints its own messages, and has exit codes of its own.
+        // `ursactl vm` prints its own messages and has its own exit codes.
         Command::Vm(_) => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ pub(crate) fn parse(text: &str) -> Option<OffsetDateTime> {
     OffsetDateTime::parse(text, &Rfc3339).ok().filter(|time| time.year() > 1)
 }
 
-/// How long ago it was, such as `3d`; empty if it is not known.
+/// Formats the time since a timestamp, such as `3d`. Empty if the time is unknown.
 pub(crate) fn age(text: &str) -> String {
     parse(text).map_or_else(String::new, |time| short(OffsetDateTime::now_utc() - time))
 }
@@ -25,7 +25,7 @@ pub(crate) fn short(duration: Duration) -> String {
     }
 }
 
-/// A length of time, rounded down.
+/// Formats a duration in words, rounded down.
 pub(crate) fn in_words(seconds: u64) -> String {
     match seconds {
         ..120 => format!("{seconds} seconds"),

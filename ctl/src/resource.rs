@@ -1,4 +1,4 @@
-//! Resources as the API shows them, and as people write them: YAML with the identity first, without what the control plane adds.
+//! Converts resources from the API's form to the form that users write: YAML with type and name first, without the fields that the control plane adds.
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, Result};
@@ -31,7 +31,7 @@ pub(crate) fn label<'a>(resource: &'a Value, name: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// The resource without what the control plane adds. Labels that it computes stay only if `beside` has them too.
+/// Returns the resource without the fields that the control plane adds. A computed label is kept only if `beside` has it too.
 pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
     let mut resource = resource.clone();
     let Some(map) = resource.as_object_mut() else { return resource };

@@ -47,7 +47,7 @@ impl Pruned {
         safe(&self.kind.title(self.mesh(), text(&self.stored, "/name")))
     }
 
-    /// The form in which a changeset deletes it.
+    /// Returns the reference by which a changeset deletes this resource.
     pub(crate) fn reference(&self) -> Value {
         json!({"type": self.kind.name, "mesh": self.mesh(), "name": self.stored["name"]})
     }

@@ -5,7 +5,7 @@ use unicode_width::UnicodeWidthStr;
 use crate::terminal::{Colour, Paint, line};
 use crate::text::wrap;
 
-/// Columns that are left out, in this order, where the terminal is too narrow. `describe` shows what was in them.
+/// Columns that are dropped, in this order, if the terminal is too narrow. `describe` shows their content.
 const SPARE: [&str; 3] = ["AGE", "CONNECTED", "VERSION"];
 /// The last column is only broken into lines if it has this much room.
 const LEAST_TEXT: usize = 24;
@@ -35,7 +35,7 @@ impl Cell {
     }
 }
 
-/// Rows below their headings.
+/// A table: headings and rows.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
     head: Vec<&'static str>,
@@ -68,7 +68,7 @@ impl Table {
         self.rows.is_empty()
     }
 
-    /// Leaves out columns in which no row has anything, except for the first.
+    /// Drops the columns that are empty in every row. The first column always stays.
     #[must_use]
     pub(crate) fn without_empty(mut self) -> Self {
         let is_used = |column: usize| {
@@ -93,7 +93,7 @@ impl Table {
         self
     }
 
-    /// The table as text. `width`: columns of the terminal, if it has to fit.
+    /// Renders the table. `width` is the terminal's width, if the table must fit into it.
     pub(crate) fn render(&self, width: Option<usize>, paint: Paint) -> String {
         self.render_below(&mut Vec::new(), width, paint)
     }
@@ -238,7 +238,7 @@ mod tests {
                 " ".repeat(32)
             )
         );
-        // A terminal may be narrower than anything can be.
+        // The terminal may be narrower than the narrowest possible table.
         assert!(wide.render(Some(1), Paint(true)).contains(name));
     }
 }

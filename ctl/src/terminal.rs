@@ -46,7 +46,7 @@ impl Paint {
     }
 }
 
-/// Columns of the terminal; `None` if the output goes elsewhere, where nothing has to fit.
+/// Returns the terminal's width, or `None` if the output is not a terminal.
 pub(crate) fn width() -> Option<usize> {
     let terminal = Term::stdout();
     let size = terminal.is_term().then(|| terminal.size_checked()).flatten();
@@ -131,7 +131,7 @@ pub(crate) fn confirm(question: &str, flag: &str) -> Result<bool> {
     ask(question)?.ok_or_else(|| Error::usage(format!("{question} There is no terminal to ask on: confirm it with {flag}")))
 }
 
-/// Asks a question that is answered with yes or no; `None` if there is nobody to ask.
+/// Asks a yes/no question. Returns `None` if there is no terminal.
 pub(crate) fn ask(question: &str) -> Result<Option<bool>> {
     let terminal = Term::stderr();
     if !terminal.is_term() || !io::stdin().is_terminal() {
@@ -144,7 +144,7 @@ pub(crate) fn ask(question: &str) -> Result<Option<bool>> {
     Ok(Some(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")))
 }
 
-/// Asks for a text that is not shown while it is typed; `None` if there is nobody to ask.
+/// Prompts for a text without echoing it. Returns `None` if there is no terminal.
 pub(crate) fn secret(question: &str) -> Result<Option<String>> {
     let terminal = Term::stderr();
     if !terminal.is_term() || !io::stdin().is_terminal() {

@@ -24,7 +24,7 @@ pub(crate) fn table(kind: &Kind, resources: &[Value], meshes: bool, wide: bool) 
     table.without_empty()
 }
 
-/// The fields of a resource below the headings that [`head`] gives.
+/// Builds the row of a resource, with one cell for each column of [`head`].
 pub(crate) fn row<'a>(kind: &'a Kind, resource: &'a Value, head: &'a [&'static str]) -> impl Iterator<Item = Cell> + 'a {
     let has_health = matches!(kind.name.as_str(), "Dataplane" | "Zone" | "MeshService");
     let overview = has_health.then(|| Overview::of(resource));
@@ -140,7 +140,7 @@ fn ready(resource: &Value) -> Cell {
     }
 }
 
-/// What a policy is for: `Dataplane app=web`.
+/// Formats a policy's target, such as `Dataplane app=web`.
 pub(crate) fn target(target: Option<&Value>) -> String {
     let Some(target) = target.filter(|target| target.is_object()) else {
         return "Mesh".to_owned();

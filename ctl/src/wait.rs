@@ -1,4 +1,4 @@
-//! Waits until a change has reached the zones, and shows how far it is. The waiting is done by the control plane.
+//! Waits until a change has reached the zones, and shows the progress. It long-polls the control plane.
 use std::time::Duration;
 
 use ursa_api::applied::{Applied, ZoneState};

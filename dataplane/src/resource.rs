@@ -1,4 +1,4 @@
-//! Reads the Dataplane resource that a proxy brings along: a template with variables, whose values come from flags.
+//! Reads the Dataplane resource that a proxy sends to its control plane: a template with variables, whose values come from flags.
 //!
 //! `{{ name }}` has the same meaning as in kuma-dp, which renders Mustache. A variable without a value is an error. The schema is checked by the
 //! control plane.
@@ -20,7 +20,7 @@ const TYPE: &str = "Dataplane";
 /// Standard input, as a file name.
 const STDIN: &str = "-";
 
-/// The Dataplane that a proxy brings along.
+/// The Dataplane that a proxy sends to its control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dataplane {
     /// Mesh of the Dataplane.

@@ -16,7 +16,7 @@ const MAX_BYTES: u64 = 1024 * 1024;
 /// Standard input, as a file name.
 pub(crate) const STDIN: &str = "-";
 
-/// What is redirected to this proxy.
+/// The traffic redirection settings of this proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Redirection {
     /// The settings that are sent to the control plane. `None` if nothing is redirected.

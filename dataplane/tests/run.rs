@@ -1,4 +1,4 @@
-//! The program `dataplane` as a process, with a control plane over real TLS; the last tests with a real Envoy.
+//! Runs `dataplane` as a process against a control plane over real TLS. The last tests use a real Envoy.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 #[path = "../../shared/proxy/src/testing/mod.rs"]
@@ -19,7 +19,7 @@ use ursa_runtime::{OnExit, Tasks, serve};
 use ursa_test_kit::{network, wait};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_dataplane");
-/// The feature by which a control plane looks for the redirection in the request.
+/// The feature flag that tells a control plane to read the redirection settings from the request.
 const TRANSPARENT_PROXY: &str = "feature-transparent-proxy-in-dataplane-metadata";
 const DATAPLANE: &str = "{type: Dataplane, mesh: default, name: {{ name }}, networking: {address: 127.0.0.1}}";
 
@@ -53,7 +53,7 @@ impl Site {
         FakeControlPlane::start(&self.tasks, &self.dir.path().join("tls"), [reply]).await
     }
 
-    /// Flags as a unit file of kuma-dp has them, and some environment.
+    /// Starts the program with the flags of a typical kuma-dp unit file, and some environment variables.
     fn run(&self, cp: &FakeControlPlane, envoy: &Path) -> Program {
         self.run_with(cp, envoy, &[])
     }
@@ -207,7 +207,7 @@ async fn names_of_the_mesh_are_resolved_and_kept_for_the_next_start() {
     assert_eq!(program.ended().await.code(), Some(0), "{}", program.output());
     assert_eq!(resolve(dns, backend).await, None, "it has ended");
 
-    // The control plane is away.
+    // The control plane is unreachable.
     let mut nobody = cp;
     nobody.url = format!("https://{}", network::next_address());
     let _program = site.run_with(&nobody, &envoy, &more);
@@ -262,7 +262,7 @@ async fn why_a_running_proxy_is_refused_is_told_by_the_program() {
     let site = Site::new().await;
     let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
-    // As tonic answers: a gRPC status without a message before it, the text percent-encoded.
+    // Respond as tonic does: only a gRPC status, with a percent-encoded text.
     let refused = [
         ("content-type", "application/grpc"),
         ("grpc-status", "16"),

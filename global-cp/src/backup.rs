@@ -261,7 +261,7 @@ impl DownloadProgress {
     }
 }
 
-/// A file that gets its final name when it is complete. If that does not happen, it is removed.
+/// A temporary file that gets its final name when it is complete. An incomplete file is removed.
 struct Aside {
     path: PathBuf,
     aside: PathBuf,

@@ -12,7 +12,7 @@ pub struct Config {
     /// The folder for all data of this node. Default `/var/lib/ursa/global-cp`.
     pub data_dir: PathBuf,
     pub node: Node,
-    /// The other nodes of this control plane. Default: there are none.
+    /// The other nodes of this control plane. By default there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Cluster>,
     pub api: Listen,

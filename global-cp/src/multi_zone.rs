@@ -113,7 +113,7 @@ fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_ou
     })
 }
 
-/// Whether something has changed after `revision` that [`wanted`] reads.
+/// Whether any input of [`wanted`] has changed after `revision`.
 fn is_concerned(view: &View, revision: Revision) -> bool {
     let Ok(revisions) = view.changes_since(revision) else { return true };
     let changes = revisions.flat_map(|revision| &revision.changes);
@@ -156,7 +156,7 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
     })
 }
 
-/// Stores what is due, if this node is the leader.
+/// Writes the corrections, if this node is the leader.
 async fn store(plane: &Plane) {
     let Some((catalog, term)) = plane.provisional().await else { return };
     let ops = Vec::from_iter(wanted(&catalog.durable).ops.into_iter().take(AT_ONCE));

@@ -270,7 +270,7 @@ impl Client {
     }
 }
 
-/// Reads an answer of the control plane into its type.
+/// Deserializes a response of the control plane.
 pub fn typed<T: serde::de::DeserializeOwned>(answer: &Value) -> Result<T> {
     let unknown = |error| format!("the control plane answers in a form that this version does not know ({error}): use its own ursactl");
     T::deserialize(answer).map_err(|error| Error::failed(unknown(error)))
@@ -281,7 +281,7 @@ pub fn runtime() -> Result<Runtime> {
     runtime.map_err(|error| Error::failed(format!("cannot start: {error}")))
 }
 
-/// Path and query of a link in an answer.
+/// Returns the path and query of a link in a response.
 fn path_of(link: &str) -> Option<String> {
     let uri: Uri = link.parse().ok()?;
     uri.path_and_query().map(|path| path.as_str().to_owned())

@@ -18,7 +18,7 @@ pub struct Context {
     pub name: String,
     /// `host:port` of its nodes; the first that answers is used.
     pub addresses: Vec<String>,
-    /// PEM of the CA of its certificates. Empty: the authorities that this machine trusts.
+    /// The CA that signed the control plane's certificates, as PEM. If empty, this machine's CAs are trusted.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ca: String,
     /// The user's token. Empty for anonymous access, which may read most things.
@@ -150,7 +150,7 @@ impl Contexts {
     }
 }
 
-/// The content of a file; `None` if there is no such file, or nothing in it.
+/// Reads and parses a file. Returns `None` if the file is missing or empty.
 fn open(path: &Path) -> Result<Option<Value>> {
     let text = match text::read(path, MAX_FILE) {
         Ok(text) => text,

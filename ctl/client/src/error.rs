@@ -19,13 +19,13 @@ pub enum Exit {
     Denied = 6,
     /// `diff` found differences, which it has shown.
     Differs = 7,
-    /// `auth can-i` has said no.
+    /// `auth can-i` answered no.
     No = 8,
     /// The reader closed the output, as `head` does. This is not a failure.
     Closed = 0,
 }
 
-/// Why a command did not do what it was asked for.
+/// The error of a command: a message and an exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     exit: Exit,

@@ -59,7 +59,7 @@ fn add(urls: &mut Vec<String>, hosts: &[String]) {
     }
 }
 
-/// Brings the record and the files of this machine's programs up to date. A sidecar takes the new addresses at its next start.
+/// Updates the record and the configuration files of this machine's programs. A sidecar uses the new addresses from its next start.
 pub(crate) fn update(record: &mut Record) -> Result<()> {
     let before = record.clone();
     if let Some(plane) = record.plane().filter(|_| record.node > 0) {

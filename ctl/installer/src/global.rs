@@ -1,4 +1,4 @@
-//! Makes this machine a global control plane, to which zones connect: alone, or as a further node of one that is on other machines.
+//! Installs a global control plane on this machine: as a single node, or as a further node of an existing control plane.
 use std::net::IpAddr;
 
 use crate::configuration::{self};

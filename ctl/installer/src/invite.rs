@@ -1,4 +1,4 @@
-//! Makes a token by which a service of another machine joins the mesh.
+//! Issues the token with which a service on another machine joins the mesh.
 use clap::Args;
 
 use crate::plane::{Local, Plane};

@@ -24,7 +24,7 @@ use crate::system;
 use crate::token::{self, Kind, Share, Token, ZoneShare};
 use crate::units::{DIAGNOSTICS, INGRESS, ready};
 
-/// Where the nodes of a control plane talk to each other.
+/// Port on which the nodes of a control plane talk to each other.
 pub(crate) const PORT: u16 = 5683;
 /// Lifetime of a node certificate. Nothing renews it, so it must outlast the machine.
 const LIFE: Duration = Duration::days(3650);
@@ -293,7 +293,7 @@ pub(crate) fn stands_by() -> bool {
     standing().is_some_and(|standing| standing.role == "follower" && standing.active.is_some())
 }
 
-/// Refuses a token on a machine that cannot be the node it was made for.
+/// Refuses a node token if this machine cannot be the node that the token was issued for.
 pub(crate) fn check(share: &Share, record: &Record, plane: Plane) -> Result<()> {
     if record.plane().is_some_and(|present| present != plane || record.node != share.id) {
         return Err(Stop::refused(

@@ -13,7 +13,7 @@ use crate::files::STATE;
 use crate::stop::{Left, Result, Stop};
 use crate::system;
 
-/// Which kind of packages this machine has.
+/// The package format of this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Packages {
     Deb,
@@ -25,7 +25,7 @@ pub(crate) const PRESENT: &str = "/var/lib/ursa/package";
 
 /// The lock that a caller of dpkg must hold.
 const FRONTEND: &str = "/var/lib/dpkg/lock-frontend";
-/// Tells dpkg that its caller has that lock.
+/// Environment variable that tells dpkg that its caller holds the frontend lock.
 const LOCKED: &str = "DPKG_FRONTEND_LOCKED=true";
 /// The lock that apt holds, even while it only downloads. apt fails instead of waiting for it.
 const ARCHIVES: &str = "/var/cache/apt/archives/lock";
@@ -204,7 +204,7 @@ pub(crate) fn with_package(bundle: Option<&Path>, work: impl FnOnce() -> Result<
     done
 }
 
-/// Removes a folder with all that is in it, if it is there.
+/// Removes a folder and its content, if the folder exists.
 pub(crate) fn remove(folder: &str) -> Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Stop::because(format_args!("cannot remove {folder}"), &error)),

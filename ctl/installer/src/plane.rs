@@ -69,7 +69,7 @@ impl Plane {
         self.either(self.given("ca.crt"), "tls/ca.crt")
     }
 
-    /// The CA's key, by which further nodes get their certificates.
+    /// Path of the CA's key, which signs the certificates of further nodes.
     pub(crate) fn ca_key(self) -> String {
         self.either(self.given("ca.key"), "tls/ca.key")
     }

@@ -66,14 +66,14 @@ pub(crate) struct Record {
     pub entrance: Vec<String>,
     /// The name of this machine's zone. Empty if the machine is not a zone.
     pub zone: String,
-    /// It is a global control plane, or a node of one.
+    /// Whether this machine is a node of a global control plane.
     pub is_global: bool,
-    /// The address by which other machines reach it.
+    /// The address at which other machines reach this one.
     pub address: String,
     /// The public host name of a global control plane, if it has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub advertised: String,
-    /// Where a zone connects to its global control plane.
+    /// The addresses at which this zone connects to its global control plane.
     pub global: Vec<String>,
     /// URLs of the zone control plane that the proxies ask.
     pub control_planes: Vec<String>,

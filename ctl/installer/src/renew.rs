@@ -30,7 +30,7 @@ pub struct Renew {
     pub all: bool,
 }
 
-/// A token of this machine, and who can renew it.
+/// A token of this machine, and the control planes that can renew it.
 struct Credential {
     path: String,
     reader: Reader,

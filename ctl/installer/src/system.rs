@@ -82,7 +82,7 @@ pub(crate) fn wait_for<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) 
     }
 }
 
-/// `GET` at a port of this machine that speaks plain HTTP: the status and the body.
+/// Sends a plain HTTP `GET` to a local port. Returns the status and the body.
 pub(crate) fn ask(port: u16, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)), LOCAL).ok()?;
     stream.set_read_timeout(Some(LOCAL)).ok()?;
@@ -134,7 +134,7 @@ pub(crate) fn hostname() -> String {
     name.trim().to_ascii_lowercase()
 }
 
-/// The addresses of this machine that others may use, and its full name, if it has one.
+/// Returns this machine's addresses that other machines can use, and its fully qualified name, if it has one.
 pub(crate) fn names() -> Vec<String> {
     let shown = run("ip", &["-o", "address", "show", "scope", "global"]).unwrap_or_default();
     // `ip` prints lines like this: 2: eth0 inet 10.0.0.5/24 brd ...

@@ -20,7 +20,7 @@ const MAX_BYTES: u64 = 256 * 1024;
 /// The environment variable that can hold the token, for unattended setups such as cloud-init.
 pub(crate) const VARIABLE: &str = "URSA_ENROLMENT_TOKEN";
 
-/// What the machine becomes.
+/// The role that the token gives to the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
@@ -46,7 +46,7 @@ pub(crate) struct Token {
     pub mesh: Option<String>,
     /// URLs of the control plane.
     pub addresses: Vec<String>,
-    /// PEM of the CA of its certificate.
+    /// The CA that signed the control plane's certificate, as PEM.
     pub ca: String,
     /// When the token expires, in RFC 3339.
     pub expires: String,
@@ -128,7 +128,7 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 pub(crate) struct Share {
     pub id: u64,
     pub address: IpAddr,
-    /// `host:port` of the nodes, this one too.
+    /// `host:port` of each node, including the new one.
     pub members: BTreeMap<u64, String>,
     /// The single-use token for joining the group.
     pub join: String,

@@ -1,4 +1,4 @@
-//! Takes this machine out of its mesh, so that its services are reached as before Ursa.
+//! Removes this machine from its mesh. Its services are then reached directly again.
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 
@@ -107,7 +107,7 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
         Ok(()) => Ok(()),
         // The leader knows better than this node which nodes respond.
         Err(why) if node::is_among_others() => refused(&format!(": {why}")),
-        // A single node takes the control plane with it, and a broken node cannot ask to leave.
+        // The control plane ends with its only node, and a broken node cannot ask to be removed.
         Err(why) => {
             eprintln!(
                 "warning: this machine has not left its control plane: {why}\nIf there are other machines, on one of them: ursactl cluster remove {id}"

@@ -13,7 +13,7 @@ pub(crate) const DIAGNOSTICS: u16 = 5680;
 pub(crate) const INGRESS_READINESS: u16 = 9902;
 pub(crate) const INGRESS_PORT: u16 = 10001;
 pub(crate) const EGRESS_PORT: u16 = 10002;
-/// Name, workload and Dataplane of the ingress, as `zone-ingress` calls itself.
+/// The name, workload and Dataplane name that `zone-ingress` uses for itself.
 pub(crate) const INGRESS: &str = "zone-ingress";
 /// Maximum time for a sidecar to fetch its configuration and certificate.
 pub(crate) const READY: Duration = Duration::from_secs(60);

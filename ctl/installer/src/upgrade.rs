@@ -135,7 +135,7 @@ fn is_connected(record: &Record) -> bool {
     }
 }
 
-/// Unpacks the bundle and finds its package, undamaged.
+/// Unpacks the bundle, finds its package, and checks that the package is undamaged.
 fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
     let folder = if bundle.is_dir() {
         bundle

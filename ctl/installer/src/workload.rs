@@ -385,7 +385,7 @@ mod tests {
         assert_eq!(choose(&record, "job", "default", &same, false).unwrap_err().left, Left::WrongUse);
         let job = Service { only_calls: true, ..same };
         assert_eq!(choose(&record, "job", "default", &job, false).unwrap().ports, Vec::<u16>::new());
-        // What was written by hand since is not lost by mistake.
+        // A mistake must not overwrite later manual edits.
         assert!(choose(&record, "web", "default", &service(8081), false).is_err());
         assert_eq!(choose(&record, "web", "default", &service(8081), true).unwrap().slot, 0);
     }

@@ -292,7 +292,7 @@ impl Changes<'_> {
         put.or(self.delete.first().map(Pruned::mesh))
     }
 
-    /// The resources as a rollout takes them.
+    /// The resources in the form of a rollout request.
     fn request(&self) -> Value {
         let mut request = json!({"put": Value::from_iter(self.put.iter().map(|document| document.value.clone()))});
         if !self.delete.is_empty() {

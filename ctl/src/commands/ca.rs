@@ -77,12 +77,12 @@ fn authorities(client: &mut Client, mesh: &str) -> Result<Value> {
     client.get(&format!("/meshes/{}/_authorities", part(mesh)))
 }
 
-/// The step of a rotation, in a line.
+/// Describes the current step of a rotation in one line.
 fn step(identity: &str, rotation: &Rotation) -> String {
     safe(&format!("Rotation of {identity}: {}\n", rotation.message))
 }
 
-/// What a rotation waits for, in a line. Empty if it waits for nothing.
+/// Describes in one line what a rotation is waiting for. Empty if it is not waiting.
 fn obstacle(rotation: &Rotation) -> String {
     rotation
         .waits_for

@@ -96,7 +96,7 @@ struct Facts {
     cluster: Option<ClusterView>,
     applied: Option<Applied>,
     deletions: Option<DeletionList>,
-    /// The events of each path that lists some.
+    /// The events in the responses, by path.
     events: BTreeMap<&'static str, Vec<EventBody>>,
     /// Each node's address, with the error if it does not respond.
     nodes: Vec<(String, Option<String>)>,
@@ -142,7 +142,7 @@ impl Facts {
         })
     }
 
-    /// Reads the answers of Ursa's own routes into their types.
+    /// Builds the facts from the responses, and deserializes those of Ursa's own routes.
     fn of(answers: BTreeMap<&'static str, Value>) -> Result<Self> {
         let lists = answers.iter().filter(|(path, _)| path.starts_with("/events?"));
         let events = lists.map(|(path, list)| Ok((*path, typed(&list["items"])?)));

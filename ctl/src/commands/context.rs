@@ -155,7 +155,7 @@ impl ControlPlanes {
 }
 
 impl ContextCommand {
-    /// The file with the contexts, if one is named.
+    /// Path of the contexts file, if the user gave one.
     pub fn config(&mut self) -> &mut Option<std::path::PathBuf> {
         match self {
             Self::List(place) | Self::Current(place) => &mut place.config,

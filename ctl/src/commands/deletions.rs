@@ -68,7 +68,7 @@ impl Deletions {
     }
 }
 
-/// When the resources are deleted.
+/// Formats the time at which the resources will be deleted.
 fn when(item: &DeletionsView) -> String {
     match (item.kept, &item.ends, item.connected) {
         (true, ..) => "never: kept".to_owned(),

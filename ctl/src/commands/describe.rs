@@ -62,7 +62,7 @@ impl Describe {
     }
 }
 
-/// Lines of a name and a value.
+/// The output of `describe`: one name and value per line.
 struct Page {
     text: String,
     paint: Paint,

@@ -136,7 +136,7 @@ fn no_resource(words: &[String]) -> Option<String> {
     Some(name.map_or_else(|| kind.to_owned(), |name| format!("{kind}/{name}")))
 }
 
-/// A resource as `GET /events` names it.
+/// Formats a resource as a subject for `GET /events`.
 pub(crate) fn subject(target: &Target) -> String {
     let parts = [
         target.kind.name.as_str(),

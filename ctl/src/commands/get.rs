@@ -118,7 +118,7 @@ impl Types {
     }
 }
 
-/// The query for labels: `team=a,stage=b`.
+/// Builds the query for label selectors such as `team=a,stage=b`.
 pub(super) fn filters(selectors: &[String]) -> Result<Vec<String>> {
     let all = selectors
         .iter()

@@ -254,7 +254,7 @@ fn callers(rules: &Value) -> Table {
 
 /// Says why a proxy with destinations on demand has the service of a port. `None` if it lacks it.
 fn cause(loaded: &Loaded, port: &str) -> Option<&'static str> {
-    // The KRI of a service ends in an underscore, after which that of a port has the section.
+    // A service's KRI ends in an underscore. A port's KRI adds the section after it.
     let service = loaded.items.iter().find(|service| port.starts_with(&service.kri))?;
     Some(service.cause.text())
 }

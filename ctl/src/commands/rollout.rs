@@ -153,7 +153,7 @@ pub(crate) fn changing(rollouts: &[Value], kind: &str, name: &str) -> Option<Str
     found.map(|rollout| safe(text(rollout, "/name")))
 }
 
-/// The name that was given, or that of the only active rollout.
+/// Returns the given rollout name, or else the name of the only active rollout.
 fn chosen(client: &mut Client, mesh: &str, name: Option<&String>) -> Result<String> {
     if let Some(name) = name {
         return Ok(name.clone());

@@ -23,7 +23,7 @@ use crate::terminal::{line, note, print_data};
 
 mod redact;
 
-/// The parts that are one answer each, with their routes.
+/// The parts of the bundle that are a single response, with their routes.
 const ANSWERS: [(&str, &str); 7] = [
     ("controlPlane", "/"),
     ("settings", "/config"),
@@ -85,7 +85,7 @@ impl Bundle {
     }
 }
 
-/// Reads an answer. One in plain text becomes a list of its lines.
+/// Fetches one route. A plain text response becomes a list of lines.
 fn read(client: &mut Client, path: &str) -> Result<Value> {
     let answer = client.call(Method::GET, path, None)?;
     Ok(if answer.body.is_null() {
@@ -139,7 +139,7 @@ impl SupportBundle {
             ursactl: version::TEXT,
             ..Bundle::default()
         };
-        // A misspelt name fails before the long part of the work.
+        // Check the names first, so that a misspelt one fails before the slow requests.
         for name in &self.proxies {
             for target in kinds.targets(&["dataplanes".to_owned(), name.clone()], &mesh)? {
                 let target = target.locate(&mut client)?;

@@ -105,7 +105,7 @@ impl Token {
     }
 }
 
-/// Values by tag; one tag may have several.
+/// Parses the tag flags. A tag may have several values.
 fn tags(flags: &[String]) -> Result<Value> {
     let mut tags: Map<String, Value> = Map::new();
     for flag in flags.iter().flat_map(|flag| flag.split(',')) {

@@ -224,7 +224,7 @@ fn over_time(history: &History, paint: Paint) -> String {
 
 /// Formats an alarm: what is wrong, since when, why, and what to do.
 fn sentence(incident: &Incident, paint: Paint) -> String {
-    // An earlier release gives the alarm without words.
+    // An earlier release sends the alarm without a description.
     let plain = incident
         .summary
         .is_empty()
@@ -261,7 +261,7 @@ fn rate(figures: &Figures) -> String {
 /// The headings of [`figures`].
 const FIGURES: [&str; 7] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "WHY"];
 
-/// The numbers of an edge or of a step.
+/// Formats the figures of an edge or of a time step as table cells.
 fn figures(of: &Figures) -> [Cell; 7] {
     let share = |share: f64| match share >= RED_SHARE {
         true => Cell::from(percent(share)).colour(Colour::Red),

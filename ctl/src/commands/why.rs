@@ -72,7 +72,7 @@ fn text(answer: &Answer) -> Result<String> {
     }
     let has = |verdict| answer.steps.iter().any(|step| step.verdict == verdict);
     let (is_sure, has_warnings) = (!has(Verdict::Unknown), has(Verdict::Warning));
-    // The first failed step says what to mend, and the alarm what has caused it.
+    // The first failed step says what to fix. The alarm says what caused the failure.
     let failed = answer.steps.iter().filter(|step| step.verdict == Verdict::Failed).enumerate();
     let failed = failed.filter(|(index, step)| *index == 0 || step.step == Step::Alarm);
     let last = failed.map(|(_, step)| step.message.as_str()).collect::<Vec<_>>().join(". ");

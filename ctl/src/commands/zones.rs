@@ -1,4 +1,4 @@
-//! `ursactl zones`: whether the zones are connected, and whether they have the newest changes. `ursactl zone enroll`: a token for a new one.
+//! `ursactl zones` shows whether the zones are connected and have the newest changes. `ursactl zone enroll` issues a token for a new zone.
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -133,7 +133,7 @@ fn table(zones: &[Value], applied: &Applied) -> Table {
     table.without_empty()
 }
 
-/// Whether the zone has stored everything, and if not, up to where.
+/// Formats whether the zone is up to date, and if not, which revision it has.
 fn behind(zone: &ZoneState, newest: u64) -> Cell {
     if zone.applied {
         return Cell::from("all");

@@ -29,7 +29,7 @@ pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Map<String, 
         )));
     }
     let known = kind.as_str().and_then(|kind| kind.parse::<Kind>().ok());
-    // In the REST API, the older kinds have their fields beside their name.
+    // In the REST API, the older kinds have their fields at the top level, not under `spec`.
     if known.is_some_and(|kind| kind.descriptor().encoding != Encoding::Json)
         && let Some(Value::Object(spec)) = object.remove("spec")
     {

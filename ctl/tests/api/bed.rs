@@ -8,7 +8,7 @@ use ursa_runtime::{CancellationToken, Tasks, serve, tls};
 
 use crate::mock::{Shared, TOKEN, answer};
 
-/// A control plane, and a home folder that knows it.
+/// A mock control plane, and a home folder with a context for it.
 pub struct Bed {
     pub api: Shared,
     pub folder: TempDir,

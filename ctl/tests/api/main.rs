@@ -1,4 +1,4 @@
-//! The program as a process, with a small control plane over real TLS that keeps resources in memory.
+//! Runs `ursactl` as a process against a mock control plane that uses real TLS and keeps resources in memory.
 #![allow(clippy::unwrap_used, reason = "tests may")]
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
@@ -157,7 +157,7 @@ fn a_mesh_takes_what_is_in_it_along_and_that_is_said() {
     bed.api.lock().unwrap().has_changesets = true;
     let file = bed.file("all.yaml", TIMEOUTS);
     bed.run(&["apply", "-f", &file]);
-    // Nobody can be asked here, and scripts were never asked.
+    // Without a terminal there is no prompt, so that existing scripts keep working.
     let deleted = bed.run(&["delete", "mesh", "default"]);
     assert!(
         deleted.code == 0 && deleted.err.contains("deleting Mesh default also deletes 3 MeshTimeout"),
@@ -201,7 +201,7 @@ fn work_goes_on_when_the_output_is_closed() {
 #[test]
 fn the_gui_does_not_wait_for_a_node_that_hangs() {
     let bed = Bed::new();
-    // It takes connections and says nothing, as a process that is stopped.
+    // This listener accepts connections and never responds, like a stopped process.
     let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = format!("{},{}", hanging.local_addr().unwrap(), bed.address);
     bed.api.lock().unwrap().first = vec![(StatusCode::OK, json!({"product": "Kuma", "gui": "/gui"}))];
@@ -361,7 +361,7 @@ fn without_a_leader_the_words_of_the_node_that_answers_are_shown() {
     );
 }
 
-/// A node of a zone that stands by leads to the active one.
+/// A standby node of a zone forwards connections to the active node.
 #[test]
 fn a_certificate_may_have_the_name_of_another_node() {
     let bed = Bed::new();

@@ -15,15 +15,15 @@ pub const TOKEN: &str = "eyJhbGciOiJFUzI1NiJ9.eyJhIjoxfQ.AAAA";
 pub struct Api {
     pub resources: BTreeMap<String, Value>,
     pub revision: u64,
-    /// It takes several resources at once.
+    /// Whether the mock accepts several resources in one changeset.
     pub has_changesets: bool,
     /// The rollouts of the mesh `default`, if it knows that type. As in earlier releases, no write is refused because of them.
     pub rollouts: Option<Vec<Value>>,
     /// A write with `force=true` ends the rollouts.
     pub aborts: bool,
-    /// Answers that are given before anything is looked at.
+    /// Prepared responses for the first requests, whatever they ask for.
     pub first: Vec<(StatusCode, Value)>,
-    /// What those who watch a list are sent, a connection each.
+    /// The stream that each watch connection gets, in order.
     pub streams: Vec<&'static str>,
     /// Method, path and request id of all requests.
     pub seen: Vec<(String, String, String)>,
@@ -39,7 +39,7 @@ pub fn types() -> Value {
     ]})
 }
 
-/// A control plane has words of its own for what people write.
+/// Normalizes a resource, as a real control plane does.
 fn canonical(mut resource: Value) -> Value {
     if resource["spec"]["idle"] == "60s" {
         resource["spec"]["idle"] = json!("1m0s");
@@ -107,7 +107,7 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
                 .filter(|(key, _)| key.starts_with(&prefix))
                 .map(|(_, value)| value)
                 .collect();
-            // Two a page, to see that all pages are read.
+            // Two items per page, to test that the client reads all pages.
             let offset: usize = uri
                 .query()
                 .and_then(|query| query.split("offset=").nth(1))

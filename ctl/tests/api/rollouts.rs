@@ -1,4 +1,4 @@
-//! `apply` and `diff` of the stored version of a resource that a rollout changes. `make manual` runs this against real control planes.
+//! Tests `apply` and `diff` with the stored version of a resource while a rollout is changing it. `make manual` runs this against real control planes.
 use serde_json::json;
 
 use crate::{TIMEOUTS, bed::Bed};

@@ -25,7 +25,7 @@ const MAX_ANSWER: u64 = 64 * 1024;
 /// Default of `waitSeconds`: how long a Pod waits for an agent that does not run. After an error, the kubelet tries again only 10 s later.
 const WAIT_SECONDS: u64 = 60;
 const ATTEMPTS_A_SECOND: u32 = 10;
-/// The agent needs a fraction of a second for a Pod, but many Pods may start at once.
+/// Timeout for the agent's response. One Pod takes a fraction of a second, but many Pods may start at once.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Error codes of the specification.

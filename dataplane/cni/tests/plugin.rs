@@ -1,4 +1,4 @@
-//! The built plugin, called as a container runtime calls it. `deploy/kubernetes/check-cni.sh` runs it with containerd and the real agent.
+//! Calls the built plugin as a container runtime does. `deploy/kubernetes/check-cni.sh` runs it with containerd and the real agent.
 #![allow(clippy::unwrap_used, reason = "a test")]
 use std::io::{Read, Write};
 use std::os::unix::net::UnixListener;
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-/// Whether it succeeded, and what it printed.
+/// Runs the plugin. Returns whether it succeeded, and its output.
 fn plugin(command: &str, input: &str) -> (bool, Value) {
     let mut plugin = Command::new(env!("CARGO_BIN_EXE_ursa-cni"))
         .env("CNI_COMMAND", command)

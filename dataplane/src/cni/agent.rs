@@ -178,7 +178,7 @@ struct Agent {
     tasks: Tasks,
     /// Limits how many Pods are redirected at once.
     turns: Semaphore,
-    /// Namespaces whose sidecar is being asked. A Pod that answers slowly holds up only itself.
+    /// Network namespaces whose sidecar is being queried. A Pod that responds slowly delays no other Pod.
     asked: Mutex<BTreeSet<OsString>>,
     warnings: Throttle,
 }
@@ -213,7 +213,7 @@ impl Agent {
         let _ = stream.write_all(json!({"error": done.err()}).to_string().as_bytes());
     }
 
-    /// Asks the sidecar of each Pod whether it waits.
+    /// Asks each Pod's sidecar whether it is waiting for redirection.
     async fn repair(self: Arc<Self>, folder: PathBuf, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(CHECK_EVERY, &cancel);
         while ticker.tick().await {

@@ -47,7 +47,7 @@ const ALLOWED_FLAGS: [&str; 17] = [
     "--redirect-ssh",
 ];
 
-/// How a Pod shall be redirected. The plugin on a node may be of another version than the agent, so fields may only be added.
+/// A request to redirect a Pod. The plugin on a node may be of another version than the agent, so fields may only be added.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Request {
     /// `name.namespace`, for the log.

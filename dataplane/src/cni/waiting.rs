@@ -19,7 +19,7 @@ use super::{Request, SIDECAR_SOCKET};
 const PROBE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(243, 255, 255, 254), 53);
 /// Interval and timeout of the probes. The sidecar has no permission to watch the rules, so it must poll.
 const PROBE_EVERY: Duration = Duration::from_millis(200);
-/// When the sidecar warns that it still waits.
+/// Time after which the sidecar warns that it is still waiting.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
 /// Keeps the proxy unready until its Pod is redirected. `flags` is the annotation `ursa.io/redirect`.

@@ -40,7 +40,7 @@ impl Forward {
         }
     }
 
-    /// Is the sender of this query one of our own sockets?
+    /// Whether the query came from one of this process's own sockets.
     pub(crate) fn is_own(&self, transport: Transport, client: SocketAddr) -> bool {
         self.asking.lock().contains(&(transport, client))
     }

@@ -38,9 +38,9 @@ use nameservers::Nameservers;
 use server::{Metrics, Resolver};
 use table::Table;
 
-/// The shortest time that the proxy waits for its first names before it is ready without them. Source: kuma-dp.
+/// Minimum time that the proxy waits for its first names. After that it may become ready without them. Source: kuma-dp.
 const FIRST_TABLE: Duration = Duration::from_secs(15);
-/// How often an Envoy that is late is asked whether it is ready.
+/// Interval at which a slow Envoy is polled for readiness.
 const ASK_ENVOY_EVERY: Duration = Duration::from_secs(1);
 
 /// Settings of the resolver.

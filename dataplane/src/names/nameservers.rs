@@ -54,7 +54,7 @@ enum FileStamp {
 /// One nameserver, and whether it failed recently.
 #[derive(Debug)]
 pub(crate) struct Nameserver {
-    /// Where it listens.
+    /// The nameserver's address.
     pub address: SocketAddr,
     silent_until: Mutex<Option<Deadline>>,
 }

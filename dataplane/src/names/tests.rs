@@ -20,7 +20,7 @@ struct Nameserver {
 }
 
 impl Nameserver {
-    /// `port` 0: any. It is free for UDP and TCP.
+    /// Starts a nameserver on a port that is free for both UDP and TCP. With `port` 0 it picks one.
     async fn start(tasks: &Tasks, ip: &str, port: u16, answer: &'static [u8]) -> Self {
         let port = if port == 0 { network::next_port() } else { port };
         let (udp, tcp) = (
@@ -66,7 +66,7 @@ struct Site {
 }
 
 impl Site {
-    /// `nameservers`: lines of `resolv.conf`, without the keyword. `port`: theirs; 0: that of the resolver itself.
+    /// `nameservers` are lines of `resolv.conf` without the keyword. `port` is their port; 0 means the resolver's own port.
     async fn start(nameservers: &[&str], port: u16) -> Self {
         let (tasks, dir) = (Tasks::new(), tempfile::tempdir().unwrap());
         let path = dir.path().join("resolv.conf");
@@ -159,7 +159,7 @@ async fn other_queries_and_their_answers_are_passed_on_byte_for_byte() {
     let tasks = Tasks::new();
     let nameserver = Nameserver::start(&tasks, "127.0.0.1", 0, OPAQUE).await;
     let site = Site::start(&["127.0.0.1"], nameserver.address.port()).await;
-    // Something after the question that is no record: the nameserver may understand it.
+    // The question is followed by bytes that are not a record. The nameserver may still understand them.
     let asked = [&query("example.com.")[..], b"\x01\x02\x03"].concat();
     assert_eq!(site.exchange(&asked).await, [&asked[..2], OPAQUE].concat());
     assert_eq!(*nameserver.queries.lock(), [asked]);
@@ -172,7 +172,7 @@ async fn the_next_nameserver_is_asked_when_one_fails_or_is_gone() {
     let failing = Nameserver::start(&tasks, "127.0.0.1", 0, FAILURE).await;
     let port = failing.address.port();
     let good = Nameserver::start(&tasks, "127.0.0.3", port, OPAQUE).await;
-    // Nobody is at 127.0.0.2.
+    // Nothing listens at 127.0.0.2.
     let site = Site::start(&["127.0.0.1", "127.0.0.2", "127.0.0.3"], port).await;
     let asked = query("example.com.");
     assert_eq!(site.exchange(&asked).await[2..], *OPAQUE);

@@ -19,7 +19,7 @@ pub(super) const KEY: &str = "node.key";
 /// The file that records the certificate's inputs and expiry.
 const MADE_FOR: &str = "certificate.json";
 
-/// What a certificate was made for.
+/// The inputs from which a certificate was issued.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct MadeFor {
     id: u64,

@@ -44,7 +44,7 @@ impl PodIdentity {
         format!("{}-global-kds", self.name)
     }
 
-    /// The Secret with what all Pods agree on.
+    /// Name of the Secret with the state that all Pods share.
     pub(super) fn group_secret(&self) -> String {
         format!("{}-cluster", self.name)
     }
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(stranger.ordinal(), None);
     }
 
-    /// The chart as far as Helm need not be there to read it.
+    /// Reads the chart's files as text, so it needs no Helm.
     #[test]
     fn the_chart_uses_the_same_names() {
         let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/charts/ursa-global/templates");

@@ -12,7 +12,7 @@ use super::place::PodIdentity;
 /// The founding state of the group, which all Pods share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Founding {
-    /// The Pods with a smaller ordinal found the group.
+    /// Number of founding Pods. A Pod is a founder if its ordinal is below this number.
     pub(super) founders: u64,
     /// Ordinals of the Pods whose node has been a member of the group.
     pub(super) done: BTreeSet<u64>,
@@ -22,7 +22,7 @@ pub(super) struct Founding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) id: u64,
-    /// It was part of the group.
+    /// Whether the node has been a member of the group.
     pub(super) formed: bool,
 }
 
@@ -44,7 +44,7 @@ pub(super) enum Start {
     /// It joins with a new id. `lost` are earlier members at its address whose data is gone; they are removed first. That is safe: removing a dead
     /// voter does not reduce the number of further failures that the group survives.
     Join { lost: Vec<u64> },
-    /// It must join, and no member answers yet.
+    /// The node must join, but no member responds yet.
     Wait,
 }
 
@@ -111,7 +111,7 @@ mod tests {
             assert_eq!(started(ordinal, &[], None, None), Start::Founder { id: ordinal + 1 });
         }
         assert_eq!(started(3, &[], None, None), Start::Wait);
-        // It was started and has met nobody yet; or its volume came late, when the others had founded the group.
+        // The node was started but has not reached another node yet. Or its volume arrived after the others had founded the group.
         assert_eq!(started(2, &[], Some((3, false)), None), Start::Founder { id: 3 });
         let members = [member(1, 0), member(2, 1), member(3, 2)];
         assert_eq!(started(2, &[0, 1], None, Some(&members)), Start::Founder { id: 3 });
@@ -131,7 +131,7 @@ mod tests {
         let members = [member(1, 0), member(2, 1), member(3, 2)];
         assert_eq!(started(1, &[0, 1, 2], None, None), Start::Wait, "it must not found anything again");
         assert_eq!(started(1, &[0, 1, 2], None, Some(&members)), Start::Join { lost: vec![2] });
-        // It was invited under id 4, started, and was never let in.
+        // The node was invited with id 4 and started, but never joined.
         assert_eq!(
             started(1, &[0, 1, 2], Some((4, false)), Some(&members)),
             Start::Join { lost: vec![2] }

@@ -39,9 +39,9 @@ const JOIN_TOKEN: &str = "join-token";
 /// The node of this Pod.
 struct Node {
     id: u64,
-    /// Where all members are, this node too.
+    /// The addresses of all members, including this node.
     members: BTreeMap<u64, String>,
-    /// The token with which it joins.
+    /// The node's join token.
     token: Option<String>,
 }
 

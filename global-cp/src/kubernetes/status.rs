@@ -23,7 +23,7 @@ pub(super) struct Status {
     pub(super) node_id: u64,
     role: String,
     leader: Option<u64>,
-    /// The node has found the others.
+    /// Whether the node has found the other nodes since its start.
     pub(super) recovered: bool,
     members: Vec<Listed>,
 }

@@ -323,7 +323,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     refused(&["recover", "--config", &stale], "which is a majority: start this node instead");
     std::fs::write(&stale, text.split("cluster:").next().unwrap()).unwrap();
     refused(&["recover", "--config", &stale], "cannot be found out");
-    // What the others commit without this node is what will be lost.
+    // The writes that the others commit without this node will be lost.
     wait::until("the others go on", async || {
         let document = json!({"type": "Mesh", "name": "lost"});
         matches!(cluster.call(2, "PUT", "/meshes/lost", Some(&document)).await, Some((200 | 201, _)))
@@ -371,7 +371,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     mesh(&cluster, 1, "new").await;
     held_in(&zone, &cluster, "lost", known).await;
 
-    // A former member cannot join with its old folder, and changes nothing; with an empty folder it can.
+    // A former member cannot join with its old folder, and the attempt changes nothing. With an empty folder it can join.
     cluster.start(2);
     wait::until("node 2 is told that it is of another history", async || {
         let status = cluster.status(2).await.to_string();

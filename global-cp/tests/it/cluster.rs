@@ -136,7 +136,7 @@ async fn three_processes_are_one_control_plane() {
     assert_eq!(cluster.get(home, "/meshes/meanwhile").await["name"], json!("meanwhile"));
     wait::until("it knows of the zone", async || is_online(&cluster, home, "east").await).await;
 
-    // The zone's node is stopped in order: the zone is told to connect elsewhere, and the node exits with 0.
+    // The zone's node shuts down gracefully: it tells the zone to connect elsewhere, and exits with 0.
     assert_eq!(cluster.stop(others[0]).await, 0);
     let end = loop {
         match again.responses.message().await {
@@ -154,7 +154,7 @@ async fn three_processes_are_one_control_plane() {
 
     // Without a majority a node is not ready, but healthy, and reports the reason.
     cluster.kill(others[1]);
-    // First, because a slow election before may have left the node unready for the same reason.
+    // Wait for this first, because an earlier slow election may have left the node unready for the same reason.
     wait::until("no majority", async || cluster.status(home).await["quorum"] == json!(false)).await;
     wait::until(
         "no majority, not ready",

@@ -98,7 +98,7 @@ fn encryption(cluster: &Cluster, args: &[&str]) -> String {
     text
 }
 
-/// A start that must fail; returns its message.
+/// Starts the node, expects the start to fail, and returns the error message.
 async fn refused(cluster: &mut Cluster) -> String {
     let before = cluster.log(1).len();
     cluster.start(1);
@@ -154,7 +154,7 @@ async fn no_secret_is_readable_on_the_disk_and_a_rotation_leaves_no_old_key() {
     let rotated = encryption(&cluster, &["rotate"]);
     assert!(rotated.contains("there is no other") && !rotated.contains(&old), "{rotated}");
     reads(&cluster, &secret(9), &kept).await;
-    // Killed, which is as close to a loss of power as a test can get.
+    // SIGKILL is the closest that a test can get to a power loss.
     cluster.kill(1);
     let mut ids = Scanner::default();
     let id: Vec<u8> = (0..16).map(|n| u8::from_str_radix(&old[n * 2..n * 2 + 2], 16).unwrap()).collect();

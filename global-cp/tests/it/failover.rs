@@ -24,7 +24,7 @@ async fn client(cluster: &Cluster, node: u8, name: &str, stop: &AtomicBool) -> V
             let asked = Instant::now();
             match cluster.call(node, method, &path, body).await {
                 Some((200 | 201, _)) => {}
-                // It was held as long as intended: elections can take long on a busy machine.
+                // The request was held for the full time. Elections can be slow on a busy machine.
                 Some(_) if asked.elapsed() >= HELD => break,
                 other => bad.push(format!("{method} {path} at {node}: {other:?}")),
             }

@@ -5,7 +5,7 @@ use crate::nodes::{Cluster, foreign_token, init, run};
 use serde_json::{Value, json};
 use ursa_test_kit::wait;
 
-/// Runs a command as an operator on node `n` does: whether it succeeds, stdout, stderr.
+/// Runs a command as an operator on node `n` would. Returns whether it succeeded, stdout and stderr.
 fn member(cluster: &Cluster, n: u8, args: &[&str]) -> (bool, String, String) {
     let config = cluster.path(&format!("node{n}.yaml"));
     let mut all = vec!["member"];

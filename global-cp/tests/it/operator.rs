@@ -30,7 +30,7 @@ async fn a_node_that_waits_for_the_others_ends_in_order_when_told_to() {
     let log = cluster.log(1);
     assert!(log.contains("SIGTERM received") && log.contains("stopped"), "in order");
     assert!(!log.contains("not closed cleanly") && !log.contains("still running"), "{log}");
-    // It leaves nothing behind that would prevent the next start.
+    // The stopped node leaves nothing behind that would prevent the next start.
     (1..=3).for_each(|n| cluster.start(n));
     for n in 1..=3 {
         cluster.ready(n).await;

@@ -1,4 +1,4 @@
-//! Questions about a proxy, asked at any node of the global, reach its zone.
+//! Tests that a query about a proxy reaches its zone from any node of the global control plane.
 
 use serde_json::{Value, json};
 use ursa_test_kit::wait;

@@ -31,7 +31,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Takes a piece and returns the messages that it completes.
+    /// Adds a chunk of the stream. Returns the messages that are now complete.
     fn take(&mut self, piece: &[u8]) -> std::result::Result<Vec<Event>, Error> {
         self.rest.extend_from_slice(piece);
         if self.rest.len() + self.data.len() > MAX_MESSAGE {

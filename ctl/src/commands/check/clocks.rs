@@ -1,4 +1,4 @@
-//! Names clocks that are wrong: those of this machine, of the control plane's nodes, of zones, and of machines with proxies.
+//! Finds wrong clocks: on this machine, on the control plane's nodes, in zones, and on machines with proxies.
 use std::collections::BTreeMap;
 
 use ursa_diagnosis::{Finding, Verdict};

@@ -1,4 +1,4 @@
-//! Each check with what a control plane answers when something is wrong, and when nothing is.
+//! Tests each check with the responses of a healthy and of a faulty control plane.
 use super::*;
 
 fn facts(answers: &[(&'static str, Value)]) -> Facts {

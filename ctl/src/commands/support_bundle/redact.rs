@@ -1,7 +1,7 @@
 //! Removes what may be a credential from the answers in a support bundle.
 //!
 //! Control planes already mask their own secrets. Users can also write credentials into policies, as header values or in patches, and those reach
-//! Envoy's configuration. So this removes by place and by form, and rather too much than too little.
+//! Envoy's configuration. So this module removes values both by field name and by their form. In doubt it removes a value.
 use serde_json::Value;
 
 const REDACTED: &str = "***";
@@ -24,7 +24,7 @@ const SECRET_FIELDS: [&str; 14] = [
 ];
 /// A text is removed if the name of its own field ends like this.
 const SECRET_ENDINGS: [&str; 3] = ["token", "secret", "key"];
-/// Below a secret field, these fields only say what is there.
+/// Fields that are kept below a secret field, because they only label the value.
 const LABELS: [&str; 4] = ["key", "name", "@type", "appendaction"];
 
 /// Removes credentials from a JSON value.

@@ -1,4 +1,4 @@
-//! What applications' resolvers ask, and what they get.
+//! Tests of the table's answers to DNS queries.
 use ursa_proxy::bootstrap::NameRecord;
 
 use super::*;
@@ -127,7 +127,7 @@ fn below_our_domain_nobody_else_answers() {
     assert_eq!(response.metadata.response_code, ResponseCode::NXDomain);
     let soa = &response.authorities[0];
     assert_eq!((&soa.name, soa.ttl), (&*ZONE, NEGATIVE_TTL));
-    // "No such name" for these would say so of everything below them.
+    // NXDOMAIN for these names would also cover every name below them.
     for above in ["svc.mesh.local.", "mesh.local."] {
         assert_no_data(&ask(above, RecordType::A));
     }
@@ -163,7 +163,7 @@ fn a_newer_version_of_edns_is_refused_as_the_rfc_wants() {
     let mut edns = Edns::new();
     edns.set_version(1);
     newer.set_edns(edns);
-    // BADVERS; the code has another name elsewhere.
+    // This is BADVERS. The same number has another name in other contexts.
     assert_eq!(u16::from(ask_over(Transport::Udp, &newer).metadata.response_code), 16);
 }
 
@@ -188,7 +188,7 @@ fn what_is_no_query_gets_no_answer() {
     for bytes in [response.to_vec().unwrap(), Vec::new(), vec![0; 11], b"GET / HTTP".to_vec()] {
         assert_eq!(answer(Some(&table()), &bytes, Transport::Udp), Reply::Ignore);
     }
-    // Cut in the name: somebody else may understand it.
+    // The query is truncated inside the name. A nameserver may still understand it.
     let cut = &query(BACKEND, RecordType::A).to_vec().unwrap()[..20];
     assert_eq!(answer(Some(&table()), cut, Transport::Udp), Reply::PassOn);
     assert_eq!(failure(cut), Reply::Ignore);

@@ -1,4 +1,4 @@
-//! Real `global-cp` processes on addresses of their own, and what a client and a zone need to talk to them.
+//! Starts real `global-cp` processes, each on its own address, and provides clients for their API and zone sync.
 #![allow(dead_code, reason = "each test uses a part of it")]
 
 pub mod zone;
@@ -30,7 +30,7 @@ pub struct Cluster {
     nodes: Vec<Option<Child>>,
 }
 
-/// A program run to its end.
+/// Runs the program and waits for it to exit.
 pub fn run(args: &[&str]) -> std::process::Output {
     Command::new(env!("CARGO_BIN_EXE_global-cp"))
         .args(args)
@@ -53,7 +53,7 @@ pub fn foreign_token() -> String {
 }
 
 impl Cluster {
-    /// Certificates and configuration, on a network of its own.
+    /// Creates the certificates and configuration files of a cluster, on its own network.
     pub fn prepare(size: u8) -> Self {
         let cluster = Self {
             network: network::next_subnet(),
@@ -97,8 +97,7 @@ impl Cluster {
         self.spawn(n, program);
     }
 
-    /// Starts a node whose data folder is a file system of its own, of so many MiB, that no other process sees. `false`: this user may not
-    /// mount any.
+    /// Starts a node whose data folder is a private file system of the given size in MiB. Returns `false` if this user may not mount one.
     pub fn start_on_small_disk(&mut self, n: u8, mebibytes: u32) -> bool {
         let data = self.path(&format!("data{n}"));
         std::fs::create_dir_all(&data).unwrap();
@@ -108,7 +107,7 @@ impl Cluster {
             command.args(as_whom).args(["--mount", "sh", "-c", script, "sh"]);
             command
         };
-        // As root, or as root of a name space of one's own.
+        // Try as root, then as root of a new user namespace.
         let ways: [&[&str]; 2] = [&[], &["--user", "--map-root-user"]];
         let may = |way: &&&[&str]| unshare(way, &mount).output().is_ok_and(|done| done.status.success());
         let Some(way) = ways.iter().find(may) else { return false };
@@ -208,7 +207,7 @@ impl Cluster {
         body
     }
 
-    /// The diagnostics port.
+    /// Sends a `GET` to the diagnostics port of node `n`.
     pub async fn get_plain(&self, n: u8, path: &str) -> Option<(u16, String)> {
         let stream = TcpStream::connect((self.ip(n), 5680)).await.ok()?;
         exchange(stream, "GET", path, "", "").await

@@ -34,7 +34,7 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// The zone `east`, connected to these addresses.
+    /// Starts the zone `east` and connects it to these addresses.
     pub async fn connect(dir: &Path, addresses: Vec<String>, ca_pem: String) -> Self {
         let tasks = Tasks::new();
         let store = Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &tasks).await.unwrap();
@@ -73,18 +73,18 @@ impl Zone {
         self.store.view().get(&key).is_some()
     }
 
-    /// Its control plane ends.
+    /// Stops the zone's control plane.
     pub async fn end(self) {
         self.tasks.shutdown(Duration::from_secs(10)).await;
     }
 
-    /// A policy that the zone makes itself.
+    /// Creates a policy in the zone.
     pub async fn make(&self, name: &str) {
         let spec = json!({"rules": [{"default": {"http": {"requestTimeout": "2s"}}}]});
         self.put(Kind::MeshTimeout, name, spec).await;
     }
 
-    /// A Dataplane of the zone.
+    /// Creates a Dataplane in the zone.
     pub async fn make_proxy(&self, name: &str) {
         let spec = json!({"networking": {"address": "127.0.0.1", "inbound": [{"port": 80}]}});
         self.put(Kind::Dataplane, name, spec).await;
