@@ -230,7 +230,7 @@ mod tests {
         assert_ne!(first, inputs(2));
         let different: BTreeSet<_> = first.iter().collect();
         assert!(different.len() > 1_500, "only {} different ones", different.len());
-        // Some are documents still, so that a parser goes on after the first byte.
+        // Some mutations are still valid documents, so that a parser gets past the first byte.
         assert!(first.iter().filter(|input| serde_json::from_slice::<Value>(input).is_ok()).count() > 500);
     }
 

@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_part_that_makes_a_parser_slow_is_found() {
-        // It looks for the end of each bracket in the whole rest.
+        // This check is quadratic: it searches the whole remaining input for the end of each bracket.
         let check = |input: &[u8]| {
             let opened = (0..input.len()).filter(|at| input[*at] == b'(');
             std::hint::black_box(opened.filter(|at| input[*at..].contains(&b')')).count());
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_rule_that_is_seldom_broken_is_found_by_what_is_refused_before() {
-        // Four reasons one after the other: by chance alone, 200,000 inputs would not reach the last.
+        // The check has four stages. Random inputs alone would not reach the last one in 200,000 tries.
         let check = |input: &[u8]| match input {
             [b'%', b'{', b'[', b'(', ..] => Err("found".to_owned()),
             [b'%', b'{', b'[', ..] => Ok(Answer::refused("third")),

@@ -99,7 +99,7 @@ impl Report {
     }
 }
 
-/// Certificates for all nodes, made once per process. They are checked when a store is opened, and never used for a connection here.
+/// Returns certificates for all nodes, made once per process. A store checks them when it opens, but no simulated connection uses them.
 fn certificates() -> Arc<BTreeMap<u64, NodeTls>> {
     static MADE: OnceLock<Arc<BTreeMap<u64, NodeTls>>> = OnceLock::new();
     MADE.get_or_init(|| Arc::new(make_certificates())).clone()
@@ -345,7 +345,7 @@ async fn leave_alone(world: &World, how_long: Duration) {
     }
 }
 
-/// What all nodes must show.
+/// The condition that all nodes must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Look {
     /// Each node answers a linearizable read. Clients still write.

@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(copy.at, 9);
     }
 
-    /// A state whose history lacks what `lose` removes from its snapshot.
+    /// Returns a state whose history is damaged: `lose` removes parts from its snapshot.
     fn damaged(state: &State, lose: impl Fn(&mut Vec<serde_json::Value>)) -> State {
         edited(state, |document| lose(document["changes"].as_array_mut().unwrap())).unwrap()
     }

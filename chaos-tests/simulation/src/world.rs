@@ -63,13 +63,13 @@ struct StartOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NodeState {
     Member,
-    /// It is joining. Its token may turn out to be void.
+    /// The node is joining. Its token may turn out to be invalid.
     Joining,
-    /// Its removal was requested.
+    /// The node's removal was requested.
     Leaving,
-    /// It lost its data folder. It is restarted again and again, and must be refused each time.
+    /// The node lost its data folder. It is restarted repeatedly, and must be refused each time.
     Wiped,
-    /// It has left, or never joined.
+    /// The node has left, or never joined.
     Gone,
 }
 
@@ -253,17 +253,17 @@ impl World {
         self.run(id, Duration::ZERO);
     }
 
-    /// The node has joined.
+    /// Records that the node has joined.
     pub fn is_in(&self, id: u64) {
         self.set_state(id, NodeState::Member);
     }
 
-    /// The removal of this node is about to be requested.
+    /// Records that the removal of this node is about to be requested.
     pub fn leaves(&self, id: u64) {
         self.set_state(id, NodeState::Leaving);
     }
 
-    /// The removal was refused.
+    /// Records that the removal of this node was refused.
     pub fn stays(&self, id: u64) {
         self.set_state(id, NodeState::Member);
     }

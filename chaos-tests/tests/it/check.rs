@@ -25,10 +25,10 @@ use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
 use ursa_test_kit::{network, patience};
 
 const API: u16 = 5682;
-/// Long enough for every oracle to see something, since false answers come all the time.
+/// Duration of a check. It is enough for every oracle to see a false answer, because those come all the time.
 const SHORT: Duration = Duration::from_secs(4);
 
-/// Three nodes.
+/// A global control plane of three nodes.
 struct Installation {
     cluster: Cluster,
     dir: tempfile::TempDir,
@@ -340,7 +340,7 @@ async fn a_node_that_lies_is_caught_by_the_judge_whose_business_it_is() {
     let lies: [(Lie, &[&str]); 7] = [
         (Lie::None, &[]),
         (Lie::Stale, &[oracles::REGISTERS]),
-        // A read shows it if there is one before the next write; the history always does.
+        // A read finds the loss only if it comes before the next write. The history always shows it.
         (Lie::Loses, &[oracles::REGISTERS, oracles::STREAMS]),
         (Lie::Gap, &[oracles::STREAMS]),
         (Lie::OtherView, &[oracles::REPLICAS]),

@@ -1,6 +1,6 @@
-//! The page `docs/guides/call-services-by-name.md` in two machines (network namespaces): each has an application on port 80 and a sidecar, the network redirects to it, and
-//! the applications call each other by name. Then everything of one machine is redirected, and a MeshPassthrough says what gets out. Needs root, `ip`,
-//! `nft` and an Envoy.
+//! Runs the setup of `docs/guides/call-services-by-name.md` on two machines (network namespaces). Each has an application on port 80 and a sidecar
+//! to which traffic is redirected. The applications call each other by name. Then all traffic of one machine is redirected, and a MeshPassthrough
+//! decides what may leave the mesh. Needs root, `ip`, `nft` and an Envoy.
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -36,7 +36,7 @@ impl Machine {
         Self { name, running: Vec::new() }
     }
 
-    /// A machine with an address, at a port of the first one's switch.
+    /// Creates a machine with this address, connected to the switch on the first machine.
     fn at(name: &str, address: Ipv4Addr, switch: &Self) -> Self {
         let machine = Self::new(name);
         let (port, own) = (format!("to-{name}"), &machine.name);
@@ -124,7 +124,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
     let at = |name: &str| dir.path().join(name);
     let program = |name: &str| Path::new(env!("CARGO_BIN_EXE_echo-workload")).with_file_name(name);
 
-    // Nor may that user be able to reach the folder of this build.
+    // That user may also be unable to read the build folder.
     let reachable = |from: &Path, name: &str| {
         std::fs::copy(from, at(name)).unwrap();
         at(name)
@@ -214,7 +214,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
     what_gets_out(web, &zone, &at("zone")).await;
 }
 
-/// The control plane is what is outside of the mesh here: it speaks HTTP at port 5680 and TLS at port 5682.
+/// Checks which calls may leave the mesh. The control plane serves as the external server: it speaks HTTP on port 5680 and TLS on port 5682.
 async fn what_gets_out(web: &Machine, zone: &Machine, data: &Path) {
     let set = |conf: Value| {
         let policy = json!({"type": "MeshPassthrough", "mesh": "default", "name": "out", "spec": {"default": conf}});
@@ -255,7 +255,7 @@ fn token(zone: &Machine, data: &Path, workload: &str) -> String {
     ask(zone, data, "POST", "/tokens/dataplane", &body)
 }
 
-/// What the zone's API answers to its administrator.
+/// Sends a request to the zone's API as its administrator, and returns the answer.
 fn ask(zone: &Machine, data: &Path, method: &str, path: &str, body: &Value) -> String {
     let script = "
 import ssl, sys, urllib.request

@@ -1,8 +1,8 @@
-//! No timer stands on the path of a change: PUT at the global's REST API -> its store -> KDS -> the zone's store -> reconciler ->
-//! build -> the response that a proxy's delta ADS stream carries. Everything is real but stores and network, which are in memory:
-//! both servers talk gRPC over pipes.
-//! Method: tokio's clock is paused and jumps only when nothing is left to do. So if any part waited for a timer, time would have
-//! moved when the answer is there, and the shortest time limit would have ended the wait.
+//! Tests that a change waits for no timer. Its path is: PUT at the global's REST API -> its store -> KDS -> the zone's store -> reconciler -> build
+//! -> the response on a proxy's delta ADS stream.
+//!
+//! The stores are in memory, and both servers talk gRPC over pipes. Everything else is real. tokio's clock is paused, and advances only when all
+//! tasks are idle. So if any part waited for a timer, the clock would advance and the test's own, shorter timeout would expire first.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::{collections::VecDeque, future::Future, sync::Arc, time::Duration};
@@ -58,7 +58,7 @@ use ursa_zone_envoy::Encoder;
 use ursa_zone_world::world::World;
 use ursa_zone_xds::{server::Server as Xds, snapshot::XdsType};
 
-/// Less than any timer of the programs: it ends a wait as soon as nothing but timers is left.
+/// A timeout shorter than any timer of the programs. It expires as soon as only timers are left.
 const NO_TIME: Duration = Duration::from_millis(1);
 const ZONE: &str = "east";
 const CALLER: &str = "spiffe://default.east.mesh.local/workload/frontend";
@@ -135,7 +135,7 @@ impl Propose for Memory {
     }
 }
 
-/// Lets every zone in: tokens are not what this test is about.
+/// Admits every zone, because this test is not about tokens.
 struct Everybody;
 
 impl ZoneAuth for Everybody {
@@ -232,7 +232,7 @@ impl Global {
     }
 }
 
-/// The zone's end of GlobalToZoneSync: the receiver's decisions carried out on the zone's store.
+/// Runs the zone's end of GlobalToZoneSync, and applies the receiver's decisions to the zone's store.
 async fn sync_down(memory: Memory, channel: Channel) {
     let mut receiver = Receiver::new(receiver::Config {
         site: scope::Site::Zone,
@@ -288,7 +288,7 @@ async fn sync_down(memory: Memory, channel: Channel) {
     }
 }
 
-/// The zone: what the global sends, reconciler, ADS server.
+/// The zone's side: the receiver of zone sync, the reconciler and the ADS server.
 struct Zone {
     memory: Memory,
     ads: Channel,
@@ -385,7 +385,7 @@ impl Proxy {
         Self { requests, responses }
     }
 
-    /// Takes responses until one of `kind` holds `text` in its bytes.
+    /// Reads responses until one of type `kind` contains `text`.
     async fn until(&mut self, kind: XdsType, text: &str) {
         loop {
             let response = self.responses.message().await.unwrap().unwrap();
@@ -408,7 +408,7 @@ impl Proxy {
     }
 }
 
-/// Waits for something that needs no time.
+/// Awaits a future that must complete without the clock advancing.
 async fn at_once<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(NO_TIME, future).await {
         Ok(done) => done,
@@ -440,7 +440,7 @@ async fn from_put_to_encoded_xds_no_time_passes() {
     at_once("the permission in the proxy's routes", proxy.until(XdsType::Route, CALLER)).await;
     assert_eq!(start.elapsed(), Duration::ZERO, "a timer is on the path of a change");
 
-    // The check works: a wait for a timer does show.
+    // Test the check itself: it must detect a wait for a timer.
     ursa_runtime::lease::Deadline::after(Duration::from_secs(1)).passed().await;
     assert_eq!(start.elapsed(), Duration::from_secs(1));
     assert_eq!(tasks.panics(), 0);

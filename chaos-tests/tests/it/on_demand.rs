@@ -64,7 +64,7 @@ impl Web {
         caller_at(mesh, self.resolve(mesh, service).await.unwrap(), column).await
     }
 
-    /// Returns the services that it has, each with its cause.
+    /// Returns the services that this instance has loaded, each with its cause.
     async fn services(self, mesh: &Mesh) -> Vec<String> {
         let path = format!("/meshes/default/dataplanes/{}/_destinations", self.name());
         let answer = mesh.clouds.zone("east").unwrap().get(&path).await.unwrap_or_default();

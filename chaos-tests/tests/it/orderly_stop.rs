@@ -19,7 +19,7 @@ use ursa_test_kit::{network, patience};
 
 const MESH: &str = "default";
 const START: Duration = Duration::from_secs(120);
-/// Longest orderly end: the drain time below, and the end of Envoy.
+/// Time limit for a graceful shutdown: the drain time below, plus Envoy's exit.
 const GRACE: Duration = Duration::from_secs(80);
 const RATE: u32 = 200;
 
@@ -34,7 +34,7 @@ const APPLICATION: u16 = 18080;
 const TO_EAST: u16 = 20001;
 const TO_WEST: u16 = 20002;
 
-/// A proxy: where it is and what it is.
+/// The address and role of a proxy.
 #[derive(Clone, Copy)]
 struct Proxy {
     process: &'static str,
@@ -234,7 +234,7 @@ impl World {
         Ok(())
     }
 
-    /// Waits until the zone in the east has so many addresses of ingresses in the west.
+    /// Waits until zone east knows `wanted` ingress addresses of zone west.
     async fn addresses(&self, wanted: u64) -> anyhow::Result<()> {
         let east = self.api("east", self.at(EAST, 1, API))?;
         wait_through(
@@ -269,7 +269,7 @@ impl World {
         [self.load(port, Mode::KeptAlive), self.load(port, Mode::NewConnection)]
     }
 
-    /// SIGTERM, an orderly end, and a start.
+    /// Restarts a proxy gracefully: sends SIGTERM, waits for its exit, and starts it again.
     async fn roll(&self, proxy: Proxy) -> anyhow::Result<()> {
         let ending = self.fleet.terminate(proxy.process, GRACE).await?;
         anyhow::ensure!(ending.clean, "{}: {} after {:?}", ending.name, ending.how, ending.took);

@@ -103,7 +103,7 @@ async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
         );
     }
     mesh.is_well(0).await?;
-    // A busy machine must not decide this one.
+    // A busy machine must not affect the outcome of this rollout.
     let request = json!({"name": "r", "waves": "rest", "bake": "5s", "minCalls": 1, "ignore": ["slow", "volume"], "put": [version("new")]});
     api.post(ROLLOUTS, &request).await?.success()?;
     let status = settled(api, "r", patience::scaled(SOON)).await?;

@@ -27,7 +27,7 @@ fn name(node: u8) -> String {
     format!("zone-{node}")
 }
 
-/// As an operator does.
+/// Runs a `global-cp pki` command, as an operator does.
 fn pki(global_cp: &Path, arguments: &[&str]) {
     let done = Command::new(global_cp).arg("pki").args(arguments).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
@@ -53,7 +53,7 @@ fn spec(dir: &Path, zone_cp: &Path, node: u8) -> Spec {
         .ready_at((ip(node), DIAGNOSTICS).into(), "/ready")
 }
 
-/// The node that leads, once all of `nodes` say the same.
+/// Waits until all of `nodes` name the same leader, and returns it.
 async fn active(nodes: &[u8]) -> u8 {
     let (active, _) = wait_through("the nodes agree on the active one", patience::scaled(START), POLL, async || {
         let mut leaders = Vec::new();
@@ -154,7 +154,7 @@ async fn another_node_takes_over_with_all_data() {
         assert!(write(dir, *node, mesh).await.contains(&"one".to_owned()));
     }
 
-    // It comes back, and stands by.
+    // The killed node restarts, and goes on standby.
     fleet.restart(&name(first)).unwrap();
     fleet.wait_ready(&name(first), patience::scaled(START)).await.unwrap();
     assert_ne!(active(&NODES).await, first);

@@ -20,12 +20,12 @@ use self::path::{CallPath, ENVOYS};
 
 /// Numbers of callers. Each has one connection and makes one call at a time.
 const CALLERS: [usize; 2] = [1, 32];
-/// How long one address is called at a time.
+/// Duration of one round of calls to one address.
 const ROUND: Duration = Duration::from_secs(1);
 /// Maximum number of policies. Each needs three addresses.
 const MAX_POLICIES: u8 = 20;
 
-/// What to measure.
+/// Options of the cross-zone call benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The Envoy binary.
@@ -41,7 +41,7 @@ pub struct Options {
 struct Measured {
     times: Times,
     took: Duration,
-    /// In the order of [`ENVOYS`].
+    /// CPU seconds of each proxy, in the order of [`ENVOYS`].
     cpu_s: [f64; 3],
 }
 
@@ -86,7 +86,7 @@ fn read_policy(file: &Path) -> anyhow::Result<Value> {
 }
 
 impl Measured {
-    /// Calls for one round, as fast as the answers come.
+    /// Runs one round of calls at the highest possible rate.
     async fn add(&mut self, path: &CallPath, api: &Api, callers: usize) -> anyhow::Result<()> {
         let (began, before) = (Instant::now(), path.cpu_s()?);
         let caller = async |api: Api| {
@@ -127,7 +127,7 @@ fn tell(group: &str, direct: Measured, through: Vec<(&str, Measured)>, report: &
         );
         let figures = json!({"calls_per_s": rate, "ratio": ratio, "envoys_cpu_us": each_us});
         report.about(&format!("{group}: {name}"), figures);
-        // During the direct calls, which take as long, the Envoys are idle.
+        // The direct calls take equally long, and the Envoys are idle during them.
         let passed = measured.cpu_s.iter().zip(direct.cpu_s).all(|(busy, idle)| *busy > 2.0 * idle);
         report.check(&format!("{group}, {name}: calls pass all three Envoys"), passed, envoys.join(", "));
     }

@@ -1,4 +1,4 @@
-//! Measures what distance costs, as ratios to the bare link in the same run: writes, a change's way to a zone, fail-over, and calls between zones.
+//! Measures the cost of distance, relative to the bare link in the same run: writes, propagation of a change to a zone, fail-over, and calls between zones.
 //!
 //! The global's three nodes and the two zones are all equally far from each other. All settings are defaults.
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ const KILLS: u32 = 3;
 const DOWNLOADS: u32 = 3;
 /// Interval of the small calls beside downloads.
 const SMALL_CALLS: Duration = Duration::from_millis(100);
-/// Time after which the nodes' timings fit a new distance. They fall 10 s after they were last needed.
+/// Time for the nodes' timings to adapt to a new distance. They shrink 10 s after they were last needed.
 const SETTLE: Duration = Duration::from_secs(12);
 /// Rate in Mbit/s and size in bytes of the download that is timed.
 const DOWNLOAD: (u32, usize) = (100, 60_000_000);
@@ -183,12 +183,12 @@ async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: 
 async fn write(api: &HostApi, seconds: u32) -> anyhow::Result<Duration> {
     let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{seconds}s")}}]});
     let mut policy = resource("MeshTimeout", "changed", spec);
-    // It selects no proxy, so the calls keep their connections.
+    // The policy selects no proxy, so the calls keep their connections.
     policy["spec"]["targetRef"] = json!({"kind": "Dataplane", "labels": {"app": "none"}});
     Ok(api.put(policy).await?.took())
 }
 
-/// Times writes at the leader and at a follower, and the way from the leader to a zone.
+/// Times writes at the leader and at a follower, and their propagation from the leader to a zone.
 async fn changes(clouds: &Clouds, round_trip: Duration, results: &mut Results<'_>) -> anyhow::Result<()> {
     let id = clouds.leader().await?;
     let (leader, follower, zone) = (clouds.node(id)?, clouds.node(id % 3 + 1)?, clouds.zone("west")?);

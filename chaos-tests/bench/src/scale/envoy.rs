@@ -63,7 +63,7 @@ impl Known {
 struct TypeState {
     /// Versions by resource name. `None` until the first response.
     versions: Option<BTreeMap<Box<str>, Box<str>>>,
-    /// The names that this stream has asked for. None: it has not asked for the type yet.
+    /// The names that this stream has requested. `None` if it has not requested the type yet.
     asked: Option<BTreeSet<Box<str>>>,
 }
 
@@ -74,7 +74,7 @@ pub struct Envoy {
     held: BTreeMap<&'static str, TypeState>,
     /// What each cluster and listener refers to.
     references: BTreeMap<(&'static str, Box<str>), Arc<References>>,
-    /// The clusters that it has asked for on demand.
+    /// The clusters that the Envoy has requested on demand.
     on_demand: BTreeSet<Box<str>>,
 }
 
@@ -236,7 +236,7 @@ impl Envoy {
     }
 }
 
-/// The names of this type.
+/// Returns the referenced names of this resource type.
 fn named<'a>(references: &'a References, kind: &str) -> &'a [String] {
     match kind {
         ENDPOINT => &references.endpoints,
@@ -257,7 +257,7 @@ mod tests {
 
     use super::*;
 
-    /// A cluster by this name with endpoints, as the wire has it.
+    /// Encodes an EDS cluster with this name.
     fn cluster(name: &str) -> Vec<u8> {
         // Field 1 with a length, field 2 with the number of EDS.
         [&[10, u8::try_from(name.len()).unwrap()], name.as_bytes(), &[16, 3]].concat()

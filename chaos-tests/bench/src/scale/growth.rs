@@ -72,7 +72,7 @@ pub async fn run(bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result
     Ok(())
 }
 
-/// The changes, and how many proxies each concerns.
+/// The kinds of change, each with the number of proxies that it affects.
 const CHANGES: [(&str, usize); 2] = [("an endpoint", CALLERS), ("a policy for one workload", 1)];
 
 /// Measures the costs with this many proxies. Returns `None` if not all of them connected.
@@ -112,7 +112,7 @@ async fn measure(
         endpoints.push(sidecars.effect(zone_cp, idle, LIMIT, endpoint_joins(zone_cp)).await?);
         endpoints.push(sidecars.effect(zone_cp, idle, LIMIT, endpoint_leaves(zone_cp)).await?);
         let policy = async {
-            // Another value each time: an unchanged policy is no change.
+            // Use a new value each time, because an unchanged policy causes no update.
             put_timeout(zone_cp.api(), "one", Some(&service_name(1)), proxies + round).await?;
             anyhow::Ok(())
         };

@@ -29,7 +29,7 @@ pub const IDENTITY: &str = "identity";
 /// A running control plane and the clients of its APIs. Dropping it stops the process.
 #[derive(Debug)]
 pub struct ControlPlane {
-    /// Its address.
+    /// The control plane's address.
     pub ip: Ipv4Addr,
     /// The CA that its clients trust.
     pub trust: Trust,
@@ -119,7 +119,7 @@ impl ControlPlane {
         wait_through("the zone has the mesh", START, POLL, issued).await.map(drop)
     }
 
-    /// Starts it again with what it has stored. Returns how long it took until it was ready.
+    /// Restarts the control plane on its stored data. Returns the time until it was ready.
     ///
     /// # Errors
     /// If it does not become ready.
@@ -130,7 +130,7 @@ impl ControlPlane {
         Ok(began.elapsed())
     }
 
-    /// What it has used since it was started.
+    /// Returns the control plane's resource usage since its start.
     ///
     /// # Errors
     /// If it does not run.
@@ -150,7 +150,7 @@ impl ControlPlane {
         Ok(self.usage()?.since(&before).cpu_s / time.as_secs_f64())
     }
 
-    /// Its log.
+    /// Path of the control plane's log.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.fleet.log(self.program)
@@ -188,19 +188,19 @@ impl ControlPlane {
         Ok(all.into_iter().map(|(_, given)| given).collect())
     }
 
-    /// Its process.
+    /// The fleet that holds the control plane's process.
     #[must_use]
     pub fn fleet(&self) -> &Fleet {
         &self.fleet
     }
 
-    /// The CA of its servers, PEM.
+    /// Path of the PEM file with the CA of the control plane's servers.
     #[must_use]
     pub fn ca_file(&self) -> PathBuf {
         self.fleet.dir().join("data/tls/ca.crt")
     }
 
-    /// Its REST API.
+    /// A client of the control plane's REST API.
     #[must_use]
     pub fn api(&self) -> &Api {
         &self.api

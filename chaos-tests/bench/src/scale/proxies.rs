@@ -29,19 +29,19 @@ const JOIN: Duration = Duration::from_secs(300);
 const CHANGE: Duration = Duration::from_secs(120);
 /// How long the idle control plane is measured.
 const IDLE: Duration = Duration::from_secs(10);
-/// Resources on a page: the most that the API gives.
+/// The maximum page size of the API.
 const PAGE: usize = 1000;
 /// Maximum number of distinct problems in the report.
 const REASONS: usize = 5;
 
-/// What to measure.
+/// Options of the benchmark with many sidecars.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Numbers of proxies, one after another, each with a control plane of its own.
+    /// The numbers of proxies to measure. Each gets a new control plane.
     pub proxies: Vec<usize>,
     /// Numbers of services, each measured with each number of proxies and compared with the first.
     pub services: Vec<usize>,
-    /// Changes of each kind.
+    /// Number of changes of each kind.
     pub rounds: usize,
     /// Every proxy calls ten services by name, and gets them on demand; otherwise each lists five.
     pub by_name: bool,
@@ -221,7 +221,7 @@ impl<'a> Run<'a> {
             leaves.push(self.effect(endpoint_leaves(&self.zone_cp)).await?);
             if round < POLICIES {
                 let policy = async {
-                    // Another value each time: an unchanged policy is no change.
+                    // Use a new value each time, because an unchanged policy causes no update.
                     put_timeout(self.zone_cp.api(), "all", None, 6 + round).await?;
                     anyhow::Ok(())
                 };

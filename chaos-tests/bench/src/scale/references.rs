@@ -53,7 +53,7 @@ struct TransportSocket {
     typed_config: Option<Any>,
 }
 
-/// `UpstreamTlsContext` and `DownstreamTlsContext` both begin with it.
+/// The first field of both `UpstreamTlsContext` and `DownstreamTlsContext`.
 #[derive(Clone, PartialEq, Message)]
 struct TlsContext {
     #[prost(message, optional, tag = "1")]
@@ -190,7 +190,7 @@ impl References {
 mod tests {
     use super::*;
 
-    /// A field with a length, as the wire has it: the tests do not use the messages that they test.
+    /// Encodes a length-delimited field by hand, so that the tests do not depend on the messages that they test.
     fn field(number: u32, content: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         prost::encoding::encode_varint(u64::from(number << 3 | 2), &mut out);

@@ -37,7 +37,7 @@ const MAX_PROBLEM_CHARS: usize = 200;
 #[derive(Debug)]
 pub struct Shared {
     address: SocketAddr,
-    /// Asks for bootstraps: a new connection for each.
+    /// The client for bootstrap requests. It opens a new connection for each.
     bootstraps: Api,
     endpoint: Endpoint,
     trust: Trust,
@@ -102,27 +102,27 @@ pub struct Reports {
     pub is_over: AtomicBool,
     /// Calls in the reports that were acknowledged.
     pub calls: AtomicU64,
-    /// How long each of these took.
+    /// The duration of each acknowledged report.
     pub times: Mutex<Times>,
 }
 
 /// The configuration progress of a sidecar.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// The start of the control plane that issued its certificate.
+    /// The number of the control plane start that issued the sidecar's certificate.
     certified: u32,
-    /// When it first had everything from this start of the control plane.
+    /// The number of a control plane start, and when the sidecar first had its whole configuration from it.
     pub complete: Option<(u32, Instant)>,
-    /// When it last accepted something.
+    /// When the sidecar last accepted a response.
     pub accepted: Option<Instant>,
-    /// When it last accepted clusters.
+    /// When the sidecar last accepted clusters.
     pub clusters: Option<Instant>,
-    /// It has accepted the endpoints of a service.
+    /// Whether the sidecar has accepted the endpoints of a service.
     pub has_endpoints: bool,
 }
 
 impl Progress {
-    /// It has got a certificate.
+    /// Whether the sidecar has received a certificate.
     #[must_use]
     pub fn is_certified(&self) -> bool {
         self.certified > 0
@@ -135,7 +135,7 @@ pub struct Sidecar {
     shared: Arc<Shared>,
     name: String,
     token: String,
-    /// Its Dataplane, JSON.
+    /// The sidecar's Dataplane, as JSON.
     dataplane: String,
     /// The services that its application calls by name.
     called: Vec<usize>,
@@ -181,7 +181,7 @@ impl Sidecar {
         self.progress().complete.filter(|(of, _)| *of == start).map(|(_, at)| at)
     }
 
-    /// Stays connected until it is dropped.
+    /// Keeps the sidecar connected until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         let bootstrap = loop {
             match self.bootstrap().await {

@@ -45,7 +45,7 @@ pub struct Effect {
     pub responses: u64,
     /// Number of proxy configurations that were built.
     pub built: u64,
-    /// Builds among these that made only the endpoints.
+    /// Number of those builds that produced only endpoints.
     pub only_endpoints: u64,
     /// CPU seconds of the control plane, without its idle use.
     pub cpu_s: f64,
@@ -103,7 +103,7 @@ impl Sidecars {
         })
     }
 
-    /// Brings the zone to this size: stores the Dataplanes of what will not connect, and prepares the sidecars that it lacks.
+    /// Grows the zone to this size. Stores the Dataplanes that never connect, and prepares the missing sidecars.
     ///
     /// # Errors
     /// If a call is refused.
@@ -133,7 +133,7 @@ impl Sidecars {
         Ok(())
     }
 
-    /// Lets all that are prepared connect, at once.
+    /// Connects all prepared sidecars at once.
     pub fn connect(&mut self) {
         for sidecar in self.all.iter().skip(self.connected) {
             self.running.spawn(sidecar.clone().run());

@@ -31,10 +31,10 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Poll interval.
 const STEP: Duration = Duration::from_millis(50);
 const RESOLVER: u16 = 15053;
-/// Starts of a sidecar whose workload has made its calls. The best one counts.
+/// Number of starts of a sidecar whose workload has already made its calls. The best start counts.
 const STARTS: usize = 5;
 
-/// What to measure.
+/// Options of the sidecar start benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Numbers of services, measured one after another and compared with the first; more than ten each.
@@ -46,9 +46,9 @@ pub struct Options {
 /// The processor time and memory of a launcher and its Envoy together.
 #[derive(Clone, Copy, Debug)]
 struct Cost {
-    /// Processor seconds until it was ready.
+    /// CPU seconds until the sidecar was ready.
     cpu_s: f64,
-    /// Its own memory after the calls, in MiB.
+    /// The sidecar's private memory after the calls, in MiB.
     mib: f64,
 }
 

@@ -9,15 +9,15 @@ use ursa_harness::mesh::topology::port;
 
 use super::process::MESH;
 
-/// The zone.
+/// Name of the simulated zone.
 pub const ZONE: &str = "scale";
-/// Services that a sidecar calls.
+/// Number of outbounds that a sidecar lists.
 const OUTBOUNDS: usize = 5;
-/// Services that a sidecar calls by name.
+/// Number of services that a sidecar calls by name.
 pub const CALLED_BY_NAME: usize = 10;
-/// Instances of service 0 that stay.
+/// Number of permanent instances of service 0.
 pub const INSTANCES: usize = 10;
-/// The first address. Nobody listens there.
+/// The address of the first Dataplane. Nothing listens there.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// The redirect port for applications that call by name.
 pub const REDIRECTED: u16 = 15001;
@@ -27,11 +27,11 @@ pub const MOST: usize = 65_000;
 /// How large the zone is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {
-    /// Sidecars.
+    /// Number of sidecars.
     pub proxies: usize,
-    /// Services, the one that changes included; at least 2.
+    /// Number of services, including service 0. At least 2.
     pub services: usize,
-    /// Sidecars that call service 0: the first ones.
+    /// Number of sidecars that call service 0. They are the first sidecars.
     pub callers: usize,
     /// Every sidecar calls by name, and gets its destinations on demand.
     pub by_name: bool,
@@ -85,7 +85,7 @@ impl Size {
         called
     }
 
-    /// Services beside the first that no sidecar belongs to: each has one instance that is not connected.
+    /// Number of services without a sidecar, apart from service 0. Each has one instance that is not connected.
     #[must_use]
     pub fn without_proxies(&self) -> usize {
         (self.services - 1).saturating_sub(self.proxies)
@@ -104,7 +104,8 @@ pub fn hostname(service: usize) -> String {
     format!("{}.svc.mesh.local", service_name(service))
 }
 
-/// A Dataplane of a service that calls others of its zone; `None`: all, by name. `number` gives its address.
+/// Builds the Dataplane of a service that calls other services of its zone. `None` means that it calls all of them by name. `number` determines its
+/// address.
 #[must_use]
 pub fn dataplane(zone: &str, name: &str, number: usize, service: usize, calls: Option<&[usize]>) -> Value {
     let address = Ipv4Addr::from(u32::from(FIRST).saturating_add(u32::try_from(number).unwrap_or_default()));

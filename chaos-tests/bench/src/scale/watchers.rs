@@ -39,14 +39,14 @@ const READERS: u32 = 16;
 /// The policy that is changed. The timeout in it counts the changes.
 const CHANGED: &str = "policy-0";
 
-/// What to measure.
+/// Options of the watch benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Clients that watch.
     pub watchers: usize,
     /// Policies in the list.
     pub policies: usize,
-    /// Requests in a second: single resources, and pages of 100, in turn.
+    /// Requests per second. They alternate between single resources and pages of 100.
     pub requests: u32,
     /// Changes in a second.
     pub writes: u32,
@@ -62,7 +62,7 @@ struct Shared {
     arrivals: Mutex<Times>,
 }
 
-/// What one client has got.
+/// What one client has received.
 #[derive(Default)]
 struct Got {
     is_current: bool,
@@ -72,7 +72,7 @@ struct Got {
 }
 
 impl Got {
-    /// Takes a line of the stream.
+    /// Processes one line of the stream.
     fn line(&mut self, line: &str, shared: &Shared) {
         let event = |name: &str| line.starts_with(&format!("{{\"event\":\"{name}\""));
         if event("mark") {
@@ -97,7 +97,7 @@ impl Got {
     }
 }
 
-/// One client, until its stream ends.
+/// Runs one client until its stream ends.
 async fn watch(mut conn: Conn, request: Request<Full<Bytes>>, shared: Arc<Shared>, got: Arc<Mutex<Got>>) {
     let mut rest = Vec::new();
     let ended = conn.stream(request, |piece| {

@@ -108,7 +108,7 @@ pub struct Zone {
     shared: Arc<Shared>,
     name: String,
     token: String,
-    /// What it had complete, and when, since the last [`Zone::forget`].
+    /// The revisions that the zone had completely, with their times, since the last [`Zone::forget`].
     complete: Mutex<Vec<(u64, Instant)>>,
     held: Mutex<Option<SyncPosition>>,
 }
@@ -118,7 +118,7 @@ pub struct Zone {
 struct SyncPosition {
     /// `<history>:<revision>`.
     revision: String,
-    /// By kind.
+    /// The digest of each kind.
     digests: BTreeMap<String, u128>,
 }
 
@@ -152,7 +152,7 @@ impl Zone {
         }
     }
 
-    /// When it first had everything up to this revision.
+    /// When the zone first had everything up to this revision.
     #[must_use]
     pub fn complete_at(&self, revision: u64) -> Option<Instant> {
         let complete = self.complete.lock();
@@ -164,7 +164,7 @@ impl Zone {
         self.complete.lock().clear();
     }
 
-    /// Stays connected until it is dropped.
+    /// Keeps the zone connected until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         let mut back_off = Backoff::new(BACK_OFF.0, BACK_OFF.1);
         for session in 1_u64.. {
@@ -252,7 +252,7 @@ impl Zone {
         Ok(())
     }
 
-    /// Takes a progress marker: all up to its revision is here.
+    /// Records a progress marker, which says that the zone has everything up to its revision.
     fn note(&self, marker: &Received) -> anyhow::Result<()> {
         let now = Instant::now();
         let revision = marker.version.rsplit(':').next().and_then(|text| text.parse().ok());

@@ -28,15 +28,15 @@ const CHANGE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(1);
 /// The wait before the idle control plane is measured.
 const SETTLE: Duration = Duration::from_secs(3);
-/// How long it is measured. This may miss the time of the last health check, which it writes every five minutes.
+/// Duration of the idle measurement. It may miss the write of the last health check's time, which happens every five minutes.
 const IDLE: Duration = Duration::from_secs(60);
 /// Name of the figures of the first connection.
 const FIRST_SETS: &str = "first sets";
 
-/// What to measure.
+/// Options of the benchmark with many zones.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Numbers of zones, one after another, each with a control plane of its own.
+    /// The numbers of zones to measure. Each gets a new control plane.
     pub zones: Vec<usize>,
     /// Policies that every zone gets.
     pub policies: usize,
@@ -110,7 +110,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// All connect for the first time. Returns whether they all have everything.
+    /// Connects all zones for the first time. Returns whether all of them completed their sync.
     async fn connect(&mut self) -> anyhow::Result<bool> {
         self.report.step(&format!("{}: first sets", self.title));
         pause_until(Instant::now() + SETTLE).await;

@@ -24,18 +24,18 @@ pub const MESH: &str = "default";
 pub enum Endpoint {
     /// Our REST API over TLS, as the administrator.
     Rest {
-        /// Its API.
+        /// The address of the member's API.
         address: SocketAddr,
-        /// Its CA.
+        /// The CA of the member's certificate.
         trust: Trust,
         /// A token that may write.
         token: Arc<str>,
     },
     /// etcd's gRPC API over TLS.
     Etcd {
-        /// Its API.
+        /// The address of the member's API.
         address: SocketAddr,
-        /// Its CA.
+        /// The CA of the member's certificate.
         ca_file: PathBuf,
     },
     /// Our store, in this process.

@@ -55,7 +55,7 @@ impl System {
     }
 }
 
-/// Where programs are and data goes.
+/// The paths of the programs and of the run's data.
 #[derive(Clone, Debug)]
 pub struct Places {
     /// The built global-cp.
@@ -77,7 +77,7 @@ pub struct Member {
     pub id: u64,
     /// Name of the process and its folder.
     pub name: String,
-    /// Its address.
+    /// The member's IP address.
     pub ip: Ipv4Addr,
 }
 
@@ -86,9 +86,9 @@ pub struct Member {
 pub struct Cluster {
     /// The system that the members run.
     pub system: System,
-    /// Its members.
+    /// The cluster's members.
     pub members: Vec<Member>,
-    /// Their processes.
+    /// The members' processes.
     pub fleet: Fleet,
     dir: PathBuf,
     token: Option<std::sync::Arc<str>>,

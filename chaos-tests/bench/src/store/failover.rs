@@ -100,7 +100,7 @@ async fn kill(cluster: &Cluster) -> anyhow::Result<Duration> {
     Ok(gap)
 }
 
-/// The longest time between two accepted writes of which the later came after the kill.
+/// Returns the longest gap between two accepted writes that ends after the kill.
 fn longest_gap(mut accepted: Vec<Instant>, killed: Instant) -> Duration {
     accepted.sort_unstable();
     let pairs = accepted.windows(2).filter_map(|pair| match pair {

@@ -85,7 +85,7 @@ pub fn text(n: u64, length: usize) -> String {
     text
 }
 
-/// One client for each of `count`, at these endpoints in turn.
+/// Connects `count` clients, spread over these endpoints.
 ///
 /// # Errors
 /// If one cannot connect.

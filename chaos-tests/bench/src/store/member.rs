@@ -36,11 +36,11 @@ pub struct Config {
     pub id: u64,
     /// The cluster address of every member, by ID.
     pub members: BTreeMap<u64, SocketAddr>,
-    /// The address of its control API.
+    /// The address of the member's control API.
     pub control: SocketAddr,
-    /// Its own folder.
+    /// The member's data folder.
     pub data_dir: PathBuf,
-    /// Folder of its certificate.
+    /// The folder with the member's certificate.
     pub pki: PathBuf,
 }
 

@@ -125,7 +125,7 @@ fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
 struct Part {
     outcome: Outcome,
     used: Vec<Usage>,
-    /// The leader is the first of `used`.
+    /// The result of each slice. The leader is the first entry of `used`.
     slices: Vec<f64>,
 }
 

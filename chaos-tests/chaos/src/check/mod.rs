@@ -270,7 +270,7 @@ fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Ac
             ),
         },
     );
-    // A follower that did not reach the end, or that skipped a part, proves less.
+    // The check proves less if a follower skipped a part or did not reach the end.
     let away: Vec<&str> = excused.away.iter().map(String::as_str).collect();
     report.fact("addresses that did not answer at the end", away.join(", "));
     let anew: Vec<&str> = told

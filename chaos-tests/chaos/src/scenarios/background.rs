@@ -107,21 +107,21 @@ pub async fn open_the_way(demo: &mut Demo) -> anyhow::Result<()> {
 #[derive(Debug)]
 pub struct Background {
     pairs: Pairs,
-    /// In the order of [`CLIENTS`]; empty if nothing is written.
+    /// The clients' registers, in the order of [`CLIENTS`]. Empty if the scenario writes nothing.
     registers: Vec<Registers>,
-    /// `None` if nothing is written.
+    /// The clients that follow the changes. `None` if the scenario writes nothing.
     followers: Option<Followers>,
-    /// `None` if nothing is written.
+    /// The recorder of the nodes' cluster status. `None` if the scenario writes nothing.
     sightings: Option<Sightings>,
-    /// `None` if nothing is written.
+    /// The comparison of the nodes' content at equal revisions. `None` if the scenario writes nothing.
     views: Option<Views>,
-    /// `None` if nothing is written.
+    /// The writers that wait for zones. `None` if the scenario writes nothing.
     waits: Option<Waits>,
     nodes: Vec<Api>,
 }
 
 impl Background {
-    /// Starts the traffic, and with a name also writes and reads of registers of that name.
+    /// Starts the traffic. If `registers` gives a name, it also starts writes and reads of registers with that name.
     ///
     /// # Errors
     /// If a control plane's credentials cannot be read, or a node does not answer.

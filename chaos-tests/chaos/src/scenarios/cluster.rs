@@ -83,11 +83,11 @@ pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
 /// A node's report about the group. A higher term is a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Standing {
-    /// Its present term.
+    /// The node's current term.
     pub term: u64,
-    /// The leader that it knows.
+    /// The leader that the node knows.
     pub leader: Option<u64>,
-    /// It is in contact with a majority, and with the leader.
+    /// Whether the node is in contact with a majority and with the leader.
     pub quorum: bool,
 }
 

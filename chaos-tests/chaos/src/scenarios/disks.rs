@@ -141,7 +141,7 @@ fn shim(stage: &Stage<'_>) -> anyhow::Result<Shim> {
     stage.demo.places.shim.clone().context("the nodes run without the shim")
 }
 
-/// The disk of one node fails or is full. The other nodes continue. With a working disk the node comes back, by itself or after a restart.
+/// Makes the disk of one node fail or fill up. The other nodes continue. Once the disk works, the node recovers by itself or after a restart.
 async fn of_one(stage: &mut Stage<'_>, disk: Disk, of_leader: bool) -> anyhow::Result<()> {
     let (shim, (leading, _)) = (shim(stage)?, stage.leader().await?);
     let (node, role) = if of_leader {

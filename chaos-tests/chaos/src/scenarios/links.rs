@@ -12,9 +12,9 @@ use ursa_harness::mesh::topology::{Topology, port};
 /// The links of a run.
 #[derive(Debug)]
 pub struct Links {
-    /// By sending and receiving node.
+    /// The links between nodes, by sending and receiving node.
     nodes: BTreeMap<(u64, u64), Link>,
-    /// By zone and node.
+    /// The links from zones to nodes, by zone and node.
     zones: BTreeMap<(String, u64), Link>,
 }
 

@@ -65,11 +65,11 @@ pub enum Needs {
 /// A scenario that can be run.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// Its name, which is also that of its folder.
+    /// The scenario's name, which is also the name of its folder.
     pub name: &'static str,
     /// Description in one line.
     pub about: &'static str,
-    /// The environment that it needs.
+    /// The environment that the scenario needs.
     pub needs: Needs,
     /// Default number of rounds.
     pub rounds: u32,

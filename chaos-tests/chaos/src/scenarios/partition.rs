@@ -88,7 +88,7 @@ async fn leader_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     elects_another(stage, "the leader can send but hears nothing", (false, true)).await
 }
 
-/// A fault of one follower: leader and term stay, also when the follower returns, and writes continue.
+/// Checks a fault of one follower: the leader and the term must not change, also when the follower returns, and writes must continue.
 async fn leaves_the_leader(stage: &mut Stage<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
     let mut tries = Tries::default();
     while tries.due() {
@@ -119,8 +119,8 @@ async fn follower_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
-    // Close to the longest round trip for which the default periods are meant, 40 ms: no message exchange of the leader may take two of
-    // them. Groups with longer round trips need longer periods.
+    // The delay is close to the longest round trip that the default periods are meant for, 40 ms. No message exchange of the leader may take two
+    // round trips. Groups with longer round trips need longer periods.
     let each = Duration::from_millis(18);
     let (leading, before) = stage.leader().await?;
     stage.links.between_nodes(Weather::slow(each));

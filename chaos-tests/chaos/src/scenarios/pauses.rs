@@ -12,7 +12,7 @@ use ursa_harness::oracles::leadership::Tries;
 
 use crate::scenarios::stage::Stage;
 
-/// Several election timeouts.
+/// Duration of a pause: several election timeouts.
 const LONG: Duration = Duration::from_secs(3);
 
 /// Pauses the leader, a follower, all nodes and a zone control plane, `rounds` times.

@@ -172,7 +172,7 @@ async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (F
     }
     suffer(stage, fault, if matches!(phase, Phase::LastWave) { "west" } else { "east" }).await?;
     if aborts {
-        // It may have ended by itself.
+        // The rollout may have ended by itself.
         steer("_abort").await?;
     }
     for _ in 0..5 {

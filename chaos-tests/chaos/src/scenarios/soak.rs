@@ -158,7 +158,7 @@ mod tests {
 
     use super::*;
 
-    /// The faults that are chosen, and the first random number of each, even if each draws a different amount.
+    /// Returns the chosen faults, each with its first random number. Each fault draws `drawn` further numbers.
     fn picked(drawn: u32) -> Vec<(Fault, u64)> {
         let mut chance = Chance(StdRng::seed_from_u64(3));
         let picks = std::iter::from_fn(|| chance.pick()).take(50);

@@ -133,7 +133,7 @@ pub async fn run(demo: &mut Demo, background: &Background, zone: &str, rounds: u
     Ok(())
 }
 
-/// A change at the global reaches the zone's next active node, over the zone's only stream.
+/// Checks that a change at the global reaches the zone's new active node, over the zone's only stream.
 async fn follows_the_global(demo: &mut Demo, zone: &Zone, active: u64, file: &str) -> anyhow::Result<()> {
     let (revision, _) = demo.apply(file).await?;
     let global = demo.global()?;

@@ -38,7 +38,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         template,
         rate: RATE,
         mode: Mode::KeptAlive,
-        // Most of them fail on purpose.
+        // Most of these calls fail on purpose.
         judge: Arc::new(|_| Ok("answered".to_owned())),
     });
     let found = async {

@@ -1,11 +1,11 @@
-//! Modules of a crate that need each other form a circle: none of them can be understood, tested or moved alone. There are no new circles.
+//! Fence against dependency cycles between the modules of a crate. A module in a cycle cannot be understood, tested or moved alone.
 //!
-//! In: the sources. A module is a file or folder directly in `src`. What the crate's root defines or exports again belongs to no module.
+//! A module is a file or folder directly in `src`. Items that the crate's root defines or re-exports belong to no module.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Source, sources};
 
-/// The circles that there are, by the crate's folder. The list only gets shorter: take out of it what is in no circle any more.
+/// The known cycles, by crate folder. The list may only shrink: remove a module from it once it is in no cycle.
 const CIRCLES: [(&str, &str); 3] = [
     (
         "chaos-tests/simulation",
@@ -25,7 +25,7 @@ fn place(path: &str) -> Option<(&str, Vec<&str>)> {
     (!is_root).then(|| (folder, file.split('/').collect()))
 }
 
-/// The first names of what stands after `crate::` or a `super::`: one, or those in braces.
+/// Returns the first path segments after `crate::` or `super::`: a single name, or all names in braces.
 fn heads(after: &str) -> Vec<String> {
     let name = |text: &str| {
         text.trim()
@@ -54,7 +54,7 @@ fn heads(after: &str) -> Vec<String> {
     found
 }
 
-/// Which modules of the crate's root a file names.
+/// Returns the top-level modules that a file refers to.
 fn named(source: &Source, parents: usize) -> Vec<String> {
     let code = source
         .lines
@@ -93,7 +93,7 @@ fn needs(sources: &[Source]) -> BTreeMap<String, Needs> {
     crates
 }
 
-/// Modules that need each other, directly or by way of others.
+/// Finds the modules that depend on each other, directly or indirectly.
 fn circles(needs: &Needs) -> Vec<String> {
     let reached = |from: &str| {
         let (mut seen, mut next) = (BTreeSet::new(), vec![from.to_owned()]);

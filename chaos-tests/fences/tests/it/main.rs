@@ -17,9 +17,9 @@ mod examples;
 mod words;
 
 const PROGRAMS: [&str; 5] = ["ursa-global-cp", "ursa-zone-cp", "ursa-dataplane", "ursa-zone-ingress", "ursactl"];
-/// A file's longest length, its tests not counted.
+/// Maximum number of lines in a file, without its tests.
 const MAX_LINES: usize = 600;
-/// A `main.rs` only puts the library together.
+/// Maximum number of lines in a `main.rs`, which should only wire the library together.
 const MAX_MAIN_LINES: usize = 60;
 
 fn root() -> PathBuf {
@@ -75,7 +75,7 @@ impl Graph {
             &host(),
         ];
         let metadata = serde_json::from_str(&output(env!("CARGO"), &metadata)).unwrap();
-        // What is compiled: cargo's metadata also lists optional dependencies that no feature switches on.
+        // Ask `cargo tree` what is compiled. The metadata also lists optional dependencies that no feature enables.
         let tree = output(
             env!("CARGO"),
             &[
@@ -129,7 +129,7 @@ impl Graph {
             .collect()
     }
 
-    /// Dependencies within the house that point the wrong way.
+    /// Returns the dependencies between workspace crates that point the wrong way.
     fn wrong_ways(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         for (member, deps) in &self.members {
@@ -231,10 +231,10 @@ fn one_version_of_what_meets_on_the_wire() {
     }
 }
 
-/// What cargo compiles for the arguments of `cargo tree`: each package with its features.
+/// Returns each package that cargo compiles for these `cargo tree` arguments, with its features.
 fn compiled(args: &[&str]) -> BTreeSet<(String, String)> {
     let all = ["tree", "--prefix", "none", "--format", "{p}|{f}", "--offline", "--locked"];
-    // With a platform, cargo tells apart what runs at build time, which has features of its own.
+    // With `--target`, cargo lists build dependencies separately, because they have their own features.
     let tree = output(env!("CARGO"), &[&all[..], &["--target", &host()], args].concat());
     let packages = tree.lines().filter_map(|line| line.split_once('|'));
     packages
@@ -242,8 +242,7 @@ fn compiled(args: &[&str]) -> BTreeSet<(String, String)> {
         .collect()
 }
 
-/// The programs that tests start are those that are shipped: what `cargo test` builds in this folder switches no feature of ours on, such as the
-/// store's hooks for faults.
+/// Tests must start the programs as they are shipped. So `cargo test` must enable none of our features, such as the store's fault hooks.
 #[test]
 fn tests_run_the_programs_as_they_ship() {
     let features = |args: &[&str]| {
@@ -259,8 +258,8 @@ fn tests_run_the_programs_as_they_ship() {
     );
 }
 
-/// Cargo builds a package again where other features of it are asked for, and then all that depends on it. So what the demo builds and the simulation
-/// ask for the same ones as `cargo test`. Where they do not, a dependency for its features alone helps (`shared/runtime/Cargo.toml` has some).
+/// Cargo rebuilds a package, and all that depends on it, when its features differ. So the demo and the simulation must use the same features as
+/// `cargo test`. If they differ, add a dependency only for its features (`shared/runtime/Cargo.toml` has examples).
 #[test]
 fn what_others_wrote_is_built_once() {
     let by_tests = compiled(&[]);
@@ -316,7 +315,7 @@ fn the_graph_fences_see_a_breach() {
     assert_eq!(graph.versions["hyper"].len(), 2);
 }
 
-/// A source file, its tests cut away.
+/// A source file without its tests.
 struct Source {
     /// Path from the workspace's root.
     path: String,
@@ -332,7 +331,7 @@ impl Source {
         while let Some(line) = all.get(at) {
             let next = all.get(at + 1).copied().unwrap_or_default();
             if line.starts_with("#[cfg(test)]") && next.starts_with("mod ") {
-                // `mod tests;` is one line; an inline module ends with a brace in the first column, rustfmt sees to it.
+                // `mod tests;` is one line. An inline module ends with a brace in the first column, which rustfmt ensures.
                 at += 2;
                 while next.ends_with('{') && all.get(at).is_some_and(|l| *l != "}") {
                     at += 1;
@@ -349,7 +348,7 @@ impl Source {
         }
     }
 
-    /// Where one of the texts stands in the code; comments do not count.
+    /// Returns the lines of code that contain one of the texts. Comments are ignored.
     fn naming(&self, texts: &[&str]) -> Vec<String> {
         let code = self.lines.iter().filter(|(_, line)| !line.trim_start().starts_with("//"));
         code.filter(|(_, line)| texts.iter().any(|t| line.contains(t)))
@@ -451,7 +450,7 @@ struct Text {
 }
 
 impl Text {
-    /// Sources, scripts and documents, but for hidden folders (other than that of the build machine) and build output.
+    /// Reads all sources, scripts and documents. Skips build output, and hidden folders other than `.ci`.
     fn all() -> Vec<Self> {
         fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
             for path in fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()) {
@@ -470,7 +469,7 @@ impl Text {
         let (root, mut files) = (root(), Vec::new());
         walk(&root, &mut files);
         files.sort();
-        // What is no text, such as certificates of tests, cites nothing.
+        // Skip binary files, such as test certificates.
         let read = |file: PathBuf| {
             let text = fs::read_to_string(&file).ok()?;
             let path = file.strip_prefix(&root).unwrap().to_owned();
@@ -520,12 +519,12 @@ fn whatever_is_cited_can_be_opened() {
     assert_eq!(texts.iter().flat_map(|text| text.citing_nothing(exists)).collect::<Vec<_>>(), NONE);
 }
 
-/// The tour names files to begin with. They move; the tour must follow.
+/// `ARCHITECTURE.md` names files to begin with. It must be updated when they move.
 #[test]
 fn the_tour_leads_to_files_that_exist() {
     let root = root();
     let tour = fs::read_to_string(root.join("ARCHITECTURE.md")).unwrap();
-    // What stands between backquotes and begins with a folder of the repository.
+    // A path is text in backquotes that begins with a folder of the repository.
     let quoted = tour.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
     let is_ours = |path: &&str| {
         path.split_once('/')
@@ -539,7 +538,7 @@ fn the_tour_leads_to_files_that_exist() {
 
 #[test]
 fn the_citation_fence_sees_a_breach() {
-    // Without their endings, so that this file does not cite them.
+    // The names are written without their extension, so that this file does not cite them.
     let full = |text: &str| text.replace("MD", concat!(".", "md"));
     let text = Text {
         path: full("docs/aMD").into(),

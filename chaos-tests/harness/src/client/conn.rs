@@ -26,9 +26,9 @@ use super::{Answer, BODY_LIMIT, Error, Trust};
 pub enum Target {
     /// Plain HTTP: a diagnostics port, a workload, a sidecar's outbound listener.
     Tcp(SocketAddr),
-    /// HTTPS: the server must prove this address with a certificate of a trusted CA.
+    /// HTTPS to an address. The server needs a certificate for this address from a trusted CA.
     Tls(SocketAddr, Trust),
-    /// HTTPS to a host by its name, or an address, and port: the server must prove that name. Looked up for every connection.
+    /// HTTPS to a host (name or address) and port. The server needs a certificate for that host. The name is resolved for every connection.
     Host(String, u16, Trust),
     /// A unix socket: an Envoy's admin interface.
     Unix(PathBuf),

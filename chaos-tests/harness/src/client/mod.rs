@@ -70,7 +70,7 @@ impl Answer {
         self.headers.get(REVISION_HEADER)?.to_str().ok()?.trim().parse().ok()
     }
 
-    /// This answer if it is a success (2xx).
+    /// Returns the answer if its status is 2xx.
     ///
     /// # Errors
     /// [`Error::Refused`] with the status and the start of the body.

@@ -103,7 +103,7 @@ impl Clouds {
             .await
     }
 
-    /// Returns a caller beside the frontend, once a call of it has succeeded. It opens a new connection to the sidecar for each call.
+    /// Returns a caller beside the frontend, after its first successful call. It opens a new connection to the sidecar for each call.
     ///
     /// # Errors
     /// If no call succeeds in time.

@@ -64,7 +64,7 @@ impl Config {
 pub struct EchoReply {
     /// Name of the instance that answered.
     pub instance: String,
-    /// Its zone.
+    /// The zone of that instance.
     pub zone: String,
     /// The identity that the caller proved to the sidecar (a SPIFFE ID); `None` if it proved none.
     pub caller: Option<String>,
@@ -149,7 +149,7 @@ async fn accept(listener: TcpListener, config: Arc<Config>, connections: Arc<Ato
 }
 
 async fn serve(stream: TcpStream, config: Arc<Config>, stop: CancellationToken) {
-    // Without it small answers wait for the peer's delayed ACK.
+    // Without `TCP_NODELAY`, small answers wait for the peer's delayed ACK.
     let _unsupported = stream.set_nodelay(true);
     let service = service_fn(move |request: Request<Incoming>| {
         let answer = answer(&config, &request);

@@ -173,9 +173,9 @@ impl Stats {
 /// One active listener.
 #[derive(Clone, Debug)]
 pub struct Listener {
-    /// Its name.
+    /// The listener's name.
     pub name: String,
-    /// Its port.
+    /// The listener's port.
     pub port: u64,
     /// How many filter chains it has, the default one included.
     pub chains: usize,

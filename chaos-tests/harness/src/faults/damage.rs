@@ -37,7 +37,7 @@ pub enum Expected {
 /// A damage to the files below `part` of the data folder whose names end with `suffix`.
 #[derive(Clone, Copy, Debug)]
 pub struct Damage {
-    /// Its name.
+    /// The name of this kind of damage.
     pub name: &'static str,
     /// A folder below the data folder, or empty.
     pub part: &'static str,
@@ -64,9 +64,9 @@ const LOG: (&str, &str) = ("log", ".log");
 const LOCAL: (&str, &str) = ("local", "");
 /// Folder of the newest snapshots. Damage to them is only tested when there are two and the log before the older one was cut.
 pub const SNAPSHOTS: (&str, &str) = ("snapshots", ".snap");
-/// The refusal must name the node's log folder.
+/// The expected refusal, which must name the node's log folder.
 const NAMES_LOG: Expected = Expected::Refused("/log");
-/// More than one batch of entries that were written and not synced yet, so that some of it was confirmed.
+/// A number of bytes that exceeds one unsynced batch of entries, so that some of them were confirmed.
 const MUCH: u64 = 16 << 10;
 
 /// All kinds of damage. The most informative ones come first.

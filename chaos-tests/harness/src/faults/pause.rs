@@ -12,7 +12,7 @@ pub fn begin(fleet: &Fleet, process: &str) -> anyhow::Result<()> {
     fleet.signal(process, Signal::SIGSTOP)
 }
 
-/// Lets it continue.
+/// Resumes the process.
 ///
 /// # Errors
 /// If there is no such process.

@@ -25,16 +25,16 @@ const QUEUE: usize = 64;
 /// What happens to the bytes of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Way {
-    /// They are passed on at once.
+    /// The bytes are forwarded at once.
     #[default]
     Open,
-    /// They arrive later by this time, in order.
+    /// The bytes arrive in order, after this delay.
     Delayed(Duration),
-    /// They are held back until this ends, and so is the end of the connection.
+    /// The bytes, and the close of the connection, are held back until the fault ends.
     Silent,
 }
 
-/// The state of a link.
+/// The faults of a link, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Weather {
     /// From the client to the server.
@@ -289,7 +289,7 @@ mod tests {
     use crate::processes::{POLL, Poll, wait_until};
 
     const LONG: Duration = Duration::from_secs(30);
-    /// Long enough for an answer to arrive, if there is one.
+    /// A time that is long enough for an answer to arrive, if there is one.
     const SHORT: Duration = Duration::from_millis(150);
 
     async fn link() -> (Workload, Link, Api) {

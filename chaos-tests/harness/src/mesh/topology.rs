@@ -43,7 +43,7 @@ const INGRESS: &str = "zone-ingress";
 pub struct Global {
     /// Raft node id.
     pub id: u64,
-    /// Its address.
+    /// The node's IP address.
     pub ip: Ipv4Addr,
 }
 
@@ -60,13 +60,13 @@ impl Global {
 pub struct Proxy {
     /// Name of the process and of its folder, unique in the demo, e.g. `frontend-east`.
     pub name: String,
-    /// Its zone.
+    /// The proxy's zone.
     pub zone: String,
     /// Name of its Dataplane, unique within mesh and zone.
     pub dataplane: String,
     /// Its workload: the label `kuma.io/workload` and the last part of its SPIFFE ID.
     pub workload: String,
-    /// Its address.
+    /// The proxy's IP address.
     pub ip: Ipv4Addr,
 }
 
@@ -129,17 +129,17 @@ impl Proxy {
 /// A zone.
 #[derive(Clone, Debug)]
 pub struct Zone {
-    /// Its name.
+    /// The zone's name.
     pub name: String,
     /// Address of its control plane.
     pub ip: Ipv4Addr,
     /// Addresses of further nodes that share its control plane's store. Only a scenario has them.
     pub further_nodes: Vec<Ipv4Addr>,
-    /// Its zone ingress.
+    /// The zone's first ingress.
     pub ingress: Proxy,
     /// Zone ingresses that joined later.
     pub further_ingresses: Vec<Proxy>,
-    /// Its workloads' sidecars.
+    /// The sidecars of the zone's workloads.
     pub sidecars: Vec<Proxy>,
     /// A second ingress and second instances of its workloads, which a scenario may let join.
     pub spares: Vec<Proxy>,

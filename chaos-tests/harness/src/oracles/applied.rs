@@ -18,7 +18,7 @@ pub struct ZoneSeen {
 /// A write whose answer claims that all zones have stored it.
 #[derive(Clone, Debug)]
 pub struct Claim {
-    /// Its revision.
+    /// The revision of the write.
     pub revision: u64,
     /// The stream of each zone before the write.
     pub before: BTreeMap<String, String>,
@@ -42,7 +42,7 @@ const KEEP: usize = 20;
 /// The result of checking the claims of many `?wait` responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClaimTally {
-    /// At least one zone was online and reported its progress, so there was something to claim.
+    /// Whether at least one zone was online and reported its progress. Otherwise there was nothing to check.
     pub online: bool,
     /// Number of claims.
     pub claims: u64,

@@ -23,14 +23,14 @@ pub const DISK: u64 = 256 << 20;
 /// a snapshot, which takes a minute or two. A log that is never cut exceeds the limit after some minutes.
 pub const LOG: u64 = 16 << 20;
 
-/// The most that a process used, in bytes.
+/// The peak resource usage of a process, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Used {
     /// Resident memory.
     pub memory: u64,
     /// Size of its folder.
     pub disk: u64,
-    /// The part of that in closed files of its log.
+    /// Size of the closed files of its log, which is part of `disk`.
     pub log: u64,
 }
 

@@ -3,9 +3,9 @@
 //! Only a log that was long enough is judged. If none was, there is no verdict, since a log that was never due to be cut proves nothing.
 use serde_json::Value;
 
-/// The newest snapshot may be this many times `every` entries behind: writing one takes a while, and the log is cut only after the second.
+/// The newest snapshot may be up to `SOON * every` entries behind. Writing a snapshot takes a while, and the log is cut only after the second one.
 const SOON: u64 = 5;
-/// With this many times `every` entries there must be two snapshots.
+/// A log with `ENOUGH * every` entries must have two snapshots.
 const ENOUGH: u64 = 3;
 
 /// Indexes of a control plane's log.
@@ -22,7 +22,7 @@ pub struct Kept {
 }
 
 impl Kept {
-    /// Reads them from the answer of `GET /cluster`. `None` if a field is missing.
+    /// Reads the indexes from the answer of `GET /cluster`. `None` if a field is missing.
     #[must_use]
     pub fn of(node: &str, cluster: &Value) -> Option<Self> {
         Some(Self {

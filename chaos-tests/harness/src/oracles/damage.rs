@@ -5,12 +5,12 @@
 //! See "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
 use crate::faults::damage::Expected;
 
-/// How a start with a damaged folder went.
+/// The outcome of starting a node on a damaged folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is ready.
+    /// The node became ready.
     Started,
-    /// It exited in order, with this message.
+    /// The node exited cleanly, with this message.
     Refused(String),
     /// Anything else: a panic, an exit without the message, or no exit at all.
     Neither(String),
@@ -26,10 +26,10 @@ pub fn refusal(told: &str, folder: &str, says: &str) -> Option<String> {
     Some(line.trim().to_owned())
 }
 
-/// Describes an outcome that is as expected.
+/// Describes the outcome, if it is the expected one.
 ///
 /// # Errors
-/// Why it is not.
+/// The reason why the outcome is not the expected one.
 pub fn judged(expected: Expected, outcome: &Outcome) -> Result<String, String> {
     match (expected, outcome) {
         (Expected::Repaired | Expected::Either(_), Outcome::Started) => Ok("it repaired it".to_owned()),

@@ -37,11 +37,11 @@ pub fn expected(partition: &Partition, nodes: &[u64], leader: u64) -> Expected {
 /// What was observed during a partition.
 #[derive(Clone, Copy, Debug)]
 pub struct Observation {
-    /// Leader and term before it.
+    /// Leader and term before the partition.
     pub before: (u64, u64),
-    /// Leader and term after it.
+    /// Leader and term after the partition.
     pub after: (u64, u64),
-    /// Time from its beginning to the first accepted write that was sent after it.
+    /// Time from the start of the partition until a write that was sent after the start was accepted.
     pub accepted: Option<Duration>,
 }
 
@@ -110,7 +110,7 @@ impl Tries {
     }
 }
 
-/// A moment from which on a majority was connected in both directions, and the time until a write was accepted.
+/// The end of a fault, from which a majority was connected in both directions, and the time until a write was accepted.
 #[derive(Clone, Debug)]
 pub struct Return {
     /// The fault that ended then.

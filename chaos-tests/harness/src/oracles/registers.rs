@@ -62,7 +62,7 @@ pub struct History {
 /// The error in a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// It saw less than what was acknowledged before it began: the write is lost, or the read is stale.
+    /// The read returned an older value than one acknowledged before it began: the write is lost, or the read is stale.
     Missing { acked: u64 },
     /// It returned a value that had not been sent when the read ended.
     Invented { attempted: u64 },
@@ -97,7 +97,7 @@ impl fmt::Display for Violation {
 }
 
 impl History {
-    /// Adds all of another history.
+    /// Adds the writes and reads of another history.
     pub fn add(&mut self, other: Self) {
         self.writes.extend(other.writes);
         self.reads.extend(other.reads);
@@ -281,7 +281,7 @@ mod tests {
         }
     }
 
-    /// 1 is acknowledged at 10, 2 at 30, 3 is sent at 40 and never acknowledged.
+    /// A history in which value 1 is acknowledged at 10 ms, value 2 at 30 ms, and value 3 is sent at 40 ms and never acknowledged.
     fn three() -> HistoryBuilder {
         HistoryBuilder::new()
             .write(1, 0, Some(10))

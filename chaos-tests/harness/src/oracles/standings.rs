@@ -9,24 +9,24 @@ use serde_json::Value;
 /// A report of a node about itself and its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
-    /// Its id.
+    /// The node's id.
     pub node: u64,
-    /// Its term.
+    /// The node's term.
     pub term: u64,
-    /// It reports itself as the leader.
+    /// Whether the node reports itself as the leader.
     pub leads: bool,
-    /// The leader that it knows.
+    /// The leader that the node knows.
     pub leader: Option<u64>,
-    /// It is in contact with a majority.
+    /// Whether the node is in contact with a majority.
     pub quorum: bool,
-    /// The id of its history.
+    /// The id of the node's history.
     pub history: String,
-    /// Its newest revision.
+    /// The node's newest revision.
     pub revision: u64,
 }
 
 impl Sighting {
-    /// Reads it from the answer of `GET /cluster`. `None` if a field is missing, or if the node has not taken its place in the group.
+    /// Parses the answer of `GET /cluster`. `None` if a field is missing, or if the node has not taken its place in the group.
     #[must_use]
     pub fn of(cluster: &Value) -> Option<Self> {
         (cluster["admitted"] == true).then_some(())?;

@@ -17,7 +17,7 @@ const KEEP: usize = 20;
 /// One revision, as a node reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its number.
+    /// The revision's number.
     pub revision: u64,
     /// Operation, type and name of each change.
     pub changes: BTreeSet<String>,
@@ -56,23 +56,23 @@ pub struct Batch {
 /// Everything that one follower received.
 #[derive(Clone, Debug, Default)]
 pub struct Story {
-    /// The node that sent it.
+    /// The node that the follower read from.
     pub node: String,
-    /// The position at which it began.
+    /// The position at which the follower began.
     pub begun: Option<u64>,
-    /// In order. Their values are not stored here, but checked when they arrive.
+    /// The answers, in order. Their values are checked on arrival and not stored.
     pub batches: Vec<Batch>,
     /// Number of requests without an answer.
     pub unanswered: u64,
     /// The follower reached the end, and its result was compared with the present content.
     pub ended: bool,
-    /// Present value as far as it was reported. `None`: deleted.
+    /// The latest reported value of each resource. `None` means deleted.
     mirror: BTreeMap<String, Option<Value>>,
-    /// Errors in the values.
+    /// The errors that were found in the reported values.
     found: Vec<String>,
 }
 
-/// A range of revisions: without the first, including the last.
+/// A range of revisions that excludes the first and includes the last.
 type Span = (u64, u64);
 
 impl Story {
@@ -147,7 +147,7 @@ fn over(spans: &[Span], revision: u64) -> bool {
 /// An acknowledged write.
 #[derive(Clone, Debug)]
 pub struct Acknowledged {
-    /// Its revision.
+    /// The revision of the write.
     pub revision: u64,
     /// Name of the resource.
     pub name: String,
@@ -342,7 +342,7 @@ mod tests {
         })
     }
 
-    /// The findings about a follower next to one without errors.
+    /// Judges `other` together with a correct follower, and returns the findings.
     fn beside(other: Story) -> Vec<String> {
         wrong(&[good("one"), other], &acknowledged(), &Excused::default())
     }

@@ -23,11 +23,11 @@ const READY_LOOK: Duration = Duration::from_secs(2);
 /// The result of sending SIGTERM to a process.
 #[derive(Clone, Debug)]
 pub struct Ending {
-    /// Its name.
+    /// The process's name.
     pub name: String,
     /// Description of its end.
     pub how: String,
-    /// It ended by itself, in time and with exit code 0.
+    /// Whether the process exited by itself, in time and with code 0.
     pub clean: bool,
     /// Time from SIGTERM to the end.
     pub took: Duration,
@@ -35,7 +35,7 @@ pub struct Ending {
 
 #[derive(Debug, Default)]
 struct Members {
-    /// In the order in which they were started.
+    /// The processes, in the order in which they were started.
     processes: Vec<Process>,
     /// The Envoys below each process when they were recorded.
     envoys: BTreeMap<String, Vec<Identity>>,
@@ -175,7 +175,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// From now on the end of this process is expected, until it is started again.
+    /// Marks the exit of this process as expected, until it is started again.
     ///
     /// # Errors
     /// If there is no such process.

@@ -23,7 +23,7 @@ pub struct Spec {
     pub name: String,
     /// The program.
     pub program: PathBuf,
-    /// Its arguments.
+    /// The program's arguments.
     pub args: Vec<String>,
     /// Environment variables in addition to `PATH`, `HOME` and the harness's own.
     pub env: Vec<(String, String)>,

@@ -37,13 +37,13 @@ pub struct TimedOut {
     pub last: String,
 }
 
-/// Asks `look` every `poll` (2-10 ms; see [`POLL`]) until it is ready, fails, or `deadline` has passed since the call.
+/// Calls `look` every `poll` (2-10 ms; see [`POLL`]) until it is ready, fails, or `deadline` has passed since the call.
 ///
-/// A look that hangs is cut off at the deadline, so this never waits longer than asked. Returns what was seen and how long it took.
-/// Cancel-safe as far as `look` is.
+/// A check that hangs is cut off at the deadline, so this never waits longer than asked. Returns what was seen and how long it took. Cancel-safe as
+/// far as `look` is.
 ///
 /// # Errors
-/// [`TimedOut`] at the deadline; an error of `look` at once, for it says that waiting is pointless.
+/// [`TimedOut`] at the deadline; an error of `look` at once, because it means that waiting is pointless.
 pub async fn wait_until<T, F>(what: &str, deadline: Duration, poll: Duration, mut look: F) -> anyhow::Result<(T, Duration)>
 where
     F: AsyncFnMut() -> anyhow::Result<Poll<T>>,

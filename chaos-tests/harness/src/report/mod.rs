@@ -47,7 +47,7 @@ pub struct Check {
 pub struct Injection {
     /// Time in milliseconds from the start.
     pub at_ms: f64,
-    /// Its name.
+    /// The fault's name.
     pub fault: &'static str,
     /// The affected process, and details.
     pub what: String,
@@ -65,15 +65,15 @@ pub struct Action {
 /// One step of the scenario.
 #[derive(Clone, Debug, Serialize)]
 pub struct Step {
-    /// Its title.
+    /// The step's title.
     pub title: String,
     /// Duration in milliseconds.
     pub took_ms: f64,
-    /// The actions in it.
+    /// The actions in this step.
     pub actions: Vec<Action>,
-    /// The checks in it.
+    /// The checks in this step.
     pub checks: Vec<Check>,
-    /// The faults that were caused in it.
+    /// The faults that were injected in this step.
     pub injected: Vec<Injection>,
     /// Remarks for readers.
     pub notes: Vec<String>,

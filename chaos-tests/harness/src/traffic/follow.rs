@@ -39,7 +39,7 @@ pub struct Followers {
     stories: Vec<Arc<Mutex<Story>>>,
 }
 
-/// What the followers received.
+/// The changes that the followers received.
 #[derive(Debug)]
 pub struct FollowedHistory {
     /// The record of each follower.
@@ -293,7 +293,7 @@ mod tests {
         assert_ne!(content(&at("a", 1)), content(&at("a", 2)));
     }
 
-    /// A node in which every revision sets the one resource to the number of the revision.
+    /// A fake node. Each revision sets its only resource to the number of that revision.
     #[derive(Clone, Copy, Default)]
     struct Node {
         revision: u64,

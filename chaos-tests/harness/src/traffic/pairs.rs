@@ -18,7 +18,7 @@ impl Pairs {
         Self(plans.into_iter().map(|plan| (plan.name.clone(), Load::start(plan))).collect())
     }
 
-    /// Stops all loads and returns the numbers by pair.
+    /// Stops all loads and returns the outcome of each pair.
     pub async fn stop(self) -> Vec<(String, Outcome)> {
         join_all(self.0.into_iter().map(async |(name, load)| (name, load.stop().await))).await
     }

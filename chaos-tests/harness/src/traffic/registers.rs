@@ -47,13 +47,13 @@ pub struct Plan {
     pub writers: u32,
     /// Number of readers, each of which reads every key.
     pub readers: u32,
-    /// Operations per second of each of them.
+    /// Operations per second of each writer and reader.
     pub rate: u32,
     /// The behaviour after an attempt without an answer.
     pub retry: Retry,
 }
 
-/// Numbers that are not part of the history.
+/// Statistics of the clients that are not part of the history: failures and latencies.
 #[derive(Clone, Debug, Default)]
 pub struct Costs {
     /// Number of writes that were not acknowledged.
@@ -341,8 +341,8 @@ mod tests {
     use crate::oracles::registers::Wrong;
     use crate::processes::{Poll, wait_until};
 
-    /// A store with faults: every `lie`-th read returns an old value; every `fail`-th write is done but not acknowledged; writes are
-    /// alternately kept and lost in runs of `lose`, and lost ones are acknowledged too.
+    /// A faulty store. Every `lie`-th read returns an old value. Every `fail`-th write is applied but not acknowledged. Writes are alternately kept
+    /// and lost in runs of `lose`, and lost writes are acknowledged too.
     #[derive(Default)]
     struct Store {
         values: Mutex<BTreeMap<String, Vec<Value>>>,

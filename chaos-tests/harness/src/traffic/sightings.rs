@@ -28,7 +28,7 @@ pub async fn look(api: &Api) -> anyhow::Result<Sighting> {
     Sighting::of(&seen).with_context(|| format!("{}/cluster answers {seen}", api.target()))
 }
 
-/// Running requests. Dropping it stops them.
+/// Polls the nodes' cluster status in the background. Dropping it stops the polling.
 #[derive(Debug)]
 pub struct Sightings {
     seen: Arc<Mutex<Vec<Sighting>>>,

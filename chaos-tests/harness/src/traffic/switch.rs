@@ -24,7 +24,7 @@ const AFTERWARDS: u32 = 10;
 pub enum Side {
     /// The rule before the change.
     Old,
-    /// The rule after it.
+    /// The rule after the change.
     New,
     /// Neither: a failed request.
     Wrong(String),

@@ -19,7 +19,7 @@ use crate::report::Report;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Deadline of one request.
 const LOOK: Duration = Duration::from_secs(5);
-/// Most differences that are kept.
+/// Maximum number of differences that are kept.
 const KEEP: usize = 20;
 
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ pub struct Views {
 pub struct Compared {
     looks: u64,
     wrong: Vec<String>,
-    /// There are several nodes, so there is something to compare.
+    /// Whether there are several nodes to compare.
     several: bool,
 }
 

@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::worker::Worker;
 
 const DEVICE: &str = "wan";
-/// Larger than Ethernet's 1,500 bytes, because each packet costs the test two system calls.
+/// The MTU of the links. It is larger than Ethernet's 1,500 bytes, because each packet costs the test two system calls.
 const MTU: &str = "8000";
 /// Packets that the kernel keeps while the carrier's thread waits for a processor.
 const DEVICE_QUEUE: &str = "5000";

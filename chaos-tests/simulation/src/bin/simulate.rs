@@ -97,7 +97,7 @@ struct One {
     log: Option<String>,
 }
 
-/// The first defects of the list. All of these must be caught, and at least 95 % of the whole list.
+/// Number of defects at the start of the list that must all be caught. At least 95 % of the whole list must be caught.
 const WORST: usize = 10;
 
 fn main() -> ExitCode {

@@ -29,7 +29,7 @@ const HOUR_MS: u64 = 3_600_000;
 pub(super) enum Outcome {
     Done(MemberDone),
     Refused,
-    /// It may still take effect.
+    /// The outcome is unknown: the change may still take effect.
     Unknown,
 }
 

@@ -13,9 +13,9 @@ use crate::judge::Judge;
 /// What is known of one revision.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Id of the operation that made it.
+    /// Id of the operation that made the revision.
     pub actor: String,
-    /// Its effect on each key that it changed.
+    /// The revision's effect on each key that it changed.
     pub steps: Vec<Step>,
     hash: u64,
     first: u64,

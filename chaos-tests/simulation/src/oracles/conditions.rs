@@ -186,7 +186,7 @@ mod tests {
         assert_eq!((done("w3", Expect::Present), done("w3", Expect::Absent)), (0, 1));
         assert_eq!((done("w4", Expect::Absent), done("w4", Expect::Version(2))), (0, 1));
         assert_eq!(done("w4", Expect::Any), 0);
-        // Compacted revisions cannot be judged. The first one after them still says what was there before it.
+        // Compacted revisions cannot be judged. The first revision after them still records the state before it.
         assert_eq!(findings("w1", Expect::Present, WriteOutcome::Nothing, 3), 0);
         assert_eq!(findings("w4", Expect::Present, WriteOutcome::Nothing, 3), 1);
     }

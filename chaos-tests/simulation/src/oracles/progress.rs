@@ -24,13 +24,13 @@ const SETTLED: Duration = Duration::from_secs(1);
 /// State of one running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// Number of its process.
+    /// Number of the node's process.
     pub process: u32,
     pub term: u64,
-    /// It leads and a majority answers it.
+    /// Whether the node leads and a majority answers it.
     pub leads: bool,
     pub admitted: bool,
-    /// Its disk fails, is slow or refuses writes, or did so until recently.
+    /// Whether the node's disk fails, is slow or refuses writes, or did so until recently.
     pub ill: bool,
     /// The voters that it knows; two sets while the membership changes.
     pub voters: Vec<BTreeSet<u64>>,

@@ -67,7 +67,7 @@ impl Votes {
         }
     }
 
-    /// `node` sends a request.
+    /// Checks a request that `node` sends.
     pub fn asked(&self, node: u64, method: &str, message: &[u8]) {
         let Ok(call) = Call::decode(message) else { return };
         match method {
@@ -85,7 +85,7 @@ impl Votes {
         }
     }
 
-    /// `node` sends an answer.
+    /// Checks an answer that `node` sends.
     pub fn answered(&self, node: u64, method: &str, message: &[u8]) {
         if method != "Vote" {
             return;
@@ -127,7 +127,7 @@ impl Votes {
         }
     }
 
-    /// The node lost its data folder.
+    /// Records that the node lost its data folder.
     pub fn lost(&self, node: u64) {
         self.records.lock().lost.insert(node);
     }

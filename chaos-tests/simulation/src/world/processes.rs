@@ -1,5 +1,5 @@
-//! The course of one process: its store is opened, runs and ends. A store that does not open or that stops is a finding, unless the
-//! simulation knows the reason. A node that lost its data folder must not take part.
+//! The life cycle of one process: its store is opened, runs and ends. A store that does not open or that stops is a finding, unless the simulation
+//! knows the reason. A node that lost its data folder must not take part.
 use std::sync::Arc;
 use std::time::Duration;
 

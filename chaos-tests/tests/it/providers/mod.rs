@@ -43,7 +43,7 @@ fn run(dir: &Path, command: &str) -> anyhow::Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Its name comes before that of the mesh's first identity, so it takes over all proxies.
+/// Stores a MeshIdentity. Its name sorts before that of the mesh's first identity, so it takes over all proxies.
 async fn put_identity(mesh: &Mesh, mut spec: Value) -> anyhow::Result<()> {
     spec["selector"] = json!({"dataplane": {"matchLabels": {}}});
     let identity = json!({"type": "MeshIdentity", "mesh": "default", "name": "company", "spec": spec});

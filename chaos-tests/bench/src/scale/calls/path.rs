@@ -22,10 +22,10 @@ use crate::store::usage::Usage;
 /// The proxies that a call passes, in that order.
 pub(super) const ENVOYS: [&str; 3] = ["caller", "ingress", "callee"];
 
-/// The programs. They end when this is dropped.
+/// The running programs of the call path. Dropping it stops them.
 #[derive(Debug)]
 pub(super) struct CallPath {
-    /// Calls the application itself.
+    /// A client that calls the application directly, without proxies.
     pub(super) direct: Api,
     pub(super) through_proxies: Api,
     envoys: [i32; 3],

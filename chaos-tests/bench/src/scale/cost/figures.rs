@@ -2,7 +2,7 @@
 use serde_json::json;
 use ursa_harness::report::Report;
 
-/// What was measured in one round: name, unit, value. Less is better for all of them.
+/// The measurements of one round: name, unit and value. Lower is better for all of them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Figures(Vec<(&'static str, &'static str, f64)>);
 

@@ -13,7 +13,7 @@ use super::{Planes, START, ZONES, Zone};
 
 /// The address of Kuma's servers. Kuma treats callers from this address as administrators.
 const ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// The first port of the first process, and how many each has.
+/// The first port of the first process, and the number of ports per process.
 const FIRST: u16 = 25_600;
 const PORTS: u16 = 10;
 
@@ -76,7 +76,7 @@ pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Re
             .env("KUMA_REPORTS_ENABLED", "false")
             // Without this, Kuma looks for a non-loopback address, and exits if there is none.
             .env("KUMA_INTER_CP_CATALOG_INSTANCE_ADDRESS", ADDRESS.to_string())
-            // A server for Prometheus, which Ursa does not have.
+            // Turn off the server for Prometheus, because Ursa has none.
             .env("KUMA_MONITORING_ASSIGNMENT_SERVER_ENABLED", "false")
             .ready_at(own.at(Server::Diagnostics), "/ready");
         for (server, variable) in servers {

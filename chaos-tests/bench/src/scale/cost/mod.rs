@@ -42,7 +42,7 @@ const IDLE: Duration = Duration::from_secs(15);
 /// Poll interval while waiting for a change. Each sidecar records its own arrival time.
 const LOOK: Duration = Duration::from_millis(1);
 
-/// What to measure.
+/// Options of the comparison benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Kuma's control plane program. With `None`, only Ursa is measured.
@@ -59,7 +59,7 @@ pub struct Options {
     pub envoy: Option<PathBuf>,
 }
 
-/// The control plane of a zone, as its proxies and its operator reach it.
+/// The addresses and credentials with which proxies and operators reach a zone control plane.
 #[derive(Debug)]
 struct Zone {
     name: &'static str,
@@ -191,7 +191,7 @@ async fn wait_for(what: &str, sidecars: &[Arc<Sidecar>], is_so: impl Fn() -> boo
 }
 
 impl Planes {
-    /// The mesh, and certificates for its proxies. Kuma's own default policies are left out: Ursa has none.
+    /// Creates the mesh and an identity for its proxies. Kuma's default policies are left out, because Ursa has none.
     async fn make_mesh(&self) -> anyhow::Result<()> {
         let mesh = json!({"type": "Mesh", "name": MESH, "skipCreatingInitialPolicies": ["*"]});
         self.put(&format!("/meshes/{MESH}"), &mesh).await?;
@@ -199,7 +199,7 @@ impl Planes {
         self.put_timeout(0).await
     }
 
-    /// Sidecars of one service each; each calls the service of the next one in its zone.
+    /// Creates one sidecar per service. Each calls the next service of its zone.
     async fn sidecars(&self, proxies: usize) -> anyhow::Result<Vec<Arc<Sidecar>>> {
         let mut all = Vec::new();
         for zone in &self.zones {
@@ -207,7 +207,7 @@ impl Planes {
             for n in 0..proxies {
                 let (name, next) = (format!("dp-{n}"), (n + 1) % proxies);
                 let claims = json!({"mesh": MESH, "name": name, "workload": service_name(n), "validFor": "24h"});
-                // The key that signs it comes from the global control plane.
+                // The key that signs the token comes from the global control plane.
                 let what = format!("zone {} issues a token", zone.name);
                 let got = wait_through(&what, START, POLL, async || {
                     Ok(Poll::Ready(token(&zone.api, "dataplane", &claims).await?))
@@ -254,14 +254,14 @@ impl Planes {
         self.fleets.iter().flat_map(Fleet::pids)
     }
 
-    /// Seconds of processor time that all have used so far.
+    /// Returns the total CPU seconds that all control planes have used.
     fn cpu(&self) -> anyhow::Result<f64> {
         self.processes()
             .map(|(name, pid)| anyhow::Ok(Usage::of(pid).with_context(|| name)?.cpu_s))
             .sum()
     }
 
-    /// The memory of all, in bytes; what they share is counted once.
+    /// Returns the total memory of all control planes, in bytes. Shared memory is counted once.
     fn memory(&self, report: &mut Report) -> anyhow::Result<u64> {
         let each: Vec<(String, u64)> = self
             .processes()

@@ -10,7 +10,7 @@ use super::{Planes, ZONES, Zone};
 use crate::scale::federation::{Federation, Zones};
 use crate::store::cluster::{Cluster, Places, System};
 
-/// The global control plane; the zones follow.
+/// Address of the global control plane. The zones get the following addresses.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 10);
 
 pub(super) async fn start(bin: &Path, data: &Path, replicated: bool) -> anyhow::Result<Planes> {

@@ -32,7 +32,7 @@ pub const SLOW: Duration = Duration::from_millis(350);
 const WELL: u32 = 6;
 const LOOK: Duration = Duration::from_millis(250);
 
-/// The programs. They end when this is dropped.
+/// The running programs of the mesh. Dropping it stops them.
 pub struct Mesh {
     federation: Federation,
     zones: Vec<(ControlPlane, Workload)>,
@@ -45,11 +45,11 @@ pub struct Mesh {
 /// Settings beyond the defaults.
 #[derive(Debug, Default)]
 pub struct Extras {
-    /// For the control planes, in the order of [`ZONES`].
+    /// Settings of the zone control planes, in the order of [`ZONES`].
     pub zones: [Map<String, Value>; 3],
     /// Flags of every sidecar.
     pub sidecars: Vec<String>,
-    /// The services speak HTTP, gRPC and TCP in turn, and not all HTTP.
+    /// Whether the services use HTTP, gRPC and TCP in turn. Otherwise all use HTTP.
     pub all_protocols: bool,
 }
 

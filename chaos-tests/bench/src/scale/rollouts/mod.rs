@@ -19,7 +19,7 @@ use ursa_harness::rollout::{ROLLOUTS, settled};
 use ursa_harness::times::Times;
 use ursa_test_kit::workloads::Protocol;
 
-/// What to measure.
+/// Options of the rollout benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The Envoy binary.
@@ -28,13 +28,13 @@ pub struct Options {
     pub bad: usize,
     /// Number of good policies.
     pub good: usize,
-    /// Services. Their rollouts run at the same time.
+    /// Number of services. Their rollouts run at the same time.
     pub services: usize,
     /// Bake time of each wave, in seconds.
     pub bake: u64,
 }
 
-/// Builds the policy with this number for a service, and names its sort.
+/// Builds the policy with this number for a service, and returns the name of its category.
 type Policies = fn(usize, usize) -> (&'static str, Value);
 
 /// How one rollout ended.

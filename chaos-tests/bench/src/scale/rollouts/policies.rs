@@ -1,9 +1,9 @@
-//! Policies for one service of the [`super::mesh`]: eight sorts that hurt its calls, and eight that do not.
+//! Policies for one service of the [`super::mesh`]: eight categories that harm its calls, and eight that do not.
 use serde_json::{Value, json};
 
 use crate::scale::topology::service_name;
 
-/// The sorts of bad policies.
+/// The categories of bad policies.
 pub const BAD: [&str; 8] = [
     "a timeout that is too short",
     "a route to nowhere",
@@ -60,12 +60,12 @@ fn denial(service: usize, callers: &str) -> Value {
     )
 }
 
-/// The sort of policy number `number`. With four or six services, each protocol gets all sorts.
+/// The category of policy number `number`. With four or six services, each protocol gets all categories.
 fn sort(number: usize) -> usize {
     (number + number / BAD.len()) % BAD.len()
 }
 
-/// A bad policy, and its sort.
+/// Builds a bad policy, and returns it with its category.
 #[must_use]
 pub fn bad(number: usize, service: usize) -> (&'static str, Value) {
     let policy = match sort(number) {
@@ -107,7 +107,7 @@ pub fn bad(number: usize, service: usize) -> (&'static str, Value) {
     (BAD[sort(number)], policy)
 }
 
-/// A good policy, and its sort.
+/// Builds a good policy, and returns it with its category.
 #[must_use]
 pub fn good(number: usize, service: usize) -> (&'static str, Value) {
     match sort(number) {
@@ -153,7 +153,7 @@ fn tcp_route(service: usize, backends: Value) -> Value {
     )
 }
 
-/// A backend of a route: the service with this name in zone east. Other zones have no way to it.
+/// A backend of a route: the service with this name in zone east. Other zones cannot reach it.
 fn backend(name: &str, service: usize, weight: u32) -> Value {
     let port = usize::from(ursa_harness::mesh::topology::port::INBOUND) + service;
     json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}, "port": port, "weight": weight})

@@ -35,7 +35,7 @@ pub struct Caller {
     _server: JoinSet<std::io::Result<()>>,
 }
 
-/// What a sidecar has used.
+/// The CPU time and memory that a sidecar has used.
 #[derive(Clone, Copy, Debug)]
 pub struct Used {
     /// CPU seconds of `dataplane`.
@@ -112,7 +112,7 @@ impl Caller {
         Ok(())
     }
 
-    /// All calls so far.
+    /// Number of calls so far.
     #[must_use]
     pub fn calls(&self) -> u64 {
         self.calls.load(Ordering::Relaxed)
@@ -160,7 +160,7 @@ async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, e
     sidecar(zone_cp, &own, port::READINESS, bin, envoy).await
 }
 
-/// The process of a sidecar that brings this Dataplane, and has its name.
+/// Describes the process of a sidecar with this Dataplane. The process has the Dataplane's name.
 ///
 /// # Errors
 /// If it gets no token, or `dataplane` is not built.

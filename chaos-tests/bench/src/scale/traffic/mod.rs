@@ -14,7 +14,7 @@ use std::time::Duration;
 use ursa_harness::client::Api;
 use ursa_harness::report::Report;
 
-/// What to measure.
+/// Options of the call statistics benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The Envoy binary.

@@ -20,11 +20,11 @@ use crate::scale::federation::Federation;
 use crate::scale::process::{ControlPlane, MESH, put};
 use crate::scale::topology::service_name;
 
-/// The global control plane; the zones follow.
+/// Address of the global control plane. The zones get the following addresses.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 20);
 /// Calls per second of each sidecar.
 const RATE: u32 = 200;
-/// Services that get one call each, which is then looked for.
+/// Number of services that get a single call, to measure when it appears in the statistics.
 const SAMPLES: usize = 10;
 /// Maximum number of services in one report.
 const MOST: usize = 1000;
@@ -68,7 +68,7 @@ pub async fn run(
         off.load(services, RATE, time).await
     };
     let both = async |time| try_join(on.load(services, RATE, time), later(time)).await;
-    // Until every service was called, and reported once.
+    // Run until every service has been called and reported once.
     both(options.measured / 3).await?;
     let before = (on.used()?, off.used()?);
     both(options.measured).await?;
