@@ -11,8 +11,8 @@ use ursa_zone_cp::{
 };
 use ursa_zone_envoy::Encoder;
 
-/// A control plane allocates from all threads, mostly small things, and lives for months: the system's allocator costs a sixth of the
-/// processor under load, and more memory.
+/// A control plane allocates from all threads, mostly small objects, and runs for months. The system's allocator would take a sixth of the
+/// processor time under load, and more memory.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -24,7 +24,7 @@ use crate::{
     policy::{self, external_auth::Check},
 };
 
-/// Where a proxy takes the requests that are checked.
+/// The place in a proxy at which the checked requests arrive.
 #[derive(Clone, Copy)]
 pub(crate) enum Entrance<'a> {
     Inbound(&'a ModelInbound),
@@ -48,7 +48,7 @@ impl Entrance<'_> {
     }
 }
 
-/// Adds what the MeshTrafficPermissions of a section ask for beside the permissions of routes. It must run after authentication is added.
+/// Adds the external authorization checks that a section's MeshTrafficPermissions require. Call it after authentication has been added.
 pub(crate) fn require(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, inbound: &mut policy::Inbound) {
     let kinds = builder.matched.inbound.get(section);
     let Some(rules) = kinds.and_then(|kinds| kinds.get(&Kind::MeshTrafficPermission)) else {
@@ -109,7 +109,7 @@ pub(crate) fn connect(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &K
     let Some(service) = service.filter(|_| is_resolved) else {
         return missing(builder, auth, policy);
     };
-    // The sidecar of a TCP port passes bytes on, so the service gets what this proxy speaks.
+    // The sidecar of a TCP port only forwards bytes, so the service gets the protocol that this proxy speaks.
     let is_http1 = auth.protocol == AuthProtocol::Http && !service.port.is_http_like();
     let name = names::authorization(&service.kri(), is_http1);
     outbound::build_system_cluster(builder, &service, &name);

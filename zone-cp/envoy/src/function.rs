@@ -1,6 +1,6 @@
-//! Authenticates a zone egress to cloud functions: it signs requests for AWS, and adds a token for Google and Azure.
-//! Invariant: a changed key changes no listener, because calls would go by the old filter until their connections end.
-//! Source: Envoy, `extensions/filters/http/{aws_request_signing,credential_injector}/v3`.
+//! Authenticates a zone egress to cloud functions: it signs requests for AWS, and adds a token for Google and Azure. Invariant: a changed key
+//! changes no listener, because calls would use the old filter until their connections end. Source: Envoy,
+//! `extensions/filters/http/{aws_request_signing,credential_injector}/v3`.
 
 use envoy_types::{
     pb::{
@@ -40,7 +40,7 @@ use super::{
 
 const SIGNING: &str = "envoy.filters.http.aws_request_signing";
 const INJECTOR: &str = "envoy.filters.http.credential_injector";
-/// The signature covers the body, so Envoy holds all of it. API Gateway takes 10 MB, and Lambda 6.
+/// Maximum body size of a signed request. The signature covers the body, so Envoy buffers all of it. API Gateway accepts 10 MB, and Lambda 6 MB.
 const MAX_SIGNED_BODY: u64 = 10 * 1024 * 1024;
 
 /// Adds credentials to the requests that an egress forwards, if the external service is a function.
@@ -70,7 +70,7 @@ pub(super) fn authenticate(
                 host: function.url.authority(),
                 key,
             };
-            // A filter without a key would ask the metadata address for one, even while it is switched off.
+            // A filter without a key would request one from the metadata address, even while it is disabled.
             http.filters
                 .push(Extension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
             let key = match function.secret {
@@ -82,7 +82,7 @@ pub(super) fn authenticate(
         (_, Err(why)) => return Err(why),
         (Cloud::Google { .. }, Ok(_)) => {
             builder.reads.add(&Topic::IdTokens);
-            // Just after a start of the control plane there is none yet. Envoy then keeps the token that it has.
+            // Just after the control plane has started, there is no token yet. Envoy then keeps the token that it has.
             if let Some(token) = builder.mesh.id_tokens.get(&service.resource.key).cloned().transpose()? {
                 builder.plan.secrets.insert(secret.clone(), Secret::Text(token));
             }
@@ -156,7 +156,7 @@ struct Signer {
     region: String,
     service: String,
     host: String,
-    /// Absent: Envoy looks for one as the tools of AWS do, last at the metadata address.
+    /// The AWS key. If absent, Envoy searches for one as the AWS tools do, last at the metadata address.
     key: Option<Key>,
 }
 

@@ -110,7 +110,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
                 of_quic.extend(made.iter().filter(|_| listener.http3).cloned().map(for_http3));
                 chains.extend(made);
             }
-            // Envoy would hold up the whole port while it waits for a certificate.
+            // Leave the listener out. Envoy would block the whole port while it waits for a certificate.
             Err(why) => builder.plan.warn(format!("listener {} is left out: {why}", listener.name)),
         }
     }
@@ -154,7 +154,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
     }
 }
 
-/// The chains of a listener of protocol HTTPS or TLS.
+/// Builds the filter chains of an HTTPS or TLS listener.
 fn encrypted(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
@@ -178,7 +178,7 @@ fn encrypted(
     Ok(chains)
 }
 
-/// The chain for connections that ask for a host.
+/// Restricts a chain to the connections that ask for a host.
 fn for_host(chain: FilterChain, name: &str, host: &str) -> FilterChain {
     FilterChain {
         name: Some(name.to_owned()),
@@ -228,7 +228,7 @@ fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listen
     Ok(names)
 }
 
-/// A proxy brings its own labels, so only its token shows that it may have the gateway's secrets.
+/// Checks that the proxy's token allows it to have the gateway's secrets. Labels prove nothing, because a proxy sets its own.
 fn check_token(builder: &Builder<'_>, gateway: &Parsed<MeshGateway>) -> Result<(), String> {
     let workload = gateway.spec.workload().unwrap_or_default();
     match builder.token_workload == Some(workload) {

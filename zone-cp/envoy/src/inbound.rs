@@ -199,7 +199,7 @@ fn chains(chain: FilterChain, is_open: bool) -> Vec<FilterChain> {
     vec![of_mesh, others]
 }
 
-/// Whether something in front of the application is decided by the SNI of a connection.
+/// Whether some policy of the inbound matches on the SNI of a connection.
 fn asks_for_sni(inbound: &policy::Inbound) -> bool {
     let of_routes = inbound.routes.iter().flat_map(|config| &config.routes);
     let by_route = of_routes
@@ -216,9 +216,9 @@ fn asks_for_sni(inbound: &policy::Inbound) -> bool {
 /// Returns the address of the application behind an inbound. `own` is the proxy's address.
 ///
 /// By default that is the inbound's address: an application that is bound to loopback alone is published only if `serviceAddress` says so. Where
-/// connections are redirected the application keeps its port, and the proxy has no socket there.
-/// Source: Kuma, `api/mesh/v1alpha1/dataplane_helpers.go`, `ToInboundInterface`. There, the proxy calls itself when the port is the same too,
-/// unless transparent proxying redirects it. Here, loopback is meant then: no other place of this host is left for that port.
+/// connections are redirected the application keeps its port, and the proxy has no socket there. Source: Kuma,
+/// `api/mesh/v1alpha1/dataplane_helpers.go`, `ToInboundInterface`. There, the proxy calls itself when the port is the same too, unless transparent
+/// proxying redirects it. Ursa uses loopback in that case, because no other address of this host is free for that port.
 fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Result<Socket, String> {
     let port = if inbound.service_port == 0 {
         inbound.port
@@ -263,13 +263,13 @@ pub fn without_application(dataplane: &Dataplane) -> Vec<String> {
     inbounds.filter_map(reason).collect()
 }
 
-/// Labels of the Dataplane, as Kuma's users select listeners by them; else the listener's own name.
+/// Returns a listener's tags: the Dataplane's labels, by which Kuma's users select listeners, or else the listener's own name.
 fn tags(dataplane: &Parsed<Dataplane>, name: &str) -> std::collections::BTreeMap<String, String> {
     let labels = phase::shown(&dataplane.resource);
     if labels.is_empty() { names::unified(name) } else { labels }
 }
 
-/// One route for all requests, and before it one for each caller that some policy names.
+/// Builds one route for each caller that some policy names, followed by one for all other requests.
 fn routes(name: &str, callers: &[&Match]) -> RouteConfig {
     let route = |caller: Option<&Match>| Route {
         name: ROUTE.into(),

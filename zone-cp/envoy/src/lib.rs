@@ -1,16 +1,15 @@
-//! Builds the Envoy configuration of one proxy.
-//! In: the [`World`] and the proxy's id. Out: a [`ProxySnapshot`]: everything its Envoy is served, encoded, with versions.
-//! Invariant: pure. No clock, no I/O, no randomness; equal worlds give equal versions, and what a proxy does not depend on
-//! leaves its versions alone. Everything that is named is contained ([`plan::check`]).
+//! Builds the Envoy configuration of one proxy from the [`World`]. The result is a [`ProxySnapshot`]: all resources for its Envoy, encoded, with
+//! versions. The build is pure: no clock, no I/O, no randomness. Equal worlds give equal versions, and a change that a proxy does not depend on
+//! leaves its versions alone. A snapshot contains every resource that it refers to ([`plan::check`]).
 //!
 //! ```text
 //! World ── match policies ──> Plan (our model, hashed) ── encode ──> ProxySnapshot (Envoy's messages)
 //! ```
-//! Routes and HTTP permissions travel over RDS, so a change of them closes no connection. Kuma inlines them in the listener. Each policy kind has one
-//! file in [`policy`]. [`ursa_zone_xds`] delivers snapshots to Envoy.
+//! Routes and HTTP permissions travel over RDS, so a change of them closes no connection. Kuma inlines them in the listener. Each policy kind has
+//! one file in [`policy`]. [`ursa_zone_xds`] delivers snapshots to Envoy.
 //!
-//! Modules depend on each other in one direction: `encoder`, the builders of listeners (`inbound`, `outbound`, `gateway` and others), `policy`, `encode`,
-//! [`plan`].
+//! Modules depend on each other in one direction: `encoder`, the builders of listeners (`inbound`, `outbound`, `gateway` and others), `policy`,
+//! `encode`, [`plan`].
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -105,7 +104,7 @@ impl Generator for Encoder {
     }
 }
 
-/// What [`build`] would encode, in our own model: for tests, dry runs and diffs.
+/// Returns the plan that [`build`] would encode, for tests, dry runs and diffs.
 pub fn plan(world: &World, proxy: &ProxyId) -> Option<Plan> {
     plan_tracked(world, proxy, &Encoder::default()).map(|(plan, _)| plan.whole())
 }
@@ -214,9 +213,9 @@ struct Builder<'a> {
     plan: Plan,
     shared: SharedParts,
     reads: Reads,
-    /// Where listeners already are, by port: Envoy refuses a second one at the same place.
+    /// The addresses that already have a listener, by port. Envoy rejects a second listener on the same socket.
     used: BTreeMap<u16, Vec<IpAddr>>,
-    /// Clusters of outbounds, and which of their destinations' services are their endpoints.
+    /// The clusters of outbounds, each with the services that provide its endpoints.
     eds_clusters: Vec<Arc<outbound::EdsCluster>>,
     /// Rebuilds only the endpoints of the plan. Only sidecars have one.
     endpoint_source: Option<Arc<dyn EndpointSource>>,
@@ -261,7 +260,7 @@ impl Builder<'_> {
         policy::metric::build(self);
     }
 
-    /// Makes these chains count the outcome of each call, if the proxy reads such counters. `listener` names what the calls are for.
+    /// Makes these chains count the outcome of each call, if the proxy reads such counters. `listener` names the destination of the calls.
     fn count_calls(&self, listener: &str, chains: &mut [FilterChain]) {
         if self.counts_outcomes {
             chains.iter_mut().for_each(|chain| chain.handler.count_as(listener));
@@ -284,7 +283,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Adds a listener. `false` when another has its name or socket.
+    /// Adds a listener. Returns `false` if another listener has its name or socket.
     fn listen(&mut self, name: &str, mut listener: Listener) -> bool {
         listener.crosses_zones &= self.has_socket_options;
         self.decide_at_handshake(name, &mut listener);
@@ -299,12 +298,12 @@ impl Builder<'_> {
         is_free
     }
 
-    /// Reserves a socket for a listener. `false` when another has it.
+    /// Reserves a socket for a listener. Returns `false` if another listener has it.
     fn take(&mut self, name: &str, socket: &Socket, source: Source) -> bool {
         let Socket { ip, port } = *socket;
         let others = self.used.entry(port).or_default();
-        // The wildcard address is every address of its family: Envoy's `[::]` takes no IPv4 (`ipv4_compat` in its `core/v3/address.proto`). Where
-        // no socket is opened, only the same address is taken.
+        // A wildcard address occupies every address of its own family only: Envoy's `[::]` accepts no IPv4 (`ipv4_compat` in its
+        // `core/v3/address.proto`). A listener that opens no socket occupies only its own address.
         let is_any = |other: &IpAddr| {
             source != Source::HandedOver && other.is_ipv4() == ip.is_ipv4() && (other.is_unspecified() || ip.is_unspecified())
         };

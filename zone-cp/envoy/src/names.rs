@@ -1,5 +1,5 @@
-//! Names of what a proxy is configured with. They are a contract: metrics, dashboards, MeshProxyPatch and the inspect API
-//! name things by them. What belongs to a port of a destination (listener, cluster, endpoints, routes) has that port's KRI for a name.
+//! Names of Envoy's resources. They are a contract: metrics, dashboards, MeshProxyPatch and the inspect API use them. The listener, cluster,
+//! endpoints and routes for a port of a destination are named by that port's KRI.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +74,7 @@ pub fn unified(name: &str) -> BTreeMap<String, String> {
     BTreeMap::from([("kuma.io/unified-name".into(), name.into())])
 }
 
-/// Longest path of a unix socket without its ending, which the kernel takes. Source: Kuma, `pkg/core/xds/sockets.go`.
+/// Maximum length of a Unix socket's path without its suffix. The kernel limits it. Source: Kuma, `pkg/core/xds/sockets.go`.
 const MAX_PATH: usize = 98;
 
 /// Returns the path of a unix socket in a sidecar's work directory. The sidecar computes the same path.

@@ -33,8 +33,9 @@ use crate::{
     },
 };
 
-/// Envoy keeps each address that it has asked for. The zone stops a scan of addresses, and these limits do so while it is unreachable. The first
-/// lasts until the sidecar has noticed that, and has set the runtime value of the second.
+/// Rate limits for connections that wait for a service, because Envoy keeps every address that it has requested. The zone normally stops an address
+/// scan; these limits do so while the zone is unreachable. The first applies until the sidecar has noticed the outage and set the runtime value
+/// that enables the second.
 const LIMITS: [Limit; 2] = [
     Limit {
         stat_prefix: names::ON_DEMAND,
@@ -52,7 +53,8 @@ const LIMITS: [Limit; 2] = [
     },
 ];
 
-/// Chooses the services of a sidecar. `None`: it gets all that it may call. A MeshProxyPatch may name any cluster, so it needs all.
+/// Chooses the services that a sidecar gets on demand. `None` means that it gets all that it may call. A proxy with a MeshProxyPatch needs all,
+/// because a patch may name any cluster.
 pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen> {
     let demand = builder.demand.filter(|demand| !demand.has_all)?;
     let spec = &builder.dataplane.spec;
@@ -70,7 +72,7 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     };
     let path = names::socket(&files.workdir, "on-demand");
     listener.chains.iter_mut().for_each(choose_by_matcher);
-    // A connection to an address without a service gets the same chains as it would have got at once.
+    // A connection to an address without a service gets the chains that it would have got without waiting.
     let second_pass = Listener {
         socket: Socket {
             port: 0,
@@ -85,7 +87,7 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     builder.plan.clusters.extend(demand.released.iter().map(cluster));
     let takes = match chosen {
         Some(chosen) => waiting_addresses(builder, demand, chosen),
-        // No connection has port 0. The chain stays for those that have come through it.
+        // No connection has port 0, so this matches nothing. The chain stays for the connections that it already carries.
         None => Traffic {
             port: Some(0),
             ..Traffic::default()

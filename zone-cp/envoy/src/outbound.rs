@@ -1,5 +1,5 @@
-//! Outbounds of a sidecar: each stands for a destination, and gets a listener for it and clusters for whatever its routes lead to. Those that the
-//! Dataplane names have sockets; those that a machine redirects connections to are made in [`virtual_ips`].
+//! Builds a sidecar's outbounds. Each gets a listener for its destination, and clusters for the backends of its routes. Outbounds that the
+//! Dataplane lists have sockets. Those for redirected connections are built in [`virtual_ips`].
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -107,7 +107,7 @@ fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
     build_to(builder, &backend, socket, Source::OwnSocket);
 }
 
-/// A listener for one port of a destination, and what its routes lead to.
+/// Builds the listener for one port of a destination, and the clusters of its routes.
 pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, source: Source) {
     let port = match &builder.ports {
         Some(ports) => ports.get(builder, backend),
@@ -216,7 +216,7 @@ fn socket(outbound: &Outbound) -> Option<Socket> {
     })
 }
 
-/// Cluster and endpoints of a destination; nothing when they are there already.
+/// Adds the cluster and endpoints of a destination, unless the plan has them already.
 pub(super) fn build_cluster(builder: &mut Builder<'_>, backend: &Backend<'_>) {
     build_cluster_as(builder, backend, backend.kri().to_string());
 }
@@ -254,7 +254,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
     let (tls, reach) = match tls::upstream(&builder.security, builder.mesh, backend) {
         Upstream::Plain => (None, Reach::Zone),
         Upstream::Tls(tls) => (Some(tls), Reach::Tls),
-        // The cluster stays, so that requests fail here and at once, and go nowhere unprotected.
+        // Keep the cluster, so that requests fail here at once and are never sent unprotected.
         Upstream::Closed(reason) => {
             // A new service has no identities until its first proxy is ready. That is no fault of the callers' configuration.
             let members = backend.destination.members();
@@ -267,7 +267,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
         }
     };
     let mut cluster = Cluster {
-        // HTTP/2 between proxies whatever the application speaks; a TCP proxy takes no notice of it.
+        // Proxies speak HTTP/2 to each other, whatever the application speaks. A TCP proxy ignores this setting.
         http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
         tls,
         slow_start: service_labels::slow_start(backend.destination.service_labels()),

@@ -67,14 +67,14 @@ pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalSe
         server_tls: tls,
         ..Cluster::new(Members::Outside(servers), CONNECT_TIMEOUT)
     };
-    // Without this, Envoy would not notice that it is time for the next priority.
+    // Without this, Envoy would not notice when to fail over to the next priority.
     if service.spec.endpoints.len() > 1 {
         failover::limit(&mut cluster.breaker, false);
     }
     Ok(cluster)
 }
 
-/// An external service with one server.
+/// Builds an external service with a single server at this URL.
 fn at_url(url: &HttpsUrl, protocol: &str) -> MeshExternalService {
     MeshExternalService {
         matching: Match {
@@ -98,7 +98,7 @@ pub(super) struct TokenServer {
 }
 
 impl TokenServer {
-    /// Puts its cluster into the plan. `ca` is the PEM that verifies its certificate; the default is the CAs of the proxy's machine.
+    /// Adds the server's cluster to the plan. `ca` is the PEM that verifies its certificate; the default is the CAs of the proxy's machine.
     pub(super) fn connect(builder: &mut Builder<'_>, address: &str, ca: Option<&String>) -> Result<Self, String> {
         let url = HttpsUrl::parse(address).ok_or_else(|| format!("{address} is not an https:// URL"))?;
         let name = names::token_server(&url);
@@ -145,7 +145,7 @@ impl TokenServer {
     }
 }
 
-/// A DNS name without the dot that may stand at its end; `None` for an IP address.
+/// Returns a DNS name without its trailing dot, or `None` for an IP address.
 fn dns_name(address: &str) -> Option<&str> {
     address.parse::<IpAddr>().is_err().then(|| address.trim_end_matches('.'))
 }
@@ -192,7 +192,7 @@ fn server_tls(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, 
     let mut named = addresses.clone().filter_map(dns_name);
     let sni = verification.server_name.clone().or_else(|| named.next().map(str::to_owned));
     let authorities = match verification.mode {
-        // Envoy checks names only together with an authority.
+        // Envoy checks a certificate's names only if it also checks the CA.
         VerificationMode::SkipCA | VerificationMode::SkipAll => None,
         VerificationMode::Secured | VerificationMode::SkipSAN => Some(match material.authorities {
             Some(pem) => {

@@ -82,8 +82,8 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
     out
 }
 
-/// Backends as clusters, each once; weights are scaled down when their sum exceeds what Envoy counts with. `nowhere`: weight of the cluster that
-/// leads nowhere.
+/// Converts backends to clusters, each once. Weights are scaled down if their sum exceeds Envoy's limit. `nowhere` is the weight of the cluster
+/// without a destination.
 pub(super) fn targets(backends: &[RouteBackend], nowhere: u32, clusters: &BTreeMap<String, super::plan::Cluster>) -> Vec<Target> {
     let mut weights: Vec<(String, u64)> = Vec::new();
     if nowhere > 0 {
@@ -100,7 +100,7 @@ pub(super) fn targets(backends: &[RouteBackend], nowhere: u32, clusters: &BTreeM
         }
     }
     let sum: u64 = weights.iter().map(|(_, w)| w).sum();
-    // Twice what is needed, for the weights that are raised to 1.
+    // Scale twice as much as needed, to leave room for the weights that are raised to 1.
     let scale = if sum > u64::from(u32::MAX) {
         sum / u64::from(u32::MAX / 2) + 1
     } else {
@@ -125,7 +125,7 @@ fn failing_share(route: &PolicyRoute, nowhere: bool) -> Option<u32> {
     Some(u32::try_from(share).unwrap_or(WHOLE))
 }
 
-/// What the filters of a route do.
+/// The effects of a route's filters.
 #[derive(Clone, Debug, Default)]
 struct Edits<'a> {
     request: HeaderEdits,
@@ -205,7 +205,7 @@ fn replaced_prefix(rewrite: &ModelRewrite, matched: Matched) -> Option<String> {
     })
 }
 
-/// A path starts with a slash, also where a user left it out.
+/// Adds the leading slash to a path if the user left it out.
 fn rooted(path: &str) -> String {
     if path.starts_with('/') { path.into() } else { format!("/{path}") }
 }

@@ -35,7 +35,7 @@ const SPIRE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How a proxy is secured.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Security {
-    /// No identity: plain text, and everybody is let in, as Kuma does before there is an identity.
+    /// No identity: the proxy uses plaintext and accepts every caller, as in Kuma before there is an identity.
     None,
     /// Mutual TLS with this certificate.
     Mutual(MeshTls),
@@ -56,7 +56,7 @@ pub(super) struct MeshTls {
 }
 
 impl MeshTls {
-    /// The inbound side.
+    /// Returns the TLS settings for inbound connections.
     pub(super) fn downstream(&self) -> DownstreamTls {
         DownstreamTls {
             identity: self.identity.clone(),
@@ -66,7 +66,7 @@ impl MeshTls {
         }
     }
 
-    /// The calling side.
+    /// Returns the TLS settings for outbound connections.
     fn upstream(&self, sni: String, sans: Vec<String>) -> UpstreamTls {
         UpstreamTls {
             sni,
@@ -232,7 +232,7 @@ pub(super) fn upstream(security: &Security, mesh: &MeshWorld, to: &Backend<'_>) 
     mutual(own, sans, to)
 }
 
-/// The SPIFFE IDs that a proxy of this zone may show. Empty: it takes no TLS.
+/// Returns the SPIFFE IDs that a proxy of this zone may present. Empty if it accepts no TLS.
 pub(super) fn ids_of(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Vec<String> {
     let issuing = mesh
         .identities_of(dataplane)

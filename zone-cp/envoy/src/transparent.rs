@@ -67,7 +67,7 @@ impl Redirected {
         }
     }
 
-    /// The proxy's own address for calls to an application at `application`.
+    /// Returns the source address for the proxy's calls to an application at `application`.
     pub(super) fn to_application(self, application: IpAddr) -> Option<IpAddr> {
         let source = TO_APPLICATION.into_iter().find(|ip| ip.is_ipv4() == application.is_ipv4());
         source.filter(|_| self.inbound.is_some() && !application.is_loopback())
@@ -134,7 +134,7 @@ fn families(ipv6: bool) -> impl Iterator<Item = Family> {
     [Family::V4].into_iter().chain(ipv6.then_some(Family::V6))
 }
 
-/// What a listener does with connections that no other listener takes.
+/// The filter chains for connections that no other listener takes.
 struct Chains {
     chains: Vec<FilterChain>,
     first_bytes: Option<Ports>,
@@ -184,8 +184,8 @@ fn redirected(
     }
 }
 
-/// Ends connections that are made to the listener's own port instead of being redirected to it. Passed on to where they were meant to, they would
-/// come back to the same listener, again and again until Envoy has no connections left. `by_traffic`: the listener chooses by [`Traffic`].
+/// Builds a chain that closes connections which were made directly to the listener's own port. If they were forwarded to their original
+/// destination, they would loop until Envoy has no connections left. `by_traffic` says that the listener chooses chains by [`Traffic`].
 fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
     FilterChain {
         name: Some("own-port".into()),
@@ -200,7 +200,7 @@ fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
 
 /// Builds the chains for connections to addresses outside of the mesh.
 fn way_out(plan: &mut Plan, said: &Conf, family: Family, name: &str) -> Chains {
-    // A virtual IP without a listener, of a service that is new or gone, is closed at once. Passed on, it would hang.
+    // Close connections to a virtual IP without a listener at once: its service is new or gone. If they were forwarded, they would hang.
     let virtual_ips = VIRTUAL.map(|ip| Prefix {
         ip: ip.into(),
         bits: VIRTUAL_BITS,

@@ -383,7 +383,7 @@ mod tests {
         }
     }
 
-    /// It would give proxies no SPIFFE ID. One that was stored before can still get a label.
+    /// Such a template would give proxies no SPIFFE ID. An object that was stored earlier can still get a label.
     #[test]
     fn a_template_that_cannot_be_filled_in_is_refused_where_it_is_new() {
         let identity = |field: &str| {

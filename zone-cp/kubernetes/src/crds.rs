@@ -23,7 +23,7 @@ pub fn yaml() -> String {
         .collect()
 }
 
-/// In protobuf's JSON form a number may stand in quotes.
+/// Allows numbers as strings, as protobuf's JSON form does.
 fn allow_quotes(schema: &mut Value) {
     if schema["type"] == "integer" {
         *schema = json!({"x-kubernetes-int-or-string": true});
@@ -104,7 +104,7 @@ fn definition(kind: Kind) -> Value {
         properties["status"] = any.clone();
     }
     if can_be_owned(kind) {
-        // kstatus takes an object without a status for ready.
+        // kstatus treats an object without a status as ready.
         properties["status"]["default"] = json!({"observedGeneration": -1});
     }
     if has_mesh_field(kind) {

@@ -13,7 +13,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 
 pub(crate) use self::part::{List, Part};
 
-/// The API group of all its kinds.
+/// The API group of all kinds of the Gateway API.
 pub(crate) const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
 /// Reads the spec of an object. A spec that cannot be read counts as empty, so `T` must keep every field that needs a status in a [`Part`] or [`List`].

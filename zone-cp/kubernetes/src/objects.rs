@@ -438,7 +438,7 @@ mod tests {
         Resource::unstored(key, given, (kind.descriptor().canonical)(spec).unwrap())
     }
 
-    /// As the API server gives it back.
+    /// Returns the object as the API server would return it.
     fn given_back(mut object: DynamicObject) -> DynamicObject {
         object.metadata.resource_version = Some("7".into());
         serde_json::from_value(serde_json::to_value(object).unwrap()).unwrap()

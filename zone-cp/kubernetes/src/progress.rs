@@ -33,9 +33,9 @@ pub(super) enum Progress {
         /// The zones that are not known to have a global object. `None` for a zone's own object.
         missing_in: Option<Vec<String>>,
     },
-    /// It will become ready or stall without help.
+    /// The object will become ready, or stall, without help.
     Reconciling(&'static str, String),
-    /// It needs a person.
+    /// The object needs a person's action.
     Stalled(&'static str, String),
 }
 

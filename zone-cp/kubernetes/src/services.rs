@@ -370,7 +370,7 @@ mod tests {
             .iter()
             .map(|port| (&port["port"], &port["targetPort"]))
             .collect();
-        // Of the port that it lacks, the Pod has nothing; one belongs to a native sidecar.
+        // The Pod gets no entry for the port that it lacks. One port belongs to a native sidecar.
         let expected =
             [(80, 5432), (9000, 9000), (91, 9187), (5432, 5432), (9187, 9187)].map(|(port, target)| (json!(port), json!(target)));
         assert_eq!(ports, expected.iter().map(|(port, target)| (port, target)).collect::<Vec<_>>());

@@ -8,7 +8,7 @@ use ursa_pki::{server::host_names, trust::Fingerprint};
 use ursa_state::events::{Reason, Report, Subject};
 use ursa_zone_world::{authority::Authority, world::World};
 
-/// A renewal that works replaces a certificate of 90 days when 30 are left.
+/// How long before its expiry a gateway's certificate causes a warning. A working renewal replaces a 90-day certificate earlier, when 30 days are left.
 const WARN_BEFORE: Duration = Duration::days(14);
 
 /// The time of the last warning for each CA, and for each certificate of a gateway by its Secret and expiry.

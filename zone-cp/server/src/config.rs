@@ -26,7 +26,7 @@ pub struct Config {
     pub cluster: Option<Cluster>,
     pub global: Global,
     pub kubernetes: kubernetes::Config,
-    /// Default of the zone: 10,000 revisions, 7 days.
+    /// How much history is kept. A zone's default is 10,000 revisions and 7 days.
     pub history: History,
     pub events: Events,
     pub traffic: traffic::Settings,

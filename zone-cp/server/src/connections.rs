@@ -513,7 +513,7 @@ mod tests {
         assert!(alone.state.replaced.is_cancelled());
     }
 
-    /// Publishes a revision that concerns these.
+    /// Publishes a revision that affects these proxies.
     fn publish(connections: &Connections, revision: u64, concerned: &[&Registration]) {
         for registration in concerned {
             registration.state.concern(revision, Stale::All);

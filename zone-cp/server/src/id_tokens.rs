@@ -24,7 +24,7 @@ use ursa_zone_world::{
     world::{Credentials, ServiceAccount, World},
 };
 
-/// Google's ID tokens last an hour.
+/// Lifetime of Google's ID tokens: one hour.
 const LIFE: Duration = Duration::from_secs(3600);
 /// Renewal interval. Calls then work for at least 45 minutes without this control plane or Google.
 const RENEWAL: Duration = Duration::from_secs(15 * 60);
@@ -226,7 +226,7 @@ mod tests {
 
     const URL: &str = "https://oauth2.test/token";
 
-    /// Checks the assertion by the account's public key, and numbers its tokens.
+    /// A mock of Google that checks the assertion with the account's public key, and numbers its tokens.
     fn google(key: &SigningKey, is_away: Arc<AtomicBool>) -> Post {
         let (public, count) = (DecodingKey::from_rsa_pem(key.public_pem().as_bytes()).unwrap(), AtomicU32::new(0));
         Arc::new(move |_, form| {

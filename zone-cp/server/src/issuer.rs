@@ -26,7 +26,7 @@ use ursa_zone_world::{
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 /// Minimum certificate lifetime. With a shorter one, renewal would run without pause.
 const MIN_EXPIRY: Duration = Duration::from_secs(10);
-/// A renewal that fails is tried again after this.
+/// Delay before a failed renewal is retried.
 const RETRY: time::Duration = time::Duration::seconds(30);
 /// Delay before proxies switch to a new CA. Its MeshTrust reaches other proxies and zones a moment after this control plane, and until then they
 /// would reject its certificates.
@@ -34,7 +34,7 @@ const SPREAD: time::Duration = time::Duration::seconds(10);
 /// No certificate is renewed sooner than this after it was issued, however little of its CA's life is left.
 const MIN_RENEWAL: time::Duration = time::Duration::seconds(1);
 
-/// What a certificate was issued for: it is issued anew when any of this changes.
+/// The inputs of a certificate. It is reissued when any of them changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Basis {
     /// KRI of the MeshIdentity.

@@ -56,7 +56,7 @@ pub struct Fetcher {
     sets: Arc<KeySets>,
     /// The last error for each URL that cannot be fetched.
     failures: BTreeMap<String, Failure>,
-    /// What [`Fetcher::problems`] said after the last round.
+    /// The result of [`Fetcher::problems`] after the last round.
     told: Vec<String>,
     /// The URLs that were fetched at least once since they were added.
     tried: BTreeSet<String>,

@@ -50,7 +50,7 @@ struct Away {
     since: Instant,
     /// The process whose stream ended, if this control plane saw that.
     left: Option<ProxyProcess>,
-    /// It was the last proxy of its service, and said that it would stop.
+    /// Whether the proxy was the last one of its service, and announced its stop.
     has_announced_stop: bool,
 }
 

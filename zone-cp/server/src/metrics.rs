@@ -99,7 +99,7 @@ impl XdsMetrics {
 mod tests {
     use super::*;
 
-    /// What a zone control plane registers beside what every control plane does.
+    /// Checks the metrics that a zone control plane registers in addition to the common ones.
     #[test]
     fn scrapers_may_take_what_is_counted() {
         let registry = ursa_runtime::diagnostics::new_registry_of(Some("east"));

@@ -1,6 +1,6 @@
-//! Turns each revision of the zone's store into the [`World`] that proxies are configured from, and derives what follows from it.
-//! In: the store's views, who is connected, which zones answer, the renewal of certificates. Out: `watch<Arc<World>>`, and changesets of derived
-//! resources. Invariant: the world is published before anything is proposed, so a change is never held up by what follows from it.
+//! Turns each revision of the zone's store into the [`World`] from which proxies are configured, and stores the derived resources. Other inputs are
+//! the connected proxies, the reachable zones and certificate renewals. Invariant: the world is published before anything is proposed, so derived
+//! resources never delay a change.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 

@@ -203,7 +203,7 @@ mod tests {
 
     use super::*;
 
-    /// `good.test` moves at the second look; `gone.test` is there only at the first; `slow.test` never answers.
+    /// A fake resolver. `good.test` changes its address at the second lookup, `gone.test` resolves only at the first, and `slow.test` never answers.
     fn lookup(name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         static GOOD: AtomicU32 = AtomicU32::new(0);
         static GONE: AtomicU32 = AtomicU32::new(0);
@@ -223,7 +223,7 @@ mod tests {
     async fn names_follow_the_dns_and_outlive_its_faults() {
         let mut resolver = Resolver::new(lookup);
         resolver.wanted = ["good.test", "gone.test", "slow.test"].map(str::to_owned).into();
-        // Given up half-way and taken up again, as the reconciler does.
+        // Cancel the wait and start it again, as the reconciler does.
         assert!(within(Duration::from_secs(1), resolver.changed()).await.is_err());
         resolver.changed().await;
         let text = |r: &Resolver| -> Vec<String> {
@@ -235,14 +235,14 @@ mod tests {
         resolver.changed().await;
         assert_eq!(text(&resolver), ["gone.test=10.0.0.2", "good.test=10.0.0.11"]);
         assert_eq!(resolver.problems().count(), 2);
-        // Of servers outside only what is missing is kept: their addresses change all the time, and are nobody's business here.
+        // For external servers, only failed lookups are kept. Their addresses change often and are not needed here.
         resolver.outside = ["good.test", "gone.test"].map(str::to_owned).into();
         resolver.names = Arc::default();
         resolver.changed().await;
         assert_eq!(text(&resolver), Vec::<String>::new());
         assert!(resolver.names().is_missing("gone.test") && !resolver.names().is_missing("good.test"));
         resolver.outside.clear();
-        // What nobody wants is forgotten, and then nothing wakes anybody.
+        // Names that are no longer wanted are forgotten, and cause no wake-up.
         resolver.wanted.clear();
         resolver.changed().await;
         assert_eq!(*resolver.names(), Names::new());

@@ -23,7 +23,7 @@ use ursa_zone_xds::holds::{self, Answer, Hold, HoldService, LONGEST, Question};
 
 use crate::{connections::Connections, dp::ads::Registrar};
 
-/// Longest wait for proxies to take the new endpoint. One that is slower does not hold up the requests of the others.
+/// Maximum wait for proxies to accept the new endpoint, so that a slow proxy does not delay the requests of the others.
 const APPLIED: Duration = Duration::from_secs(2);
 /// After a failed start, requests are not held for this long: callers of a broken service get their error at once.
 const PAUSE: Duration = Duration::from_secs(30);

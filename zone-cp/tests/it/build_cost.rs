@@ -1,6 +1,6 @@
-//! What a change of one endpoint costs with 1,000 proxies: all of them built, as without notes of what was read, against those that
-//! read the endpoint. What the next world alone costs, as zones grow; and what one proxy costs that calls every service by name. Run with `--ignored --nocapture`; what is compared is measured
-//! in one run.
+//! Measures three costs. The first is a change of one endpoint with 1,000 proxies, when all are rebuilt and when only those that read it are. The
+//! second is the next world alone, as zones grow. The third is one proxy that calls every service by name. Run with `--ignored --nocapture`.
+//! Figures that are compared come from one run.
 
 #![allow(clippy::unwrap_used)]
 
@@ -144,7 +144,7 @@ fn the_next_world_of_a_larger_zone() {
     }
 }
 
-/// Who calls by name has a listener for every service, and is built again for each change of them.
+/// A proxy that calls by name has a listener for every service, and is rebuilt whenever one changes.
 #[test]
 #[ignore = "a measurement"]
 fn a_proxy_that_calls_every_service_by_name() {

@@ -1,4 +1,4 @@
-//! The demo's proxies: names, SNIs and priorities, their routes, and what changes with what.
+//! Tests the configuration of the demo's proxies: names, SNIs, priorities, routes, and which resources each change affects.
 
 #![allow(clippy::unwrap_used)]
 
@@ -160,7 +160,7 @@ fn an_application_listens_where_its_dataplane_says_and_by_default_beside_the_pro
         (json!({"servicePort": 18080, "address": "127.0.2.77"}), "127.0.2.77:18080"),
         (json!({"servicePort": 18080, "serviceAddress": "127.0.0.1"}), "127.0.0.1:18080"),
         (json!({"serviceAddress": "127.0.0.9"}), "127.0.0.9:8080"),
-        // Its own address would be the proxy itself.
+        // With its own address, the proxy would call itself.
         (json!({}), "127.0.0.1:8080"),
         (json!({"servicePort": 8080}), "127.0.0.1:8080"),
     ] {
@@ -401,7 +401,7 @@ fn what_is_not_there_is_answered_with_500() {
 #[test]
 fn huge_weights_are_scaled_to_what_envoy_counts_with() {
     let (mut east, _) = demo();
-    // No write lets this pass, a peer might send it all the same.
+    // Validation refuses this, but a peer might still send it.
     let backends = [backend("west", u32::MAX), backend("east", u32::MAX), backend("east", 1)];
     let rules = json!([{"matches": root(), "default": {"backendRefs": backends}}]);
     let target = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "west"}});

@@ -74,7 +74,7 @@ fn without_an_egress_calls_fail_and_the_reason_is_told() {
     let empty = |plan: &Plan| plan.clusters.contains_key(API) && plan.endpoints[API].is_empty();
     let plan = zone.plan("frontend-1");
     assert!(empty(&plan) && plan.warnings[0].contains("--egress-port"), "{:?}", plan.warnings);
-    // One that a proxy made of itself, without the token for it, is none.
+    // A proxy that declares itself an egress without the token for that does not count as one.
     let listener = json!([{"type": "ZoneEgress", "address": "127.0.1.20", "port": 10002}]);
     zone.put_dataplane("backend-1", "backend", json!({"address": "127.0.1.20", "listeners": listener}));
     assert!(empty(&zone.plan("frontend-1")));
@@ -318,7 +318,7 @@ fn a_proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_ot
     assert_eq!(next.socket.to_string(), "127.0.2.30:10002");
 }
 
-/// Nobody else has connections to the servers. How long a call may take is for the caller to say, whose own timeout the egress must not undercut.
+/// Only the egress has connections to the servers. The caller decides how long a call may take, so the egress must not use a shorter timeout.
 #[test]
 fn an_egress_limits_its_connections_and_leaves_calls_to_their_callers() {
     let mut zone = zone(true, api(json!({})));
@@ -349,7 +349,7 @@ fn an_egress_limits_its_connections_and_leaves_calls_to_their_callers() {
     let breaker = &cluster.breaker;
     assert_eq!(breaker.limits.max_connections, Some(7));
     assert_eq!(breaker.outliers.as_ref().and_then(|outliers| outliers.consecutive_5xx), Some(9));
-    // For the egress itself a policy can say it all the same.
+    // A policy for the egress itself can still set a timeout.
     let rules = json!({"rules": [{"default": {"http": {"requestTimeout": "9s"}}}]});
     zone.put_policy(Kind::MeshTimeout, "of-egress", rules);
     assert_eq!(requests(&zone.plan("zone-egress")), [Some(9)]);

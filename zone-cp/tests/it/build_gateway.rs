@@ -1,4 +1,4 @@
-//! What is built for a gateway, without Envoy: who gets its keys, and which route takes a request.
+//! Tests a gateway's configuration without Envoy: which proxies get its keys, and which route takes a request.
 
 use std::{path::Path, sync::Arc};
 

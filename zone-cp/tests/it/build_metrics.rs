@@ -1,4 +1,4 @@
-//! What a MeshMetric makes of a proxy's configuration, and what its program is told.
+//! Tests how a MeshMetric changes a proxy's configuration and the settings of its sidecar process.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, labels};
@@ -10,7 +10,7 @@ use ursa_zone_world::proxy::Files;
 
 use crate::support::{Addresses, Zone, east};
 
-/// A frontend whose program works in `/run/a`. `conf`: of the whole mesh.
+/// Builds a zone with a frontend whose work directory is `/run/a`. `conf` applies to the whole mesh.
 fn zone(conf: Value) -> Zone {
     let mut zone = east(&Addresses::default());
     zone.put_policy(Kind::MeshMetric, "all", json!({"default": conf}));
@@ -75,7 +75,7 @@ fn prometheus_asks_the_program_through_envoy() {
         "applications": [{"name": "web", "port": 8080, "address": "127.0.1.10", "path": "/metrics"}, {"port": 1, "address": "10.0.0.1", "path": "/m"}],
         "backends": [{"type": "Prometheus", "name": null}], "sidecar": sidecar, "extraLabels": labels});
     assert_eq!(told(&plan), want);
-    // Without a backend nothing is there.
+    // Without a backend, the policy adds nothing.
     zone.put_policy(Kind::MeshMetric, "all", json!({"default": {"backends": []}}));
     assert_eq!(zone.plan("frontend-1").metrics, None);
 }

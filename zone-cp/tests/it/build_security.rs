@@ -1,4 +1,4 @@
-//! Who a proxy speaks to and lets in: identities, certificates, endpoints, sockets; and that equal worlds give equal versions.
+//! Tests whom a proxy calls and accepts: identities, certificates, endpoints and sockets. Also tests that equal worlds give equal versions.
 
 #![allow(clippy::unwrap_used)]
 
@@ -51,7 +51,7 @@ fn a_remote_service_without_known_identities_is_not_spoken_to() {
         "a service without a proxy has no identity yet"
     );
 
-    // Nor any remote one by a proxy that has no identity itself.
+    // A proxy without an identity calls no service of another zone either.
     east.put_service("backend", "west", ports, &[spiffe_id("west", "backend")], true);
     east.svids = Default::default();
     east.delete(Kind::MeshIdentity, &hashed("default", "identity", &[]));
@@ -99,13 +99,13 @@ fn inbounds_are_plain_without_identity_and_closed_while_one_is_missing() {
     assert!(plan.routes[INBOUND].routes[0].permissions.is_none());
     assert_eq!(plan.warnings, Vec::<String>::new());
 
-    // The identity is new and cannot have issued yet, because its MeshTrust is yet to be made: still plain, as before it.
+    // The identity is new and has no MeshTrust yet, so it cannot have issued. The proxy still uses plaintext.
     let mut early = Zone::clone(&west);
     early.svids = Default::default();
     early.delete(Kind::MeshTrust, "trust-west");
     assert!(early.plan("backend-1").listeners[INBOUND].chains[0].tls.is_none());
 
-    // Once it was ready, nothing makes plain again what it secured.
+    // Once the identity was ready, its proxies never return to plaintext.
     let mut before = Zone::clone(&early);
     before.put_identity_with(
         bundled(json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}})),
@@ -113,19 +113,19 @@ fn inbounds_are_plain_without_identity_and_closed_while_one_is_missing() {
     );
     assert_eq!(names(&before.plan("backend-1").listeners), Vec::<&str>::new());
 
-    // Nor does one that only names identities, for a migration.
+    // An identity that only names SPIFFE IDs, for a migration, does not turn TLS on either.
     let naming = json!({"selector": {"dataplane": {"matchLabels": {}}}});
     early.put_trust("west");
     early.put(Kind::MeshIdentity, &hashed("default", "identity", &[]), label_map([]), naming);
     assert!(early.plan("backend-1").listeners[INBOUND].chains[0].tls.is_none());
 
-    // The authority is there and the certificate is not: nothing is let in.
+    // The CA exists but the certificate does not, so the proxy accepts no caller.
     west.svids = Default::default();
     let plan = west.plan("backend-1");
     assert_eq!(names(&plan.listeners), Vec::<&str>::new());
     assert!(plan.warnings[0].contains("its inbounds are closed"), "{:?}", plan.warnings);
 
-    // A certificate without anybody to trust is no use either.
+    // A certificate without a trust bundle is not usable either.
     west.issue("backend-1", "backend");
     for zone in ["east", "west"] {
         west.delete(Kind::MeshTrust, &format!("trust-{zone}"));
@@ -213,7 +213,7 @@ fn a_trust_without_a_root_is_reported() {
     );
 }
 
-/// What [`TrustedCa::is_root`] says of Envoy, in one.
+/// Shows with a real Envoy that it accepts a chain only if its root is in the bundle, as [`TrustedCa::is_root`] says.
 #[allow(clippy::disallowed_methods)] // a test's own application
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_real_envoy_believes_a_ca_below_others_by_their_root_alone() {

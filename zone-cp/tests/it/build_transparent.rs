@@ -130,7 +130,7 @@ fn a_proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
     assert!(!plan.listeners.contains_key(OUTBOUND));
 }
 
-/// What is worked out once for all proxies is what one would get that names every service.
+/// The shared outbounds equal those of a proxy that lists every service.
 #[test]
 fn all_services_are_the_same_as_each_of_them() {
     let every = json!({"reachableBackends": {"refs": [
@@ -175,7 +175,7 @@ fn a_passthrough_policy_decides_what_leaves_the_mesh() {
     assert_eq!(with(listed), (vec!["meshpassthrough_tcp_192.0.2.1_25".to_owned()], 3));
 }
 
-/// A job, or a consumer of a queue: it calls others and is called by nobody.
+/// A proxy without inbounds, such as a job or a queue consumer, only calls others.
 #[test]
 fn policies_hold_for_a_proxy_without_inbounds() {
     let mut zone = redirected(json!({}));
@@ -188,7 +188,7 @@ fn policies_hold_for_a_proxy_without_inbounds() {
     assert_eq!(ways_out(&zone.plan("job-1")), 0);
 }
 
-/// What a machine gets that redirects everything, on both families, where no inbound is: at port 22, say.
+/// Tests ports without an inbound, such as 22, on a machine that redirects everything in both IP families.
 #[test]
 fn other_ports_are_closed_only_where_inbounds_ask_for_tls() {
     let leads_to = |plan: &Plan| {
@@ -229,7 +229,7 @@ fn other_ports_are_closed_only_where_inbounds_ask_for_tls() {
     assert_eq!(leads_to(&without_identities.plan("web-1")), open);
 }
 
-/// A Dataplane that stands for a gateway of somebody else's, such as Kong or nginx.
+/// The Dataplane belongs to a third-party gateway, such as Kong or nginx.
 #[test]
 fn a_delegated_gateway_calls_services_and_takes_its_own_callers() {
     let mut zone = redirected(json!({}));

@@ -1,5 +1,4 @@
-//! Any world, however odd, builds: nothing panics, every plan is whole, everything encodes, and the result depends on nothing
-//! but the world.
+//! Tests that any world can be built: nothing panics, every plan is complete and can be encoded, and the result depends only on the world.
 
 #![allow(clippy::unwrap_used)]
 
@@ -59,7 +58,7 @@ fn all_snapshots(world: &World, encoder: &Encoder) -> BTreeMap<&'static str, Pro
         .collect()
 }
 
-/// Everything but the bytes and the revision, and the names that its application may call.
+/// Returns a snapshot's content without its bytes and revision, and the names that its application may call.
 fn content(all: &BTreeMap<&'static str, ProxySnapshot>) -> BTreeMap<(&'static str, XdsType, String), String> {
     let mut out = BTreeMap::new();
     for (proxy, snapshot) in all {
@@ -112,7 +111,7 @@ proptest! {
         }
     }
 
-    /// Therefore a change of it builds no proxy again. These zones have no service that scales from zero.
+    /// So a change of a service's state rebuilds no proxy. These zones have no service that scales from zero.
     #[test]
     fn no_configuration_depends_on_the_state_of_a_service(zone in any_zone()) {
         let mut zone = zone;
@@ -136,8 +135,8 @@ proptest! {
         prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &encoder)));
         prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &Encoder::default())));
 
-        // What nobody here depends on: a remote service that nobody names, a policy for others, a second mesh. Who calls all services by name
-        // depends on each.
+        // Add resources that no proxy here depends on: an unused remote service, a policy for other proxies, and a second mesh. Only a proxy that
+        // calls all services by name depends on every service.
         let named = |zone: &mut Zone, encoder: &Encoder| {
             let mut all = all_snapshots(&zone.world(), encoder);
             all.retain(|_, snapshot| snapshot.names.is_none());
@@ -159,7 +158,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
-    /// A full build is the judge of what may be left out.
+    /// A full build shows whether a change could safely be skipped.
     #[test]
     fn what_a_build_did_not_read_changes_nothing(
         zone in any_zone(),
@@ -178,7 +177,7 @@ proptest! {
         }
         zone.silent = silent.into_iter().map(|(ip, port)| socket(ip, port)).collect();
         let second = zone.next_world(&first);
-        // As the server's, it knows what the first world's proxies have in common.
+        // Like the server's encoder, this one has cached what the first world's proxies share.
         let encoder = Encoder::default();
         for name in PROXIES {
             let proxy = ProxyId::new(MESH, name);
@@ -194,14 +193,14 @@ proptest! {
                 prop_assert!(behind.map(Arc::as_ptr).eq(selected.map(Arc::as_ptr)), "the proxies of {}", name);
             }
         }
-        // What was taken over is what would be made anew.
+        // Reused parts equal those that a new build would make.
         let anew = zone.world();
         for name in PROXIES {
             let proxy = ProxyId::new(MESH, name);
             let followed = plan_tracked(&second, &proxy, &encoder).map(|(plan, _)| plan.whole());
             prop_assert_eq!(followed, plan(&anew, &proxy), "{} was followed wrongly", name);
         }
-        // The same for what a snapshot takes over from the one before.
+        // This also holds for the parts that a snapshot reuses from the previous one.
         let before = all_snapshots(&first, &encoder);
         let after = |name| Some((name, encoder.generate(&second, &ProxyId::new(MESH, name), None, before.get(name))?.0));
         let followed = PROXIES.into_iter().filter_map(after).collect();
@@ -303,7 +302,7 @@ fn a_change_concerns_those_that_read_it() {
         json!({"rules": [{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]}}]}),
     );
     assert_eq!(concerned(&three.next_world(&first)).len(), 4, "a policy for everybody");
-    // Its status counts proxies, which concerns nobody; its identities concern whoever calls it.
+    // The proxy count in the service's status affects no proxy. Its identities affect its callers.
     let mut four = zone.clone();
     let ports = json!([{"name": "http", "port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
     let backend = crate::support::spiffe_id("east", "backend");

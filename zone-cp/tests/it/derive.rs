@@ -1,5 +1,5 @@
-//! What a zone derives from its resources: services, certificate authorities, trust, addresses, certificates. Each scenario
-//! applies what is derived until nothing more follows, and checks that this comes to rest.
+//! Tests the resources that a zone derives: services, CAs, trust, addresses and certificates. Each scenario applies the derived changes until there
+//! are no more, and checks that this ends.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -175,13 +175,13 @@ fn instances_on_one_machine_need_a_port_each_and_are_found_by_name() {
     z.apply(vec![instance("backend-1", 8080, "http"), instance("backend-2", 8081, "http")]);
     z.settle(Timestamp(5));
     assert_eq!((target(&z), z.problems.len()), (json!("http"), 0), "{:?}", z.problems);
-    // One that is something else by name is told of, and takes nothing from the others.
+    // A proxy whose port has another name gets a warning, and does not affect the others.
     z.apply(vec![instance("backend-3", 8082, "web")]);
     z.settle(Timestamp(6));
     assert_eq!(target(&z), "http");
     let told = "backend-3: inbound web at port 8082 gets no calls";
     assert!(z.problems.iter().any(|problem| problem.contains(told)), "{:?}", z.problems);
-    // By name the first port's other owner would be lost.
+    // With the port's name as the target, the other proxy of the first port would be missed.
     z.apply(vec![instance("backend-4", 8080, "other")]);
     z.settle(Timestamp(7));
     assert_eq!(target(&z), 8080);
@@ -302,7 +302,7 @@ fn a_connected_ingress_publishes_its_address_and_a_hand_made_one_wins() {
         json!({"address": "203.0.113.7", "port": 443})
     );
     assert_eq!(z.get(Kind::MeshZoneAddress, "second").unwrap()["spec"]["address"], "10.9.9.9");
-    // The stream's end withdraws nothing; the end of the ingress' Dataplane does.
+    // The end of the stream withdraws nothing. Deleting the ingress' Dataplane does.
     drop(first);
     z.settle(Timestamp(7));
     assert!(z.get(Kind::MeshZoneAddress, "zone-ingress").is_some());
@@ -403,7 +403,7 @@ fn a_renewal_that_fails_is_postponed_and_a_step_back_of_the_clock_is_survived() 
     let t0 = OffsetDateTime::now_utc();
     issuer.update(&z.world, [&proxy].into_iter(), t0, &mut z.problems);
     let first = issuer.svids()[&proxy].clone();
-    // Without its workload label the proxy has no SPIFFE id: what it holds stays, and its renewal must not be due without end.
+    // Without its workload label the proxy has no SPIFFE ID. It keeps its certificate, and the renewal must not stay due for ever.
     let unlabelled = dataplane("backend-1", "", json!({"address": "127.0.2.10"}));
     z.apply(vec![unlabelled]);
     z.settle(Timestamp(6));
@@ -420,7 +420,7 @@ fn a_renewal_that_fails_is_postponed_and_a_step_back_of_the_clock_is_survived() 
     z.settle(Timestamp(7));
     let earlier = t0 - Duration::minutes(5);
     issuer.update(&z.world, [&proxy].into_iter(), earlier, &mut problems);
-    // The CA is not valid yet either: the certificate stays, and nothing spins.
+    // The CA is not valid yet either. The certificate stays, and the issuer does not busy-loop.
     assert!(issuer.next_renewal(earlier).unwrap() >= std::time::Duration::from_secs(1));
 }
 
@@ -478,17 +478,17 @@ fn a_trust_of_the_global_under_the_name_of_this_zone_s_is_left_alone_and_reporte
     assert_eq!((&created["status"], &is_ready["status"]), (&json!("False"), &json!("False")));
     assert!(created["message"].as_str().unwrap().contains("another name"), "{created}");
     assert!(z.problems.iter().any(|p| p.contains("another name")), "{:?}", z.problems);
-    // The CA exists, so that proxies are closed (certificates that nobody trusts) and not open (no identity).
+    // The CA exists, so proxies fail closed, with certificates that nobody trusts. Without an identity they would be open.
     let pem = ca(&z);
     assert_eq!(z.get(Kind::MeshService, "backend").unwrap()["status"]["tls"]["status"], "NotReady");
 
-    // With this zone's CA in it, it does what the zone's own would.
+    // If that MeshTrust contains this zone's CA, it works like the zone's own.
     z.apply(vec![with("default.west.mesh.local", &[&other.cert_pem, &pem])]);
     z.settle(Timestamp(6));
     assert_eq!(ready(&z).1["status"], "True");
     assert_eq!(z.problems, Vec::<String>::new());
 
-    // Once it is gone, the zone makes its own.
+    // Once that MeshTrust is deleted, the zone makes its own.
     z.apply(vec![Op::delete(key(Kind::MeshTrust, NAME))]);
     z.settle(Timestamp(7));
     let own = z.get(Kind::MeshTrust, NAME).unwrap();

@@ -1,5 +1,5 @@
-//! The store of a real zone control plane on its disk: the keys and tokens that it makes at its first start are readable nowhere, but for
-//! the administrator's token, which is for people.
+//! Searches the store of a real zone control plane on disk. The keys and tokens of its first start must not be readable, except for the
+//! administrator's token, which people need.
 
 use std::{
     process::{Child, Command, Stdio},
@@ -19,7 +19,7 @@ use ursa_test_kit::{network, patience, wait};
 
 use crate::scanner::Scanner;
 
-/// Ended with the test.
+/// A running program. Dropping it ends the process.
 struct Program(Child);
 
 impl Drop for Program {
@@ -89,7 +89,7 @@ async fn the_keys_of_a_zone_are_readable_nowhere_on_its_disk() {
         found.len() == 1 && found[0].starts_with("admin-user-token:0: key"),
         "the token for people alone: {found:?}"
     );
-    // The search itself.
+    // Test the search itself.
     std::fs::write(data.join("log/planted"), [b"..", &values[0][..]].concat()).unwrap();
     assert!(
         scanner

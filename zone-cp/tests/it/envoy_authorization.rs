@@ -19,7 +19,7 @@ use crate::{
     support::spiffe_id,
 };
 
-/// Allows `/mine` and names the caller, never answers for `/hang`, and denies the rest.
+/// An authorization service that allows `/mine` and names the caller, never answers for `/hang`, and denies the rest.
 struct Judge;
 
 #[tonic::async_trait]

@@ -1,4 +1,4 @@
-//! Whose calls are counted: those that the Envoy of a stock kuma-dp reports, and only those to services that a proxy was given. Needs Envoy.
+//! Tests which calls are counted: those that the Envoy of a stock kuma-dp reports, and only calls to services that the proxy was given. Needs Envoy.
 
 use std::net::SocketAddr;
 
@@ -32,7 +32,7 @@ async fn the_calls_of_a_stock_sidecar_are_counted() {
     let life = Life::start(envoy, "24h").await;
     let at = |host, port| SocketAddr::new(life.ip(host).parse().unwrap(), port);
     let _backend = life.workload("backend-1", "backend", 10, None).await;
-    // It has no application, so each call fails.
+    // This proxy has no application, so each call fails.
     let _broken = life.proxy("broken-1", "broken", 11, None).await;
     application("db", at(12, APPLICATION)).await;
     let inbound = json!({"port": INBOUND, "servicePort": APPLICATION, "serviceAddress": life.ip(12), "name": "tcp", "protocol": "tcp"});

@@ -1,5 +1,4 @@
-//! What clients of many sorts send, at real Envoys: old HTTP, WebSockets, offers that a server may leave, connections that were not redirected.
-//! Needs Envoy.
+//! Tests unusual clients with real Envoys: old HTTP versions, WebSockets, optional upgrades, and connections that were not redirected. Needs Envoy.
 
 use serde_json::json;
 use tokio::{
@@ -13,7 +12,7 @@ use crate::{
     envoy_config::{OneZone, say},
 };
 
-/// Sends a request as it stands here, and gives the first line of the answer with the connection.
+/// Sends a raw request. Returns the first line of the answer, and the connection.
 async fn first_line(address: &str, request: &str) -> (String, TcpStream) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.replace('\n', "\r\n").as_bytes()).await.unwrap();
@@ -62,7 +61,7 @@ async fn old_and_odd_clients_are_answered_and_websockets_pass() {
     }
 }
 
-/// A port scan, a health check or a program that means the port itself.
+/// Such a connection comes from a port scan, a health check, or a program that calls the port directly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_to_the_port_of_the_redirection_ends_there() {
     let Some(binary) = binary() else { return };

@@ -124,7 +124,7 @@ async fn traffic_between_zones_follows_the_policies() {
     let ingress = Envoy::start(&binary, "default.zone-ingress", demo.ads_west.address);
     let outbound = format!("{}:{}", a.frontend, a.frontend_outbound);
 
-    // Nobody is let in without a permission: the destination's Envoy says so, so the whole way works.
+    // Without a permission, the call is denied. The denial comes from the destination's Envoy, so the whole path works.
     let denied = wait_answer("denied by default", &outbound, "/", &[], |r| r.status == 403).await;
     assert_eq!(denied.body, "RBAC: access denied");
 
@@ -282,7 +282,7 @@ impl OneZone {
         out
     }
 
-    /// A second backend, which calls itself so.
+    /// Starts a second backend, which answers with its own name.
     pub(crate) async fn add_backend(&mut self, binary: &std::path::Path) -> Envoy {
         let (address, a) = (self.a.backend_west.clone(), &self.a);
         echo("second", format!("{address}:{}", a.app_port)).await;
@@ -326,13 +326,13 @@ impl OneZone {
         self.push().await;
     }
 
-    /// What a TCP connection to the second port answers; empty when it is closed.
+    /// Sends a text to the second port over TCP. Returns the answer, which is empty if the connection is closed.
     pub(crate) async fn say(&self, text: &str) -> String {
         say(&self.tcp, text).await
     }
 }
 
-/// What a new TCP connection answers; empty when it is closed.
+/// Sends a text over a new TCP connection. Returns the answer, which is empty if the connection is closed.
 pub(crate) async fn say(address: &str, text: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let _ = stream.write_all(text.as_bytes()).await;
@@ -444,7 +444,7 @@ async fn callers_are_told_apart_on_open_connections() {
             "matches": [{"spiffeID": {"type": "Exact", "value": caller}, "sni": {"type": "Exact", "value": "sni.msvc.default.east.backend.http"}}],
             "default": {"http": {"requestTimeout": "200ms"}}}]})
     };
-    // The first rule with an SNI has the listener read it: that is the one change that needs a new connection.
+    // The first rule with an SNI makes the listener inspect TLS. Only this change needs a new connection.
     it.zone
         .put_policy(Kind::MeshTimeout, "short", timeout_for(&spiffe_id("east", "somebody-else")));
     it.push().await;
@@ -455,7 +455,7 @@ async fn callers_are_told_apart_on_open_connections() {
     wait_answer("timed out", &it.http, "/slow", &[], |r| r.status == 504).await;
     it.zone.delete_policy(Kind::MeshTimeout, "short");
 
-    // A deny beats every allow; by prefix and at once.
+    // A denial overrides every permission, also by prefix, and applies at once.
     it.zone.put_policy(
         Kind::MeshTrafficPermission,
         "no-workloads",
@@ -562,7 +562,7 @@ async fn every_setting_is_accepted() {
             {"type": "RequestMirror", "requestMirror": {"percentage": "0.5", "backendRef": backend}}]}
     }]))
     .await;
-    // Protocols of an application beside HTTP/1.1, and an identity's certificate renewed under way.
+    // Test application protocols other than HTTP/1.1, and a certificate renewal under traffic.
     for protocol in ["http2", "grpc", "tcp"] {
         let address = it.a.backend_east.clone();
         let inbound = json!({"port": it.a.backend_inbound, "servicePort": it.a.app_port, "serviceAddress": address, "name": "http", "protocol": protocol});

@@ -138,7 +138,7 @@ impl Lab {
     }
 }
 
-/// What a TCP connection answers; empty when it is closed.
+/// Returns the answer on a new TCP connection, which is empty if the connection is closed.
 async fn say(address: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let _ = stream.write_all(b"hello").await;
@@ -233,7 +233,7 @@ async fn servers_outside_are_reached_through_the_egress_by_those_who_may() {
     }
 }
 
-/// From the sidecar in east through the ingress of west, which reads nothing, to the egress there, which asks who calls.
+/// The call goes from the sidecar in east through the ingress of west, which reads nothing, to the egress there, which checks the caller.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_pinned_to_another_zone_is_reached_through_the_egress_there() {
     let Some(binary) = binary() else { return };
@@ -277,7 +277,7 @@ async fn a_server_pinned_to_another_zone_is_reached_through_the_egress_there() {
     }
 }
 
-/// With the control plane's own servers: tokens, certificates and phases of proxies as they are.
+/// Uses the real control plane servers, with real tokens, certificates and proxy phases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_egress_that_stops_in_order_fails_no_call() {
     const EGRESS: &str = "kuma.io/listener-zoneegress";
@@ -296,7 +296,7 @@ async fn an_egress_that_stops_in_order_fails_no_call() {
         .run("frontend", json!({"address": life.ip(10), "outbound": outbound}), &[])
         .await;
     let (call, hosts) = (at(10, 20001), "cluster.*hello_80.membership_total");
-    // One whose token does not say that it is an egress gets nothing to read.
+    // A proxy whose token does not allow an egress gets no traffic.
     let _pretender = life.run("pretender", listener(30), &[]).await;
     let first = life.run("egress-1", listener(50), &[EGRESS]).await;
     until_answered_by(call, "outside").await;

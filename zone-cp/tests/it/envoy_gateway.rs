@@ -322,7 +322,7 @@ async fn another_zone_answers_when_the_local_service_is_lost() {
 
     let at = it.at(port);
     wait_answer("the own zone first", &at, "/", &[], |answer| answer.json()["instance"] == "east").await;
-    // No control plane says so: the gateway finds it out by itself.
+    // The gateway detects the failure itself, without a control plane.
     it.kill("backend-1");
     for _ in 0..50 {
         let answer = get(&at, "/", &[]).await.unwrap();

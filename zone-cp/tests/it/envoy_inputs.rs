@@ -1,5 +1,5 @@
-//! What a write accepts, a real Envoy accepts: policies of hostile values, each checked as the REST API checks them, and those that
-//! pass given to an Envoy. And the checker of regular expressions against the engine it stands for. Needs Envoy.
+//! Tests that a real Envoy accepts whatever validation accepts. Policies with hostile values are validated as in the REST API, and the valid ones
+//! are sent to an Envoy. Also compares the checker of regular expressions with Envoy's engine. Needs Envoy.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
@@ -28,7 +28,7 @@ use ursa_zone_world::proxy::{Files, ProxyId};
 
 const NODE: &str = "default.p0";
 
-/// One proxy with everything that a policy can be about: inbounds and outbounds of HTTP, gRPC and TCP, and what its machine redirects.
+/// A proxy with everything that a policy can apply to: inbounds and outbounds for HTTP, gRPC and TCP, and redirected traffic.
 struct Proxy {
     zone: Zone,
     networking: Value,
@@ -37,7 +37,7 @@ struct Proxy {
     ads: Ads,
     /// The kind of the last policy that Envoy was given.
     policy: Option<Kind>,
-    /// Runs as long as this lives.
+    /// The Envoy, which runs until this is dropped.
     _envoy: Envoy,
 }
 
@@ -94,7 +94,7 @@ impl Proxy {
         }
     }
 
-    /// Gives Envoy a policy, valid or not, in place of the one before; what it says to that.
+    /// Replaces the previous policy with this one, valid or not. Returns what Envoy rejects.
     async fn refusals(&mut self, kind: Kind, spec: Value) -> Vec<String> {
         if let Some(before) = self.policy.replace(kind) {
             self.zone.delete(before, "hostile");
@@ -183,7 +183,7 @@ async fn what_a_write_accepts_envoy_accepts() {
     assert_eq!(proxy.refusals(Kind::MeshHTTPRoute, json!({"to": [to]})).await, Vec::<String>::new());
 }
 
-/// What other kinds hold that reaches an Envoy: addresses, names of ports, identities, trust domains.
+/// Tests the values of other kinds that reach an Envoy: addresses, port names, identities and trust domains.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_other_resources_hold_envoy_accepts() {
     const TEXTS: [&str; 12] = ["", "a", "A b", "a/b", "a:b", "é", "\n", "\0", "%", "\"", "*", "a_b"];
@@ -310,7 +310,7 @@ async fn regular_expressions_are_told_apart_as_envoy_does() {
     );
 }
 
-/// Any world's configuration, as long as its addresses can be bound.
+/// Envoy accepts the configuration of any world, as long as its addresses can be bound.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn odd_worlds_are_accepted_too() {
     let Some(binary) = binary() else { return };
@@ -341,7 +341,7 @@ async fn odd_worlds_are_accepted_too() {
             continue;
         };
         listeners += snapshot.of(ursa_zone_envoy::snapshot::XdsType::Listener).len();
-        // With nothing in between, a listener could ask for the socket that another one is about to leave.
+        // Without a step in between, a listener could ask for a socket that another listener is about to free.
         for (step, snapshot) in [("it", snapshot), ("nothing", ProxySnapshot::default())] {
             ads.serve(node, snapshot);
             assert_eq!(ads.settled(node).await, Vec::<String>::new(), "round {round}, {step}: {zone:?}");

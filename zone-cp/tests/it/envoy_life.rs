@@ -1,5 +1,5 @@
-//! The life of proxies and of their control plane under traffic that must not notice: orderly stops, renewals, restarts. Real Envoys,
-//! real TLS, no retry anywhere. Needs Envoy.
+//! Tests that traffic is unaffected by graceful stops, certificate renewals, and restarts of proxies and their control plane. It uses real Envoys
+//! and real TLS, without retries. Needs Envoy.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::{
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use ursa_model::Kind;
 use ursa_test_kit::{patience, wait};
 
-/// Port of the frontend's way to the backend.
+/// Port of the frontend's outbound to the backend.
 const OUTBOUND: u16 = 20001;
 const RATE: u32 = 200;
 
@@ -69,7 +69,7 @@ async fn a_sidecar_that_is_told_to_stop_fails_no_call() {
     assert!(outcome.by.len() == 2 && outcome.right() > u64::from(RATE), "{:?}", outcome.by);
 }
 
-/// Handshakes are what renewals could break: connections between the proxies are closed all the time.
+/// A renewal could break handshakes, so the test keeps closing the connections between the proxies.
 async fn renewals(seconds: u64, expiry: &str, connections: &str) {
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, expiry).await;
@@ -115,7 +115,7 @@ async fn certificates_are_renewed_under_traffic() {
     renewals(22, "10s", "1s").await;
 }
 
-/// `make renewals`: the long form.
+/// The long version of the test, for `make renewals`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes five minutes"]
 async fn certificates_of_30_s_are_renewed_under_traffic_for_five_minutes() {
@@ -146,7 +146,7 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
     wait::until("the traffic goes on", async || traffic.so_far().right() > so_far + u64::from(RATE)).await;
     life.start_plane().await;
     wait::until("all streams are back", async || life.connections().now().size() == 3).await;
-    // What would be changed by then is changed.
+    // By then every pending change has been made.
     let revision = life
         .store
         .put(vec![put(
@@ -180,7 +180,7 @@ async fn a_proxy_finds_a_control_plane_that_is_called_localhost() {
     sidecar.stop().await;
 }
 
-/// The port of its inbound belongs to another process when it starts, which leaves it later. Nothing else changes.
+/// Another process holds the inbound's port when the proxy starts, and frees it later. Nothing else changes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_listener_whose_port_was_taken_listens_once_it_is_free() {
     let Some(binary) = binary() else { return };
@@ -188,7 +188,7 @@ async fn a_listener_whose_port_was_taken_listens_once_it_is_free() {
     let inbound: SocketAddr = (life.ip(20).parse::<std::net::IpAddr>().unwrap(), crate::life_support::INBOUND).into();
     let other = tokio::net::TcpListener::bind(inbound).await.unwrap();
     let sidecar = life.workload("backend-1", "backend", 20, None).await;
-    // Refused once, and once more when it was tried again.
+    // The listener is rejected once, and again at the retry.
     wait::until("its listener is refused", async || {
         sidecar.stat("listener_manager.lds.update_rejected").await >= 2
     })
@@ -205,7 +205,7 @@ async fn a_listener_whose_port_was_taken_listens_once_it_is_free() {
     );
 }
 
-/// What a stock kuma-dp does on SIGTERM: it makes its Envoy fail its health check, waits, and ends it.
+/// On SIGTERM, a stock kuma-dp makes its Envoy fail its health check, waits, and stops it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
     let Some(binary) = binary() else { return };
@@ -227,7 +227,7 @@ async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
     let revision = life.store.view().revision();
     let applied = life.connections().applied(revision, patience::deadline()).await;
     assert!(applied.behind.is_empty(), "{applied:?}");
-    // The threads of the caller's Envoy hear of it a moment after it has answered.
+    // The workers of the caller's Envoy get the change a moment after it has acknowledged it.
     let answers = |name: &str| traffic.so_far().by.get(name).copied().unwrap_or(0);
     let mut last = (answers("backend-1"), answers("backend-2"));
     wait::until("only the other one is called", async || {

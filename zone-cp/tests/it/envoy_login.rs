@@ -1,4 +1,4 @@
-//! A log-in by OpenID Connect at two replicas of a gateway, with real Envoys and a provider of the test's own. Needs `ENVOY_BIN`.
+//! Tests an OpenID Connect login at two replicas of a gateway, with real Envoys and a provider of the test's own. Needs `ENVOY_BIN`.
 
 use std::{
     collections::BTreeMap,
@@ -65,7 +65,7 @@ impl Browser {
         answer
     }
 
-    /// Begins at one replica, and comes back from the provider to the other. Returns where it is sent then.
+    /// Starts the login at one replica, and returns from the provider to the other. Returns the final redirect.
     async fn log_in(&mut self, it: &Edge, replicas: &[String; 2], user: &str) -> String {
         let away = self.get(it, &replicas[0], "shop.test", "/my?a=b").await;
         let (endpoint, query) = away.header("location").split_once('?').unwrap_or_else(|| panic!("{away:?}"));
@@ -122,7 +122,7 @@ async fn a_browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
     let policy = json!({"targetRef": proxies(), "rules": [{"default": {"providers": [people], "requirements": open}}]});
     it.zone.put_policy(Kind::MeshJWT, "people", policy);
 
-    // Without its secret the log-in lets nobody in.
+    // Without its secret, the login admits nobody.
     assert!(it.push().await[0].starts_with("nobody can log in at listener"));
     let mut browser = Browser([("basket".into(), "full".into())].into());
     assert_eq!(browser.get(&it, &replicas[0], "shop.test", "/my").await.status, 401);

@@ -33,14 +33,14 @@ use crate::{
     life_support::{Life, http, until_answered_by},
 };
 
-/// Where Prometheus asks.
+/// The port that Prometheus scrapes.
 const PORT: u16 = 5670;
-/// Where the applications tell their metrics.
+/// The port on which the applications serve their metrics.
 const GOOD: u16 = 19001;
 const GARBAGE: u16 = 19002;
 const ENDLESS: u16 = 19003;
 const SILENT: u16 = 19004;
-/// Port of the frontend's way to the backend.
+/// Port of the frontend's outbound to the backend.
 const OUTBOUND: u16 = 20001;
 
 async fn serve(at: SocketAddr, app: Router) {
@@ -78,7 +78,7 @@ async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
         async move { Body::from_stream(stream::iter((0..100).map(move |_| Ok::<_, std::io::Error>(mebibyte.clone())))) }
     };
     serve(address(&ip, ENDLESS), Router::new().fallback(endless)).await;
-    // Connections to it are taken by the system, and nobody reads them.
+    // The kernel accepts connections to this port, but nothing reads them.
     let _silent = TcpListener::bind(address(&ip, SILENT)).await.unwrap();
 
     let call = address(&life.ip(10), OUTBOUND);
@@ -98,7 +98,7 @@ async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
     let at = format!("{ip}:{PORT}");
     let mut text = String::new();
     wait::until("the shop's metrics", async || {
-        // The silent one takes most of this time.
+        // The application that does not respond takes most of this time.
         let answer = envoy::get(&at, "/all", &[("x-prometheus-scrape-timeout-seconds", "4")]).await;
         text = answer.map(|answer| answer.body).unwrap_or_default();
         text.contains("\norders_total{") && text.contains("\nenvoy_cluster_upstream_rq_total{")
@@ -119,17 +119,17 @@ async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
         up(source, value);
     }
     assert!(!text.contains("a_metric_of_nobody") && !text.contains("\"system_"), "{text}");
-    // What the patterns of the bootstrap make of Envoy's names.
+    // Check the labels that the bootstrap's patterns extract from Envoy's names.
     let has_label = |name: &str, label: &str| {
         let found = text.lines().any(|l| l.starts_with(&format!("{name}{{")) && l.contains(label));
         assert!(found, "{name} with {label} is not in: {text}");
     };
     has_label("envoy_rbac_allowed", "listener=\"http.self_inbound_dp_http\"");
     has_label("envoy_listener_downstream_cx_total", ",worker=\"0\"");
-    // Only this path, and nothing else of the proxy.
+    // The listener serves only this path.
     assert_eq!(envoy::get(&at, "/metrics", &[]).await.unwrap().status, 404);
 
-    // Another policy; no connection of the application takes notice of any.
+    // A change of the policy affects no connection of the application.
     let profiles = json!({"appendProfiles": [{"name": "None"}], "include": [{"type": "Exact", "match": "envoy_server_live"}]});
     all(
         &life,
@@ -175,7 +175,7 @@ async fn prometheus_asks_over_tls_where_the_policy_says_so() {
     })
     .await;
     assert!(envoy::get(&at.to_string(), "/metrics", &[]).await.is_err(), "not in plain text");
-    // With the certificates of the mesh, which this caller has none of.
+    // With the mesh's certificates, this caller is refused, because it has none.
     all(
         &life,
         json!({"backends": [{"type": "Prometheus", "prometheus": {"tls": {"mode": "ActiveMTLSBackend"}}}]}),
@@ -191,7 +191,7 @@ async fn prometheus_asks_over_tls_where_the_policy_says_so() {
     .await;
 }
 
-/// Passes on what it is sent.
+/// A collector that passes the reports to the test.
 struct Collector(mpsc::Sender<ExportMetricsServiceRequest>);
 
 #[tonic::async_trait]
@@ -202,7 +202,7 @@ impl MetricsService for Collector {
     }
 }
 
-/// Waits for the orders, and gives who told them.
+/// Waits for the metric of orders, and returns who reported it.
 async fn orders(reports: &mut mpsc::Receiver<ExportMetricsServiceRequest>) -> Vec<(String, String)> {
     let find = |metric: Metric| match metric.data {
         Some(metric::Data::Sum(sum)) if metric.name == "orders_total" => sum.data_points.into_iter().next(),

@@ -53,7 +53,7 @@ async fn requests_and_connections_are_written_with_their_fields() {
     assert_eq!(connection.get("/hello", &[]).await.unwrap().status, 200);
     assert_eq!(it.say("hello").await, "HELLO");
     drop(connection);
-    // An Envoy writes everything at its end at the latest.
+    // Envoy flushes its logs at the latest when it exits.
     for envoy in [it.frontend, it.backend] {
         assert_eq!(envoy.complaints().await, Vec::<String>::new());
     }
@@ -120,7 +120,7 @@ async fn connections_go_where_a_route_sends_them() {
     }
 }
 
-/// A collector: what it is sent.
+/// Starts a collector. Returns its address and a receiver of what it is sent.
 async fn collector() -> (SocketAddr, mpsc::Receiver<Value>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -150,7 +150,7 @@ async fn spans_arrive_with_their_tags() {
     it.zone.put_policy(Kind::MeshTrace, "all", json!({"default": conf}));
     it.push().await;
     let mut connection = Connection::new(TcpStream::connect(&it.http).await.unwrap());
-    // Envoy sends spans in fives.
+    // Envoy sends spans in batches of five.
     for _ in 0..10 {
         assert_eq!(connection.get("/", &[("x-client", "me")]).await.unwrap().status, 200);
     }
@@ -176,7 +176,7 @@ async fn spans_arrive_with_their_tags() {
     }
 }
 
-/// Port of the frontend's way to the backend.
+/// Port of the frontend's outbound to the backend.
 const OUTBOUND: u16 = 20001;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -203,7 +203,7 @@ async fn a_patch_that_envoy_refuses_harms_no_other_one() {
     };
     patch(json!([header("x-one")]));
     wait::until("the header is added", async || has("x-one").await).await;
-    // No limit of bytes, which Envoy asks for; and a virtual host without a domain.
+    // Two patches that Envoy rejects: a buffer without the required size limit, and a virtual host without a domain.
     let buffer = "name: b\ntypedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer}";
     let router = json!({"name": "envoy.filters.http.router"});
     patch(json!([
@@ -216,7 +216,7 @@ async fn a_patch_that_envoy_refuses_harms_no_other_one() {
     let revision = life.store.view().revision();
     let applied = life.connections().applied(revision, patience::deadline()).await;
     assert_eq!((applied.done, applied.refused.len()), (2, 0), "{applied:?}");
-    // A log that cannot be opened takes no listener away.
+    // A log file that cannot be opened does not remove the listener.
     let file = json!({"backends": [{"type": "File", "file": {"path": "/no/such/folder/log"}}]});
     let spec = json!({"rules": [{"default": file}]});
     life.store.put(vec![put(Kind::MeshAccessLog, MESH, "log", &[], spec)]);

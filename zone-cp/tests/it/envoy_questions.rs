@@ -1,4 +1,4 @@
-//! What a zone control plane can tell of a proxy with a real Envoy, whose admin interface only the program beside it reaches. Needs Envoy.
+//! Tests what a zone control plane reports about a proxy with a real Envoy. Only the sidecar process can reach Envoy's admin interface. Needs Envoy.
 
 use std::sync::Arc;
 
@@ -144,7 +144,7 @@ async fn the_envoy_of_a_stock_program_opens_a_door_for_the_control_plane_alone()
     .await;
     let dump = ask(&life, &proxy, Question::ConfigDump { include_endpoints: false }).await.unwrap();
     assert!(dump.contains("[redacted]") && !dump.contains("eyJhbGciOi") && !dump.contains("PRIVATE KEY"));
-    // Whoever else comes has a certificate of another authority, be it of the same name, or none.
+    // Any other client has no certificate, or one from another CA, possibly with the same name.
     let request = b"GET /stats HTTP/1.1\r\nhost: a\r\n\r\n";
     for certified in [true, false] {
         let stream = TcpStream::connect(&at).await.unwrap();
@@ -164,7 +164,7 @@ async fn is_answered(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), request
     String::from_utf8_lossy(&said).contains("HTTP")
 }
 
-/// A client that believes every server.
+/// Builds a TLS client that trusts every server.
 fn stranger(certified: bool) -> Arc<ClientConfig> {
     let now = OffsetDateTime::now_utc();
     let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));

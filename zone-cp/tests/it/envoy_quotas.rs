@@ -40,7 +40,7 @@ const OUTBOUND: u16 = 20001;
 struct Global {
     ledger: Arc<Mutex<Ledger>>,
     is_away: Arc<AtomicBool>,
-    /// The last question, and what this zone got in all.
+    /// The last request, and the total quota that this zone was granted.
     asked: Arc<Mutex<(Option<QuotaRequest>, usize)>>,
 }
 
@@ -92,7 +92,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     let Some(binary) = binary() else { return };
     let global = Global::default();
     let mut life = Life::start_with_quotas(binary, Arc::new(global.clone())).await;
-    // One as ours is run, and one as a stock kuma-dp.
+    // One proxy runs like Ursa's sidecar, and one like a stock kuma-dp.
     let _backend = life.workload("backend-1", "backend", 20, None).await;
     let _stock = life.stock("old-1", "old", 30).await;
     let _frontend = life.workload("frontend-1", "frontend", 10, Some((OUTBOUND, "backend"))).await;
@@ -102,7 +102,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     until_answered_by(call, "backend-1").await;
     until_answered_by(call_old, "old-1").await;
 
-    // What the routes say reaches Envoy a moment later: only then is anybody asked.
+    // The routes reach Envoy a moment later. Only then does it ask the control plane.
     limit(&life, "all", "backend", 10);
     wait::until("the limit holds", async || {
         statuses(call, 1).await;
@@ -116,7 +116,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     (of_east.asks[0].want, of_east.asks[0].window) = (4, 0);
     let taken = global.answer("east", of_east).unwrap();
     assert_eq!(taken.grants[0].granted, 4);
-    // For a second something is kept for it, which it does not take.
+    // For a second, the other zone has a reserve, which it does not use.
     let mut passed = before;
     wait::until("what is left has passed", async || {
         passed += statuses(call, 1).await.iter().filter(|status| **status == 200).count();
@@ -125,7 +125,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     .await;
     assert_eq!(statuses(call, 5).await, [429; 5], "ten in all zones");
 
-    // The global is away: who never asked for a quota has it for itself.
+    // The global is unreachable. A zone that never asked for a quota may use all of it.
     global.is_away.store(true, Ordering::Relaxed);
     limit(&life, "old", "old", 5);
     let mut answers = Vec::new();
@@ -137,12 +137,12 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     assert!(answers.iter().filter(|status| **status == 200).count() >= 5, "{answers:?}");
     assert_eq!(statuses(call, 1).await, [429], "what was used up stays so");
 
-    // Nobody counts: requests pass.
+    // Without the zone's control plane nothing is counted, and requests pass.
     life.stop_plane().await;
     assert_eq!(statuses(call, 3).await, [200; 3]);
     assert_eq!(statuses(call_old, 3).await, [200; 3]);
 
-    // A control plane that hangs takes connections and says nothing. The first requests find out, and the others do not wait.
+    // A hung control plane accepts connections and never responds. The first requests detect that, and the others do not wait.
     let _hangs = TcpListener::bind(life.address).await.unwrap();
     let is_slow = async || {
         let began = Instant::now();

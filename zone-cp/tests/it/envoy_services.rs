@@ -92,7 +92,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
         Envoy::start(&binary, "default.backend-1", ads_west.address),
         Envoy::start(&binary, "default.zone-ingress", ads_west.address),
     ];
-    // The caller comes last: a host that does not answer it at first is left out for ten seconds.
+    // Configure the caller last, because it would eject a host that does not answer at first for ten seconds.
     for (ads, proxy) in [(&ads_east, "backend-1"), (&ads_west, "backend-1"), (&ads_west, "zone-ingress")] {
         assert_eq!(ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
     }
@@ -117,7 +117,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
     }
 }
 
-/// Both endpoints of the own zone are dead, and the caller's Envoy does not know it yet: it is told of them anew each time.
+/// Both endpoints of the caller's zone are dead, and its Envoy does not know that yet, because it gets them anew each time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_connection_finds_the_other_zone_when_all_of_the_own_are_dead() {
     let Some(binary) = binary() else { return };

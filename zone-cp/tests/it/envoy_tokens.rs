@@ -15,7 +15,7 @@ use crate::{
 
 const ISSUER: &str = "https://login.example.com";
 
-/// Somebody who signs, and the set with their public key.
+/// A token issuer, with the key set that holds its public key.
 pub(crate) struct Issuer {
     key: EncodingKey,
     pub(crate) set: String,
@@ -33,7 +33,7 @@ impl Issuer {
         }
     }
 
-    /// What a request shows: a token for `audience`, valid until `ends` seconds from now.
+    /// Returns a token for `audience` that expires `ends` seconds from now.
     fn token(&self, audience: &str, ends: i64) -> String {
         let claims = json!({"iss": ISSUER, "aud": audience, "sub": "jane", "https://shop.example/plan": "gold"});
         format!("Bearer {}", self.sign(claims, ends))
@@ -69,7 +69,7 @@ async fn only_requests_with_a_valid_token_reach_the_application() {
     it.push().await;
 
     let http = it.http.clone();
-    // The status, and whom the application takes the caller for.
+    // Returns the status, and the caller's identity as the application sees it.
     let ask = async |path: &str, token: Option<String>| {
         let token = token.unwrap_or_default();
         let mut headers = vec![("x-user", "somebody else"), ("x_user", "somebody else")];
@@ -92,7 +92,7 @@ async fn only_requests_with_a_valid_token_reach_the_application() {
     }
     assert_eq!(ask("/public/a", None).await, (200, nobody.clone()));
     assert_eq!(ask("/publicity", None).await.0, 401);
-    // Ways out of /public that servers know.
+    // Paths that escape from /public on some servers.
     for (path, status) in [
         ("/public/../admin", 401),
         ("/public/%2e%2e/admin", 401),

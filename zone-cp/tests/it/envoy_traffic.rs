@@ -78,7 +78,7 @@ async fn a_host_that_answers_checks_badly_is_taken_out() {
     no_complaints([it.frontend, it.backend]).await;
 }
 
-/// Who answers a user, if it is always the same one. Envoy chooses by a new policy a moment after it has taken it.
+/// Returns the instance that answers a user, if it is always the same one. Envoy applies a new policy a moment after it has acknowledged it.
 async fn instance_for(address: &str, user: &str) -> String {
     for _ in 0..100 {
         let mut found = BTreeSet::new();
@@ -115,7 +115,7 @@ async fn a_hash_keeps_each_user_at_one_instance() {
     no_complaints([it.frontend, it.backend, second]).await;
 }
 
-/// Why a server and a caller that speaks TLS 1.2 alone, knows no CA and has no certificate do not come together.
+/// Returns the handshake error for a client that speaks only TLS 1.2, trusts no CA and has no certificate.
 async fn refusal_in_tls_1_2(address: &str) -> Error {
     let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&TLS12])
@@ -143,7 +143,7 @@ async fn tls_1_2_and_plain_calls_are_refused_until_a_policy_allows_them() {
     );
     assert!(get(&inbound, "/", &[]).await.is_err());
 
-    // Both ends change over, to the older version alone.
+    // Both ends switch to TLS 1.2 only.
     let version = json!({"rules": [{"default": {"tlsVersion": {"min": "TLS12", "max": "TLS12"}}}]});
     it.zone.put_policy(Kind::MeshTLS, "older", version);
     it.push().await;

@@ -1,5 +1,4 @@
-//! `GET /events` of a real zone control plane: a proxy that is refused is found with its reason, also after a restart, and who follows hears
-//! of a new one.
+//! Tests `GET /events` of a real zone control plane. A refused proxy appears with its reason, also after a restart, and a follower gets new events.
 
 use std::{
     net::IpAddr,
@@ -78,7 +77,7 @@ impl ZoneCp {
         stream
     }
 
-    /// A proxy with a token that is none asks for its bootstrap.
+    /// Requests a bootstrap with an invalid token.
     async fn refuse(&self, name: &str) {
         let request = json!({"mesh": "default", "name": name, "dataplaneToken": "no.token.this", "dataplaneResource": backend(name),
             "features": ["feature-tells-refusals"]});
@@ -147,7 +146,7 @@ async fn a_refused_proxy_is_found_with_its_reason_also_after_a_restart_and_follo
     zone.refuse("web-2").await;
     hear(&mut stream, &mut heard, "web-2").await;
     assert!(!String::from_utf8_lossy(&heard).contains("web-1"), "only what is new");
-    // It is told when the control plane stops.
+    // The follower is told when the control plane stops.
     let pid = zone.process.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     hear(

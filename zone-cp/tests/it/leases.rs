@@ -66,7 +66,7 @@ impl Plane {
         self.connect_as(name, None)
     }
 
-    /// As this run of our own program.
+    /// Connects a proxy as this run of Ursa's sidecar.
     fn connect_as(&self, name: &str, run: Option<&str>) -> Registration {
         let new = NewStream {
             warm: true,
@@ -167,7 +167,7 @@ async fn a_control_plane_that_starts_with_nobody_connected_keeps_every_endpoint(
     assert_eq!(names(&store), ["dp-1", "dp-2", "dp-3"], "who is cut off must not judge");
     let world = plane.worlds.borrow().clone();
     assert_eq!(world.mesh(MESH).unwrap().dataplanes.size(), 3);
-    // The first that comes back must find the others; they have a whole lease from now on.
+    // The first proxy that reconnects must still find the others. They get a full lease from now on.
     let _one = plane.connect("dp-1");
     pass(LEASE - STEP * 2).await;
     assert_eq!(names(&store), ["dp-1", "dp-2", "dp-3"]);
@@ -235,7 +235,7 @@ async fn after_a_start_one_that_drains_has_its_lease_too() {
     );
 }
 
-/// Whoever drained must be the one that left. Here it was the run before, late, while this one's stream was broken.
+/// Only the run that requested the drain has left in order. Here the previous run requested it late, while this run's stream was broken.
 #[tokio::test(start_paused = true)]
 async fn a_run_that_did_not_ask_to_drain_has_its_lease_and_serves_when_it_returns() {
     let store = store();
@@ -283,7 +283,7 @@ async fn a_run_that_asked_to_drain_drains_on_when_it_returns() {
     assert!(is_draining(&store, "dp-3"), "of a stock proxy its Envoy's health tells");
 }
 
-/// Both fields say what they say of one that drains.
+/// Both fields have the values of a draining proxy.
 #[tokio::test(start_paused = true)]
 async fn what_an_operator_calls_not_ready_is_no_drain() {
     let store = store();
@@ -311,7 +311,7 @@ async fn what_an_operator_calls_not_ready_is_no_drain() {
     assert!(!names(&store).contains(&"dp-2".to_owned()));
 }
 
-/// After a restart of the control plane most proxies are on their way back for longer than a lease: their handshakes wait for each other.
+/// After a restart of the control plane, most proxies need longer than a lease to reconnect, because their handshakes queue up.
 #[tokio::test(start_paused = true)]
 async fn while_many_are_away_nobody_is_removed() {
     let store = MemoryStore::new();
@@ -326,7 +326,7 @@ async fn while_many_are_away_nobody_is_removed() {
     assert_eq!(names(&store).len(), 50, "the last ones have a whole lease from now on");
     pass(STEP * 4).await;
     assert_eq!(names(&store).len(), 45);
-    // Machines that are gone for good take their endpoints with them in the end.
+    // The endpoints of machines that never return are removed in the end.
     held.truncate(5);
     pass(LEASE * 3).await;
     assert_eq!(names(&store).len(), 45);
@@ -334,7 +334,7 @@ async fn while_many_are_away_nobody_is_removed() {
     assert_eq!(names(&store).len(), 5);
 }
 
-/// Most that a changeset may be in the log.
+/// Maximum size of a changeset in the log.
 const ENTRY: usize = 3 << 20;
 
 /// A store that refuses what is too large, as the real one does.

@@ -1,7 +1,7 @@
-//! Tests of the zone control plane from outside of its library, in one program: linking is most of what each further one costs.
+//! Integration tests of the zone control plane. They are one program, because linking is most of the cost of each test program.
 //!
-//! `build_*`: what is built for a proxy, without Envoy. `envoy_*`: real Envoys. `ads_server`, `xds_machine`:
-//! the protocol. `derive`, `leases`: what a zone makes of its resources. The rest is what they share.
+//! `build_*` test a proxy's configuration without Envoy, and `envoy_*` with real Envoys. `ads_server` and `xds_machine` test the protocol. `derive`
+//! and `leases` test what a zone derives from its resources. The other modules are shared support code.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 #[path = "build_support/ads.rs"]

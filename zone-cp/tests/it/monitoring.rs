@@ -14,7 +14,7 @@ use ursa_zone_world::world::World;
 
 use crate::support::{Addresses, Zone, east};
 
-/// As Prometheus asks.
+/// Sends a request as Prometheus does.
 async fn ask(router: &Router, client: &str, version: &str, wait: &str) -> (u16, Value) {
     let body = json!({"version_info": version, "node": {"id": client}, "resource_names": [], "type_url": "t", "response_nonce": version});
     let request = Request::post(format!("/v3/discovery:monitoringassignments?fetch-timeout={wait}"))
@@ -27,7 +27,7 @@ async fn ask(router: &Router, client: &str, version: &str, wait: &str) -> (u16, 
     (status, serde_json::from_slice(&bytes).unwrap_or_default())
 }
 
-/// Where the answer says that targets are.
+/// Returns the target addresses in an answer.
 fn targets(answer: &Value) -> Vec<String> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let resources = answer["resources"].as_array().unwrap();
@@ -58,7 +58,7 @@ async fn prometheus_is_told_where_proxies_listen_for_it() {
     let version = nothing["version_info"].as_str().unwrap();
     assert_eq!(ask(&router, "any", version, "0s").await.0, 304);
     let all = |scheme: &str, rest: &str| ["127.0.1.20", "127.0.1.10"].map(|ip| format!("{scheme}://{ip}:{rest}")).to_vec();
-    // Who waits is told at once.
+    // A waiting client gets the change at once.
     let mine =
         json!({"type": "Prometheus", "prometheus": {"clientId": "mine", "port": 5671, "path": "/p", "tls": {"mode": "ProvidedTLS"}}});
     let (answer, ()) = tokio::join!(ask(&router, "any", version, "2m"), async {

@@ -119,7 +119,7 @@ struct Plane {
     asked: Arc<AtomicUsize>,
 }
 
-/// `answer` is that of the cluster.
+/// `answer` is the cluster's answer to each scale request.
 fn plane(answer: Result<bool, String>) -> Plane {
     let worlds = watch::Sender::new(Arc::new(zone_with_web("Unavailable", "web-v2").world()));
     let ((recorder, events), asked) = (Recorder::new(), Arc::new(AtomicUsize::new(0)));

@@ -1,4 +1,4 @@
-//! The ingress of another zone is a listener that the test closes and opens again: what a proxy that calls the services behind it is told.
+//! Tests the endpoints that a proxy gets while another zone's ingress is unreachable. The ingress is a listener that the test closes and opens again.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -36,7 +36,7 @@ fn other_zone(zone: &str, ingress: SocketAddr) -> [Op; 2] {
     ]
 }
 
-/// Takes whatever a proxy is sent.
+/// A fake proxy that acknowledges every response.
 struct Proxy {
     requests: mpsc::Sender<DeltaDiscoveryRequest>,
     responses: Streaming<DeltaDiscoveryResponse>,

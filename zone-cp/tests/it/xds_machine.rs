@@ -1,6 +1,6 @@
-//! The delta ADS machine against a model of Envoy: any script of snapshots, slow answers, refusals and reconnects ends with the
-//! client holding everything that it can accept, whatever bad came with it; nothing names what is not there; content that was
-//! refused alone is not sent again.
+//! Tests the delta ADS machine against a model of Envoy, with random scripts of snapshots, slow answers, rejections and reconnects. In the end the
+//! client must hold every resource that it can accept, even if it was sent together with a bad one. No resource may refer to a missing one, and
+//! content that was rejected alone is not sent again.
 
 #![allow(clippy::unwrap_used)]
 
@@ -21,9 +21,9 @@ enum Step {
     Envoy,
     Machine,
     Reconnect,
-    /// Somebody else takes the sockets of these listeners, and leaves all others.
+    /// Another process takes the sockets of these listeners, and frees all others.
     Busy(BTreeSet<String>),
-    /// The time for another try is over.
+    /// The retry timer fires.
     Retry,
 }
 
@@ -102,7 +102,7 @@ fn play(refusal: Refusal, script: Vec<Step>) -> Result<(), TestCaseError> {
         }
     }
     link.drain()?;
-    // Everybody leaves; one more try must do.
+    // All sockets become free, so one more retry must succeed.
     link.envoy.busy.clear();
     link.feed(Event::Retry)?;
     link.drain()?;
@@ -110,7 +110,7 @@ fn play(refusal: Refusal, script: Vec<Step>) -> Result<(), TestCaseError> {
     prop_assert_eq!(link.settled, Some(revision), "not settled");
     let want = snapshot(&newest, revision);
     let text = |kind: XdsType, name: &str| String::from_utf8(want.of(kind)[name].bytes.to_vec()).unwrap();
-    // What a refused listener or route names in its older form stays.
+    // Resources that the older version of a rejected listener or route refers to must stay.
     let older = [XdsType::Listener, XdsType::Route]
         .into_iter()
         .any(|kind| want.of(kind).keys().any(|name| is_bad(&text(kind, name))));
@@ -118,7 +118,7 @@ fn play(refusal: Refusal, script: Vec<Step>) -> Result<(), TestCaseError> {
         let held = link.envoy.held.get(&kind).cloned().unwrap_or_default();
         for name in want.of(kind).keys() {
             let version = text(kind, name);
-            // Asked for are the endpoints of clusters held, and the routes of listeners held.
+            // The client requests the endpoints of its clusters, and the routes of its listeners.
             let asked = kind.is_wildcard() || link.envoy.asked.get(&kind).is_some_and(|a| a.contains(&**name));
             prop_assert!(
                 held.get(&**name) == Some(&version) || is_bad(&version) || !asked,
@@ -191,13 +191,13 @@ fn a_bad_cluster_among_hundreds_is_found_in_a_few_steps() {
     machine.handle(Event::Snapshot(snapshot(&config, 1)));
     let first = machine.handle(Event::Request(Envoy::request(XdsType::Cluster)));
     let sent = dialogue(&mut machine, first, &["c123"]);
-    // Once as a whole, then two halves of what remains each time.
+    // The set is sent once as a whole, and then in two halves of what remains each time.
     assert!(sent.len() <= 1 + 2 * 9, "{} responses", sent.len());
     for name in config.clusters.keys().filter(|n| *n != "c123") {
         let (last, _) = sent.iter().enumerate().rfind(|(_, names)| names.contains(name)).unwrap();
         assert!(!sent[last].contains(&"c123".to_owned()), "{name} came only in refused company");
     }
-    // The same content again: silence. Another content of it: sent.
+    // Unchanged content is not sent again. Changed content is.
     assert!(
         machine
             .handle(Event::Snapshot(snapshot(&config, 2)))
@@ -396,7 +396,7 @@ fn a_listener_without_a_socket_is_tried_again_and_one_that_is_bad_is_not() {
         assert!(!machine.wants_retry() && !machine.refuses(), "it is under way");
         refuse(&mut machine, &actions, message);
         assert!(machine.wants_retry() && machine.refuses());
-        // Another listener goes: it may have been the one that had the socket.
+        // Another listener is removed. It may have been the one that had the socket.
         config.listeners.remove("l0");
         let actions = machine.handle(Event::Snapshot(snapshot(&config, 4)));
         let tried = sends(&actions).contains(&(XdsType::Listener, vec!["l1"]));

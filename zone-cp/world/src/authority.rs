@@ -37,12 +37,12 @@ use crate::{
 pub enum Authority {
     /// The identity needs no CA: it names workloads and issues nothing.
     Unwanted,
-    /// This zone is about to generate it, for that trust domain.
+    /// This zone is about to generate the CA, for this trust domain.
     Missing(TrustDomain),
-    /// It can issue as soon as this zone has stored the MeshTrust for it.
+    /// The CA can issue as soon as this zone has stored its MeshTrust.
     Untrusted(Arc<CertificateAuthority>),
     Ready(Arc<CertificateAuthority>),
-    /// The zone has none: each proxy asks the SPIRE agent of its machine.
+    /// The zone has no CA: each proxy asks the SPIRE agent of its machine.
     Spire,
     Failed(Failure),
 }
@@ -83,7 +83,7 @@ pub struct Failure {
 pub enum Step {
     /// There is a CA that can issue.
     Provider,
-    /// This zone can make the MeshTrust for it.
+    /// This zone can create the MeshTrust for the CA.
     MeshTrustCreated,
     /// The MeshTrust that the operator must create exists.
     DependenciesReady,

@@ -1,4 +1,4 @@
-//! What each workload of this zone has called, so that its new instances start with those services.
+//! Remembers the services that each workload of this zone has called, so that its new instances start with those services.
 //!
 //! The zone's store has one Config for each workload. That kind stays in its zone, and older nodes can read it.
 

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 pub enum Topic {
     /// What all proxies of the mesh depend on: identities, trust, addresses of ingresses, policies for everybody.
     Everything,
-    /// Policies that are about the proxies of one workload.
+    /// Policies that apply to the proxies of one workload.
     Policies(Arc<str>),
     /// The Dataplane of this name.
     Dataplane(Arc<str>),

@@ -1,8 +1,8 @@
-//! Chooses the services of a sidecar that gets them on demand: those that it has asked for, that its workload has called, and whose permissions
-//! name it.
+//! Chooses the services of a sidecar that gets them on demand: the services that it has requested, that its workload has called, or whose
+//! permissions name it.
 //!
-//! Invariant: a running Envoy loses no service that exists. It asks only once for an address, so its next call would wait in vain.
-//! Source: Envoy, `addSubscription` in `source/common/upstream/od_cds_api_impl.cc`.
+//! Invariant: a running Envoy loses no service that exists. It asks only once for an address, so its next call would wait in vain. Source: Envoy,
+//! `addSubscription` in `source/common/upstream/od_cds_api_impl.cc`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,9 +28,9 @@ pub struct Demand {
     pub released: BTreeSet<Ipv4Addr>,
     /// The services that Envoy has, by their KRIs without a section.
     pub kept: BTreeSet<Kri>,
-    /// It has asked for too many addresses without a service. Only connections to the exact addresses of services wait from now on.
+    /// Whether the Envoy has requested too many addresses without a service. From then on, only connections to the exact addresses of services wait.
     pub scans: bool,
-    /// It has once got all that it may call, and so it keeps that.
+    /// Whether the Envoy once got all services that it may call. It then keeps them all.
     pub has_all: bool,
 }
 
@@ -49,7 +49,7 @@ pub struct Chosen {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChosenService {
     pub cause: Cause,
-    /// The names under which Envoy counts calls to it. Routes may lead them to the clusters of other services.
+    /// The names under which Envoy counts calls to the service. Routes may send those calls to the clusters of other services.
     pub counted_as: Vec<String>,
 }
 

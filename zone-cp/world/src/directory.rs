@@ -48,7 +48,7 @@ pub const VIRTUAL: [Ipv4Addr; 3] = [
 ];
 /// Length of the prefixes in [`VIRTUAL`].
 pub const VIRTUAL_BITS: u32 = 8;
-/// The first and the last addresses of a range are never given: programs that probe whether they are redirected connect to one of them.
+/// Number of addresses at each end of a range that are never assigned. Programs connect to one of them to test whether they are redirected.
 const MARGIN: u32 = 256;
 const USABLE: u32 = (1 << 24) - 2 * MARGIN;
 /// The end of the default hostnames. A sidecar asks the zone for such a name, and never a nameserver.
@@ -87,7 +87,7 @@ struct Claim {
     created: Timestamp,
     name: Arc<str>,
     kind: Kind,
-    /// Follows from the name.
+    /// The destination's display name. It follows from its name.
     display_name: Arc<str>,
     kri: Arc<Kri>,
 }
@@ -215,7 +215,7 @@ impl Directory {
         let address = places
             .map(|place| Ipv4Addr::from(range + MARGIN + place))
             .find(|address| !self.taken.contains_key(address));
-        // A full range has 16 million services in it, more than a zone stores.
+        // Only a full range has no free address. That takes 16 million services, more than a zone can store.
         if let Some(address) = address {
             self.addresses.insert_mut(kri.clone(), address);
             self.taken.insert_mut(address, kri);
@@ -267,7 +267,7 @@ impl Directory {
         names.map(|(place, name)| (name, claim(place))).collect()
     }
 
-    /// What each generator that selects a destination makes of it.
+    /// Returns the result of each generator that selects the destination.
     fn rendered<'a>(&'a self, resource: &'a Resource) -> impl Iterator<Item = (usize, Result<String, hostname_generator::Error>)> + 'a {
         let selecting = self.generators.iter().enumerate().filter(|(_, g)| g.spec.selects(resource));
         selecting.map(|(place, generator)| (place, generator.spec.hostname(resource, &self.zone)))

@@ -77,7 +77,7 @@ pub fn was_ready(identity: &Resource) -> bool {
         .is_ok_and(|status| status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True"))
 }
 
-/// Whether its status is from a release that had only the provider `Bundled`, and says so.
+/// Whether the identity's status shows that it was written by a release that had only the provider `Bundled`.
 pub fn lacked_provider(identity: &Resource) -> bool {
     let status: MeshIdentityStatus = identity.status().unwrap_or_default();
     let mut messages = status.conditions.iter().map(|condition| &condition.message);

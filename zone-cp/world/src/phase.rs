@@ -82,7 +82,7 @@ impl Phase {
         canonical(out)
     }
 
-    /// The label's value; `run`: the one that asked to drain.
+    /// Returns the label's value. `run` is the run that requested the drain.
     fn value(self, run: Option<&str>) -> Option<String> {
         match (self, run) {
             (Self::Starting, _) => Some(STARTING.to_owned()),
@@ -92,7 +92,7 @@ impl Phase {
         }
     }
 
-    /// Labels of a Dataplane in this phase; `run`: the one that asked to drain.
+    /// Returns the labels of a Dataplane in this phase. `run` is the run that requested the drain.
     pub fn label(self, mut labels: Labels, run: Option<&str>) -> Labels {
         match self.value(run) {
             Some(value) => labels.insert(LABEL.to_owned(), value),
@@ -102,7 +102,7 @@ impl Phase {
     }
 }
 
-/// The spec of a Dataplane made by hand as it was before it drained.
+/// Restores the spec that a manually created Dataplane had before it drained.
 pub fn reset(stored: &Value) -> Value {
     let mut out = stored.clone();
     for inbound in entries(&mut out, "inbound") {
@@ -179,12 +179,12 @@ fn entries<'a>(spec: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut 
     list.into_iter().flatten().filter_map(Value::as_object_mut)
 }
 
-/// As the store would write it: equal content must be equal text.
+/// Normalizes a spec as the store does, so that equal content gives equal text.
 fn canonical(spec: Value) -> Value {
     (Kind::Dataplane.descriptor().canonical)(spec.clone()).unwrap_or(spec)
 }
 
-/// A run's id as part of a label's value, whatever the proxy calls it.
+/// Converts a run's id into a valid part of a label value.
 fn short(run: &str) -> String {
     let hash = Sha256::digest(run.as_bytes());
     hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect()

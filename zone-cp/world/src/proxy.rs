@@ -107,7 +107,7 @@ pub struct Files {
     pub metrics_certificate: Option<(String, String)>,
 }
 
-/// What is known of a stream when it begins.
+/// The properties of a stream that are known when it begins.
 #[derive(Clone, Debug, Default)]
 pub struct NewStream {
     pub peer: ProxyProcess,
@@ -117,22 +117,22 @@ pub struct NewStream {
     pub workload: Option<Arc<str>>,
     /// Envoy already has a configuration from an earlier stream.
     pub warm: bool,
-    /// The spec of its Dataplane as the proxy brought it; `None` when it exists without its proxy.
+    /// The spec of the Dataplane as the proxy sent it. `None` if the Dataplane was created separately.
     pub given: Option<GivenSpec>,
     /// Path of the system CA bundle on the proxy's machine.
     pub system_ca: Option<Arc<str>>,
     /// The socket of the SPIRE agent, if the proxy names one.
     pub spire_socket: Option<Arc<str>>,
     pub files: Option<Arc<Files>>,
-    /// Its Envoy listens at the virtual IPs of services.
+    /// Whether the proxy's Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
-    /// Its listeners get socket options. Envoy refuses to change those of a running listener, so this is decided when Envoy starts.
+    /// Whether the proxy's listeners get socket options. Envoy refuses to change those of a running listener, so this is decided when Envoy starts.
     pub has_socket_options: bool,
-    /// Its sidecar reads the counters of outcomes, and this zone counts calls. Other proxies keep their listeners as they are.
+    /// Whether the sidecar reads the counters of outcomes, and this zone counts calls. Other proxies keep their listeners as they are.
     pub counts_outcomes: bool,
-    /// Its Envoy can choose the cluster of a TCP connection after the TLS handshake.
+    /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     pub delays_tcp_routes: bool,
-    /// Its machine has IPv6, and its Envoy may use it.
+    /// Whether the proxy's machine has IPv6, and its Envoy may use it.
     pub has_ipv6: bool,
 }
 
@@ -147,7 +147,7 @@ pub struct Stream {
 /// The streams of all connected proxies. A copy is cheap.
 pub type Streams = Arc<RedBlackTreeMapSync<ProxyId, Stream>>;
 
-/// The spec of a Dataplane as its proxy brought it. It is kept as text, which takes a tenth of the memory, and is read once or twice in a proxy's life.
+/// The spec of a Dataplane as its proxy sent it. It is kept as text, which takes a tenth of the memory, and is read once or twice in a proxy's life.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenSpec(Arc<str>);
 

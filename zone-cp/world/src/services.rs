@@ -19,7 +19,7 @@ pub fn scaled_deployment(service: &Resource) -> Option<&str> {
     service.label(SCALE_FROM_ZERO).filter(|name| !name.is_empty() && is_of_cluster())
 }
 
-/// Whether requests to it are held while it has no ready Pod. Nothing else of a proxy's configuration depends on the `state` of a service.
+/// Whether requests to a destination are held while it has no ready Pod. Nothing else of a proxy's configuration depends on the `state` of a service.
 pub fn scales_from_zero(destination: &Destination) -> bool {
     let mut members = destination.members().iter();
     members.any(|service| scaled_deployment(&service.resource).is_some())
@@ -30,7 +30,7 @@ pub fn is_local(resource: &Resource) -> bool {
     !matches!(resource.origin(), Some(ursa_model::Origin::Global))
 }
 
-/// Whether a service selects a proxy. One that names nothing selects nothing.
+/// Whether a service selects a proxy. A service with an empty selector selects none.
 pub fn selects(service: &MeshService, dataplane: &Parsed<Dataplane>) -> bool {
     if let Some(named) = &service.selector.dataplane_ref {
         return !named.name.is_empty() && (named.name == dataplane.resource.name() || named.name == dataplane.resource.display_name());

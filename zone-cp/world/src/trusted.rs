@@ -6,8 +6,8 @@ use ursa_model::kind::mesh_trust::MeshTrust;
 use ursa_pki::{Bundle, trust};
 use ursa_policy::Parsed;
 
-/// The certificate authorities of a mesh. A text that is no certificate is left out here, once and for all proxies: Envoy
-/// refuses a bundle as a whole for one bad entry.
+/// The certificate authorities of a mesh. Invalid certificates are left out here, once for all proxies, because Envoy rejects a whole bundle for
+/// one bad entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trusted {
     /// PEM by trust domain, never empty.

@@ -49,10 +49,10 @@ pub use stamps::{Stamp, Stamps};
 /// The inputs of a world other than the store.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
-    /// Streams that certificates were issued for, where an identity selects their proxy. A stream that is not among them yet must
-    /// not be configured from this world: without its certificate the proxy would be told to close its inbounds.
+    /// The streams whose certificates have been issued, if an identity selects their proxy. A stream that is missing here must not be configured
+    /// from this world: without its certificate, the proxy would be told to close its inbounds.
     pub seen: Streams,
-    /// IP addresses of the names that proxies and ingresses have for addresses.
+    /// The resolved IP addresses of the DNS names that proxies and ingresses use as addresses.
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<Silent>,
@@ -105,8 +105,8 @@ impl World {
         }
     }
 
-    /// The world at `view`, which is a later one of the same store, reusing everything of `self` that did not change. A resource that cannot be
-    /// parsed is left out and reported: one bad resource must not take the others away.
+    /// Builds the world at `view`, a later view of the same store, and reuses everything that did not change. A resource that cannot be parsed is
+    /// left out and reported, so that it does not affect the others.
     pub fn next(&self, view: &View, inputs: Inputs, svids: Arc<Svids>, problems: &mut Vec<String>) -> Self {
         let touched = self.touched(view);
         let (mut meshes, mut changes) = (BTreeMap::new(), BTreeMap::new());

@@ -32,7 +32,7 @@ impl Refusals {
             if !first.as_ref().is_some_and(is_refused) {
                 continue;
             }
-            // If all were refused, the client keeps what it has.
+            // If all fallbacks were rejected, the client keeps its current version.
             let other = others.iter().find(|other| !is_refused(other));
             replaced.entry(*kind).or_default().extend(other.map(|other| (name, other)));
         }

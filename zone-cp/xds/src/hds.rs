@@ -36,7 +36,7 @@ const TIMEOUT_S: i64 = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub node_id: String,
-    /// Where its admin interface is.
+    /// Path of Envoy's admin socket.
     pub admin_socket: String,
 }
 

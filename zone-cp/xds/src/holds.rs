@@ -18,7 +18,7 @@ pub const LONGEST: Duration = Duration::from_secs(60);
 const MESH: &str = "mesh";
 const SERVICES: &str = "services";
 
-/// What the requests of a route wait for.
+/// The services that a route's held requests wait for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Hold {
     pub mesh: String,

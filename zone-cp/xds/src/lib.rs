@@ -1,5 +1,5 @@
-//! How a configuration reaches an Envoy: delta ADS as a pure [`machine`], its messages on the wire, and the messages of Envoy's other services.
-//! In: a [`snapshot::ProxySnapshot`], made by a [`Generator`]. Not here: what is in a configuration (`zone-cp/envoy`).
+//! Delivers configurations to Envoy: delta ADS as a pure [`machine`], its wire messages, and the messages of Envoy's other services. A
+//! [`Generator`] makes each [`snapshot::ProxySnapshot`]. `zone-cp/envoy` decides its content.
 
 mod fallbacks;
 mod generator;

@@ -14,11 +14,11 @@ pub use envoy_types::pb::envoy::service::load_stats::v3::{
 pub struct Load<'a> {
     pub zone: &'a str,
     pub begun: u64,
-    /// Answered with a status below 500.
+    /// Requests that got a status below 500.
     pub succeeded: u64,
-    /// Answered with another one, or not at all.
+    /// Requests that got another status, or no response.
     pub failed: u64,
-    /// Under way now.
+    /// Requests that are in progress.
     pub active: u64,
 }
 

@@ -90,7 +90,7 @@ pub struct Machine {
     refusals: Refusals,
     nonce: u64,
     settled: Option<(u64, Option<GlobalRevision>)>,
-    /// `None` while something is to be sent or unanswered.
+    /// Whether the client accepted the snapshot. `None` while a response is unsent or unanswered.
     standing: Option<Standing>,
 }
 
@@ -310,14 +310,14 @@ impl Machine {
             && endpoints.untold(snapshot.of(XdsType::Endpoint)).all(refused)
     }
 
-    /// Listeners and routes of the snapshot are in place, so that nothing names a cluster that it lacks. On a new stream of a
-    /// running Envoy this needs its subscriptions first: what it holds from an older stream is not known before.
+    /// Whether the snapshot's listeners and routes are in place, so that none refers to a removed cluster. On a new stream of a running Envoy, this
+    /// is known only after its subscriptions have arrived.
     fn nothing_names_old_clusters(&self, snapshot: &ProxySnapshot) -> bool {
         let (listeners, routes) = (&self.types[&XdsType::Listener], &self.types[&XdsType::Route]);
         listeners.subscribed
             && self.is_settled(XdsType::Listener, snapshot)
             && self.is_settled(XdsType::Route, snapshot)
-            // What was refused keeps running in its older form, which names older clusters.
+            // A rejected resource keeps running in its older version, which refers to older clusters.
             && !self.refuses_any(XdsType::Listener, snapshot)
             && !self.refuses_any(XdsType::Route, snapshot)
             && routes.untold(snapshot.of(XdsType::Route)).next().is_none()
@@ -387,8 +387,8 @@ impl Machine {
         self.send(kind, snapshot, Sent { batch, others: sent }, unchanged, actions);
     }
 
-    /// Clusters (and listeners, which nothing names) that the snapshot no longer has. Clusters wait until listeners and routes
-    /// of the snapshot are in place, listeners for those that come with the same snapshot.
+    /// Sends the removals of clusters and listeners that the snapshot no longer has. Clusters wait until the snapshot's listeners and routes are in
+    /// place. Listeners wait for the new listeners of the same snapshot.
     fn send_cluster_removals(&mut self, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<Action>) {
         for kind in [XdsType::Listener, XdsType::Cluster] {
             let state = &self.types[&kind];
@@ -405,7 +405,7 @@ impl Machine {
             let Some(state) = self.types.get_mut(&kind) else { continue };
             state.has_all = false;
             for name in &gone {
-                // What was refused stays refused, should the same content come back.
+                // A rejection still counts if the same content comes back.
                 state.known.remove(name);
             }
             let sent = Sent {

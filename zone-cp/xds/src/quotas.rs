@@ -36,7 +36,7 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// The text for a route. A percent sign could begin a command in it, if Envoy is set so.
+    /// Formats the terms for a route. The text has no percent sign, which Envoy could read as a format command.
     pub fn text(&self) -> String {
         serde_json::to_string(self).unwrap_or_default().replace('%', "\\u0025")
     }

@@ -14,7 +14,7 @@ pub(super) trait Meaning: Clone + PartialEq {
     fn changed(changes: &Changes) -> impl Iterator<Item = &Name>;
 }
 
-/// The client asked for it.
+/// As a value, `()` means that the client subscribed to the resource.
 impl Meaning for () {
     fn of(_: &XdsResource) -> Self {}
 
@@ -23,7 +23,7 @@ impl Meaning for () {
     }
 }
 
-/// The client was told this version of it.
+/// As a value, the version means that the client was sent this version of the resource.
 impl Meaning for Option<Arc<str>> {
     fn of(resource: &XdsResource) -> Self {
         Some(resource.version.clone())
@@ -181,7 +181,7 @@ mod tests {
                 for name in (0..8u8).map(|name| name.to_string()) {
                     prop_assert_eq!(relative.get(&name), map.get(&name).cloned());
                     prop_assert_eq!(relative.contains(&name), map.contains_key(&name));
-                    // What is not named as differing is as it is in common.
+                    // A name that is not listed as differing has its value from the shared set.
                     if relative.differing().all(|(other, _)| **other != *name) {
                         prop_assert_eq!(relative.get(&name), relative.common.get(name.as_str()).map(Meaning::of));
                     }

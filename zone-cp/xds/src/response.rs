@@ -1,4 +1,4 @@
-//! A response as its stream keeps it until it is sent and answered: names and versions. The rest is in the snapshot, which it shares with others.
+//! A response as its stream keeps it until it is answered: only names and versions. The content is in the shared snapshot.
 
 use std::sync::Arc;
 

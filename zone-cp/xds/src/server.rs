@@ -52,7 +52,7 @@ pub trait Response: Send + 'static {
     fn resource(&self, at: usize) -> Option<&[u8]>;
 }
 
-/// Streams pass responses in boxes, because a channel takes room for 32 of its messages at once.
+/// Streams pass boxed responses, because a channel allocates room for 32 messages at once.
 impl<R: Response> Response for Box<R> {
     fn head(&self) -> &DeltaDiscoveryResponse {
         R::head(self)
@@ -192,7 +192,7 @@ where
     })
 }
 
-/// A response as gRPC sends it: a zero (not compressed), its length in four bytes, and itself.
+/// Encodes a response in pieces, with gRPC's framing: a zero byte (not compressed), the length in four bytes, and the message.
 /// <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>
 struct Pieces<R> {
     response: R,
@@ -200,7 +200,7 @@ struct Pieces<R> {
     begun: Vec<u8>,
     /// The next resource.
     at: usize,
-    /// How many bytes of it were in earlier pieces.
+    /// Number of bytes of that resource that were in earlier pieces.
     sent_of_it: usize,
     /// Bytes that are not encoded yet.
     left: usize,

@@ -82,7 +82,7 @@ pub trait EndpointSource: Send + Sync {
 
 impl fmt::Debug for dyn EndpointSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Never the content: it refers to the caches of the whole mesh.
+        // Do not print the content: it refers to the caches of the whole mesh.
         f.write_str("EndpointSource")
     }
 }
@@ -110,7 +110,7 @@ pub struct ProxySnapshot {
 }
 
 impl ProxySnapshot {
-    /// A copy with the endpoints of a later world. Nothing else that it was made from may have changed. `None`: it must be built as a whole.
+    /// Returns a copy with the endpoints of a later world, in which no other input may have changed. `None` means that a full build is needed.
     pub fn with_endpoints_of(&self, world: &World, mesh: &MeshWorld) -> Option<Self> {
         let endpoints = self.endpoint_source.as_ref()?.endpoints(mesh)?;
         let mut next = Self {

@@ -20,8 +20,8 @@ use envoy_types::pb::{
 use super::common::{duration, uint};
 use crate::plan::balancer::{Balancer, HashPolicy, Hashed};
 
-/// The algorithm, and its settings. A host that starts slowly begins with a tenth of its weight.
-/// Source: <https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/slow_start>.
+/// Encodes the load balancing algorithm and its settings. With slow start, a new host begins with a tenth of its weight. Source:
+/// <https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/slow_start>.
 pub(super) fn algorithm(plan: &Balancer, slow_start: Option<Duration>) -> (LbPolicy, Option<LbConfig>) {
     let slow_start_config = slow_start.map(|window| SlowStartConfig {
         slow_start_window: Some(duration(window)),

@@ -1,5 +1,5 @@
-//! Which filter chain of a listener takes a redirected connection: the first that fits, by address, port and first bytes.
-//! Source: Envoy, "Matching API" and `filter_chain_matcher` in `api/envoy/config/listener/v3/listener.proto`.
+//! Encodes how a listener chooses the filter chain for a redirected connection. The first chain that matches its address, port and first bytes
+//! wins. Source: Envoy, "Matching API" and `filter_chain_matcher` in `api/envoy/config/listener/v3/listener.proto`.
 
 use envoy_types::{
     pb::{
@@ -51,7 +51,7 @@ pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
         })
     };
     let matchers: Vec<FieldMatcher> = chains.iter().filter_map(choose).collect();
-    // Without `on_no_match` a connection that nothing fits is closed.
+    // Without `on_no_match`, Envoy closes a connection that matches no chain.
     (!matchers.is_empty()).then_some(Matcher {
         matcher_type: Some(MatcherType::MatcherList(MatcherList { matchers })),
         on_no_match: None,
@@ -104,7 +104,7 @@ fn conditions(traffic: &Traffic) -> Vec<Predicate> {
     all
 }
 
-/// Reads the first bytes of connections to these ports. The original port has to be known before.
+/// Builds the listener filters that inspect the first bytes of connections to these ports. They must run after the original port is known.
 pub(super) fn inspectors(ports: &Ports) -> Vec<ListenerFilter> {
     let filter = |name: &str, config: Any, filter_disabled: Option<PortMatch>| ListenerFilter {
         name: name.into(),
@@ -122,7 +122,7 @@ pub(super) fn inspectors(ports: &Ports) -> Vec<ListenerFilter> {
     ]
 }
 
-/// The ports at which an inspector is off.
+/// Returns the ports at which an inspector is disabled.
 fn but(ports: &Ports) -> Option<PortMatch> {
     let rule = |rule: Rule| PortMatch { rule: Some(rule) };
     let (Ports::Only(listed) | Ports::AllBut(listed)) = ports;
@@ -134,7 +134,7 @@ fn but(ports: &Ports) -> Option<PortMatch> {
         }))
     };
     let mut rules: Vec<PortMatch> = listed.iter().map(one).collect();
-    // Envoy wants at least two members in a set.
+    // Envoy requires at least two members in a set.
     let any = match rules.len() {
         0 | 1 => rules.pop()?,
         _ => rule(Rule::OrMatch(MatchSet { rules })),

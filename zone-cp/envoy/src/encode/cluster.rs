@@ -1,4 +1,4 @@
-//! Clusters.
+//! Encodes clusters.
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
@@ -168,7 +168,7 @@ fn load_balancing(cluster: &Cluster) -> Option<CommonLbConfig> {
     let panic = outliers.and_then(|outliers| outliers.healthy_panic_millionths);
     let at_once = outliers.is_some_and(|outliers| outliers.at_once);
     let locality = if cluster.weighs_localities {
-        // Together with this, Envoy cannot fail on panic.
+        // With locality weights, Envoy cannot fail requests on panic.
         Some(LocalityConfigSpecifier::LocalityWeightedLbConfig(LocalityWeightedLbConfig {}))
     } else {
         cluster.fails_on_panic.then(|| {
@@ -189,7 +189,7 @@ fn load_balancing(cluster: &Cluster) -> Option<CommonLbConfig> {
     (conf != CommonLbConfig::default()).then_some(conf)
 }
 
-/// An absent detector is enforced at 0 %, a present one at 100 %: Envoy's own defaults would switch some on unasked.
+/// Encodes outlier detection. An absent detector is enforced at 0 % and a present one at 100 %, because Envoy's defaults would enable some detectors.
 fn outliers(plan: &Outliers) -> OutlierMessage {
     let on = |present: bool| Some(uint(if present { 100 } else { 0 }));
     let rate = plan.success_rate.as_ref();

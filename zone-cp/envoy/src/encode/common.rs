@@ -34,7 +34,7 @@ use crate::{
     plan::{TextMatch, tls::TlsTerms},
 };
 
-/// Everything from the control plane comes over the one ADS stream.
+/// Returns the config source for everything from the control plane: the ADS stream.
 pub(super) fn ads() -> ConfigSource {
     ConfigSource {
         resource_api_version: ApiVersion::V3.into(),
@@ -43,7 +43,7 @@ pub(super) fn ads() -> ConfigSource {
     }
 }
 
-/// A secret of the plan.
+/// Builds a reference to a secret of the plan.
 pub(crate) fn sds(name: &str) -> SdsSecretConfig {
     SdsSecretConfig {
         name: name.into(),
@@ -125,7 +125,7 @@ pub(super) fn file(path: &str) -> DataSource {
     }
 }
 
-/// A unix socket.
+/// Builds the address of a Unix socket.
 pub(super) fn pipe(path: &str) -> Address {
     Address {
         address: Some(address::Address::Pipe(Pipe {
@@ -135,7 +135,7 @@ pub(super) fn pipe(path: &str) -> Address {
     }
 }
 
-/// A share in millionths.
+/// Encodes a share that is given in millionths.
 pub(crate) fn fraction(millionths: u32) -> RuntimeFractionalPercent {
     RuntimeFractionalPercent {
         default_value: Some(FractionalPercent {
@@ -164,7 +164,7 @@ pub(crate) fn text(test: &TextMatch) -> StringMatcher {
     }
 }
 
-/// Metadata of texts under one or more namespaces.
+/// Builds metadata with these tags under each of the namespaces.
 pub(super) fn metadata(namespaces: &[&str], tags: &BTreeMap<String, String>) -> Metadata {
     let fields = tags
         .iter()

@@ -62,7 +62,7 @@ fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
 pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
     let options: &[_] = match leg {
-        // Envoy queues all that it has read from the application at once, before it pauses reading. The limit above bounds that.
+        // Envoy queues all the data that it has read from the application before it pauses reading. The buffer limit above bounds that data.
         Leg::ToApplication => return,
         Leg::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
         Leg::ToIngress => {
@@ -96,7 +96,7 @@ pub(super) fn listener(message: &mut Listener, has_socket: bool) {
     message.socket_options = options.into_iter().filter(|_| has_socket).map(option).collect();
 }
 
-/// The address by which Envoy tells a lane from others with the same ingress. Envoy drops endpoints whose first addresses are equal.
+/// Returns the address that distinguishes a lane from other lanes through the same ingress. Envoy drops endpoints whose first addresses are equal.
 ///
 /// It is a multicast address. Linux refuses TCP to those without sending a packet (`tcp_v4_connect`), and Envoy tries the next address at once.
 pub(super) fn lane_address(ingress: &Socket, lane: &str) -> Socket {

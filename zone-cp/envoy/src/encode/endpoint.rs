@@ -1,4 +1,4 @@
-//! Load assignments.
+//! Encodes the endpoints of clusters as load assignments.
 
 use envoy_types::pb::envoy::config::{
     core::v3::Locality,
@@ -17,7 +17,7 @@ use crate::plan::{
     endpoint::{Endpoint, Group},
 };
 
-/// Both namespaces that Envoy looks into when it picks a host: subsets, and transport sockets.
+/// The two metadata namespaces that Envoy reads when it picks a host: one for subsets, and one for transport sockets.
 const NAMESPACES: [&str; 2] = ["envoy.lb", "envoy.transport_socket_match"];
 
 pub(super) fn encode(name: &str, endpoints: &Endpoints) -> ClusterLoadAssignment {

@@ -34,7 +34,7 @@ use crate::plan::gateway::{Carried, PublicHttp, PublicTls, Transport};
 
 /// Buffer limit of one connection, in bytes.
 const CONNECTION_BUFFER: u32 = 32 * 1024;
-/// An upload by HTTP/2 moves at most one window in each round trip: 10 MB/s from 100 ms away.
+/// The HTTP/2 stream window. An upload moves at most one window per round trip, which gives 10 MB/s at 100 ms.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
 const MAX_STREAMS: u32 = 100;

@@ -18,7 +18,7 @@ use crate::plan::{
     permission::{Permission, Permissions},
 };
 
-/// The name of no cluster.
+/// The name of a cluster that does not exist. Denied callers are sent to it.
 const DENIED: &str = "self_denied";
 /// Maximum length of the expression. CEL's parser accepts 100,000 characters.
 pub(crate) const MAX_LENGTH: usize = 90_000;

@@ -1,4 +1,4 @@
-//! Health checks of clusters.
+//! Encodes the health checks of clusters.
 
 use envoy_types::{
     pb::envoy::{

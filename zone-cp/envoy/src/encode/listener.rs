@@ -1,4 +1,4 @@
-//! Listeners.
+//! Encodes listeners.
 
 use std::time::Duration;
 
@@ -71,11 +71,11 @@ use crate::plan::{
 /// Source: Kuma, `KnownInternalCIDRs` in `pkg/config/app/kuma-cp/config.go`.
 const INTERNAL: [(&str, u32); 4] = [("10.0.0.0", 8), ("192.168.0.0", 16), ("172.16.0.0", 12), ("127.0.0.1", 32)];
 
-/// Upgrades that a client offers with a plain request. A server that does not take one up answers as if nothing had been offered (RFC 9110, 7.8),
-/// but Envoy answers 403. It leaves out `h2c` by itself.
+/// Upgrades that a client offers with a plain request. A server may ignore such an offer (RFC 9110, 7.8), but Envoy answers 403. Envoy removes
+/// `h2c` by itself.
 const OFFERED_UPGRADES: [&str; 2] = ["TLS/", "HTTP/"];
 
-/// The host of a request of HTTP/1.0 that names none. Routes and applications get it.
+/// The default host for an HTTP/1.0 request without a `Host` header. Routes and applications see this value.
 const HOST_OF_HTTP_1_0: &str = "localhost";
 
 /// Maximum wait for a connection's first bytes; after it, the connection counts as neither TLS nor HTTP. A call to a mesh service also waits this
@@ -141,7 +141,7 @@ fn chain(chain: &FilterChain) -> ChainMessage {
     }
 }
 
-/// Which connections a chain takes; `None`: all.
+/// Builds the match that selects a chain's connections. `None` means all connections.
 fn matching(chain: &FilterChain) -> Option<FilterChainMatch> {
     let by_tls = chain.of_mesh || !chain.server_names.is_empty();
     (by_tls || !chain.addresses.is_empty() || chain.port.is_some()).then(|| FilterChainMatch {

@@ -33,7 +33,8 @@ use super::{
 };
 use crate::plan::metrics::{Tls, Way};
 
-/// The path at which the program is asked. Source: Kuma, `PrometheusDataplaneStatsPath` in `pkg/plugins/policies/meshmetric/plugin/v1alpha1/plugin.go`.
+/// The path at which the sidecar process serves metrics. Source: Kuma, `PrometheusDataplaneStatsPath` in
+/// `pkg/plugins/policies/meshmetric/plugin/v1alpha1/plugin.go`.
 const PROGRAM: &str = "/meshmetric";
 /// Route timeout. The sidecar process takes at most a minute to read its sources.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -80,7 +81,7 @@ pub(super) fn encode(name: &str, way: &Way) -> Listener {
     listener
 }
 
-/// A listener that speaks HTTP and belongs to no application.
+/// Builds an HTTP listener that carries no application traffic.
 pub(super) fn http_listener(name: &str, at: Address, routes: RouteSpecifier) -> Listener {
     let manager = HttpConnectionManager {
         stat_prefix: name.into(),

@@ -1,6 +1,5 @@
-//! Turns a plan into Envoy's messages, and keeps their bytes: proxies with an equal resource share one encoding.
-//! In: a [`Plan`]. Out: its encoded resources. Invariant: versions are hashes of the plan, never of encoded bytes, because the
-//! messages hold hash maps and equal ones encode differently.
+//! Encodes a [`Plan`] as Envoy's messages, and caches the bytes, so that proxies with an equal resource share one encoding. Invariant: versions are
+//! hashes of the plan, never of encoded bytes, because the messages hold hash maps and equal ones encode differently.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -44,8 +43,8 @@ pub(super) use rbac::denials;
 pub(super) use request_patterns::UNCLEAR_PATH;
 pub(super) use route::{header_options, matcher as route_matcher};
 
-/// Part of every version. Raise it when the encoding of an unchanged plan changes, otherwise an Envoy that reconnects after an
-/// upgrade of the control plane would name the version it holds and keep the old encoding.
+/// The encoding's version, which is part of every resource version. Raise it when the encoding of an unchanged plan changes. Otherwise an Envoy
+/// that reconnects after an upgrade of the control plane would keep the old encoding.
 const ENCODING: u32 = 1;
 
 /// Bytes of encoded resources kept in each of the two generations, names and versions included. A zone with 5,000 distinct
@@ -176,7 +175,7 @@ impl EncodingCache {
         if let Some(known) = unchanged(before, kind, name, &hash).or_else(|| self.cache.lock().get(&(kind, hash))) {
             return known;
         }
-        // Outside the lock: two proxies may encode the same at once, which costs a little work and nothing else.
+        // Encode outside the lock. Two proxies may encode the same resource at once, which only wastes a little work.
         let resource = fresh(kind, name, &hash, encode());
         self.cache.lock().insert((kind, hash), resource.clone());
         resource
@@ -208,7 +207,7 @@ impl Cache {
     }
 }
 
-/// The endpoints of a plan. Each keeps its encoding itself, so they are not in the cache.
+/// Encodes the endpoints of a plan. They keep their own encoding, so they are not in the cache.
 pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)> {
     plan.endpoints.iter().map(|(name, endpoints)| {
         let resource = endpoints.encoded(|endpoints| {
@@ -229,7 +228,7 @@ fn fresh(kind: XdsType, name: &str, hash: &[u8; 32], message: impl Message) -> X
     XdsResource::new(kind, name, version(hash), message.encode_to_vec())
 }
 
-/// A resource that was changed after it was encoded. `because`: all that its content depends on.
+/// Builds a resource that was changed after it was encoded. `because` is everything that its content depends on.
 pub(super) fn changed(kind: XdsType, name: &str, because: &impl Serialize, bytes: Vec<u8>) -> XdsResource {
     XdsResource::new(kind, name, version(&digest(kind, name, because)), bytes)
 }
@@ -246,10 +245,10 @@ fn short(hash: &[u8; 32]) -> u64 {
 
 /// Hash of a resource's canonical serialisation: JSON of structs and ordered maps, so field and key order are fixed.
 fn digest(kind: XdsType, name: &str, plan: &impl Serialize) -> [u8; 32] {
-    // Hashed at once: the serialiser writes a few bytes at a time, for each of which the hash would be called.
+    // Serialise into a buffer and hash it once. The serialiser writes a few bytes at a time, and hashing each write is slower.
     let mut text = Vec::with_capacity(USUAL_LENGTH);
-    // Neither can fail: the writer never does, and the plan holds only what JSON can say. If it ever did, the hash would cover a
-    // prefix, which a test over all plan types would show as equal versions.
+    // Neither call can fail: the writer never fails, and a plan holds only values that JSON can express. After a failure the hash would cover only
+    // a prefix, and a test over all plan types would find equal versions.
     let header = serde_json::to_writer(&mut text, &(ENCODING, kind.short(), name));
     let body = serde_json::to_writer(&mut text, plan);
     debug_assert!(header.is_ok() && body.is_ok(), "a plan must be representable in JSON");

@@ -1,6 +1,5 @@
-//! Envoy's messages for a connection that waits for its service ([`crate::on_demand`]).
-//! Source: Envoy, `on_demand` in `extensions/filters/network/tcp_proxy/v3/tcp_proxy.proto`, and its pages "Proxy Protocol" and "Well Known Filter
-//! State Objects".
+//! Encodes Envoy's messages for a connection that waits for its service ([`crate::on_demand`]). Source: Envoy, `on_demand` in
+//! `extensions/filters/network/tcp_proxy/v3/tcp_proxy.proto`, and its pages "Proxy Protocol" and "Well Known Filter State Objects".
 
 use std::time::Duration;
 
@@ -86,7 +85,7 @@ pub(super) fn wait_for_cluster(timeout: Duration) -> OnDemand {
     }
 }
 
-/// Moves a listener to a Unix socket, and makes it read a PROXY header first. Only Envoy's user may connect, because the header is believed.
+/// Moves a listener to a Unix socket, and makes it read a PROXY header first. Only Envoy's user may connect, because Envoy trusts that header.
 pub(super) fn listen_at_pipe(listener: &mut Listener, path: &str) {
     let pipe = Pipe {
         path: path.into(),

@@ -39,7 +39,7 @@ use super::{
     predicate::{act, single},
 };
 
-/// What a rule does with a tag.
+/// The action that a rule applies to a tag.
 #[derive(Clone, Copy)]
 enum Action {
     DropCounter,
@@ -47,7 +47,7 @@ enum Action {
     SetTag(&'static str),
 }
 
-/// Builds the loggers of an HTTP connection manager. `listener` names what its calls are for.
+/// Builds the loggers of an HTTP connection manager. `listener` names the destination of its calls.
 pub(super) fn of_requests(listener: &str) -> Vec<AccessLog> {
     let call = tag("call", &format!("{HTTP_RESULT} {CLUSTER} {}", escape(listener)));
     let rules = HTTP_NO_FAILURE.map(|start| (MatchPattern::Prefix(start.into()), Action::DropCounter));
@@ -55,7 +55,7 @@ pub(super) fn of_requests(listener: &str) -> Vec<AccessLog> {
     loggers(listener, logger(CALLS, "http", vec![call]), only_failures)
 }
 
-/// Builds the loggers of a TCP proxy. `listener` names what its calls are for.
+/// Builds the loggers of a TCP proxy. `listener` names the destination of its calls.
 pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
     let call = tag("call", &format!("{TCP_RESULT} {CLUSTER} {}", escape(listener)));
     let brief = MatchPattern::SafeRegex(RegexMatcher {

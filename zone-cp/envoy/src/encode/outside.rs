@@ -1,4 +1,4 @@
-//! Servers outside of the mesh: their addresses, and TLS towards them.
+//! Encodes the addresses of servers outside of the mesh, and TLS to them.
 
 use envoy_types::{
     pb::envoy::{
@@ -67,10 +67,10 @@ fn server(plan: &Server, is_checked: bool) -> LbEndpoint {
     }
 }
 
-/// What Envoy checks of the server's certificate; `None`: nothing.
+/// Builds the validation of the server's certificate. `None` means that nothing is checked.
 fn validation(plan: &ServerTls) -> Option<ValidationContextType> {
     let authorities = plan.authorities.as_ref()?;
-    // A name may be written where an address is meant, and the other way round.
+    // A user may write a name where an address is meant, or the other way round.
     let types = [SanType::Dns, SanType::IpAddress];
     let accepted = plan.accepted.iter().flat_map(|name| {
         types.map(|san_type| SubjectAltNameMatcher {

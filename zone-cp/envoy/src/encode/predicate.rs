@@ -1,4 +1,4 @@
-//! Pieces of Envoy's matcher API: conditions on a connection, and what follows from them.
+//! Building blocks for Envoy's matcher API: conditions on a connection, and their actions.
 
 use envoy_types::pb::{
     google::protobuf::Any,
@@ -26,7 +26,7 @@ fn extension(name: &str, config: Any) -> TypedExtensionConfig {
     }
 }
 
-/// Envoy wants at least two members in a list of predicates.
+/// Combines predicates. Envoy requires at least two members in a list of predicates.
 pub(super) fn join(mut all: Vec<Predicate>, list: fn(PredicateList) -> MatchType) -> Option<Predicate> {
     match all.len() {
         0 | 1 => all.pop(),
@@ -36,7 +36,7 @@ pub(super) fn join(mut all: Vec<Predicate>, list: fn(PredicateList) -> MatchType
     }
 }
 
-/// An input compared with a text.
+/// Builds a predicate that compares an input with a text.
 pub(super) fn single(name: &str, input: Any, pattern: MatchPattern) -> Predicate {
     let text = StringMatcher {
         match_pattern: Some(pattern),
@@ -45,7 +45,7 @@ pub(super) fn single(name: &str, input: Any, pattern: MatchPattern) -> Predicate
     of(name, input, single_predicate::Matcher::ValueMatch(text))
 }
 
-/// An input given to a matcher of its own kind.
+/// Builds a predicate that passes an input to a custom matcher.
 pub(super) fn custom(name: &str, input: Any, matcher: &str, config: Any) -> Predicate {
     of(name, input, single_predicate::Matcher::CustomMatch(extension(matcher, config)))
 }

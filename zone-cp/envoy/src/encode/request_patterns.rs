@@ -6,7 +6,8 @@ use ursa_model::kind::{
     mesh_traffic_permission::{RequestPath, RequestPathType},
 };
 
-/// Paths that servers read in different ways. Those of Java leave out what follows a semicolon, so `/public/..;/admin` and `/;/admin` are `/admin`.
+/// Matches paths that servers interpret differently. Java servers drop what follows a semicolon, so they read `/public/..;/admin` and `/;/admin` as
+/// `/admin`.
 pub(crate) const UNCLEAR_PATH: &str = r"[^?]*/(?:\.\.?;|;[^/?]*/)\C*";
 
 /// Which spellings of a request an entry matches.
@@ -43,7 +44,7 @@ pub(super) fn path(path: &RequestPath, spelling: Spelling) -> String {
     format!("{flags}{segments}{end}")
 }
 
-/// Matches a segment whether or not a client percent-encodes its signs. Envoy has decoded letters and digits.
+/// Returns a pattern for a path segment that matches with or without percent-encoded punctuation. Envoy has already decoded letters and digits.
 fn literal(segment: &str) -> String {
     let byte = |byte: u8| match byte {
         _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),

@@ -1,4 +1,4 @@
-//! Route configurations.
+//! Encodes route configurations.
 
 use std::{borrow::Cow, collections::HashMap};
 
@@ -194,7 +194,7 @@ fn header(plan: &HeaderMatch) -> HeaderMatcher {
         name: plan.name.clone(),
         header_match_specifier: Some(match plan.kind {
             HeaderMatchType::Present => HeaderMatchSpecifier::PresentMatch(true),
-            // An empty prefix is on every header that is there, and Envoy refuses it as a text.
+            // An empty prefix matches every header that is present, but Envoy rejects it as a string match.
             HeaderMatchType::Prefix if plan.value.is_empty() => HeaderMatchSpecifier::PresentMatch(true),
             HeaderMatchType::Absent => HeaderMatchSpecifier::PresentMatch(false),
             HeaderMatchType::Exact => text(TextMatch::Exact(value())),
@@ -221,8 +221,8 @@ pub(crate) fn header_options(edits: &HeaderEdits) -> Vec<HeaderValueOption> {
         .collect()
 }
 
-/// Envoy reads header values as format strings and refuses the whole route configuration over one that it cannot read. Percent
-/// signs that form no command are meant literally.
+/// Escapes percent signs that form no command. Envoy reads header values as format strings, and one invalid value makes it reject the whole route
+/// configuration.
 fn format_safe(value: &str) -> Cow<'_, str> {
     match header_format::read(value) {
         Reading::Formatted => Cow::Borrowed(value),
@@ -260,7 +260,7 @@ fn action(plan: &Forward) -> RouteAction {
             .map(|m| RequestMirrorPolicy {
                 cluster: m.cluster.clone(),
                 runtime_fraction: Some(fraction(m.share)),
-                // A server knows itself by the host that was asked for, not by that and `-shadow`.
+                // Keep the requested host. A server would not recognise it with the suffix `-shadow`.
                 disable_shadow_host_suffix_append: true,
                 ..RequestMirrorPolicy::default()
             })

@@ -1,4 +1,4 @@
-//! Secrets.
+//! Encodes secrets for SDS.
 
 use envoy_types::{
     pb::envoy::{

@@ -1,4 +1,4 @@
-//! Clusters of a gateway: services of the mesh, as a sidecar has them, and the MeshGateway's own backends, which it calls at their addresses.
+//! Builds the clusters of a gateway: for services of the mesh, as a sidecar has them, and for the MeshGateway's own backends, which it calls directly.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -74,7 +74,7 @@ impl<'a> Backends<'a> {
         let found = resolve_backend(backend, &route.namespace, builder.destinations)?;
         outbound::build_cluster(builder, &found);
         let kri = found.kri();
-        // The sidecar of such a port passes bytes on, so the application gets what the gateway speaks.
+        // The sidecar of such a port only forwards bytes, so the application gets the protocol that the gateway speaks.
         if !found.port.is_http_like()
             && let Some(http) = builder
                 .plan
@@ -107,7 +107,7 @@ impl<'a> Backends<'a> {
         name
     }
 
-    /// The destination behind a cluster, for the policies that are about it.
+    /// Returns the destination behind a cluster, by which its policies are found.
     pub(super) fn destination<'s>(&'s self, destinations: &'s Destinations, cluster: &Kri) -> Option<Backend<'s>> {
         match self.built.get(cluster) {
             Some(destination) => only_port(destination),
@@ -142,7 +142,7 @@ impl<'a> Backends<'a> {
     }
 }
 
-/// The endpoints that the gateway calls, and its TLS towards them. If some have a sidecar that takes TLS, it calls only these.
+/// Returns the endpoints that the gateway calls, and its TLS settings for them. If some endpoints have a sidecar that accepts TLS, it calls only those.
 fn callable<'a>(builder: &mut Builder<'_>, backend: &'a GatewayBackend) -> (Vec<&'a mesh_gateway::Endpoint>, Option<UpstreamTls>) {
     let (mut secured, mut all_ids) = (Vec::new(), BTreeSet::new());
     for endpoint in backend.endpoints.iter().filter(|endpoint| !endpoint.dataplane.is_empty()) {
@@ -176,7 +176,7 @@ fn only_port(destination: &Destination) -> Option<Backend<'_>> {
     destination.ports().first().map(|port| Backend { destination, port })
 }
 
-/// An external service that no policy names, so only what policies say of the whole mesh applies to it.
+/// Builds an external service that no policy names, so that only mesh-wide policies apply to it.
 fn as_external(mesh: &str, http2: bool, endpoints: &[&mesh_gateway::Endpoint]) -> Option<Parsed<MeshExternalService>> {
     let key = ResourceKey::new(Kind::MeshExternalService, mesh, "gateway.backend").ok()?;
     let endpoints = endpoints.iter().map(|endpoint| Endpoint {

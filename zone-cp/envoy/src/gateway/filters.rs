@@ -27,13 +27,13 @@ use crate::{
 };
 
 const CORS: &str = "envoy.filters.http.cors";
-/// A route cannot configure `body_size_limit` itself, but can bring it along inside of this filter.
+/// Name of the filter that wraps `body_size_limit`. A route cannot configure that filter directly.
 const CHAIN: &str = "envoy.filters.http.filter_chain";
-/// A second filter of that type, which comes after authentication and brings a route's external authorization.
+/// Name of a second wrapping filter. It comes after authentication, and runs a route's external authorization.
 pub(super) const AUTHORIZATION: &str = "ursa.route_authorization";
 /// The filter that takes the usual port out of a redirect, and the name of its script.
 pub(super) const USUAL_PORT: &str = "ursa.redirect_port";
-/// Envoy can write a port into `location`, or keep that of the request, but it cannot leave it out.
+/// A Lua script that removes the default port from `location`. Envoy can set a port or keep that of the request, but cannot omit it.
 const REMOVE_USUAL_PORT: &str = r#"function envoy_on_request(request) end
 function envoy_on_response(response)
   local location = response:headers():get("location")
@@ -42,7 +42,7 @@ function envoy_on_response(response)
   end
 end
 "#;
-/// Seconds; the Gateway API's default.
+/// Default lifetime of a CORS preflight answer, in seconds. Source: the Gateway API.
 const MAX_AGE: u32 = 5;
 
 /// Returns the listener's filters, which are off until a route configures them. CORS comes first, so that browsers can read another filter's refusal.

@@ -17,7 +17,7 @@ use crate::{
     policy::holds,
 };
 
-/// The client's address, as Envoy has worked it out from what it trusts.
+/// Format command for the client's address, which Envoy derives from the sources that it trusts.
 const CLIENT: &str = "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%";
 /// Headers that describe the original request. Only a trusted proxy may set them.
 const FORWARDED: [&str; 5] = [
@@ -87,7 +87,7 @@ pub(super) fn chain(
         guards.extend(own);
         first.get_or_insert(inbound.chain);
     }
-    // Browsers use a connection for every host that its certificate has. 421 makes them open another one (RFC 9110, 15.5.20).
+    // Browsers reuse a connection for every host in its certificate. Status 421 makes them open another one (RFC 9110, 15.5.20).
     let others = port
         .listeners
         .iter()

@@ -45,18 +45,18 @@ use crate::{
 
 const CALLBACK: &str = "/oauth2/callback";
 const LOGOUT: &str = "/oauth2/logout";
-/// Browsers take cookies with `__Host-` only by HTTPS, and only from the host itself.
+/// Prefix of the login's cookies. Browsers accept `__Host-` cookies only over HTTPS, and only from the host itself.
 const COOKIES: &str = "__Host-login-";
 /// Token lifetime if the provider states none.
 const TOKEN_LIFE: Duration = Duration::from_secs(300);
 
-/// The time that a user has at the provider. Each unfinished login leaves two cookies in the browser for this long.
+/// Time that a user has to log in at the provider. Each unfinished login leaves two cookies in the browser for this long.
 const LOGIN_TIME: Duration = Duration::from_secs(300);
 /// The values of `sec-fetch-mode` of requests that cannot follow a redirect to the provider's page: scripts, images and WebSockets.
 const NO_NAVIGATION: &str = "cors|no-cors|same-origin|websocket";
 
-/// `oauth2` hands the decrypted tokens on as cookies. This takes them away, and leaves those of the service.
-/// It also ends a login whose cookie a browser would drop for its size (RFC 6265, 6.1), which would start the next login without end.
+/// A Lua script that removes the decrypted tokens, which `oauth2` forwards as cookies. The service's own cookies stay. It also fails a login whose
+/// cookie is too large for a browser (RFC 6265, 6.1), because that would cause a login loop.
 const HIDE_COOKIES: &str = r#"function envoy_on_request(request)
   local headers, kept = request:headers(), {}
   for cookie in (headers:get("cookie") or ""):gmatch("[^;%s][^;]*") do
@@ -107,7 +107,7 @@ pub(super) fn require(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, 
     }
 }
 
-/// Adds a provider for the ID token in the cookie. Its audience is the client, whatever that of programs' tokens is.
+/// Adds a provider for the ID token in the cookie. Its audience is always the client, even if bearer tokens have another audience.
 fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
     let name = format!("{} (login)", provider.name);
     for requirement in conf
@@ -129,7 +129,7 @@ fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
     });
 }
 
-/// Patterns of `:path` for which a browser is not sent to log in. They may be too wide: such a request then gets 401.
+/// Returns the `:path` patterns for which a browser is not redirected to the login. A pattern may match too much; such a request then gets 401.
 fn open_paths(conf: &Conf) -> Vec<String> {
     let open = conf
         .requirements
@@ -183,7 +183,7 @@ struct Client {
 }
 
 impl Client {
-    /// Puts its secrets and the provider's cluster into the plan.
+    /// Creates the client, and adds its secrets and the provider's cluster to the plan.
     fn new(
         builder: &mut Builder<'_>,
         gateway: &Parsed<MeshGateway>,
@@ -259,7 +259,7 @@ impl Client {
             csrf_token_expires_in: Some(duration(LOGIN_TIME)),
             code_verifier_token_expires_in: Some(duration(LOGIN_TIME)),
             default_expires_in: Some(duration(TOKEN_LIFE)),
-            // Programs bring their token, and a script in a page cannot follow to the provider.
+            // Programs send their own token, and a script in a page cannot follow a redirect to the provider.
             pass_through_matcher: vec![header("authorization", "(?i)bearer .*")],
             deny_redirect_matcher: vec![header("sec-fetch-mode", NO_NAVIGATION)],
             allow_failed_matcher: self.open_paths.iter().map(|pattern| header(":path", pattern)).collect(),

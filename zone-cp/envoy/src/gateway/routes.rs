@@ -43,7 +43,7 @@ struct Rules<R> {
 }
 
 impl<R> HostRule<R> {
-    /// Its host names, each with the hosts that it has in common with a listener. Those of a more specific listener are left out.
+    /// Returns the rule's host names, each with the hosts that it shares with a listener. Hosts of a more specific listener are left out.
     pub(super) fn hosts<'a>(&'a self, port: &Port<'_>, listener: &'a Listener) -> Vec<(&'a str, &'a str)> {
         let any = self.hostnames.is_empty().then_some(hostname::ANY);
         let own = self.hostnames.iter().map(String::as_str).chain(any);
@@ -65,8 +65,8 @@ where
     rules.into_iter().zip(&merged.of_rules).collect()
 }
 
-/// By host name, the routes in the order in which they are tried: those for the more specific host name first, then by their matches, then by
-/// their policies. The listener's own host name is always there, so that its requests never take the routes of another listener.
+/// Returns the routes of each host name, in the order in which they are tried: by the more specific host name, then by their matches, then by their
+/// policies. The listener's own host name is always included, so that its requests never take the routes of another listener.
 pub(super) fn by_host(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
@@ -105,7 +105,7 @@ pub(super) fn by_host(
     hosts.into_iter().map(of_host).collect()
 }
 
-/// Envoy's routes for each match of a rule. Their clusters go into the plan.
+/// Builds Envoy's routes for each match of a rule, and adds their clusters to the plan.
 fn of_rule(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
@@ -146,7 +146,7 @@ fn of_rule(
     matches.into_iter().map(of_match).collect()
 }
 
-/// The port that Envoy must write into `location`. Without one it writes none after a new host name, and otherwise keeps that of the request.
+/// Returns the port that Envoy must write into `location`. With `None`, Envoy writes no port after a new host name, and otherwise keeps the request's port.
 fn redirect_port(redirect: &Redirect, listener: &Listener) -> Option<u32> {
     let is_https = redirect
         .scheme

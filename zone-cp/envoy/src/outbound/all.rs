@@ -1,6 +1,6 @@
 //! Caches the outbounds to all destinations of a mesh. Proxies that may call every service share them if they have the same policies and identity.
-//! They are built, encoded and compared with the previous version once.
-//! Invariant: a proxy gets from here what it would get if it were alone.
+//! They are built, encoded and compared with the previous version once. Invariant: the cached outbounds equal those that would be built for the
+//! proxy alone.
 
 use std::{
     collections::BTreeMap,
@@ -33,11 +33,11 @@ pub(super) const KEPT: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct SharedOutbounds(Mutex<Vec<Arc<Outbounds>>>);
 
-/// Outbounds to everything, for proxies with the same policies and identity.
+/// A set of outbounds to all destinations, shared by proxies with the same policies and identity.
 #[derive(Debug)]
 pub(crate) struct Outbounds {
     basis: Basis,
-    /// The mesh that the endpoints are of.
+    /// A token for the state of the mesh from which the endpoints were built.
     as_of: Arc<()>,
     /// Listeners, clusters and routes. They stay when only endpoints change.
     fixed: Arc<Part>,
@@ -72,15 +72,15 @@ struct EndpointsPart {
     encoded: Arc<Common>,
 }
 
-/// Makes the endpoints of a set again.
+/// Rebuilds the endpoints of a set.
 struct CommonEndpoints {
     for_all: Arc<ForAll>,
-    /// Names the set. It does not keep one that [`SharedOutbounds`] has dropped.
+    /// Identifies the set. It is weak, so that it does not keep alive a set that [`SharedOutbounds`] has dropped.
     fixed: Weak<Part>,
     warnings: Vec<String>,
 }
 
-/// All of a set but its endpoints, encoded once.
+/// Everything in a set except its endpoints, encoded once.
 #[derive(Debug, Default)]
 struct Part {
     plan: Plan,
@@ -175,7 +175,7 @@ impl EndpointSource for CommonEndpoints {
 }
 
 impl SharedOutbounds {
-    /// A set that is kept. It counts as used.
+    /// Finds a cached set, and marks it as recently used.
     fn find(&self, is_wanted: impl Fn(&Outbounds) -> bool) -> Option<Arc<Outbounds>> {
         let mut kept = self.0.lock();
         let at = kept.iter().rposition(|known| is_wanted(known))?;
@@ -184,10 +184,10 @@ impl SharedOutbounds {
         Some(known)
     }
 
-    /// Keeps a set in place of the one with the same basis.
+    /// Caches a set, and replaces the one with the same basis.
     fn keep(&self, made: Outbounds) -> Arc<Outbounds> {
         let (made, mut kept) = (Arc::new(made), self.0.lock());
-        // Those of earlier surroundings are of no use any more.
+        // Sets that were built from an earlier state of the mesh are no longer useful.
         kept.retain(|known| Arc::ptr_eq(&known.basis.surroundings, &made.basis.surroundings) && !known.basis.same(&made.basis));
         kept.push(made.clone());
         if kept.len() > KEPT {
@@ -197,7 +197,7 @@ impl SharedOutbounds {
     }
 }
 
-/// The outbounds to everything, for a proxy whose application may call everything.
+/// Returns the outbounds to all destinations, for a proxy whose application may call all of them.
 pub(super) fn of(builder: &Builder<'_>) -> Arc<Outbounds> {
     let (mesh, for_all, basis) = (builder.mesh, builder.for_all, Basis::of(builder));
     match for_all.outbounds.find(|known| known.basis.same(&basis)) {
@@ -207,7 +207,7 @@ pub(super) fn of(builder: &Builder<'_>) -> Arc<Outbounds> {
     }
 }
 
-/// A set with the endpoints of this mesh.
+/// Returns the set with the current endpoints of this mesh.
 fn up_to_date(known: Arc<Outbounds>, mesh: &MeshWorld, for_all: &ForAll) -> Arc<Outbounds> {
     if Arc::ptr_eq(&known.as_of, &mesh.as_of) {
         return known;
@@ -215,7 +215,7 @@ fn up_to_date(known: Arc<Outbounds>, mesh: &MeshWorld, for_all: &ForAll) -> Arc<
     with_endpoints(known.basis.clone(), known.fixed.clone(), Some(&known.endpoints), mesh, for_all)
 }
 
-/// Makes a set, and keeps it. `before`: the endpoints that it had.
+/// Builds a set and caches it. `before` has its previous endpoints.
 fn with_endpoints(
     basis: Basis,
     fixed: Arc<Part>,

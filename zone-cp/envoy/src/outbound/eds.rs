@@ -1,4 +1,4 @@
-//! The endpoints of the clusters of outbounds. They change far more often than the rest of a configuration, so they can be made again alone.
+//! Builds the endpoints of outbound clusters. They change far more often than the rest of a configuration, so they can be rebuilt alone.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl EdsCluster {
     }
 
     fn add_to(&self, plan: &mut Plan, mesh: &MeshWorld, known: &SharedEndpoints) {
-        // The routes of several outbounds may lead to it.
+        // The routes of several outbounds may lead to this cluster.
         if plan.endpoints.contains_key(&self.name) {
             return;
         }
@@ -138,7 +138,7 @@ pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
     })
 }
 
-/// Makes the endpoints of a sidecar's own outbounds again.
+/// Rebuilds the endpoints of a sidecar's own outbounds.
 struct OwnEndpoints {
     for_all: Arc<ForAll>,
     clusters: Box<[Arc<EdsCluster>]>,

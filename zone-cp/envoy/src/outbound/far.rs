@@ -17,7 +17,7 @@ use crate::{
     policy::failover,
 };
 
-/// Pings to a service of one other zone. No other zone could take its calls, so they wait longer than [`failover::pings`].
+/// Ping settings for a service in a single other zone. No other zone could take its calls, so the timeouts are longer than those of [`failover::pings`].
 const PINGS: Pings = Pings {
     interval: Duration::from_secs(10),
     timeout: Duration::from_secs(5),

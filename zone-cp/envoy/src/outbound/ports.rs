@@ -1,6 +1,6 @@
 //! An outbound to one port of a destination, without its socket. Proxies with the same policies and identity that call the same port get the same
-//! clusters and routes. These are worked out and encoded once, and stay until something changes that they were made from.
-//! Invariant: a proxy gets from here what it would get if it were alone (`zone-cp/tests/it/build_worlds.rs`).
+//! clusters and routes. These are worked out and encoded once, and stay until something changes that they were made from. Invariant: a cached
+//! outbound equals the one that would be built for the proxy alone (`zone-cp/tests/it/build_worlds.rs`).
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -40,9 +40,9 @@ pub(crate) struct Ports {
 /// An outbound to one port, without its socket. It has lists instead of maps, whose nodes have room for eleven clusters each.
 #[derive(Debug)]
 pub struct CalledPort {
-    /// The name of its routes, and of the first listener for it.
+    /// The name of the outbound's routes, and of its first listener.
     pub(super) name: String,
-    /// What its listener does with connections.
+    /// The handler for the connections of the outbound's listener.
     pub(super) handler: Handler,
     clusters: Vec<(String, Cluster)>,
     routes: Option<RouteConfig>,
@@ -72,7 +72,7 @@ impl SharedPorts {
                 Arc::new(Ports { stamp, known })
             }
         };
-        // The newest caller stays: the next one then has the same rules, which are compared by address first.
+        // Keep the newest caller. The next caller then shares its rules, and rules are compared by pointer first.
         kept.push((caller, ports.clone()));
         ports
     }

@@ -12,7 +12,7 @@ use crate::{
     plan::{Socket, listener::Source},
 };
 
-/// Where a port of a destination is called by name. `None`: it has no virtual IP.
+/// Returns the virtual IP and port at which a destination's port is called by name. `None` if it has no virtual IP.
 pub(super) fn virtual_socket(mesh: &MeshWorld, kri: &Kri, backend: &Backend<'_>) -> Option<Socket> {
     Some(Socket {
         ip: mesh.directory.address(kri)?.into(),
@@ -20,7 +20,7 @@ pub(super) fn virtual_socket(mesh: &MeshWorld, kri: &Kri, backend: &Backend<'_>)
     })
 }
 
-/// A listener at the virtual IP of every destination that the proxy may call, and the names of these.
+/// Builds a listener at the virtual IP of every destination that the proxy may call, and the DNS names of those destinations.
 pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
     let source = builder.outbounds?;
     let (mesh, destinations) = (builder.mesh, builder.destinations);

@@ -9,9 +9,9 @@ use serde::Serialize;
 pub enum Balancer {
     RoundRobin,
     LeastRequest {
-        /// At least 2.
+        /// Number of hosts that are compared. At least 2.
         choices: Option<u32>,
-        /// active_request_bias, in millionths.
+        /// Envoy's `active_request_bias`, in millionths.
         bias: Option<i64>,
     },
     RingHash {
@@ -22,7 +22,7 @@ pub enum Balancer {
     },
     Random,
     Maglev {
-        /// A prime.
+        /// Size of the lookup table. It must be a prime.
         table: Option<u32>,
     },
 }
@@ -40,12 +40,12 @@ pub enum Hashed {
     Header(String),
     Cookie {
         name: String,
-        /// Given to callers that have none. Absent: they stay without.
+        /// Lifetime of the cookie that Envoy sets for callers without one. If absent, Envoy sets no cookie.
         ttl: Option<Duration>,
         path: String,
     },
     SourceIp,
     QueryParameter(String),
-    /// Key of the object.
+    /// The filter state object with this key.
     FilterState(String),
 }

@@ -79,7 +79,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
     found
 }
 
-/// The secrets of mutual TLS that the plan must hold: none if it has a SPIRE agent for them.
+/// Returns the mutual TLS secrets that the plan must contain. There are none if a SPIRE agent provides them.
 fn own_secrets<'a>(plan: &Plan, identity: &'a String, trust: &'a String) -> Vec<&'a String> {
     match trust == secret::SPIRE_BUNDLES && plan.clusters.contains_key(secret::SPIRE_AGENT) {
         true => Vec::new(),

@@ -14,8 +14,8 @@ pub struct CircuitBreakerConf {
     pub outliers: Option<Outliers>,
 }
 
-/// outlier_detection. `None` in a detector switches it off (its enforcing_* are 0, else 100); in another field it leaves Envoy's
-/// default.
+/// Envoy's `outlier_detection`. A detector that is `None` is disabled: its `enforcing_*` fields are 0 instead of 100. Any other field that is
+/// `None` keeps Envoy's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Outliers {
     pub interval: Option<Duration>,
@@ -23,22 +23,22 @@ pub struct Outliers {
     /// No policy can set this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_ejection_time: Option<Duration>,
-    /// 0..=100.
+    /// Maximum share of hosts that may be ejected, from 0 to 100.
     pub max_ejection_percent: Option<u32>,
-    /// split_external_local_origin_errors.
+    /// Envoy's `split_external_local_origin_errors`.
     pub split_errors: bool,
-    /// consecutive_5xx.
+    /// Envoy's `consecutive_5xx`.
     pub consecutive_5xx: Option<u32>,
-    /// consecutive_gateway_failure.
+    /// Envoy's `consecutive_gateway_failure`.
     pub consecutive_gateway_failure: Option<u32>,
-    /// consecutive_local_origin_failure.
+    /// Envoy's `consecutive_local_origin_failure`.
     pub consecutive_local_origin_failure: Option<u32>,
-    /// Both enforcing_success_rate and enforcing_local_origin_success_rate.
+    /// Sets both `enforcing_success_rate` and `enforcing_local_origin_success_rate`.
     pub success_rate: Option<SuccessRate>,
-    /// Both enforcing_failure_percentage and enforcing_failure_percentage_local_origin.
+    /// Sets both `enforcing_failure_percentage` and `enforcing_failure_percentage_local_origin`.
     pub failure_percentage: Option<FailurePercentage>,
-    /// No host gets anything from the moment that it is ejected. Otherwise Envoy collects what happens to hosts for up to a second
-    /// (common_lb_config.update_merge_window). No policy can say it.
+    /// Whether an ejection takes effect at once. Otherwise Envoy batches host updates for up to a second (`common_lb_config.update_merge_window`).
+    /// No policy can set this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub at_once: bool,
     /// common_lb_config.healthy_panic_threshold in millionths of a percent: divide by 1,000,000.

@@ -1,4 +1,4 @@
-//! Clusters: where a proxy sends to, and how.
+//! The plan of a cluster: its hosts, and how the proxy connects to them.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -16,11 +16,11 @@ pub struct Cluster {
     /// Source address of its connections, by which the redirection rules recognise them. `None`: any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<IpAddr>,
-    /// Above zero.
+    /// Timeout for connecting to a host. Above zero.
     pub connect_timeout: Duration,
-    /// Absent: no HTTP is spoken, or Envoy's HTTP/1.1 default.
+    /// HTTP options. If absent, the cluster carries no HTTP, or uses Envoy's default, HTTP/1.1.
     pub http: Option<UpstreamHttp>,
-    /// Limits and ejection of bad hosts. What remains of the limits is always tracked.
+    /// Connection limits and outlier detection. The remaining capacity of each limit is always tracked.
     pub breaker: CircuitBreakerConf,
     /// `None`: no active health checks.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -34,13 +34,13 @@ pub struct Cluster {
     /// The time in which a new host's weight grows to the full one. Only round robin and least request use it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_start: Option<Duration>,
-    /// Groups of endpoints get requests by their weights.
+    /// Whether requests are spread over the groups of endpoints by their weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub weighs_localities: bool,
     /// Set if its connections are a part of a call between zones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leg: Option<Leg>,
-    /// The name in its statistics. `None`: its own.
+    /// The name in the cluster's statistics. `None` means the cluster's own name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stat_name: Option<String>,
     /// Each connection begins with a PROXY header that has the caller's addresses. Never set together with TLS.
@@ -73,7 +73,7 @@ pub enum Members {
     Pipe(String),
     /// The endpoints of the same name, over ADS.
     Eds,
-    /// Wherever a redirected connection was meant to go.
+    /// The original destination of a redirected connection.
     OriginalDestination,
     /// No host: its connections are closed at once.
     Nobody,
@@ -86,10 +86,10 @@ pub enum Members {
 pub struct Server {
     /// 0 is used first. Priorities have no gaps.
     pub priority: u32,
-    /// An IP address, or a DNS name that Envoy looks up, and again from time to time.
+    /// An IP address, or a DNS name that Envoy resolves periodically.
     pub address: String,
     pub port: u16,
-    /// The host that requests to it name, with its port if that is not the usual one. Absent: the one that the application named.
+    /// The `Host` header of requests to this server, with the port if that is not the default. If absent, the application's host is kept.
     pub host: Option<String>,
 }
 
@@ -116,7 +116,7 @@ impl Cluster {
     }
 }
 
-/// Which HTTP is spoken, chosen by us and never negotiated.
+/// The HTTP version of a cluster. It is fixed, and never negotiated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum HttpVersion {
     Http1,
@@ -161,7 +161,7 @@ impl UpstreamHttp {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct UpstreamTls {
     pub sni: String,
-    /// SPIFFE ids that may answer, sorted; never empty, since none would mean any.
+    /// The accepted SPIFFE IDs of the server, sorted. Never empty, because Envoy would then accept any.
     pub sans: Vec<String>,
     /// Secret with this proxy's certificate.
     pub identity: String,
@@ -174,15 +174,15 @@ pub struct UpstreamTls {
 /// TLS towards servers outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ServerTls {
-    /// Empty: none is sent.
+    /// The SNI to send. If empty, none is sent.
     pub sni: String,
     pub oldest: TlsVersion,
     pub newest: TlsVersion,
-    /// Absent: nothing of the server's certificate is checked.
+    /// The CAs that verify the server. If absent, its certificate is not checked at all.
     pub authorities: Option<Authorities>,
     /// The certificate has one of these names or addresses. Empty: any.
     pub accepted: Vec<TextMatch>,
-    /// Secret with the certificate that the server is shown.
+    /// Name of the secret with the client certificate.
     pub certificate: Option<String>,
     pub renegotiates: bool,
     /// Offers `h2` by ALPN.

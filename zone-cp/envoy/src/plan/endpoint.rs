@@ -6,10 +6,10 @@ use serde::Serialize;
 
 use super::Socket;
 
-/// A load assignment; its name is its key in the plan, and the cluster's. Empty is a valid answer: no host.
+/// A load assignment. Its key in the plan is the name of its cluster. It may be empty, which means that there is no host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Endpoints {
-    /// Sorted by priority, then zone; each priority, zone and part of it once.
+    /// The groups, sorted by priority and then by zone. Each combination of priority, zone and sub-zone occurs once.
     pub groups: Vec<Group>,
     /// Envoy's overprovisioning factor, in percent. `None`: Envoy's default, 140.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -19,12 +19,12 @@ pub struct Endpoints {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Group {
     pub zone: String,
-    /// Which of the zone's endpoints these are, if not all.
+    /// Names the part of the zone's endpoints that this group has, if it does not have all.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub sub_zone: String,
-    /// 0 is used first.
+    /// The group's priority. 0 is used first.
     pub priority: u32,
-    /// Share of the requests, beside the other groups of this priority; where the cluster weighs them, all have one.
+    /// The group's weight among the groups of this priority. If the cluster uses weights, every group has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
     /// Sorted by address and lane, each once.
@@ -40,7 +40,7 @@ pub struct Endpoint {
     /// The SNI that leads to one instance behind the ingress at `socket`. Several endpoints then have the same socket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lane: Option<String>,
-    /// At least 1.
+    /// The endpoint's weight. At least 1.
     pub weight: u32,
     /// Metadata for load balancing: the Dataplane's labels and the inbound's protocol.
     pub tags: BTreeMap<String, String>,

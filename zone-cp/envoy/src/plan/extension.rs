@@ -19,7 +19,7 @@ impl Extension {
     pub fn new<T: Serialize + Send + Sync + 'static>(name: &'static str, conf: T, encode: fn(&T) -> Any) -> Self {
         Self {
             name,
-            // Types of plans hold only what JSON can say; see `encode::digest`.
+            // Plan types hold only values that JSON can express; see `encode::digest`.
             conf: serde_json::to_value(&conf).unwrap_or_default(),
             message: Arc::new(move || encode(&conf)),
         }

@@ -22,7 +22,7 @@ pub enum Transport {
 /// TLS that asks for no client certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PublicTls {
-    /// Names of secrets; never empty.
+    /// Names of the secrets with the certificates. Never empty.
     pub certificates: Vec<String>,
     pub carries: Carried,
 }
@@ -40,7 +40,7 @@ pub struct PublicHttp {
     /// Entries at the end of `x-forwarded-for` that trusted proxies wrote.
     pub trusted_hops: u32,
     pub http3: bool,
-    /// Filters by their own names, switched off. Listeners of HTTP share a port, so each has its own, which its hosts switch on.
+    /// Named filters that are disabled by default. HTTP listeners share a port, so each listener has its own filters, which its virtual hosts enable.
     pub guards: Vec<(String, Extension)>,
     /// Merges repeated slashes, and redirects a path with an escaped one.
     pub normalizes_slashes: bool,
@@ -55,7 +55,7 @@ pub struct PublicHttp {
 pub struct VirtualHost {
     pub domain: String,
     pub routes: Vec<Route>,
-    /// Configurations of filters for all of its routes together.
+    /// Filter configurations that apply to all routes of this host.
     pub filters: Vec<Extension>,
     /// Names of the [`PublicHttp::guards`] that its requests pass.
     pub guards: Vec<String>,

@@ -9,18 +9,18 @@ use super::route::HeaderEdits;
 /// The active health check of a cluster's hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HealthCheck {
-    /// Above zero, as are all other durations.
+    /// Interval between checks. Like all other durations here, it is above zero.
     pub interval: Duration,
     pub timeout: Duration,
-    /// At least 1.
+    /// Number of failed checks that make a host unhealthy. At least 1.
     pub unhealthy_threshold: u32,
-    /// At least 1.
+    /// Number of passed checks that make a host healthy again. At least 1.
     pub healthy_threshold: u32,
     pub interval_jitter: Option<Duration>,
-    /// 0..=100.
+    /// Jitter of the interval, from 0 to 100 percent.
     pub interval_jitter_percent: u32,
     pub no_traffic_interval: Option<Duration>,
-    /// File of the proxy's machine.
+    /// Path of the event log on the proxy's machine.
     pub event_log: Option<String>,
     pub logs_all_failures: bool,
     pub reuse_connection: Option<bool>,
@@ -30,7 +30,7 @@ pub struct HealthCheck {
 /// The request that a health check sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Question {
-    /// Hexadecimal; none is empty.
+    /// A TCP check. Its payloads are hexadecimal, and none is empty.
     Tcp {
         send: Option<String>,
         receive: Vec<String>,
@@ -39,7 +39,7 @@ pub enum Question {
     Http {
         path: String,
         headers: HeaderEdits,
-        /// Empty: 200 alone.
+        /// The statuses that count as healthy. If empty, only 200 does.
         statuses: Vec<u32>,
     },
     Grpc {

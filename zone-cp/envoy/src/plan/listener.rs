@@ -1,6 +1,5 @@
-//! Listeners: where a proxy takes connections, and what it does with them.
-//! Anything in here that changes makes Envoy drain connections, so what changes often (routes, HTTP permissions) is in
-//! [`super::route`] instead.
+//! The plan of a listener: where a proxy accepts connections, and how it handles them. Any change of a listener makes Envoy drain its connections.
+//! So settings that change often (routes, HTTP permissions) are in [`super::route`] instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,9 +21,9 @@ use super::{
 /// An Envoy listener; its name is its key in the plan.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Listener {
-    /// One only: Envoy cannot take over a socket from a listener that has other sockets too.
+    /// The listener's only socket. Envoy cannot take over a socket from a listener that has several.
     pub socket: Socket,
-    /// A Unix socket at which it listens in place of `socket`. Each connection begins with a PROXY header that has its true addresses.
+    /// A Unix socket on which Envoy listens instead of `socket`. Each connection then begins with a PROXY header that has its original addresses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pipe: Option<String>,
     /// Where its connections come from.
@@ -33,8 +32,7 @@ pub struct Listener {
     pub direction: Direction,
     /// Reads the SNI of each connection before a filter chain is chosen.
     pub tls_inspector: bool,
-    /// Reads the first bytes of redirected connections to these ports, which tell TLS, with its SNI, and HTTP. Connections to other ports do not
-    /// wait for a first byte.
+    /// Ports whose redirected connections are inspected for TLS, its SNI, and HTTP. Connections to other ports do not wait for a first byte.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_bytes: Option<Ports>,
     /// Its connections may come from another zone, so they get short queues and TCP keep-alive.
@@ -52,7 +50,7 @@ pub struct Listener {
 pub enum Direction {
     Inbound,
     Outbound,
-    /// A zone proxy's.
+    /// The direction of a zone proxy's listener.
     Unspecified,
 }
 
@@ -83,7 +81,7 @@ pub struct Prefix {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Ports {
-    /// Never empty.
+    /// Only these ports. The set is never empty.
     Only(BTreeSet<u16>),
     AllBut(BTreeSet<u16>),
 }
@@ -111,21 +109,21 @@ pub enum Speaks {
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct FilterChain {
-    /// Absent: Envoy names it itself.
+    /// The chain's name. If absent, Envoy chooses one.
     pub name: Option<String>,
-    /// Taken only by TLS connections with one of these SNIs. Empty: by all.
+    /// The chain accepts only TLS connections with one of these SNIs. If empty, it accepts all.
     pub server_names: Vec<String>,
-    /// Taken only by connections to these addresses. Empty: by all.
+    /// The chain accepts only connections to these addresses. If empty, it accepts all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<Prefix>,
-    /// Taken only by connections to this port. Absent: by all.
+    /// The chain accepts only connections to this port. If absent, it accepts all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// Conditions for this chain; the first chain that matches gets the connection. All chains of a listener set this, or none does. It replaces
     /// matching by SNI and address, where Envoy picks the most specific chain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub takes: Option<Traffic>,
-    /// Taken only by callers of the mesh, by the ALPN protocol that their TLS offers.
+    /// Whether the chain accepts only mesh callers, which it recognises by their ALPN protocol.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub of_mesh: bool,
     /// Terminates mutual TLS. `None`: bytes pass through.
@@ -145,7 +143,7 @@ pub enum Handler {
     Tcp(TcpProxy),
 }
 
-/// A log that gets an entry for each request, or for each connection that is no HTTP.
+/// An access log. It gets an entry for each HTTP request, or for each connection that is not HTTP.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct AccessLog {
     /// Logs only entries for which this CEL expression is true.
@@ -155,14 +153,15 @@ pub struct AccessLog {
     pub sink: Extension,
 }
 
-/// Mutual TLS from callers of the mesh; a client certificate is required, no ALPN is offered: with `kuma` negotiated, Envoy would speak HTTP/1.
+/// Mutual TLS for callers in the mesh. A client certificate is required. No ALPN protocol is offered, because Envoy would speak HTTP/1 if `kuma`
+/// were negotiated.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct DownstreamTls {
     /// Secret with this proxy's certificate.
     pub identity: String,
     /// Secret with the trust bundle.
     pub trust: String,
-    /// The caller's SPIFFE id starts with one of these, sorted; never empty, since none would mean any.
+    /// The accepted prefixes of the caller's SPIFFE ID, sorted. Never empty, because Envoy would then accept any.
     pub prefixes: Vec<String>,
     #[serde(skip_serializing_if = "TlsTerms::is_default")]
     pub terms: TlsTerms,
@@ -186,7 +185,7 @@ impl FilterChain {
     }
 }
 
-/// Spans of requests.
+/// The tracing settings of an HTTP listener.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Tracing {
     /// Overall, client and random sampling rates, in millionths of a percent. `None`: 100 %.
@@ -263,7 +262,7 @@ impl HttpManager {
         }
     }
 
-    /// Gives each path one spelling, or rejects the request. A rule that protects paths needs this.
+    /// Normalizes each path to one spelling, or rejects the request. A rule that protects paths needs this.
     pub fn protect_paths(&mut self) {
         (self.normalize_path, self.clear_paths_only) = (true, true);
     }
@@ -335,17 +334,17 @@ pub struct HttpManager {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct TcpProxy {
     pub stat_prefix: String,
-    /// Never empty.
+    /// The clusters that get the connections, with their weights. Never empty.
     pub targets: Vec<Target>,
     pub idle_timeout: Timeout,
     pub max_connect_attempts: Option<u32>,
-    /// Between the attempts; without it they follow each other at once.
+    /// The pause between connection attempts. If absent, there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub back_off: Option<BackOff>,
     /// The filter state whose hash chooses the host, if the cluster has a hash ring.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hashed_state: Option<&'static str>,
-    /// Who may connect. Absent: anybody who gets this far.
+    /// The callers that may connect. If absent, every caller that reaches this filter may.
     pub permissions: Option<Permissions>,
     /// The permissions apply as soon as the TLS handshake has ended, and not only at the caller's first byte.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -1,6 +1,5 @@
-//! The plan of one proxy: what it shall be configured with, in a small model of our own, before it becomes Envoy's messages.
-//! Versions are hashes of it, a dry run shows it, tests read it. Only ordered maps, so equal plans serialise equally.
-//! Not here: how a plan is encoded ([`super::encode`]).
+//! The plan of one proxy: its configuration in Ursa's own small model, which [`super::encode`] turns into Envoy's messages. Resource versions are
+//! hashes of the plan, and dry runs and tests read it. It uses only ordered maps, so equal plans serialise equally.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -36,7 +35,7 @@ pub use secret::Secret;
 pub use shared::Shared;
 pub use ursa_zone_world::addresses::Socket;
 
-/// Everything of one proxy, by resource name. Serialising it leaves private keys out.
+/// The whole configuration of one proxy, by resource name. Serialising it leaves private keys out.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Plan {
     pub secrets: BTreeMap<String, Secret>,
@@ -59,11 +58,11 @@ pub struct Plan {
     pub warnings: Vec<String>,
 }
 
-/// A share of traffic.
+/// A cluster with its share of the traffic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Target {
     pub cluster: String,
-    /// At least 1.
+    /// The cluster's weight. At least 1.
     pub weight: u32,
 }
 
@@ -72,7 +71,7 @@ pub struct Target {
 pub enum TextMatch {
     Exact(String),
     Prefix(String),
-    /// The whole text, RE2.
+    /// An RE2 expression that must match the whole text.
     Regex(String),
 }
 

@@ -3,21 +3,21 @@
 use serde::Serialize;
 use ursa_model::kind::mesh_traffic_permission::Access;
 
-/// One list of one policy's rule: it is hit when one of `matches` is; the fields of a match are ANDed.
+/// One list of callers from a policy's rule. A caller is in the list if any of `matches` applies. All fields of a match must apply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Permission {
     /// KRI of the MeshTrafficPermission: name of the RBAC action.
     pub policy: String,
-    /// Never empty, and no match in it is.
+    /// The entries of the list. Neither the list nor any entry is empty.
     pub matches: Vec<Access>,
 }
 
-/// The lists in the order they are tried: first all of `deny`, then all of `allow`; the first hit decides, and no hit denies.
-/// Empty lists, as of a proxy without policies, deny all.
+/// The permissions of an inbound. Envoy tries all lists in `deny`, then all in `allow`, and the first match decides. A caller without a match is
+/// denied, so a proxy without policies denies everybody.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Permissions {
     pub deny: Vec<Permission>,
-    /// Per rule its `allow` and then its `allowWithShadowDeny`.
+    /// The lists that allow: for each rule its `allow`, then its `allowWithShadowDeny`.
     pub allow: Vec<Permission>,
     /// The shadow matcher's denials: `allowWithShadowDeny` again. Empty: no shadow matcher.
     pub shadow_deny: Vec<Permission>,

@@ -11,7 +11,7 @@ pub(crate) enum HttpProtocol {
 }
 
 impl HttpProtocol {
-    /// `None` for what is proxied as TCP.
+    /// Parses a port's protocol. Returns `None` for protocols that are proxied as TCP.
     pub(crate) fn parse(protocol: &str) -> Option<Self> {
         match protocol {
             "http" => Some(Self::Http1),

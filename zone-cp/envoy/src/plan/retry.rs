@@ -30,41 +30,41 @@ pub struct RetryPolicy {
     pub retry_on: String,
     /// `retry_on` applies to idempotent methods only. Other requests are retried only if they did not reach the application.
     pub idempotent_only: bool,
-    /// At least 1.
+    /// Number of retries. At least 1.
     pub num_retries: Option<u32>,
-    /// Zero means none.
+    /// Timeout of each attempt. Zero disables it.
     pub per_try_timeout: Option<Duration>,
     pub back_off: Option<BackOff>,
     pub rate_limited_back_off: Option<RateLimitedBackOff>,
     pub retriable_status_codes: Vec<u32>,
     /// Requests of these methods only: exact matches on `:method`, before `retriable_request_headers` in the same list.
     pub retriable_methods: Vec<String>,
-    /// retriable_request_headers.
+    /// Envoy's `retriable_request_headers`.
     pub retriable_request_headers: Vec<HeaderMatch>,
-    /// retriable_headers.
+    /// Envoy's `retriable_headers`.
     pub retriable_response_headers: Vec<HeaderMatch>,
-    /// retry_host_predicate, in order.
+    /// Envoy's `retry_host_predicate`, in order.
     pub host_predicates: Vec<HostPredicate>,
-    /// retry_priority envoy.retry_priorities.previous_priorities with this update_frequency, greater than 0.
+    /// The `update_frequency` of the retry priority `envoy.retry_priorities.previous_priorities`. Greater than 0.
     pub previous_priorities: Option<i32>,
-    /// host_selection_retry_max_attempts.
+    /// Envoy's `host_selection_retry_max_attempts`.
     pub host_selection_max_attempts: Option<i64>,
 }
 
-/// retry_back_off. Invariant: 0 < base <= max, as Envoy demands.
+/// Envoy's `retry_back_off`. Envoy requires 0 < base <= max.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct BackOff {
     pub base: Duration,
-    /// `None`: ten times the base.
+    /// The longest pause. `None` means ten times the base.
     pub max: Option<Duration>,
 }
 
-/// rate_limited_retry_back_off.
+/// Envoy's `rate_limited_retry_back_off`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RateLimitedBackOff {
-    /// Never empty.
+    /// The response headers that say when to retry. Never empty.
     pub reset_headers: Vec<ResetHeader>,
-    /// `None`: 300 s.
+    /// The longest pause. `None` means 300 s.
     pub max: Option<Duration>,
 }
 

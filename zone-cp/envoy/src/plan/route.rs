@@ -14,7 +14,7 @@ use super::{
 /// A route configuration; its name is its key in the plan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RouteConfig {
-    /// The first that matches is taken; without a match Envoy answers 404.
+    /// The routes in order. The first match wins, and without a match Envoy answers 404.
     pub routes: Vec<Route>,
     /// Request headers taken away before anything is forwarded.
     pub strip_request_headers: Vec<String>,
@@ -30,9 +30,9 @@ pub struct Route {
     pub action: Action,
     pub request_headers: HeaderEdits,
     pub response_headers: HeaderEdits,
-    /// Who may use it; inbound only. Absent: the listener's default decides.
+    /// The callers that may use this route. Only inbounds set it. If absent, the listener's default decides.
     pub permissions: Option<Permissions>,
-    /// Configurations of policies for filters of the listener, which they switch on.
+    /// Per-route configurations, which enable the listener's filters for this route.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<Extension>,
 }
@@ -50,7 +50,7 @@ pub struct RouteMatch {
 }
 
 impl RouteMatch {
-    /// Every request to this path.
+    /// Matches every request to this path.
     pub fn all(path: PathMatch) -> Self {
         Self {
             path,
@@ -62,7 +62,7 @@ impl RouteMatch {
         }
     }
 
-    /// Whether requests to one path may fit and those to another not.
+    /// Whether the match depends on the request's path.
     pub fn looks_at_path(&self) -> bool {
         let by_header = self.headers.iter().any(|header| header.name.eq_ignore_ascii_case(":path"));
         by_header || self.path != PathMatch::Prefix("/".into())
@@ -72,9 +72,9 @@ impl RouteMatch {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum PathMatch {
     Exact(String),
-    /// A plain text prefix.
+    /// The path begins with this text.
     Prefix(String),
-    /// The whole path, RE2.
+    /// An RE2 expression that must match the whole path.
     Regex(String),
 }
 
@@ -84,7 +84,7 @@ pub struct QueryMatch {
     pub test: TextMatch,
 }
 
-/// `set` replaces what is there, `add` appends to it. No name is in two of them.
+/// Changes of headers. `set` replaces a header's value, and `add` appends to it. No name occurs in two of the lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct HeaderEdits {
     pub set: Vec<(String, String)>,
@@ -107,7 +107,7 @@ impl From<AddedHeaders> for HeaderEdits {
 pub enum Action {
     Forward(Box<Forward>),
     Redirect(Redirect),
-    /// An answer of the proxy's own.
+    /// The proxy answers the request itself.
     Respond {
         status: u32,
         #[serde(skip_serializing_if = "str::is_empty")]
@@ -117,7 +117,7 @@ pub enum Action {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Forward {
-    /// Never empty.
+    /// The clusters that get the requests, with their weights. Never empty.
     pub targets: Vec<Target>,
     /// Timeout of the whole request; zero disables it. `None`: Envoy's 15 s.
     pub timeout: Timeout,
@@ -125,7 +125,7 @@ pub struct Forward {
     pub idle_timeout: Timeout,
     pub retry: Option<RetryPolicy>,
     pub host_rewrite: Option<String>,
-    /// The request names the host that is known of the server it goes to.
+    /// Whether to rewrite the `Host` header to the host name of the chosen server.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_of_server: bool,
     pub path_rewrite: Option<PathRewrite>,

@@ -1,4 +1,4 @@
-//! Secrets over SDS: this proxy's certificates, and whom it trusts.
+//! The secrets that a proxy gets over SDS: its certificates and the CAs that it trusts.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -21,7 +21,7 @@ pub enum Secret {
         #[serde(skip_serializing)]
         key_pem: String,
     },
-    /// Per trust domain the PEM texts of its authorities, joined; never empty, since Envoy refuses an empty one.
+    /// The CA certificates of each trust domain, as joined PEM texts. Never empty, because Envoy rejects that.
     Trust { domains: BTreeMap<String, String> },
     /// PEM certificates of the CAs that verify servers outside of the mesh.
     Authorities { pem: String },

@@ -20,7 +20,7 @@ struct Inner<T> {
 }
 
 impl<T> Shared<T> {
-    /// The encoding, made by `encode` if nobody needed it before. A part has one name in all plans.
+    /// Returns the encoding, and calls `encode` on first use. A shared part has the same name in all plans.
     pub(crate) fn encoded(&self, encode: impl FnOnce(&T) -> XdsResource) -> XdsResource {
         self.0.encoded.get_or_init(|| encode(&self.0.value)).clone()
     }

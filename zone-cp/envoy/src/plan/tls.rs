@@ -6,7 +6,7 @@ use ursa_model::kind::{mesh_external_service::TlsVersion, mesh_tls::Cipher};
 /// The TLS versions and ciphers that a proxy accepts from other proxies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TlsTerms {
-    /// TLS 1.2 or 1.3.
+    /// Minimum version: TLS 1.2 or 1.3.
     pub oldest: TlsVersion,
     /// Maximum version; at least `oldest`.
     pub newest: TlsVersion,
@@ -15,7 +15,7 @@ pub struct TlsTerms {
 }
 
 impl Default for TlsTerms {
-    /// TLS 1.3 alone.
+    /// By default only TLS 1.3 is accepted.
     fn default() -> Self {
         Self {
             oldest: TlsVersion::V13,

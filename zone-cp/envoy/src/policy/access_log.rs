@@ -94,15 +94,15 @@ impl Effect for AccessLogs {
     }
 }
 
-/// The workload of the proxy itself, which Envoy knows as its cluster.
+/// Format command for the proxy's own workload, which is the `cluster` of Envoy's node.
 const OWN_SERVICE: &str = "%CEL(xds.node.cluster)%";
 
-/// Requests that took a route of this policy.
+/// Returns the CEL condition for requests that took a route of this policy.
 fn over(route: &Kri) -> String {
     format!("xds.route_name.startsWith(\"{}\")", route.clone().with_section("rule_"))
 }
 
-/// Connections of these callers. Of one without a certificate the expression has no value, and nothing is written.
+/// Returns the CEL condition for connections of these callers. For a caller without a certificate it has no value, and nothing is logged.
 fn of_caller(matching: &Match) -> String {
     let id = matching.spiffe_id.as_ref().map(|id| match id.kind {
         SpiffeIdMatchType::Exact => format!("connection.uri_san_peer_certificate == \"{}\"", id.value),
@@ -112,7 +112,7 @@ fn of_caller(matching: &Match) -> String {
     id.into_iter().chain(sni).collect::<Vec<_>>().join(" && ")
 }
 
-/// Whether something is written of some SNIs only.
+/// Whether some access log applies only to certain SNIs.
 pub(crate) fn asks_for_sni(handler: &Handler) -> bool {
     handler
         .logs()
@@ -120,7 +120,7 @@ pub(crate) fn asks_for_sni(handler: &Handler) -> bool {
         .any(|log| log.only.as_ref().is_some_and(|only| only.contains(SNI)))
 }
 
-/// What an inbound or a chain of a zone proxy leads to, by its name: the Dataplane's port, or a service.
+/// Returns the name of the destination of an inbound or a zone proxy's chain: the Dataplane's port, or a service.
 fn destination(handler: &Handler) -> String {
     match handler.stat_prefix().strip_prefix(&names::inbound("")) {
         // An unnamed port has its number as its section.
@@ -210,7 +210,7 @@ impl Traffic {
         }
     }
 
-    /// A text as Envoy reads it.
+    /// Converts a text to Envoy's format string.
     fn text(&self, text: &str) -> String {
         let part = |part: Part<'_>| match part {
             Part::Text(text) => header_format::escaped(text),

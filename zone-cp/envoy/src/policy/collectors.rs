@@ -1,8 +1,8 @@
-//! Clusters of the servers that logs and traces go to. They are outside of the mesh, so no policy is about them.
+//! Builds the clusters of the collectors for logs and traces. Collectors are outside of the mesh, so no policy applies to them.
 //!
-//! A proxy has those that its policies name, whatever listeners they are for: listeners of outbounds may be common to several proxies. One that does
-//! not exist has no host, so that nothing waits for it, and the proxy's warnings say so.
-//! Source: Kuma, `pkg/plugins/policies/core/xds/otel.go`.
+//! A proxy gets every collector that its policies name, for whichever listener, because several proxies may share outbound listeners. A collector
+//! that does not exist gets a cluster without hosts, so that nothing waits for it, and the proxy gets a warning. Source: Kuma,
+//! `pkg/plugins/policies/core/xds/otel.go`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,7 +24,7 @@ use crate::plan::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// OTLP over HTTP at this port is TLS, as Kuma has it.
+/// OTLP over HTTP uses TLS at this port, as in Kuma.
 const HTTPS: u16 = 443;
 
 /// A server that takes logs or traces.
@@ -39,7 +39,7 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    /// The server that a MeshOpenTelemetryBackend stands for; the oldest of several. `None`: there is none.
+    /// Resolves a reference to a MeshOpenTelemetryBackend. If several match, the oldest wins. `None` if none matches.
     pub(crate) fn of(reference: &BackendRef, mesh: &MeshWorld) -> Option<Self> {
         let meant = mesh
             .collectors
@@ -58,7 +58,7 @@ impl Collector {
         })
     }
 
-    /// Its cluster. `system_ca`: the file with the authorities that the proxy's machine trusts.
+    /// Builds the collector's cluster. `system_ca` is the file with the CAs that the proxy's machine trusts.
     ///
     /// # Errors
     /// The server's certificate cannot be verified.
@@ -106,7 +106,7 @@ pub(crate) fn clean(text: &str) -> String {
     words.map(str::to_ascii_lowercase).collect::<Vec<_>>().join("-")
 }
 
-/// A reference in the name of a cluster: what it selects by, which is mostly the display name.
+/// Formats a reference for use in a cluster name. It uses the reference's selector, usually the display name.
 pub(crate) fn name(reference: &BackendRef) -> String {
     match reference.labels.get(labels::DISPLAY_NAME) {
         Some(name) if reference.labels.len() == 1 => clean(name),
@@ -125,7 +125,7 @@ pub(crate) fn of_logs(reference: &BackendRef) -> String {
     format!("system_meshaccesslog_otel_{}", name(reference))
 }
 
-/// Clusters for all access logs that a proxy may write, and what is wrong with them.
+/// Builds the clusters for all access logs that a proxy may write, and reports their problems.
 pub(crate) fn for_logs(matched: &Matched, mesh: &MeshWorld, system_ca: Option<&str>) -> (BTreeMap<String, Cluster>, Vec<String>) {
     let kind = ursa_model::Kind::MeshAccessLog;
     let inbound = matched

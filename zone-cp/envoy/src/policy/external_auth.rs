@@ -45,7 +45,7 @@ const ORIGINAL_REQUEST: [(&str, &str); 4] = [
 /// Headers with the client's address. A gateway corrects them only when it forwards a request, which is after this filter.
 const CLIENT_ADDRESS: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
 
-/// One question to a service about each request.
+/// A check that a proxy sends to an authorization service for each request.
 #[derive(Debug, Serialize)]
 pub(crate) struct Check {
     pub(crate) conf: ExternalAuth,
@@ -130,7 +130,7 @@ impl Check {
             }),
             authorization_response: Some(AuthorizationResponse {
                 allowed_upstream_headers: headers(&self.conf.response_headers),
-                // A service renews its session in an answer that allows.
+                // A service may renew its session cookie in a response that allows the request.
                 allowed_client_headers_on_success: headers(["set-cookie"]),
                 ..AuthorizationResponse::default()
             }),

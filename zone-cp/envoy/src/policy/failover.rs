@@ -28,16 +28,16 @@ const MAX_RETRIES: u32 = 1000;
 /// Panic threshold: 1 %. With Envoy's 50 %, a dead zone that has most of the instances would still get its share of the calls.
 pub(crate) const PANIC_MILLIONTHS: i64 = 1_000_000;
 
-/// Between the attempts of a new TCP connection. Envoy chooses a host anew for each and does not remember which ones failed
-/// (`source/common/tcp_proxy/tcp_proxy.cc`): without a pause one connection in five is lost, whose attempts are over before Envoy's workers hear from
-/// the main thread that a host is left out. They hear it at once, see [`Outliers::at_once`].
+/// The pause between the attempts of a new TCP connection. Envoy chooses a host for each attempt, and does not remember which ones failed
+/// (`source/common/tcp_proxy/tcp_proxy.cc`). Without a pause, one connection in five uses up its attempts before Envoy's workers learn from the
+/// main thread that a host is ejected. The main thread tells them at once, see [`Outliers::at_once`].
 const CONNECT_BACK_OFF: BackOff = BackOff {
     base: Duration::from_millis(25),
     max: Some(Duration::from_millis(250)),
 };
 
-/// Returns the HTTP/2 keepalive for connections to other proxies, if the furthest zone is so far away. A new connection gets as much time as a ping: it
-/// needs two round trips, and may lose a packet.
+/// Returns the HTTP/2 keepalive for connections to other proxies, given the distance of the furthest zone. A new connection gets as much time as a
+/// ping: it needs two round trips, and may lose a packet.
 pub(crate) fn pings(distance: Distance) -> Pings {
     Pings {
         interval: Duration::from_secs(1),

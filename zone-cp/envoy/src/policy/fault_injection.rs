@@ -72,10 +72,10 @@ impl Effect for FaultInjections {
 /// The faults to inject. Shares are in millionths.
 #[derive(Debug, Serialize)]
 struct Injected {
-    /// Status of the answer, and how many get it.
+    /// The status of the injected error, and the share of requests that get it.
     abort: Option<(u32, u32)>,
     delay: Option<(Duration, u32)>,
-    /// KiB a second.
+    /// The bandwidth limit in KiB per second, and the share of requests that get it.
     bandwidth: Option<(u64, u32)>,
 }
 
@@ -114,7 +114,7 @@ impl Injected {
                 percentage: share(of),
                 limit_type: Some(LimitType::FixedLimit(FixedLimit { limit_kbps })),
             }),
-            // Else every caller could make statistics of any name, by a header.
+            // Otherwise any caller could create statistics with any name, through a header.
             disable_downstream_cluster_stats: true,
             ..HttpFault::default()
         })

@@ -103,7 +103,7 @@ impl Effect for GlobalRateLimits {
         WAYS.map(|way| Extension::new(way.filter, way, Way::encode)).into()
     }
 
-    /// A caller that a rule names has a count of its own.
+    /// Adds the limits to an inbound. A caller that a rule names is counted separately.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         if rules.is_empty() {
             return;

@@ -21,10 +21,10 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(15);
 const UNHEALTHY: u32 = 5;
 const HEALTHY: u32 = 1;
-/// Envoy counts in milliseconds: without one, no answer would ever be in time.
+/// Minimum duration in a check. Envoy counts in milliseconds, so with a shorter timeout no answer would be in time.
 const SHORTEST: Duration = Duration::from_millis(1);
-/// Envoy takes no change of any cluster until each host of a new one has answered its first check or failed it. So no check waits for longer, and the
-/// first one never waits to begin: an `initialJitter` has no effect.
+/// Maximum timeout of a check. Envoy accepts no cluster update until each host of a new cluster has passed or failed its first check. For the same
+/// reason the first check starts at once, and `initialJitter` has no effect.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct HealthChecks;

@@ -1,7 +1,6 @@
 //! Scale from zero: a route to a service without a ready Pod holds its requests, and asks the control plane to start one
-//! ([`ursa_zone_cp::scale_from_zero`]).
-//! Invariant: a service that stops or starts changes only routes, so no connection closes. While it runs, nobody is asked.
-//! Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
+//! ([`ursa_zone_cp::scale_from_zero`]). Invariant: a service that stops or starts changes only routes, so no connection closes. While the service
+//! runs, the control plane is not asked. Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -31,7 +30,7 @@ use crate::{
 
 /// Filter name. It differs from Envoy's usual one, which a MeshProxyPatch may use for real authorization.
 const FILTER: &str = "ursa.scale_from_zero";
-/// The control plane answers before Envoy gives up.
+/// Envoy's timeout for the control plane's answer. It is longer than the control plane's own limit.
 const PATIENCE: Duration = LONGEST.saturating_add(Duration::from_secs(5));
 
 /// Returns the listener's filter, which is off until a route configures it.
@@ -43,7 +42,7 @@ pub(crate) fn of_listener() -> Extension {
                 timeout: Some(duration(PATIENCE)),
                 ..grpc("system_ads")
             })),
-            // Without the control plane, the request goes on at once.
+            // If the control plane is unreachable, the request is forwarded at once.
             failure_mode_allow: true,
             // Without a list, the control plane would get all headers, with their tokens and cookies.
             allowed_headers: Some(ListStringMatcher {

@@ -1,4 +1,4 @@
-//! MeshHTTPRoute: the HTTP routes to a destination, ordered, with their backends resolved. How they become Envoy's: [`crate::routes`].
+//! MeshHTTPRoute: the HTTP routes to a destination, ordered, with their backends resolved. [`crate::routes`] turns them into Envoy's routes.
 //! Source: Kuma, `pkg/plugins/policies/meshhttproute/{api,plugin}/v1alpha1`, `pkg/plugins/policies/core/xds/meshroute`.
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ use ursa_policy::{Backend, Destinations, ResourceRules, RuleOrigin, resolve_back
 
 /// Name of the catch-all route that no policy made: the hash of its matches, as Kuma names it.
 pub const DEFAULT_ROUTE: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
-/// Weight of a destination that stands alone; Kuma's number.
+/// Weight of a route's only destination, as in Kuma.
 const WHOLE: u32 = 100;
 
 /// One route. A prefix match other than `/` stands for two routes in Envoy: the path itself, and what is below it.
@@ -26,16 +26,16 @@ const WHOLE: u32 = 100;
 pub struct Route {
     /// `<KRI of the policy>_rule_<index of its to item>`, or [`DEFAULT_ROUTE`]. Several routes may share a name.
     pub name: String,
-    /// The MeshHTTPRoute, without section: what other policies may name. `None` for the route no policy made.
+    /// The KRI of the MeshHTTPRoute, without section, by which other policies refer to it. `None` for the default route.
     pub policy: Option<Kri>,
-    /// Its path is always set.
+    /// The route's match. Its path is always set.
     pub matching: Match,
     pub filters: Vec<Filter>,
-    /// Where requests go; none has weight 0. Empty only if `all_unresolved`.
+    /// The backends that get the requests. None has weight 0. Empty only if `all_unresolved`.
     pub backends: Vec<RouteBackend>,
     /// Weights of the backends that resolve to no HTTP port.
     pub unresolved_weight: u64,
-    /// Backends are named and none is of use: every request is answered with an error (unless it is redirected).
+    /// Whether the rule names backends and none of them resolves. Every request then gets an error, unless it is redirected.
     pub all_unresolved: bool,
     /// HTTP status for requests without a backend.
     pub error_status: u32,
@@ -50,12 +50,12 @@ pub struct Route {
 pub struct RouteBackend {
     /// KRI with section: the cluster.
     pub destination: Kri,
-    /// At least 1.
+    /// The backend's weight. At least 1.
     pub weight: u32,
 }
 
 impl Route {
-    /// A filter answers with a redirect, so no backend is asked.
+    /// Whether a filter answers with a redirect, so that no backend is called.
     pub fn redirects(&self) -> bool {
         self.filters.iter().any(|f| f.kind == FilterType::RequestRedirect)
     }
@@ -196,8 +196,9 @@ pub(crate) fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMu
     rule.matches.iter().map(for_match).collect()
 }
 
-/// 404 for requests that no rule of an HTTPRoute is about, 503 if all weights are 0, which switches a route off, and 500 for a backend that does not
-/// exist. Source: Gateway API, `HTTPRouteSpec.rules`, `HTTPRouteRule.backendRefs`. For weights of 0 it names no status, and Istio answers 503.
+/// Returns the status for requests without a backend: 404 if no rule of an HTTPRoute matches, 503 if all weights are 0, which disables a route, and
+/// 500 if a backend does not exist. Source: Gateway API, `HTTPRouteSpec.rules`, `HTTPRouteRule.backendRefs`. For weights of 0 it names no status,
+/// and Istio answers 503.
 fn error_status(backends: &[BackendRef], unresolved_weight: u64) -> u32 {
     let is_unmatched = |backend: &BackendRef| {
         backend
@@ -215,8 +216,9 @@ fn error_status(backends: &[BackendRef], unresolved_weight: u64) -> u32 {
 
 pub(crate) type Precedence = (u8, Reverse<usize>, bool, Reverse<usize>, Reverse<usize>);
 
-/// The Gateway API's precedence: a smaller key is tried first. Exact paths, then prefixes, then expressions, the longer first
-/// (but all exact paths are equal), then no path; then those with a method, with more headers, with more query parameters.
+/// Returns the sort key for the Gateway API's precedence; a smaller key is tried first. The order is: exact paths, prefixes, regular expressions,
+/// no path. Among prefixes and expressions, the longer comes first. Ties go to the match with a method, then with more headers, then with more
+/// query parameters.
 pub(crate) fn precedence(m: &Match) -> Precedence {
     let (kind, len) = match &m.path {
         Some(p) if p.kind == PathMatchType::Exact => (0, 0),

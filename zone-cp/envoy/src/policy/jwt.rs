@@ -35,8 +35,8 @@ use crate::{
 mod claims;
 
 const FILTER: &str = "envoy.filters.http.jwt_authn";
-/// The point of an Ed25519 key that is on no curve, so nothing can be signed for it. It is in every set, since Envoy refuses a listener with a set of
-/// which it can read no key, and leaves out what it cannot read of the others.
+/// An Ed25519 public key that is not on the curve, so no signature is valid for it. It is added to every key set: Envoy skips keys that it cannot
+/// read, but rejects the listener if a set has no readable key.
 const NO_KEY: &str = "AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 /// Key ID of [`NO_KEY`]. With its own ID and algorithm it matches no token, so Envoy still reports a token's unknown key as missing.
 const NO_KEY_ID: &str = "nobody's key";
@@ -143,7 +143,7 @@ fn readable(set: &str) -> String {
 struct Authentication {
     /// The providers, each with its key set.
     providers: Vec<(Provider, String)>,
-    /// The first that a request fits decides: whose tokens count. Nobody: all.
+    /// The rules in order. The first one that matches a request decides which providers' tokens count. An empty list of providers means all.
     rules: Vec<(RouteMatch, TokenNeed, Vec<String>)>,
 }
 
@@ -187,7 +187,7 @@ impl Authentication {
         if need == TokenNeed::Optional {
             any.push(one(RequiresType::AllowMissing(Empty::default())));
         }
-        // Envoy takes no list of one.
+        // Envoy rejects a list with only one member.
         match any.len() {
             1 => any.remove(0),
             _ => one(RequiresType::RequiresAny(JwtRequirementOrList { requirements: any })),
@@ -195,10 +195,10 @@ impl Authentication {
     }
 }
 
-/// The name of an authentication scheme has no letter case (RFC 9110, 11.1), and Envoy compares text.
+/// Spellings of the `Bearer` scheme. Its name is case-insensitive (RFC 9110, 11.1), but Envoy compares it exactly.
 const SCHEMES: [&str; 3] = ["Bearer ", "bearer ", "BEARER "];
 
-/// Envoy's own defaults are these, with the first of the schemes alone.
+/// Returns the default token sources. They equal Envoy's own defaults, except that those have only the first spelling of the scheme.
 fn usual_sources() -> Sources {
     Sources {
         headers: vec![HeaderSource {
@@ -238,7 +238,7 @@ fn provider(plan: &Provider, keys: &str) -> JwtProvider {
     }
 }
 
-/// A dot leads into a claim, but not in a URL. Auth0 and others name their own claims by URLs.
+/// Encodes a claim that is copied to a header. A dot selects a nested claim, unless the name is a URL, as with Auth0's custom claims.
 fn claim(plan: &ClaimToHeader) -> JwtClaimToHeader {
     let header = JwtClaimToHeader {
         header_name: plan.header.clone(),

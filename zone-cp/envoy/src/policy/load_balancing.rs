@@ -17,7 +17,7 @@ use crate::plan::{
 
 pub(crate) mod locality;
 
-/// Envoy's own, which must not be above the largest size.
+/// Envoy's default minimum ring size. The minimum must not exceed the maximum size.
 const SMALLEST_RING: u32 = 1024;
 
 pub(super) struct LoadBalancing;
@@ -30,7 +30,7 @@ impl Effect for LoadBalancing {
     fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
         let Some(conf) = conf(rules.get(&to.kri())) else { return };
         cluster.balancer = conf.load_balancer.as_ref().map(Balancer::of);
-        // Servers outside, and the egresses before them, have no labels to compare with.
+        // External servers, and the egresses in front of them, have no labels to compare with.
         cluster.weighs_localities = to.destination.outside().is_none() && !locality::tags(&conf).is_empty();
     }
 
@@ -89,7 +89,7 @@ impl Balancer {
 }
 
 impl HashPolicy {
-    /// `None`: it names nothing.
+    /// Converts a hash policy. Returns `None` if it names nothing to hash.
     fn of(conf: &ModelHash) -> Option<Self> {
         let of = match conf.kind {
             HashPolicyType::Header => Hashed::Header(conf.header.clone()?.name),

@@ -19,7 +19,7 @@ pub(crate) enum Matched {
     UpToSlash,
 }
 
-/// Envoy's matches for a path. A prefix means whole segments: the path itself, and what is below it.
+/// Returns Envoy's matches for a path. A prefix matches whole segments: the path itself, and everything below it.
 pub(crate) fn paths(matching: &Match) -> Vec<(PathMatch, Matched)> {
     let Some(path) = &matching.path else {
         return vec![(PathMatch::Prefix("/".into()), Matched::UpToSlash)];
@@ -38,7 +38,7 @@ pub(crate) fn paths(matching: &Match) -> Vec<(PathMatch, Matched)> {
     }
 }
 
-/// Envoy's matches for the requests that a policy's match is about.
+/// Returns Envoy's route matches for a policy's match.
 pub(crate) fn route_matches(matching: &Match) -> Vec<RouteMatch> {
     paths(matching).into_iter().map(|(path, _)| matcher(matching, path)).collect()
 }
@@ -47,7 +47,7 @@ pub(crate) fn route_matches(matching: &Match) -> Vec<RouteMatch> {
 pub(crate) fn matcher(matching: &Match, path: PathMatch) -> RouteMatch {
     let mut headers = Vec::new();
     for header in matching.headers.iter().flatten() {
-        // Of several for one name the first counts (Gateway API).
+        // If several matches name one header, the first counts (Gateway API).
         if !headers.iter().any(|h: &HeaderMatch| h.name == header.name) {
             headers.push(header.clone());
         }

@@ -33,14 +33,14 @@ fn is_permissive(rules: &InboundRules) -> bool {
     rules.for_all::<Conf>().and_then(|conf| conf.mode) == Some(Mode::Permissive)
 }
 
-/// Every inbound takes calls without the mesh's TLS.
+/// Whether every inbound accepts calls without the mesh's TLS.
 pub(crate) fn takes_plain_text(matched: &Matched) -> bool {
     let mut inbounds = matched.inbound.values();
     inbounds.all(|kinds| kinds.get(&Kind::MeshTLS).is_some_and(|rules| is_permissive(rules)))
 }
 
 impl TlsTerms {
-    /// Policies can only say it of the whole mesh, so it is the same for all inbounds.
+    /// Returns the TLS versions and ciphers. Only mesh-wide policies can set them, so they are the same for all inbounds.
     pub(crate) fn of(matched: &Matched, policies: &Policies) -> Self {
         let of_inbound = matched
             .inbound
@@ -55,7 +55,7 @@ impl TlsTerms {
                 ..Self::default()
             };
         };
-        // There are no ciphers for less than 1.2.
+        // Versions below TLS 1.2 become 1.2, because there are no ciphers for them.
         let said = |version: Option<TlsVersion>| version.filter(|v| *v != TlsVersion::Auto).map(|v| v.max(TlsVersion::V12));
         let version = conf.tls_version.unwrap_or_default();
         let newest = said(version.max).unwrap_or(TlsVersion::V13);

@@ -60,7 +60,7 @@ pub(crate) fn build(builder: &mut Builder<'_>) {
                 open_telemetry: Some(otel),
                 ..
             } => sent(builder, &files, otel),
-            // The schema rules it out.
+            // The schema allows no other backend.
             _ => continue,
         };
         match made {

@@ -1,8 +1,8 @@
-//! What each kind of policy does to a proxy's configuration: one file a kind, registered in [`EFFECTS`].
+//! Applies policies to a proxy's configuration. Each policy kind has one file, and is registered in [`EFFECTS`].
 //!
-//! In: the merged rules of a kind, and a piece of a plan without policies. Out: the changed piece.
-//! Invariant: an effect runs even without rules of its kind, so each kind's defaults are in its own file.
-//! `docs/develop/adding-a-kind.md` uses MeshRateLimit as an example. `ursa-policy` selects and merges the policies that apply to a proxy.
+//! An effect takes the merged rules of its kind, and changes a part of the plan. Invariant: an effect runs even without rules of its kind, so each
+//! kind's defaults are in its own file. `docs/develop/adding-a-kind.md` uses MeshRateLimit as an example. `ursa-policy` selects and merges the
+//! policies that apply to a proxy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -118,9 +118,9 @@ pub(super) struct Inbound {
     pub(super) routes: Option<RouteConfig>,
     /// The SNI of all its connections, if it is a zone egress' chain to an external service.
     pub(super) sni: Option<String>,
-    /// Callers without the mesh's TLS are let in too.
+    /// Whether callers without the mesh's TLS are accepted too.
     pub(super) is_open: bool,
-    /// It is a listener of a gateway.
+    /// Whether the inbound is a listener of a gateway.
     pub(super) at_gateway: bool,
 }
 
@@ -132,7 +132,7 @@ impl Inbound {
     }
 }
 
-/// Where a route leads, if it leads anywhere.
+/// Returns a route's forwarding action, if it forwards.
 fn forward(route: &mut Route) -> Option<&mut Forward> {
     match &mut route.action {
         Action::Forward(forward) => Some(forward),
@@ -164,7 +164,7 @@ pub(super) fn ingress(matched: &Matched, section: &str, sni: &str, chain: &mut F
     }
 }
 
-/// Lets every kind with `to` change something of an outbound.
+/// Calls `change` for every policy kind with `to` rules, to apply them to an outbound.
 fn each(matched: &Matched, mut change: impl FnMut(&dyn Effect, &ResourceRules)) {
     for effect in EFFECTS {
         if let Some(rules) = matched.outbound.get(&effect.kind()) {

@@ -1,7 +1,7 @@
 //! MeshPassthrough: which connections to addresses outside of the mesh get through. It makes the filter chains of the listener to which a machine
-//! redirects them ([`crate::transparent`]), so it is not among [`super::EFFECTS`].
-//! Source: Kuma, `pkg/plugins/policies/meshpassthrough/plugin`; clusters have the names that they have there. Unlike there, a connection gets through if
-//! any match is about it: Kuma leaves the choice to Envoy's `filter_chain_match`, which never goes back to a less specific one.
+//! redirects them ([`crate::transparent`]), so it is not among [`super::EFFECTS`]. Source: Kuma, `pkg/plugins/policies/meshpassthrough/plugin`;
+//! clusters have Kuma's names. Unlike in Kuma, a connection passes if any match applies to it. Kuma leaves the choice to Envoy's
+//! `filter_chain_match`, which never goes back to a less specific one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +43,7 @@ pub(crate) fn of(matched: &Matched, is_closed: bool) -> Conf {
 /// The chains, clusters and routes that pass connections of one address family.
 #[derive(Debug, Default)]
 pub(crate) struct Ways {
-    /// The first that fits a connection takes it.
+    /// The filter chains in order. The first one that matches gets the connection.
     pub(crate) chains: Vec<FilterChain>,
     pub(crate) clusters: BTreeMap<String, Cluster>,
     pub(crate) routes: BTreeMap<String, RouteConfig>,
@@ -54,14 +54,14 @@ pub(crate) struct Ways {
 struct Way<'a> {
     of: &'a Match,
     port: Option<u16>,
-    /// Absent: a name.
+    /// The matched network. Absent if the match is for a host name.
     network: Option<Prefix>,
     /// Name of its cluster.
     name: String,
 }
 
 impl<'a> Way<'a> {
-    /// `None` for what validation refuses.
+    /// Parses a match. Returns `None` for one that validation would reject.
     fn read(of: &'a Match) -> Option<Self> {
         let network = match of.kind {
             MatchType::Domain => None,
@@ -115,7 +115,7 @@ impl<'a> Way<'a> {
         }
     }
 
-    /// Requests to its host, or to all.
+    /// Builds the route for requests to this match's host, or to all hosts.
     fn route(&self) -> Route {
         let host = self.host().map(|host| HeaderMatch {
             kind: HeaderMatchType::RegularExpression,
@@ -128,7 +128,7 @@ impl<'a> Way<'a> {
                 cluster: self.name.clone(),
                 weight: 1,
             }],
-            // Nothing is known of what lies outside, so no request takes too long.
+            // Nothing is known about external servers, so requests have no timeout.
             timeout: Some(Duration::ZERO),
             ..Forward::default()
         };
@@ -165,7 +165,7 @@ fn http(name: &str) -> Handler {
 /// Builds the chains that pass these matches, for IPv6 or IPv4.
 pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
     let mut ways: Vec<Way<'_>> = matches.iter().filter_map(Way::read).filter(|way| way.is_in(ipv6)).collect();
-    // A whole name before a part of one. Two policies may say the same.
+    // Exact names come before wildcards. Two policies may have the same match.
     ways.sort_by_key(|way| (way.of.value.starts_with('*'), std::cmp::Reverse(way.of.value.len()), way.of));
     let mut out = Ways {
         first_bytes: first_bytes(&ways),
@@ -215,7 +215,7 @@ impl Ways {
         });
     }
 
-    /// The routes of a chain, and their clusters.
+    /// Builds the routes of a chain, and their clusters.
     fn requests(&mut self, chain: &str, to: &[&Way<'_>]) {
         let mut routes: Vec<Route> = to.iter().map(|way| way.route()).collect();
         routes.dedup();

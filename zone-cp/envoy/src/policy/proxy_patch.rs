@@ -1,9 +1,8 @@
-//! MeshProxyPatch: changes what was made for Envoy, after everything else, so it is not among [`super::EFFECTS`].
+//! MeshProxyPatch: changes the encoded Envoy resources, after everything else, so it is not among [`super::EFFECTS`].
 //!
-//! In: a plan and its encoded resources. Out: the patched resources, replaced in place.
-//! Invariant: a modification that cannot be applied changes nothing, and is reported. A patched resource has fallbacks in case Envoy rejects it
-//! ([`ProxySnapshot::fallbacks`]).
-//! Source: Kuma, `pkg/plugins/policies/meshproxypatch/plugin`. Routes come by RDS here, so a virtual host is changed there.
+//! The patched resources replace the originals. Invariant: a modification that cannot be applied changes nothing, and is reported. A patched
+//! resource has fallbacks in case Envoy rejects it ([`ProxySnapshot::fallbacks`]). Source: Kuma, `pkg/plugins/policies/meshproxypatch/plugin`.
+//! Routes come by RDS here, so a virtual host is changed there.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +24,7 @@ use crate::{
 mod filters;
 mod merge;
 
-/// Kuma's origin of what a MeshProxyPatch adds.
+/// Kuma's `origin` for resources that a MeshProxyPatch adds.
 const OWN: &str = "mesh-proxy-patch";
 /// With at most this many modifications of a resource, the fallbacks omit one at a time before they omit all.
 const MAX_ALONE: usize = 8;
@@ -46,7 +45,7 @@ struct Original<'a> {
     encoded: Option<XdsResource>,
     /// The text with which a modification added the resource.
     added: Option<&'a str>,
-    /// The modification after which it is there.
+    /// Index of the modification from which on the resource exists.
     since: usize,
 }
 
@@ -125,7 +124,7 @@ fn added<'a>(all: &[(usize, &'a Modification)], problems: &mut BTreeSet<String>)
                 name => Ok((name, message)),
             });
             match read {
-                // Of two with one name the later counts.
+                // If two resources have the same name, the later one counts.
                 Ok((name, message)) => {
                     out.retain(|other| (other.kind, &other.name) != (kind, &name));
                     out.push(Original {
@@ -229,11 +228,11 @@ fn is_about(plan: &Plan, modification: &Modification, kind: XdsType, name: &str,
 
 /// A resource after modifications.
 struct Patched {
-    /// `None`: removed.
+    /// The patched resource. `None` if it was removed.
     resource: Option<XdsResource>,
-    /// Which modifications changed it.
+    /// Indexes of the modifications that changed the resource.
     by: Vec<usize>,
-    /// Which could not, and why.
+    /// Indexes of the modifications that failed, each with the reason.
     problems: Vec<(usize, String)>,
 }
 
@@ -275,13 +274,13 @@ impl Original<'_> {
     }
 }
 
-/// A text in a message; empty if there is none.
+/// Returns a string field of a message, or an empty text if it is missing.
 fn text(message: &DynamicMessage, field: &str) -> String {
     let value = message.get_field_by_name(field);
     value.as_deref().and_then(Field::as_str).unwrap_or_default().to_owned()
 }
 
-/// Applies a modification to a cluster, listener or route configuration that it is about; `None` if that is gone then.
+/// Applies a modification to a cluster, listener or route configuration that it matches. `resource` becomes `None` if it is removed.
 fn change(resource: &mut Option<DynamicMessage>, modification: &Modification) -> Result<(), String> {
     let Some(message) = resource else { return Ok(()) };
     let whole = match message.descriptor().full_name() {

@@ -61,7 +61,7 @@ impl Effect for RateLimits {
         vec![Extension::new(HTTP, (), empty)]
     }
 
-    /// Each route has a bucket of its own: so a caller that a rule names uses up nobody else's.
+    /// Adds the limits to an inbound. Each route has its own bucket, so a caller that a rule names does not use up the limit of other callers.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         let common: Option<Local> = rules.for_all::<Conf>().and_then(|conf| conf.local);
         limit_connections(common.as_ref(), &mut inbound.chain);
@@ -85,7 +85,7 @@ impl Effect for RateLimits {
     }
 }
 
-/// Connections can only be counted in the listener, so a change of this closes those that are open.
+/// Adds the connection limit. It can only be set in the listener, so a change of it closes open connections.
 fn limit_connections(local: Option<&Local>, chain: &mut FilterChain) {
     let tcp = local.and_then(|local| local.tcp.as_ref()).filter(|tcp| tcp.disabled != Some(true));
     if let Some(rate) = tcp.and_then(|tcp| tcp.connection_rate) {
@@ -129,7 +129,7 @@ impl Bucket {
 #[derive(Debug, Serialize)]
 struct RequestLimit {
     bucket: Bucket,
-    /// Envoy answers 429 where this is absent or no error.
+    /// Status of the response. Envoy answers 429 if it is absent or not an error status.
     status: Option<u32>,
     headers: HeaderEdits,
     /// Each client address has a bucket of its own.
@@ -169,7 +169,7 @@ impl RequestLimit {
     }
 }
 
-/// A descriptor without a value stands for each value, with a bucket for each.
+/// Gives each client address its own bucket. Envoy does that for a descriptor without a value.
 fn for_each_client(limit: HttpLimit) -> HttpLimit {
     let address = Action {
         action_specifier: Some(ActionSpecifier::RemoteAddress(RemoteAddress {})),

@@ -1,5 +1,5 @@
-//! MeshRetry: how often a request is sent, and a connection tried, again. Source: Kuma, `pkg/plugins/policies/meshretry/plugin/xds`.
-//! The defaults, which never deliver a POST twice, are in `retry/safe.rs`.
+//! MeshRetry: retries of requests and of connection attempts. Source: Kuma, `pkg/plugins/policies/meshretry/plugin/xds`. The defaults, which never
+//! deliver a POST twice, are in `retry/safe.rs`.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl Effect for Retries {
         Kind::MeshRetry
     }
 
-    /// How often a TCP proxy tries to connect, the first time included.
+    /// Sets the number of connection attempts of a TCP proxy, including the first one.
     fn outbound(&self, rules: &ResourceRules, destination: &Kri, handler: &mut Handler) {
         let Handler::Tcp(tcp) = handler else { return };
         let conf: Option<Conf> = rules.get(destination).and_then(|rule| rule.conf());
@@ -120,7 +120,7 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
         host_selection_max_attempts: conf.host_selection_max_attempts,
         ..RetryPolicy::default()
     };
-    // The list of a new mesh gives way to a user's request headers, which then decide alone. Every other list means what it means in Kuma.
+    // If the conditions are those of a new mesh, a user's request headers replace them and decide alone. Any other list of conditions has Kuma's meaning.
     let is_default = conf.retry_on.as_ref().is_some_and(|list| *list == defaults::HTTP_RETRY_ON);
     out.idempotent_only = is_default && out.retriable_request_headers.is_empty();
     let listed = conf.retry_on.iter().flatten().filter(|_| !is_default);

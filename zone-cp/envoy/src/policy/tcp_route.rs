@@ -1,7 +1,6 @@
 //! MeshTCPRoute: the services that connections to a destination go to. It makes the TCP proxy that other policies change, so it is not among
-//! [`super::EFFECTS`].
-//! Source: Kuma, `pkg/plugins/policies/meshtcproute/plugin`; Gateway API, TCPRoute, whose rule for backends that do not exist holds here: their share
-//! of the connections is refused.
+//! [`super::EFFECTS`]. Source: Kuma, `pkg/plugins/policies/meshtcproute/plugin`; Gateway API, TCPRoute, whose rule for backends that do not exist
+//! applies here: their share of the connections is refused.
 
 use serde::Deserialize;
 use ursa_model::{
@@ -18,9 +17,9 @@ use super::http_route::RouteBackend;
 /// The weighted backends of TCP connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Split {
-    /// None has weight 0.
+    /// The backends that exist. None has weight 0.
     pub(crate) backends: Vec<RouteBackend>,
-    /// Weight of those that do not exist. Above 0 if there are no others.
+    /// Total weight of the backends that do not exist. Above 0 if no backend exists.
     pub(crate) nowhere: u32,
 }
 
@@ -45,7 +44,7 @@ pub(crate) fn split(matched: &Matched, to: &Backend<'_>, destinations: &Destinat
 }
 
 impl Split {
-    /// `resolve` gives the cluster of a backend.
+    /// Builds the split from a rule's backends. `resolve` gives the cluster of a backend.
     pub(crate) fn of(backends: &[BackendRef], mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Self {
         let mut split = Self {
             backends: Vec::new(),

@@ -1,4 +1,4 @@
-//! MeshTimeout, and the timeouts that hold without one. Source: Kuma, `pkg/plugins/policies/meshtimeout/plugin`, `…/core/defaults`.
+//! MeshTimeout, and the timeouts that apply without one. Source: Kuma, `pkg/plugins/policies/meshtimeout/plugin`, `…/core/defaults`.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ impl TimeoutConf {
         request_headers: Duration::ZERO,
     };
 
-    /// Takes over what a route's conf says of requests: `request` entirely, `stream_idle` only if it is set.
+    /// Applies a route's request timeouts: `request` always, and `stream_idle` only if it is set.
     fn for_route(&mut self, conf: &Conf) {
         let http = conf.http.clone().unwrap_or_default();
         self.request = http.request_timeout.map_or(Self::default().request, |d| d.0);
@@ -153,7 +153,8 @@ impl Effect for Timeouts {
         forward.idle_timeout = Some(timeout.stream_idle);
     }
 
-    /// Connections to the servers are the egress' own. How long a request may take is for its caller to say, or for `rules` about the egress.
+    /// Applies the connection timeouts, because the egress opens the connections to the servers. Request timeouts come from the caller, or from
+    /// `rules` for the egress.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         let Some(conf) = rules.get(&to.kri()).and_then(|rule| rule.conf::<Conf>()) else {
             return;
@@ -173,7 +174,8 @@ impl Effect for Timeouts {
     }
 }
 
-/// A gRPC cluster has no timeouts of connections and streams: calls may be as long as they like. Nor has one that speaks no HTTP.
+/// Whether a cluster gets connection and stream timeouts. gRPC clusters get none, because their calls may last indefinitely. Neither do clusters
+/// without HTTP.
 fn has_limits(protocol: Option<HttpProtocol>) -> bool {
     matches!(protocol, Some(HttpProtocol::Http1 | HttpProtocol::Http2))
 }

@@ -1,6 +1,6 @@
-//! MeshTrace: requests leave a span at each proxy that they pass. What it makes is in every listener that speaks HTTP, so it is not among
-//! [`super::EFFECTS`]; a change of it closes connections. Outbounds of proxies with the same [`Tracer`] are the same.
-//! Source: Kuma, `pkg/plugins/policies/meshtrace/plugin`; Envoy, `config/trace/v3`.
+//! MeshTrace: each proxy reports a span for the requests that pass it. The policy changes every HTTP listener, so it is not among
+//! [`super::EFFECTS`], and changing it closes connections. Proxies with the same [`Tracer`] can share outbounds. Source: Kuma,
+//! `pkg/plugins/policies/meshtrace/plugin`; Envoy, `config/trace/v3`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -55,7 +55,7 @@ pub(crate) struct Tracer {
 }
 
 impl Tracer {
-    /// `None`: nothing is traced.
+    /// Returns the proxy's tracer, or `None` if nothing is traced.
     ///
     /// # Errors
     /// A policy asks for tracing, but its backend cannot be used.
@@ -115,7 +115,7 @@ impl Tracer {
         }))
     }
 
-    /// Adds the cluster. It belongs to the proxy, also where others have the same listeners.
+    /// Adds the collector's cluster. It is in the proxy's own plan, even if the listeners are shared with other proxies.
     pub(crate) fn connect(&self, system_ca: Option<&str>, plan: &mut Plan) {
         let cluster = self.collector.cluster(system_ca).unwrap_or_else(|why| {
             plan.warn(format!("{} leads nowhere: {why}", self.cluster));
@@ -245,7 +245,7 @@ impl Zipkin {
 struct Otel {
     cluster: String,
     service: String,
-    /// Absent: gRPC.
+    /// The collector's URL. If absent, spans are sent by gRPC.
     url: Option<String>,
 }
 
@@ -268,7 +268,7 @@ impl Otel {
     }
 }
 
-/// A service behind a cluster.
+/// Builds a reference to the gRPC service behind a cluster.
 pub(super) fn grpc(cluster: &str) -> GrpcService {
     GrpcService {
         target_specifier: Some(grpc_service::TargetSpecifier::EnvoyGrpc(grpc_service::EnvoyGrpc {

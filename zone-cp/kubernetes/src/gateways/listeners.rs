@@ -35,13 +35,13 @@ const HTTP3: &str = "ursa.io/http3";
 pub(super) struct Listener {
     /// The listener in the form of the MeshGateway.
     pub(super) model: mesh_gateway::Listener,
-    /// The kinds of route that it takes.
+    /// The kinds of route that the listener accepts.
     pub(super) kinds: Vec<Type>,
     namespaces: Namespaces,
     pub(super) accepted: Result<(), Why>,
     pub(super) conflict: Option<Why>,
     pub(super) resolved: Result<(), Why>,
-    /// It needs a certificate, and has none.
+    /// Whether the listener needs a certificate and has none.
     lacks_certificate: bool,
     /// Specs of the mesh's Secrets that it names, by name.
     pub(super) secrets: Vec<(String, Value)>,

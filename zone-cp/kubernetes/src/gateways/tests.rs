@@ -1,4 +1,4 @@
-//! What the conformance suite does not look at: mistakes, namespaces that the chart does not name, and what is kept.
+//! Tests what the conformance suite leaves out: invalid objects, namespaces that the chart does not list, and the last accepted settings.
 
 mod fail_closed;
 
@@ -78,7 +78,7 @@ impl Cluster {
         self.put(Type::Gateway, "shop", "edge", gateway);
     }
 
-    /// Stores what follows, and writes statuses. Returns how many writes that were.
+    /// Stores the translated resources and writes the statuses. Returns the number of writes.
     fn reconcile(&mut self) -> usize {
         let inventory = self.inventory();
         let translated = translate::all(&inventory, self.state.view(), &self.zone);

@@ -76,7 +76,7 @@ pub(super) struct Gateway<'a> {
     pub(super) listeners: Vec<Listener>,
     pub(super) routes: Vec<Put>,
     pub(super) backends: BTreeMap<String, GatewayBackend>,
-    /// The objects that run it. None if it is not accepted.
+    /// The objects that run the Gateway. Empty if it is not accepted.
     pub(super) workload: Vec<(Type, Value)>,
     /// Why the workload could not be written.
     pub(super) failure: Option<String>,

@@ -41,7 +41,7 @@ pub(super) enum Action {
         mesh: String,
         name: String,
     },
-    /// The body of `POST /changesets`.
+    /// A changeset, as the body of `POST /changesets`.
     Change(Value),
     /// Start a rollout with this body.
     RollOut {
@@ -84,7 +84,7 @@ struct Planner<'a> {
     spared: Vec<&'a OwnedResource>,
     /// The other writes, by mesh.
     meshes: BTreeMap<&'a str, Batch<'a>>,
-    /// The ended rollouts of which an object has changed since. Their other changes are tried again with it.
+    /// The ended rollouts in which an object has changed since. Their other changes are retried together with that object.
     retried: BTreeSet<&'a str>,
 }
 

@@ -1,4 +1,4 @@
-//! Plans, against a model of the global control plane that carries them out.
+//! Tests plans against a model of the global control plane that carries them out.
 
 use serde_json::{Value, json};
 use ursa_api::{

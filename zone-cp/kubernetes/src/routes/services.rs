@@ -1,4 +1,4 @@
-//! The services that a route can name.
+//! Finds the services that a route can refer to.
 
 use std::collections::BTreeMap;
 

@@ -262,7 +262,7 @@ fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() 
         settled(&[old.clone(), all]),
         [vec![leads("/v1", "web"), rest], vec![leads("/", "next")]]
     );
-    // One that has nothing left says so.
+    // A route that has lost all of its matches says so in its status.
     let same = made_at("c", "2026-01-03T00:00:00Z", &["/v1"], "next");
     let services = Services::of(state.view(), &place());
     let mut made = [&same, &old].map(|route| (route, of_route("HTTPRoute", route, &services, &Grants::default(), &place())));

@@ -67,7 +67,7 @@ impl Both {
         self.sides.look(self.state.view());
     }
 
-    /// Somebody writes in the cluster; `None` deletes.
+    /// Simulates a user's write in the cluster. `None` deletes the object.
     fn kubectl(&mut self, name: &str, put: Option<Put>) -> News {
         self.version += 1;
         let key = ResourceKey::new(Kind::MeshTimeout, "default", name).unwrap();
@@ -91,7 +91,7 @@ impl Both {
         self.store(ops);
     }
 
-    /// Writes all that is behind; returns the news of it, which come later.
+    /// Makes all pending writes. Returns their watch events, which the test delivers later.
     fn write(&mut self) -> Vec<News> {
         let mut news = Vec::new();
         while let Some(write) = self.sides.next_write(self.state.view()) {
@@ -139,7 +139,7 @@ fn each_side_follows_the_other() {
     own.into_iter().for_each(|news| both.hear(news));
     both.check(&["a=1", "b=1"]);
 
-    // Somebody changes both: only what is the zone's own stays so.
+    // A user changes both objects. Only the change of the zone's own resource stays.
     for name in ["a", "b"] {
         let origin = if name == "a" { Origin::Global } else { Origin::Zone };
         let news = both.kubectl(name, Some(put(name, origin, "2")));
@@ -218,7 +218,7 @@ fn an_object_that_the_cluster_never_takes_holds_up_no_other() {
     assert_eq!(both.sides.through(), both.state.view().revision(), "who writes waits for this");
     assert!(!both.sides.has_globals(both.state.view()), "the next Pod must be sent it");
 
-    // It is tried again, and holds up nothing meanwhile.
+    // The write is retried, and blocks no other write meanwhile.
     both.sides.retry_refused();
     fail(&mut both, answer());
     assert_eq!(

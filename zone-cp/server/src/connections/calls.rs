@@ -49,7 +49,7 @@ impl Connections {
         calls.into_iter().map(|(workload, calls)| Called { workload, ..calls }).collect()
     }
 
-    /// Takes back calls that could not be stored. The reconciler tries again after its backoff.
+    /// Puts back calls that could not be stored. The reconciler tries again after its backoff.
     pub(crate) fn return_calls(&self, calls: Vec<Called>) {
         let mut noted = self.0.calls.lock();
         for calls in calls {

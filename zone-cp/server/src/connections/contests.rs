@@ -16,7 +16,7 @@ pub const SWAP_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of names whose swaps are remembered. Names without recent swaps are forgotten first.
 const MAX_CONTESTED: usize = 4_096;
 
-/// Two proxies claim to be one.
+/// Two proxies claim the same name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "another proxy calls itself {proxy} and stays: it is connected from {incumbent}, this one comes from {newcomer}, and the name changed hands {MAX_SWAPS} times within a minute; give each proxy a name of its own"
@@ -31,7 +31,7 @@ pub struct Contested {
 #[derive(Debug, Default)]
 pub(super) struct Contests(BTreeMap<ProxyId, Swaps>);
 
-/// When a name changed hands.
+/// The times at which a name passed from one process to another.
 #[derive(Debug, Default)]
 struct Swaps {
     times: VecDeque<Instant>,

@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(numbers(interests.publish(5, &changes(&[workload("a")]))), [1]);
         assert_eq!(numbers(interests.publish(6, &changes(&[Topic::Everything]))), [1, 2]);
         assert!(interests.publish(7, &changes(&[workload("c")])).is_empty());
-        // It was built from world 6, and reads something else from now on.
+        // The stream was built from world 6, and reads another topic from now on.
         assert!(!note(&mut interests, 1, &[workload("b")], 6));
         assert!(note(&mut interests, 1, &[workload("c")], 6));
         assert!(!note(&mut interests, 1, &[workload("c")], 7));

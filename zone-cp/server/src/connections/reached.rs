@@ -5,7 +5,7 @@ use std::sync::Arc;
 /// The progress of one Envoy.
 #[derive(Debug)]
 pub(super) struct Reached {
-    /// The oldest and the newest revision of the zone that concern it and that it has not answered.
+    /// The oldest and the newest zone revision that affect this Envoy and that it has not answered.
     pub(super) due: Option<(u64, u64)>,
     /// Envoy's reason for rejecting part of its configuration.
     pub(super) refusing: Option<Arc<str>>,

@@ -11,7 +11,7 @@ pub(crate) enum Stale {
     Endpoints {
         world: u64,
     },
-    /// All of it, but only because the proxy or its workload has called another service. No alarm may blame that on a change.
+    /// The whole configuration, but only because the proxy or its workload has called another service. No alarm may blame that on a change.
     Destinations,
     All,
 }

@@ -189,13 +189,13 @@ mod tests {
         assert!(text(&given, &key).contains("does not exist"), "{given:?}");
         assert!(Arc::ptr_eq(&given, &reader.of(&view).await), "read again without need");
 
-        // Given up half-way and taken up again, as the reconciler does. Nothing changed, nobody is woken.
+        // Cancel the wait and start it again, as the reconciler does. Nothing has changed, so it does not complete.
         assert!(within(REFRESH * 3, reader.changed()).await.is_err());
         std::fs::write(&key, "two").unwrap();
         reader.changed().await;
         assert_eq!(text(&reader.of(&view).await, &key), "two");
 
-        // Read while it is written, and again when that is done.
+        // The file is read while it is being written, and again afterwards.
         let at = |text: &str| Given::from([(Source::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
         let (half, whole) = (at("thr"), at("three"));
         reader.known = Arc::new(at("two"));

@@ -1,5 +1,5 @@
-//! What a zone derives from its own resources, in the same step as the change that causes it: MeshServices, Workloads, MeshZoneAddresses,
-//! CAs and MeshTrusts. Everything here is pure, except that [`trust`] and [`rotation`] make keys and [`given`] reads files.
+//! Derives resources from the zone's own, in the same step as the change that causes them: MeshServices, Workloads, MeshZoneAddresses, CAs and
+//! MeshTrusts. Everything here is pure, except that [`trust`] and [`rotation`] make keys and [`given`] reads files.
 
 pub mod addresses;
 pub mod called;

@@ -1,6 +1,6 @@
-//! MeshServices of this zone, derived from its Dataplanes: one per workload on machines. In a Kubernetes cluster they are made from Services, and what
-//! follows from the Dataplanes behind them is added here. Pure.
-//! Source: Kuma, `pkg/core/resources/apis/meshservice/{generate/generator.go,status/updater.go}`.
+//! MeshServices of this zone, derived from its Dataplanes: one per workload on machines. In a Kubernetes cluster they are made from Services, and
+//! this module adds the fields that depend on their Dataplanes. Pure. Source: Kuma,
+//! `pkg/core/resources/apis/meshservice/{generate/generator.go,status/updater.go}`.
 
 use std::{collections::BTreeSet, sync::Arc};
 

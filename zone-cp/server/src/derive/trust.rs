@@ -25,7 +25,7 @@ use ursa_zone_world::{
     world::{MeshWorld, World},
 };
 
-/// An authority that issues; `None` for an identity that has no CA in the zone.
+/// The CA that issues an identity's certificates; `None` if the identity has no CA in the zone.
 type Outcome = Result<Option<Arc<CertificateAuthority>>, Failure>;
 
 /// Returns the ops that make an identity's CA, MeshTrust and status match the world; none if they already do.

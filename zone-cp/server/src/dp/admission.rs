@@ -16,7 +16,7 @@ use super::{
     registrar::Registered,
 };
 
-/// Checks a proxy's token against the Dataplane that it brings, and against the one that is stored under its name.
+/// Checks a proxy's token against the Dataplane that it sends, and against the one that is stored under its name.
 ///
 /// # Errors
 /// Why the token does not let this proxy in.

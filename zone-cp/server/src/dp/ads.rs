@@ -84,7 +84,7 @@ impl DeltaAds for AdsServer {
         let server = self.clone();
         self.tasks.spawn("ads-stream", OnExit::Ignore, move |cancel| async move {
             if let Err(status) = server.answer(requests, &responses, token, address, cancel).await {
-                // The client may be gone already: then nobody waits for the reason.
+                // The client may have left already. Then nobody needs the reason.
                 let _ = responses.send(Err(status)).await;
             }
         });
@@ -110,7 +110,7 @@ impl AdsServer {
         let Some(first) = first else { return Ok(()) };
         let admitted = tokio::select! {
             () = cancel.cancelled() => return Err(Status::unavailable("the zone control plane is stopping")),
-            // In a box: otherwise its large future would take memory for as long as the stream lasts.
+            // Boxed, because this large future would otherwise take memory for as long as the stream lasts.
             admitted = Box::pin(self.admit(&first, token.as_deref(), address)) => admitted,
         };
         let admitted = admitted.and_then(|Admitted { proxy, meta, new }| {

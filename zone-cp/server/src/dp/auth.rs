@@ -58,8 +58,8 @@ impl Tokens {
         }
     }
 
-    /// Checks a proxy's token against its identity and its Dataplane. Called once per stream; what changes later is checked with the
-    /// workload of the claims, when a certificate is issued.
+    /// Checks a proxy's token against its identity and its Dataplane. Called once per stream. Later changes are checked against the token's
+    /// workload when a certificate is issued.
     pub fn authenticate(
         &self,
         mesh: Option<&MeshWorld>,

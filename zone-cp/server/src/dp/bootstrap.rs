@@ -78,7 +78,7 @@ struct Request {
     dynamic_metadata: BTreeMap<String, String>,
     dns_port: u32,
     readiness_port: u32,
-    /// The name says the opposite of the meaning: true = the probe proxy is on.
+    /// Whether the probe proxy is on. The field's name says the opposite.
     app_probe_proxy_disabled: bool,
     features: Vec<String>,
     resources: Resources,

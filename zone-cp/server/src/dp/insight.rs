@@ -1,5 +1,5 @@
-//! DataplaneInsights: what this zone knows of its proxies' connections, in the observed tier. Connects, disconnects, refusals and
-//! certificates show at once. Counters change with every answer of every proxy: each second those of [`FLUSHED`] proxies are written.
+//! Records the DataplaneInsights of this zone's proxies in the observed tier. Connects, disconnects, refusals and certificates are written at once.
+//! Counters change with every response, so each second only those of [`FLUSHED`] proxies are written.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -49,7 +49,7 @@ struct Entry {
     /// The last known display name and labels of the insight's Dataplane.
     named: Option<(String, Labels)>,
     counts: BTreeMap<XdsType, Counts>,
-    /// It changed since it was written.
+    /// Whether the insight has changed since it was written.
     dirty: bool,
 }
 

@@ -7,7 +7,7 @@ use ursa_model::kind::dataplane_insight::DpVersion;
 use ursa_proto::discovery::Node;
 use ursa_zone_world::proxy::{Advertised, Files};
 
-/// Largest Dataplane that a proxy may bring along, in bytes.
+/// Maximum size of the Dataplane that a proxy sends, in bytes.
 const MAX_DATAPLANE: usize = 256 * 1024;
 /// Maximum bytes of keys and strings kept for the proxy's insight, which is in memory on every node.
 const MAX_KEPT: usize = 256 * 1024;
@@ -34,7 +34,7 @@ const MAX_PATH: usize = 4096;
 /// The parts of the metadata that this control plane uses.
 #[derive(Clone, Debug, Default)]
 pub struct NodeMetadata {
-    /// The Dataplane, JSON, when the proxy brought it.
+    /// The Dataplane as JSON, if the proxy sent one.
     pub dataplane: Option<String>,
     pub proxy_type: Option<String>,
     pub advertised: Option<Advertised>,
@@ -46,17 +46,17 @@ pub struct NodeMetadata {
     pub spire_socket: Option<Arc<str>>,
     /// Files that Envoy shares with the sidecar process.
     pub files: Option<Arc<Files>>,
-    /// Its Envoy listens at the virtual IPs of services.
+    /// Whether the proxy's Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
-    /// Its bootstrap has [`SOCKET_OPTIONS`].
+    /// Whether the proxy's bootstrap has [`SOCKET_OPTIONS`].
     pub has_socket_options: bool,
-    /// Its sidecar reads the counters of outcomes, and its Envoy can make them.
+    /// Whether the sidecar reads the counters of outcomes, and its Envoy supports them.
     pub counts_outcomes: bool,
-    /// Its bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
+    /// Whether the proxy's bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,
-    /// Its machine has IPv6. Only Ursa's sidecar checks that.
+    /// Whether the proxy's machine has IPv6. Only Ursa's sidecar checks that.
     pub has_ipv6: bool,
-    /// Its bootstrap has [`ON_DEMAND`].
+    /// Whether the proxy's bootstrap has [`ON_DEMAND`].
     pub is_on_demand: bool,
     /// The versions of the sidecar and of Envoy.
     pub version: Option<DpVersion>,

@@ -1,5 +1,5 @@
-//! The data-plane server (port 5678): bootstrap, names, questions, reports of calls and drain over HTTP and delta ADS, health discovery and load reports
-//! over gRPC, on one TLS port, as kuma-dp expects them.
+//! The data-plane server, on one TLS port (5678) as kuma-dp expects. Over HTTP it serves bootstrap, names, questions, traffic reports and drain.
+//! Over gRPC it serves delta ADS, health discovery and load reports.
 
 mod admission;
 pub mod ads;

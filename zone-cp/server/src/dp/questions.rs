@@ -308,7 +308,7 @@ mod tests {
         };
         let (first, ()) = tokio::join!(desk.ask(&proxy, request("/1")), async { reply(desk.next(&proxy).await).await });
         assert_eq!(first.unwrap(), "/1");
-        // It waits before there is a question.
+        // The proxy polls before there is a question.
         let ((), second) = tokio::join!(async { reply(desk.next(&proxy).await).await }, desk.ask(&proxy, request("/2")));
         assert_eq!(second.unwrap(), "/2");
         let waiting = desk.0.lock();

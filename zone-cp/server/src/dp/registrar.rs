@@ -40,7 +40,7 @@ pub struct Registered {
     /// The labels, including computed ones but not the phase label.
     pub labels: Labels,
     pub spec: Dataplane,
-    /// The spec as its proxy brought it, or as it is stored.
+    /// The spec as the proxy sent it, or as it is stored.
     pub canonical: Arc<serde_json::Value>,
     given_labels: Labels,
 }
@@ -103,7 +103,7 @@ pub enum Unregistered {
     Invalid(ursa_model::Violations),
 }
 
-/// Checks and stores the Dataplanes that proxies bring.
+/// Checks and stores the Dataplanes that proxies send.
 #[derive(Clone)]
 pub struct Registrar {
     pub zone: ZoneName,
@@ -266,8 +266,8 @@ impl Registrar {
         }
     }
 
-    /// Marks a stored Dataplane as draining because `run` asked for it, and withdraws the address of the zone that was derived from
-    /// it. Returns the revision of the zone at which that is so; `None` when there is no such Dataplane.
+    /// Marks a stored Dataplane as draining at the request of `run`, and withdraws the zone address that was derived from it. Returns the zone
+    /// revision of that change, or `None` if there is no such Dataplane.
     pub(super) async fn drain(&self, key: &ResourceKey, run: Option<&str>) -> Result<Option<u64>, Status> {
         let mut last = None;
         for _ in 0..MARK_TRIES {

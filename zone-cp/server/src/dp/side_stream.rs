@@ -36,7 +36,7 @@ where
     tasks.spawn(name, OnExit::Ignore, move |cancel| async move {
         let ended = cancel.run_until_cancelled(serving).await;
         if let Err(status) = ended.unwrap_or_else(|| Err(stopping())) {
-            // The client may be gone already: then nobody waits for the reason.
+            // The client may have left already. Then nobody needs the reason.
             let _ = sender.send(Err(status)).await;
         }
     });

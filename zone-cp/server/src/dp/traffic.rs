@@ -1,7 +1,6 @@
 //! `POST /traffic`: receives a proxy's call counts. This is an Ursa extension; a stock control plane answers 404. [`ursa_traffic::report`] has the
-//! format.
-//! In: reports of the programs beside an Envoy, with their dataplane tokens. Out: when the next one is wanted.
-//! Invariant: a proxy reports only calls that begin at itself, and lead to clusters that it was given.
+//! format. A sidecar sends a report with its dataplane token, and the answer says when to send the next one. Invariant: a proxy reports only calls
+//! that begin at itself, and lead to clusters that it was given.
 
 use std::sync::Arc;
 

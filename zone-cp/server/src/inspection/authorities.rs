@@ -1,4 +1,4 @@
-//! The CAs of a mesh in this zone, who has their certificates, and which proxies may lack the newest roots. A CA rotation waits for these facts.
+//! Reports the CAs of a mesh in this zone, which proxies have their certificates, and which may lack the newest roots. A CA rotation waits for these facts.
 
 use std::time::Duration;
 

@@ -261,7 +261,7 @@ impl Job {
         None
     }
 
-    /// Whether its request, or its question about the other zones, has just ended.
+    /// Whether the job's signing request, or its question about the other zones, has just finished.
     fn poll(&mut self, context: &mut std::task::Context<'_>) -> bool {
         if let RootSpread::Asking(asking) = &mut self.root
             && let Poll::Ready(others) = asking.as_mut().poll(context)

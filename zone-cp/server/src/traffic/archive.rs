@@ -21,7 +21,7 @@ pub(super) struct Archive {
     /// `None`: there are only the minutes in the ledger.
     local: Option<Local>,
     max_bytes: u64,
-    /// When this process began to count.
+    /// When this process began to count calls.
     pub(super) started: u64,
     rows: tokio::sync::Mutex<Rows>,
 }

@@ -1,5 +1,5 @@
-//! The calls of this zone's proxies as metrics: for a Prometheus. [`super::otlp`] sends the same ones.
-//! Names: <https://opentelemetry.io/docs/specs/semconv/http/http-metrics/>; those without a convention begin with `ursa`.
+//! Exports the calls of this zone's proxies as Prometheus metrics. [`super::otlp`] sends the same ones. Names:
+//! <https://opentelemetry.io/docs/specs/semconv/http/http-metrics/>; those without a convention begin with `ursa`.
 use std::{fmt, sync::Arc};
 
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
     let mut buckets: Vec<(f64, u64)> = BUCKETS.into_iter().chain([f64::INFINITY]).map(|end| (end, 0)).collect();
     let mut sum = 0.0;
     for (milliseconds, calls) in latency.iter() {
-        // Each limit is the border between two of Envoy's buckets, so the middle decides rightly.
+        // Each limit lies on the border between two of Envoy's buckets, so a bucket's midpoint places it correctly.
         let seconds = milliseconds.start.midpoint(milliseconds.end) / 1000.0;
         #[expect(clippy::cast_precision_loss, reason = "for a graph")]
         let calls_there = calls as f64;

@@ -11,7 +11,7 @@ const LEAST: u64 = 1 << 20;
 /// Where a collector takes metrics. Source: <https://opentelemetry.io/docs/specs/otlp/#otlphttp-request>.
 const METRICS_PATH: &str = "/v1/metrics";
 
-/// What the zone does with the calls that its proxies count.
+/// Settings for the call counts that the zone's proxies report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
@@ -28,11 +28,11 @@ pub struct Settings {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Otlp {
-    /// URL of its receiver for OTLP over HTTP. Without a path, `/v1/metrics` is used. Empty: nothing is sent.
+    /// URL of the collector's receiver for OTLP over HTTP. Without a path, `/v1/metrics` is used. Empty: nothing is sent.
     pub endpoint: String,
     #[serde(with = "humantime_serde")]
     pub interval: Duration,
-    /// The CA of its certificate, PEM. Default: the authorities that this machine trusts.
+    /// The CA of the collector's certificate, as PEM. Default: the authorities that this machine trusts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
     /// Sent with each request, such as `authorization`.

@@ -18,7 +18,7 @@ fn with_label(key: &str, value: &str) -> String {
     backend("dp-1").replace("\"labels\":{", &format!("\"labels\":{{\"{key}\":\"{value}\","))
 }
 
-/// One refusal: what, token, request, code, part of the text.
+/// One refusal: its description, the token, the request, the expected code, and a part of the expected message.
 struct Case(&'static str, Option<String>, DeltaDiscoveryRequest, Code, &'static str);
 
 #[tokio::test]
@@ -268,7 +268,7 @@ async fn only_a_token_of_an_ingress_lets_a_proxy_publish_the_zones_address() {
     .await;
 }
 
-/// An identity that comes after the stream asks for what its token never proved.
+/// An identity that is created after the stream began requires a workload, which the stream's token does not name.
 #[tokio::test]
 async fn a_token_without_workload_never_gets_the_certificate_of_one() {
     let zone = TestZone::start().await;

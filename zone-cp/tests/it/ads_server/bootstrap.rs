@@ -1,4 +1,4 @@
-//! `POST /bootstrap`.
+//! Tests of `POST /bootstrap`.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ async fn a_bad_bootstrap_request_gets_a_reason() {
     }
 }
 
-/// Its program hears it here: of a refused stream only its Envoy does.
+/// The sidecar process learns of the refusal at the bootstrap. Only Envoy would see a refused stream.
 #[tokio::test]
 async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() {
     let zone = TestZone::start().await;
@@ -132,7 +132,7 @@ async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() 
             401,
             ["no label kuma.io/workload", "identity"],
         ),
-        // These may pass by themselves, so the program asks again, and says why.
+        // These refusals may go away by themselves, so the sidecar retries and logs the reason.
         (
             "a key on its way",
             issue("9", now).token,
@@ -149,7 +149,7 @@ async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() 
     assert_eq!(ask(&good, &backend("dp-1")).await.0, 200);
 }
 
-/// A node that stands by leads to the active one, whose certificate has another name.
+/// A standby node forwards to the active one, whose certificate has another name.
 #[tokio::test]
 async fn a_proxy_may_call_any_node_of_the_zone() {
     let zone = TestZone::start().await;
@@ -194,7 +194,7 @@ async fn what_will_not_work_as_asked_for_is_said_in_the_answer() {
     let told = warnings(&zone.token_for("dp-1", "backend"), itself).await;
     assert!(told.iter().any(|w| w.contains("inbound http is left out")), "{told:?}");
 
-    // Callers would look for it in vain.
+    // Callers could not find this proxy.
     let mut unnamed: Value = serde_json::from_str(&backend("dp-1")).unwrap();
     unnamed["labels"]["kuma.io/workload"] = "order_service".into();
     let told = warnings(&zone.token_for("dp-1", "order_service"), unnamed).await;

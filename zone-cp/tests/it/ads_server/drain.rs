@@ -1,4 +1,4 @@
-//! From the first listener to the end: ready, drained, gone.
+//! Tests a proxy's life cycle: ready, drained, removed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,7 +37,7 @@ async fn a_dataplane_is_ready_when_its_envoy_listens_and_not_any_more_when_it_dr
     zone.wait("a ready Dataplane", |v| is_ready(v, "dp-1")).await;
     zone.wait("an available service", |v| available(v) == Some(true)).await;
 
-    // A stream that breaks changes nothing: its Envoy says what it holds.
+    // A broken stream changes nothing, because Envoy reports its resources when it reconnects.
     drop((requests, responses));
     let mut again = first();
     again.initial_resource_versions.insert("self_inbound_dp_http".into(), "1".into());
@@ -68,7 +68,7 @@ async fn a_drain_is_answered_when_it_is_applied_and_the_next_run_starts_anew() {
     let (requests, mut responses) = zone.stream(Some(&token), first("run-1")).await;
     take_all(&requests, &mut responses).await;
     zone.wait("a ready Dataplane", |v| is_ready(v, "dp-1")).await;
-    // It takes what it is sent.
+    // The proxy acknowledges every response.
     let acks = tokio::spawn(async move {
         while let Ok(Some(response)) = responses.message().await {
             requests.send(ack(&response)).await.unwrap();
@@ -101,7 +101,7 @@ async fn a_drain_is_answered_when_it_is_applied_and_the_next_run_starts_anew() {
     assert_eq!(zone.drain(body).await.0, 409, "an ended run cannot end the next one");
 }
 
-/// In a rolling restart the second is told to stop when the first says that it is ready, which its control plane may not know yet.
+/// In a rolling restart, the second proxy is stopped when the first reports ready. The control plane may not know yet that it is ready.
 #[tokio::test]
 async fn the_last_one_that_serves_is_not_withdrawn_before_its_successor_serves() {
     let zone = TestZone::start().await;
@@ -137,7 +137,7 @@ async fn the_last_one_that_serves_is_not_withdrawn_before_its_successor_serves()
     acks.abort();
 }
 
-/// The last one is not withdrawn, or its callers would be refused for the whole drain.
+/// The last proxy is not withdrawn, or its callers would be refused for the whole drain.
 #[tokio::test]
 async fn one_whose_calls_nobody_else_can_take_keeps_them() {
     let zone = TestZone::start().await;
@@ -173,7 +173,7 @@ async fn one_whose_calls_nobody_else_can_take_keeps_them() {
     streams.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
-/// Whoever refuses what it is sent does not run it, though nothing is left to send.
+/// A proxy that rejects its configuration does not run it, although nothing is left to send.
 #[tokio::test]
 async fn a_drain_names_those_that_refused_or_were_not_told() {
     let zone = TestZone::start().await;
@@ -204,13 +204,13 @@ async fn a_drain_names_those_that_refused_or_were_not_told() {
     refuse.abort();
 }
 
-/// The next run connects while the one before waits for a successor.
+/// The next run connects while the previous run waits for a successor.
 #[tokio::test]
 async fn a_run_that_was_replaced_while_it_asked_does_not_end_the_next() {
     let zone = TestZone::start().await;
     let token = |name: &str| zone.token_for(name, "backend");
     let first = |name: &str, run: &str| with_instance(first_request(&format!("default.{name}"), Some(&backend(name))), run);
-    // A successor that starts and never serves holds the drain up.
+    // A successor that starts and never serves delays the drain.
     let (_starting, mut other) = zone.stream(Some(&token("dp-1")), first("dp-1", "other")).await;
     other.message().await.unwrap().unwrap();
     let (_one, mut responses) = zone.stream(Some(&token("dp-2")), first("dp-2", "run-1")).await;
@@ -227,7 +227,7 @@ async fn a_run_that_was_replaced_while_it_asked_does_not_end_the_next() {
     assert_ne!(inbound["health"]["ready"], false, "it is not marked");
 }
 
-/// What a proxy shows that runs already.
+/// Turns a request into that of an Envoy that is already running.
 fn warm(mut request: DeltaDiscoveryRequest) -> DeltaDiscoveryRequest {
     request.initial_resource_versions.insert("self_inbound_dp_http".into(), "1".into());
     request
@@ -238,8 +238,7 @@ fn phase_of(zone: &TestZone, name: &str) -> Phase {
     Phase::of(view.get(&ResourceKey::new(Kind::Dataplane, MESH, name).unwrap()).unwrap())
 }
 
-/// Waits until the zone's control plane has looked at everything that came before, and stored what follows from it: it does so before
-/// it looks at the next change.
+/// Waits until the control plane has handled all earlier changes and stored what it derives from them. It does that before it handles the next change.
 async fn looked(zone: &TestZone) {
     let mut worlds = zone.worlds.clone();
     let timeouts = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": "1h"}}}]});
@@ -254,8 +253,8 @@ async fn looked(zone: &TestZone) {
     }
 }
 
-/// The request to drain of a run that has ended is late, and finds nobody connected: the next run is on its way back. That one must not
-/// stay withdrawn for ever, and one that asked itself must not come back.
+/// A drain request of an ended run arrives late, while the next run is reconnecting. The next run must not stay withdrawn, and a run that requested
+/// the drain itself must not serve again.
 #[tokio::test]
 async fn a_run_that_returns_warm_serves_unless_it_asked_to_drain_itself() {
     let zone = TestZone::start().await;
@@ -282,7 +281,7 @@ async fn a_run_that_returns_warm_serves_unless_it_asked_to_drain_itself() {
     zone.wait("it serves", |v| is_ready(v, "dp-1")).await;
     drop((requests, responses));
     away().await;
-    // Now that it left for good.
+    // Now the proxy has left permanently.
     assert_eq!(zone.drain(drain("run-2")).await.0, 200);
     zone.wait("its end", |v| v.list(Kind::Dataplane).count() == 0).await;
 }
@@ -304,7 +303,7 @@ async fn a_run_that_asked_to_drain_stays_withdrawn_when_its_stream_comes_back() 
         &labels,
         json!({"networking": spec["networking"]}),
     )]);
-    // As after a restart of the control plane: nobody has been seen.
+    // No proxy has connected yet, as after a restart of the control plane.
     let body = json!({"mesh": MESH, "name": name, "dataplaneToken": token, "instance": "run-1"});
     assert_eq!(zone.drain(body).await.0, 200);
     let first = with_instance(first_request("default.dp-1", Some(&backend(name))), "run-1");
@@ -333,7 +332,7 @@ fn addresses(store: &MemoryStore) -> usize {
     store.view().list(Kind::MeshZoneAddress).count()
 }
 
-/// An ingress that serves, beside zones that say this, and the answer to its drain.
+/// Starts a serving ingress while the other zones give this answer. Returns the response to its drain.
 async fn drained_ingress(answer: Others) -> (TestZone, Arc<FakeZones>, serde_json::Value) {
     let told = Arc::new(FakeZones {
         answer,

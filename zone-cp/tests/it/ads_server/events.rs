@@ -1,4 +1,4 @@
-//! What a proxy's stream and bootstrap report.
+//! Tests the events that a proxy's stream and bootstrap cause.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use ursa_zone_world::world::World;
 
 use crate::common::{MESH, TestZone, backend, first_request, put};
 
-/// What was reported of `web`, until this was.
+/// Collects the events about `web` until one has this reason.
 async fn until(zone: &TestZone, reason: Reason) -> Vec<Report> {
     let mut found = Vec::new();
     wait::until(&format!("the event {reason:?}"), async || {
@@ -98,7 +98,7 @@ async fn what_a_proxys_configuration_lacks_is_told_once_whenever_it_changes() {
         format!("its configuration is incomplete: {}; {}", of(9000, "a"), of(9001, "b"))
     );
 
-    // A service without the port has the configuration built again, and it lacks the same.
+    // A service without the port causes a rebuild, and the configuration still lacks the same outbound.
     for port in [81, 80] {
         let service = json!({"ports": [{"port": port}]});
         zone.store.put(vec![put(Kind::MeshService, MESH, "a", &[], service)]);

@@ -20,7 +20,7 @@ use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_state::View;
 use ursa_test_kit::wait;
 
-/// The answer of a client that takes everything.
+/// Builds the ACK for a response.
 fn ack(response: &DeltaDiscoveryResponse) -> DeltaDiscoveryRequest {
     DeltaDiscoveryRequest {
         type_url: response.type_url.clone(),
@@ -33,7 +33,7 @@ const LISTENERS: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 
 const ROUTES: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
 
-/// Takes clusters, listeners and routes, as a starting Envoy does.
+/// Requests and acknowledges clusters, listeners and routes, as a starting Envoy does.
 async fn take_all(requests: &mpsc::Sender<DeltaDiscoveryRequest>, responses: &mut Streaming<DeltaDiscoveryResponse>) {
     let mut taken = Vec::new();
     while !taken.contains(&ROUTES.to_owned()) {

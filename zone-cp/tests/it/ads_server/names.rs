@@ -1,4 +1,4 @@
-//! `POST /names`: what a proxy's application may call, told once its Envoy has the listeners.
+//! Tests `POST /names`: a sidecar gets the names that its application may call once its Envoy has the listeners.
 
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -12,7 +12,7 @@ use crate::common::{MESH, TestZone, backend, first_request, put};
 
 const ENDPOINTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 
-/// Takes everything, and asks for what it is told of.
+/// Acknowledges every response, and requests the resources that it refers to.
 async fn like_envoy(requests: mpsc::Sender<DeltaDiscoveryRequest>, mut responses: Streaming<DeltaDiscoveryResponse>) {
     let subscribe = |url: &str, names: Vec<String>| DeltaDiscoveryRequest {
         type_url: url.into(),
@@ -57,7 +57,7 @@ async fn a_new_service_has_a_name_as_soon_as_it_can_be_called() {
         let body = json!({"mesh": MESH, "name": "dp-1", "dataplaneToken": token, "version": version});
         zone.post("/names", body.to_string())
     };
-    // Asked before it is connected, it is answered as soon as there is something to say.
+    // A request that comes before the proxy is connected is answered as soon as there are names.
     let (first, ()) = tokio::join!(ask(&token, None), async {
         let (requests, responses) = zone
             .stream(Some(&token), first_request("default.dp-1", Some(&dataplane.to_string())))

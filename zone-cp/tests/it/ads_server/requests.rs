@@ -1,4 +1,4 @@
-//! How requests are taken from the wire: cut at any place, several in one piece, and what is refused.
+//! Tests how requests are decoded: split at any position, several in one chunk, and invalid ones.
 use std::convert::Infallible;
 
 use bytes::{BufMut as _, Bytes, BytesMut};

@@ -1,4 +1,4 @@
-//! How responses are put on the wire: in pieces, which a client reads as one message.
+//! Tests how responses are encoded: in chunks, which a client reads as one message.
 use std::{convert::Infallible, sync::Arc};
 
 use bytes::Bytes;
@@ -32,7 +32,7 @@ impl Response for Parts {
 
 type Answer = Result<Parts, Status>;
 
-/// Answers each stream with these.
+/// A service that sends these responses on each stream.
 struct Answers(Vec<Answer>);
 
 impl DeltaAds for Answers {
@@ -115,7 +115,7 @@ async fn a_stream_ends_with_its_status_after_what_came_before() {
     assert_eq!((pieces.len(), code), (1, Code::Unavailable));
 }
 
-/// Envoy writes it into its log as it comes.
+/// Envoy logs the reason unchanged.
 #[tokio::test]
 async fn the_reason_for_an_end_can_be_read() {
     let reason = Status::unauthenticated("the token is for \"a\", not \"ü\": 100 % sure");
@@ -129,7 +129,7 @@ async fn the_reason_for_an_end_can_be_read() {
     assert_eq!(Status::from_header_map(&trailers).unwrap().message(), reason.message());
 }
 
-/// A response of which the test sees whether it is kept.
+/// A response that lets the test see whether it is still in memory.
 struct Kept {
     _counted: Arc<()>,
     head: DeltaDiscoveryResponse,

@@ -1,4 +1,4 @@
-//! Streams of one proxy: they come, replace each other and come back.
+//! Tests the streams of one proxy: they connect, replace each other and reconnect.
 
 use serde_json::json;
 use tonic::Code;
@@ -37,7 +37,8 @@ async fn a_proxy_registers_its_dataplane_and_shows_as_online() {
     assert!(insight.spec["subscriptions"][0]["disconnectTime"].is_null(), "{:?}", insight.spec);
 }
 
-/// The global makes the names of both of these labels. With others it would not find the insight, and call every proxy of a cluster offline.
+/// The global builds the names of both resources from these labels. With other labels it would not find the insight, and would show every proxy of
+/// a cluster as offline.
 #[tokio::test]
 async fn an_insight_is_named_like_its_dataplane() {
     let zone = TestZone::start().await;
@@ -112,8 +113,8 @@ async fn two_proxies_of_one_name_do_not_throw_each_other_out_for_ever() {
     );
 }
 
-/// What a starting control plane knows from its disk: a proxy's Dataplane, its service, the CA. A proxy that comes back must never
-/// be told, not even for a moment, to close its inbounds for want of a certificate that is about to be issued.
+/// A starting control plane has a proxy's Dataplane, its service and the CA on disk. A reconnecting proxy must never be told to close its inbounds
+/// only because its certificate is not issued yet.
 #[tokio::test]
 async fn a_proxy_that_comes_back_is_never_without_a_certificate() {
     let zone = TestZone::start().await;

@@ -41,7 +41,7 @@ pub struct Ads {
     progress: Arc<watch::Sender<BTreeMap<String, Progress>>>,
 }
 
-/// How far a proxy is.
+/// The progress of one proxy.
 #[derive(Clone, Debug, Default)]
 struct Progress {
     /// The newest snapshot that was looked at, by address.
@@ -76,7 +76,7 @@ impl Ads {
         });
     }
 
-    /// Waits until the proxy has answered everything of the snapshot it is served, and says what it refused since the last call.
+    /// Waits until the proxy has answered its whole snapshot. Returns what it rejected since the last call.
     pub async fn settled(&self, node: &str) -> Vec<String> {
         let wanted = self.snapshots.borrow().get(node).cloned().unwrap();
         let mut progress = self.progress.subscribe();
@@ -104,9 +104,9 @@ struct Subscription {
 }
 
 impl Subscription {
-    /// A response when what the client should hold differs from what it was sent.
+    /// Returns a response if the client's resources differ from what it was last sent.
     fn response(&mut self, kind: XdsType, snapshot: &ProxySnapshot) -> Option<DiscoveryResponse> {
-        // Envoy does not answer for a type that it asks nothing of.
+        // Envoy does not answer for a type of which it has requested nothing.
         if !kind.is_wildcard() && self.names.is_empty() {
             self.sent.clear();
             return None;
@@ -194,7 +194,7 @@ impl AggregatedDiscoveryService for Ads {
                         continue;
                     };
                     responses.push(response);
-                    // A cluster that was changed waits for its endpoints, although they are those that it had.
+                    // A changed cluster waits for its endpoints, even if they are unchanged.
                     if kind == XdsType::Cluster
                         && let Some(endpoints) = subscriptions.get_mut(&XdsType::Endpoint)
                     {

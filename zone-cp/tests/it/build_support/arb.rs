@@ -1,4 +1,4 @@
-//! Random zones: small pools, so that things meet, and values that no write would let pass.
+//! Generates random zones. Names come from small pools, so that resources refer to each other, and some values would fail validation.
 
 #![allow(clippy::unwrap_used)]
 
@@ -72,7 +72,7 @@ fn arb_dataplane(addresses: Addresses, ports: Ports) -> impl Strategy<Value = (V
     )
 }
 
-/// What of a machine's connections is redirected to its proxy.
+/// Generates the transparent proxy settings of a Dataplane.
 fn arb_proxying(ports: Ports) -> impl Strategy<Value = Value> {
     let families = pick(&["", "IPv4", "DualStack"]);
     let reachable = prop::option::of(prop::collection::vec(arb_reference(ports), 0..3));
@@ -125,7 +125,7 @@ fn arb_service(ports: Ports) -> impl Strategy<Value = (&'static str, &'static st
 /// Name and spec of a MeshExternalService. Its CA is that of the mesh's identity, if there is one.
 fn arb_external(addresses: Addresses, ports: Ports) -> impl Strategy<Value = (&'static str, Value)> {
     let endpoint = (pick(addresses), pick(ports), pick(&[0, 1, 7])).prop_map(|(address, port, priority)| {
-        // An Envoy looks names up: this one leads nowhere else.
+        // Envoy resolves names, so use one that stays on this machine.
         let is_name = !address.is_empty() && address.parse::<std::net::IpAddr>().is_err();
         let address = if is_name { "localhost" } else { address.as_str() };
         json!({"address": address, "port": port, "priority": priority})
@@ -288,7 +288,7 @@ prop_compose! {
     }
 }
 
-/// One certificate for all: making keys is slow.
+/// Returns one certificate for all proxies, because generating keys is slow.
 fn svid() -> Arc<IssuedSvid> {
     static SVID: OnceLock<Arc<IssuedSvid>> = OnceLock::new();
     SVID.get_or_init(|| {

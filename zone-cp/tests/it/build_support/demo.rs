@@ -1,4 +1,4 @@
-//! The demo's two zones by name, and short words for what is asked of their plans.
+//! The demo's two zones, and helpers to query their plans.
 
 #![allow(dead_code, reason = "not every test needs all of it")]
 

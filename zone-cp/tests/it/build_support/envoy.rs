@@ -25,7 +25,7 @@ pub fn binary() -> Option<PathBuf> {
     ursa_test_kit::envoy::find()
 }
 
-/// What Envoy says at every start with a bootstrap as small as this one, and at every end.
+/// Log lines that Envoy writes at every start with such a small bootstrap, and at every exit.
 const EXPECTED: [&str; 2] = [
     "envoy.resource_monitors.global_downstream_max_connections",
     "gRPC config stream to system_ads closed",
@@ -102,7 +102,7 @@ impl Envoy {
         Connection::new(stream).get(page, &[]).await.unwrap().body
     }
 
-    /// The sum of all counters whose name ends so.
+    /// Returns the sum of all counters whose name has this suffix.
     pub async fn stat(&self, suffix: &str) -> u64 {
         let page = self.admin("/stats").await;
         page.lines()
@@ -112,7 +112,7 @@ impl Envoy {
             .sum()
     }
 
-    /// Ends it, so that its log is complete, and gives the warnings and errors in there.
+    /// Stops Envoy, so that its log is complete, and returns the warnings and errors in it.
     pub async fn complaints(mut self) -> Vec<String> {
         let stream = UnixStream::connect(self.path().join("a.sock")).await.unwrap();
         Connection::new(stream).request("POST", "/quitquitquit", &[]).await.unwrap();
@@ -285,7 +285,7 @@ pub async fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> Result<
     Connection::new(stream).get(path, headers).await
 }
 
-/// Asks again until the answer is as wanted; the last answer is in the failure.
+/// Repeats a request until the answer is the wanted one. A timeout reports the last answer.
 pub async fn wait_answer(what: &str, address: &str, path: &str, headers: &[(&str, &str)], wanted: impl Fn(&Answer) -> bool) -> Answer {
     let read = async || get(address, path, headers).await;
     wait::for_state(what, read, |answer| answer.as_ref().is_ok_and(&wanted))

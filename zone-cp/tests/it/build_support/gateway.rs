@@ -41,7 +41,7 @@ pub fn rule(prefix: &str, conf: Value) -> Value {
     json!({"matches": [{"path": {"type": "PathPrefix", "value": prefix}}], "default": conf})
 }
 
-/// What sends requests to the backend of east.
+/// Builds a rule that sends requests to the backend of east.
 pub fn to_backend() -> Value {
     json!({"backendRefs": [{"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "sectionName": "http"}]})
 }
@@ -82,7 +82,7 @@ pub struct Edge {
     pub a: Addresses,
     pub zone: Zone,
     pub ca: PublicCa,
-    /// Free at the gateway's address.
+    /// Two free ports at the gateway's address.
     pub ports: [u16; 2],
     ads: Ads,
     encoder: Encoder,

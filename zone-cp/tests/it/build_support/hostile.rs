@@ -1,4 +1,4 @@
-//! Policies made of values at the edges of what is allowed, and beyond.
+//! Generates policies with values at and beyond the allowed limits.
 
 use proptest::{prelude::*, sample::select};
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub const KINDS: [Kind; 18] = [
 #[derive(Clone, Debug)]
 pub struct Policy {
     pub kind: Kind,
-    /// Maybe valid.
+    /// The policy's spec, which may be invalid.
     pub spec: Value,
 }
 
@@ -437,7 +437,7 @@ fn trace() -> BoxedStrategy<Value> {
         .boxed()
 }
 
-/// What Envoy takes, and what cannot be applied. Of anything else nobody knows before what Envoy says to it.
+/// Generates patches that Envoy accepts, and patches that cannot be applied. For any other patch, Envoy's reaction is not predictable.
 fn patch() -> BoxedStrategy<Value> {
     let router = json!({"name": "envoy.filters.http.router"});
     let buffer = "name: b\ntypedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer, maxRequestBytes: 5}";

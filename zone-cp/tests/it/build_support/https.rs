@@ -30,7 +30,7 @@ impl PublicCa {
         Self { issuer, file }
     }
 
-    /// The file with its certificate.
+    /// Path of the file with the CA's certificate.
     pub fn file(&self) -> PathBuf {
         self.file.path().to_owned()
     }

@@ -57,7 +57,7 @@ pub fn spiffe_id(zone: &str, workload: &str) -> String {
     format!("spiffe://{}/workload/{workload}", trust_domain(zone))
 }
 
-/// A zone's store and certificates.
+/// A test zone: its store, and the certificates of its proxies.
 #[derive(Clone)]
 pub struct Zone {
     pub name: String,
@@ -66,7 +66,7 @@ pub struct Zone {
     pub svids: Svids,
     /// Problems that the last world reported.
     pub problems: Vec<String>,
-    /// What DNS names stand for.
+    /// The addresses that DNS names resolve to.
     pub names: Names,
     /// Ingresses of other zones that do not answer.
     pub silent: Silent,
@@ -226,7 +226,7 @@ impl Zone {
         );
     }
 
-    /// Connects a proxy of which this is known.
+    /// Connects a proxy with these stream properties.
     pub fn connect_as(&mut self, proxy: &str, new: NewStream) {
         let stream = Stream {
             number: 1,
@@ -295,7 +295,7 @@ impl Zone {
         self.put_trust_as(&format!("trust-{of_zone}"), of_zone, pem);
     }
 
-    /// The one that this zone makes for the MeshIdentity `identity` before it issues.
+    /// Stores the MeshTrust that this zone makes for the MeshIdentity `identity` before it issues.
     pub fn put_trust_of_identity(&mut self) {
         let zone = self.name.clone();
         self.put_trust_as(&hashed(MESH, "identity", &[]), &zone, ca(&zone).cert_pem());
@@ -339,7 +339,7 @@ impl Zone {
         self.issue("zone-egress", "zone-egress");
     }
 
-    /// The service of a workload, as its own zone (`of_zone` is this one) or another holds it.
+    /// Stores the service of a workload. `of_zone` is the zone that owns it, which may be this one.
     pub fn put_service(&mut self, name: &str, of_zone: &str, ports: Value, identities: &[String], tls_ready: bool) {
         let local = of_zone == self.name;
         let stored = if local { name.to_owned() } else { hashed(MESH, name, &[of_zone]) };
@@ -390,7 +390,7 @@ impl Zone {
         self.put(Kind::MeshZoneAddress, &hashed(MESH, "zone-ingress", &[of_zone]), labels, spec);
     }
 
-    /// An external service that is called through the egress of one zone alone.
+    /// Stores an external service that is called only through the egress of one zone.
     pub fn put_pinned(&mut self, name: &str, zone: &str, spec: Value) {
         let labels = labels([
             (labels::DISPLAY_NAME, name),
@@ -401,7 +401,7 @@ impl Zone {
         self.put(Kind::MeshExternalService, &hashed(MESH, name, &[]), labels, spec);
     }
 
-    /// A policy as it came from the global.
+    /// Stores a policy as if it came from the global.
     pub fn put_policy(&mut self, kind: Kind, name: &str, spec: Value) {
         let labels = labels([(labels::DISPLAY_NAME, name), (labels::MESH, MESH), (labels::ORIGIN, "global")]);
         self.put(kind, &hashed(MESH, name, &[]), labels, spec);
@@ -411,7 +411,7 @@ impl Zone {
         self.delete(kind, &hashed(MESH, name, &[]));
     }
 
-    /// What every mesh gets when it is made.
+    /// Stores the default policies of a new mesh.
     pub fn put_default_policies(&mut self) {
         self.put_policy(
             Kind::MeshTimeout,

@@ -122,7 +122,7 @@ pub struct TestZone {
 pub const MESH: &str = "default";
 
 impl TestZone {
-    /// A zone `west` with mesh `default` and a signing key for its tokens.
+    /// Starts a zone `west` with the mesh `default` and a signing key for its tokens.
     pub async fn start() -> Self {
         Self::beside(None).await
     }
@@ -231,7 +231,7 @@ impl TestZone {
         self.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));
     }
 
-    /// What was reported since this was asked last.
+    /// Returns the events since the last call.
     pub fn happened(&self) -> Vec<Report> {
         let mut happened = self.happened.lock();
         std::iter::from_fn(|| happened.try_recv().ok()).collect()
@@ -332,7 +332,7 @@ pub fn first_request(node_id: &str, dataplane: Option<&str>) -> DeltaDiscoveryRe
     }
 }
 
-/// A Dataplane of workload `backend`, as a proxy brings it.
+/// Builds a Dataplane of the workload `backend`, as a proxy sends it.
 pub fn backend(name: &str) -> String {
     json!({"type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": "backend"},
         "networking": {"address": "127.0.2.10", "inbound": [{"port": 8080, "servicePort": 18080, "name": "http", "protocol": "http"}]}})

@@ -1,4 +1,4 @@
-//! Identities whose CA an operator gives, and what the status of an identity says.
+//! Tests identities with an operator's CA, and the status of an identity.
 
 use ursa_model::kind::secret::Secret;
 use ursa_pki::{CaMaterial, CertificateAuthority};
@@ -57,7 +57,7 @@ fn an_operator_s_ca_below_others_issues_as_soon_as_it_is_whole() {
     );
     assert!(z.get(Kind::Secret, "own-root-ca").is_none() && z.get(Kind::MeshTrust, "own").is_none());
 
-    // As Windows writes a file.
+    // Use the encoding in which Windows saves a file.
     let certificate = format!("\u{feff}{}", COMPANY.0.replace('\n', "\r\n"));
     z.apply(vec![
         secret("mesh-ca", certificate.as_bytes()),
@@ -212,12 +212,12 @@ fn a_proxy_changes_over_to_another_ca_when_everybody_knows_it_and_keeps_its_cert
     };
     let (first, _) = at(&mut z, 0);
 
-    // The key is gone: nothing new is issued, and what is there stays.
+    // The key is deleted. No new certificate is issued, and existing ones stay.
     z.apply(vec![Op::delete(key(Kind::Secret, "mesh-ca-key"))]);
     z.settle(Timestamp(6));
     assert!(Arc::ptr_eq(&first, &at(&mut z, 20).0));
 
-    // Another root: its MeshTrust goes first.
+    // With another root, the MeshTrust is updated first.
     let next = CertificateAuthority::generate(&"default.west.mesh.local".parse().unwrap(), t0).unwrap();
     z.apply(vec![
         secret("mesh-ca", next.cert_pem.as_bytes()),

@@ -114,7 +114,7 @@ impl Bed {
         self.zone.apply(vec![put(Kind::MeshIdentity, "id", spec, &[])]);
     }
 
-    /// One turn of the reconciler, so many days from now.
+    /// Runs one pass of the reconciler, this many days from now.
     fn look(&mut self, days: i64) {
         self.zone.unsigned = self.signing.failures();
         self.zone.settle(Timestamp(1));
@@ -125,7 +125,7 @@ impl Bed {
         self.zone.settle(Timestamp(1));
     }
 
-    /// Turns until the signer was asked once more, and the zone has its answer.
+    /// Runs passes until the signer was asked once more, and the zone has its answer.
     async fn ask(&mut self, days: i64) {
         let before = self.signer.requests.load(SeqCst);
         while self.signer.requests.load(SeqCst) == before {

@@ -1,5 +1,4 @@
-//! A zone control plane that can be stopped and started on its store, real proxies beside it, and traffic between them that is not
-//! held up by anything (open loop, no retry).
+//! Test support: a zone control plane that can be restarted on its store, real proxies, and open-loop traffic between them, without retries.
 #![allow(dead_code, reason = "each test file uses a part")]
 
 use std::{
@@ -69,7 +68,7 @@ use ursa_test_kit::{network, patience, wait};
 
 const ZONE: &str = "west";
 
-/// A zone: what outlives its control plane.
+/// The state of a zone that outlives its control plane.
 pub struct Life {
     pub dir: TempDir,
     pub store: MemoryStore,
@@ -283,7 +282,7 @@ impl Life {
         self.token_with(name, workload, &[])
     }
 
-    /// `enabled`: labels that its proxy must have, and by which it may be more than a sidecar.
+    /// Issues a token. `enabled` are labels that its proxy must have, and that allow it to be a zone proxy.
     fn token_with(&self, name: &str, workload: &str, enabled: &[&str]) -> String {
         let tags = enabled.iter().map(|label| ((*label).to_owned(), vec!["enabled".to_owned()]));
         let claims = DataplaneClaims {
@@ -304,7 +303,7 @@ impl Life {
         self.proxy(name, workload, host, outbound).await
     }
 
-    /// An Envoy as a stock kuma-dp runs it: it says nothing to the control plane that its Envoy does not say.
+    /// Starts an Envoy as a stock kuma-dp runs it. Only the Envoy talks to the control plane.
     pub async fn stock(&self, name: &str, workload: &str, host: u8) -> Stock {
         application(name, SocketAddr::new(self.ip(host).parse().unwrap(), APPLICATION)).await;
         self.stock_of(name, workload, self.dataplane(name, workload, host, None)).await
@@ -452,7 +451,7 @@ impl Life {
             tasks,
             dir: Some(work_dir),
         };
-        // Nothing is not ready before it has begun: then its Envoy does not answer either.
+        // The proxy also counts as ready before it has started, so check that its Envoy answers too.
         wait::until(&format!("{} is ready", sidecar.name), async || {
             readiness.is_ready() && sidecar.admin.ready().await.is_ok_and(|state| state.live)
         })
@@ -478,7 +477,7 @@ pub struct Sidecar {
 }
 
 impl Sidecar {
-    /// As SIGTERM to the program does: waits for the orderly end.
+    /// Stops the sidecar gracefully, as SIGTERM does, and waits for its end.
     pub async fn stop(mut self) {
         self.cancel.cancel();
         let ended = timeout(patience::deadline(), self.running.take().unwrap()).await;
@@ -508,7 +507,7 @@ impl Drop for Sidecar {
     }
 }
 
-/// An Envoy that nobody of ours watches; killed when dropped.
+/// An Envoy without Ursa's supervisor. It is killed when dropped.
 pub struct Stock {
     child: std::process::Child,
     pub admin: Admin,
@@ -533,7 +532,7 @@ pub async fn application(name: &str, at: SocketAddr) {
     tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
 }
 
-/// One request over a connection of its own; the name of who answered.
+/// Sends one request over a new connection. Returns the name of the instance that answered.
 pub async fn ask(address: SocketAddr) -> Result<String, String> {
     named(Connection::open(address).await?.get().await)
 }
@@ -546,7 +545,7 @@ fn named(answer: Result<Answer, String>) -> Result<String, String> {
     }
 }
 
-/// Asks until this one answers.
+/// Repeats a request until this instance answers.
 pub async fn until_answered_by(address: SocketAddr, name: &str) {
     let is_named = |answer: &Result<String, String>| answer.as_deref() == Ok(name);
     wait::for_state(&format!("an answer of {name}"), async || ask(address).await, is_named)

@@ -1,4 +1,4 @@
-//! Traffic that is not held up by anything (open loop, no retry).
+//! Open-loop traffic without retries.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -11,11 +11,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{ask, http::Connection, named};
 
-/// What came of traffic.
+/// The results of the traffic.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     pub by: BTreeMap<String, u64>,
-    /// From the start of the traffic, and why.
+    /// Each failure, with its time since the start and its reason.
     pub failed: Vec<(Duration, String)>,
 }
 

@@ -40,8 +40,8 @@ pub const KINDS: [XdsType; 4] = [XdsType::Cluster, XdsType::Endpoint, XdsType::L
 /// Whatever has this version is refused by the model.
 pub const BAD: u8 = 3;
 
-/// Most responses that one bad content may be part of, from its first one until it is refused alone, with 6 names to a type:
-/// the whole, halves of it three times, and endpoints that follow a cluster.
+/// Maximum number of responses that may contain one bad resource until it is rejected alone. With 6 names per type these are the whole set, three
+/// rounds of halves, and the endpoints that follow a cluster.
 const PATIENCE: usize = 10;
 
 pub fn is_bad(content: &str) -> bool {
@@ -99,23 +99,23 @@ fn half_in_common(kind: XdsType, all: impl Iterator<Item = (String, XdsResource)
     Resources::new(own, common)
 }
 
-/// What a response with something bad in it comes to.
+/// The result of a response that contains a bad resource.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Refusal {
-    /// Nothing of it is taken, as when a message cannot be decoded.
+    /// Nothing in the response is accepted, as when a message cannot be decoded.
     #[default]
     Whole,
-    /// All but the bad is taken, and the answer names the bad: Envoy's clusters and listeners.
+    /// All good resources are accepted, and the NACK names the bad ones. Envoy does this for clusters and listeners.
     Named,
-    /// Nothing of it is taken, and the answer names what is good: the machine must not depend on texts.
+    /// Nothing is accepted, and the NACK names the good resources. The machine must not depend on the text.
     Lying,
 }
 
-/// Holds what it accepted and talks as Envoy 1.40 was seen to: endpoints are asked for before the clusters are ACKed.
+/// A model of Envoy. It holds what it accepted, and behaves as Envoy 1.40 was observed to: it requests endpoints before it ACKs the clusters.
 #[derive(Default)]
 pub struct Envoy {
     pub refusal: Refusal,
-    /// Listeners whose sockets somebody else has.
+    /// Listeners whose sockets another process holds.
     pub busy: BTreeSet<String>,
     pub held: BTreeMap<XdsType, BTreeMap<String, String>>,
     pub asked: BTreeMap<XdsType, BTreeSet<String>>,
@@ -123,7 +123,7 @@ pub struct Envoy {
     pub alone: BTreeMap<(XdsType, String), String>,
     /// Clusters of which some content was refused alone on this stream. It stays refused, also when it comes back after another one.
     pub lacking: BTreeSet<String>,
-    /// How often a content came in a row.
+    /// How often each content arrived in a row.
     pub came: BTreeMap<(XdsType, String), (String, usize)>,
     pub inbox: VecDeque<DeltaDiscoveryResponse>,
     pub outbox: VecDeque<DeltaDiscoveryRequest>,
@@ -217,7 +217,7 @@ impl Envoy {
         if !bad.is_empty() || !unbound.is_empty() {
             let names = |list: &[(String, String)]| list.iter().map(|(n, _)| format!("{n}: bad")).collect::<Vec<_>>().join(", ");
             let message = match self.refusal {
-                // A socket is asked for once the message is understood: then the others are taken.
+                // Envoy binds sockets only after it has decoded the message, so it accepts the other listeners.
                 _ if bad.is_empty() => format!("Error adding/updating listener(s) {}", unbound.join("\n")),
                 Refusal::Whole => "Proto constraint validation failed".into(),
                 Refusal::Named => format!("Error adding/updating {}\n{}", names(&bad), unbound.join("\n")),
@@ -227,7 +227,7 @@ impl Envoy {
         }
         if bad.is_empty() || matches!(self.refusal, Refusal::Named) {
             for (name, version) in good {
-                // Nobody in Envoy waits for it any more: the answer crossed the unsubscription.
+                // Envoy no longer waits for this resource: the response crossed the unsubscription.
                 let unasked = !kind.is_wildcard() && !self.asked.get(&kind).is_some_and(|a| a.contains(&name));
                 if unasked {
                     continue;

@@ -20,7 +20,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// `all`: sorted by hostname.
+    /// Creates the table. `all` must be sorted by hostname.
     pub fn new(all: impl Iterator<Item = (Arc<str>, Ipv4Addr)>, is_partial: bool) -> Self {
         let all: Vec<_> = all.collect();
         let mut hash = Sha256::new_with_prefix(if is_partial { "partial" } else { "" });

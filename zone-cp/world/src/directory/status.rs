@@ -1,4 +1,4 @@
-//! What a destination's status says of its address and names. Source: Kuma, `pkg/core/resources/apis/hostnamegenerator/api/v1alpha1`.
+//! Adds a destination's address and hostnames to its status. Source: Kuma, `pkg/core/resources/apis/hostnamegenerator/api/v1alpha1`.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Kri, Resource, labels};

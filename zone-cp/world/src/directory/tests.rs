@@ -44,7 +44,7 @@ fn names(directory: &Directory) -> BTreeMap<String, Ipv4Addr> {
     all.all.iter().map(|(name, address)| (name.to_string(), *address)).collect()
 }
 
-/// Two names of services whose hashes meet.
+/// Returns two service names whose hashes collide.
 fn colliding() -> (String, String) {
     let mut homes = BTreeMap::new();
     for n in 0.. {

@@ -48,7 +48,7 @@ impl Fields {
         names.iter().find_map(|name| self.0.get(*name)).map(String::as_str)
     }
 
-    /// A value that can stand in a header.
+    /// Returns the value of the first of these fields, if it is valid in a header.
     fn word(&self, names: &[&str]) -> Option<&str> {
         self.get(names).filter(|value| value.bytes().all(|byte| byte.is_ascii_graphic()))
     }
@@ -85,8 +85,10 @@ fn of_lines(text: &str) -> Vec<(String, String)> {
 }
 
 impl Credentials {
+    /// Parses the credentials for a cloud.
+    ///
     /// # Errors
-    /// What the text must be.
+    /// The text has the wrong format. The error describes the expected one.
     pub(super) fn parse(cloud: &Cloud, text: &str) -> Result<Self, &'static str> {
         let fields = Fields::of(text);
         match cloud {

@@ -19,7 +19,7 @@ use ursa_policy::{Parsed, identity::selecting};
 use super::MeshWorld;
 use crate::{identity, phase::Phase};
 
-/// The labels of an egress Pod that its SPIFFE ID has, each after the label of a MeshZoneAddress that publishes it.
+/// The labels of an egress Pod that are part of its SPIFFE ID, each paired with the MeshZoneAddress label that publishes it.
 const POD_LABELS: [(&str, &str); 2] = [
     (EGRESS_NAMESPACE, labels::K8S_NAMESPACE),
     (EGRESS_SERVICE_ACCOUNT, labels::K8S_SERVICE_ACCOUNT),
@@ -90,7 +90,7 @@ impl Egresses {
     }
 }
 
-/// The zone through whose egress alone an external service is called, if that is not this one.
+/// Returns the zone to whose egress an external service is pinned, unless that is this zone.
 pub fn egress_zone<'a>(mesh: &MeshWorld, service: &'a Parsed<MeshExternalService>) -> Option<&'a str> {
     service.resource.label(EGRESS_ZONE).filter(|zone| **zone != *mesh.zone)
 }

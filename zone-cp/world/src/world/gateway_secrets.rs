@@ -13,7 +13,7 @@ use ursa_state::View;
 
 use crate::{authority, given::SecretText};
 
-/// Longest client secret, in bytes. Providers make some of 30 to 100.
+/// Maximum length of a client secret, in bytes. Providers generate secrets of 30 to 100 bytes.
 const MAX_CLIENT_SECRET: usize = 1024;
 
 /// The Secrets that gateways use, by name: each one's content, or why it cannot be used.
@@ -110,12 +110,16 @@ impl GatewaySecrets {
         found(name, self.authorities.get(name))
     }
 
+    /// Returns the server certificate in a Secret.
+    ///
     /// # Errors
     /// Why the Secret cannot be used.
     pub fn certificate(&self, name: &str) -> Result<&ServerCertificate, String> {
         found(name, self.certificates.get(name).map(|certificate| &certificate.read))
     }
 
+    /// Returns the client secret in a Secret.
+    ///
     /// # Errors
     /// Why the Secret cannot be used.
     pub fn client_secret(&self, name: &str) -> Result<&SecretText, String> {

@@ -19,7 +19,7 @@ impl MeshWorld {
     /// The identity of a proxy, if its certificate comes from SPIRE.
     pub fn spire_identity(&self, dataplane: &Parsed<Dataplane>) -> Option<&Arc<Parsed<MeshIdentity>>> {
         let is_spire = |identity: &&Arc<Parsed<MeshIdentity>>| matches!(self.authority(identity), Authority::Spire);
-        // Most meshes have none, and every build of a proxy asks.
+        // Check this first: most meshes have no SPIRE identity, and every build of a proxy calls this.
         self.identities.iter().find(is_spire)?;
         self.identities_of(dataplane).first().copied().filter(is_spire)
     }

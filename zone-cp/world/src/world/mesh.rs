@@ -1,5 +1,5 @@
-//! What the proxies of one mesh depend on: parsed, indexed, and kept from one world to the next.
-//! In: a [`View`], and what of the mesh changed since the last one. Out: the mesh as it is now, and what differs for proxies ([`Changes`]).
+//! The resources that the proxies of one mesh depend on, parsed, indexed, and reused from one world to the next. It follows a [`View`], and reports
+//! the [`Changes`] that affect proxies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,7 +37,7 @@ pub type ByName<T> = RedBlackTreeMapSync<Arc<str>, Arc<Parsed<T>>>;
 /// Resources in key order.
 pub type List<T> = Arc<[Arc<Parsed<T>>]>;
 
-/// What one mesh's proxies depend on. A copy is cheap.
+/// Everything that the proxies of one mesh depend on. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct MeshWorld {
     pub mesh: Arc<str>,
@@ -116,7 +116,7 @@ pub(super) type Touched = BTreeMap<Kind, BTreeSet<Arc<str>>>;
 
 pub(super) static NOTHING: Touched = Touched::new();
 
-/// One resource as it was and as it is.
+/// A resource before and after a change.
 type Change<T> = (Option<Arc<Parsed<T>>>, Option<Arc<Parsed<T>>>);
 
 /// Whether resources of a kind may differ.
@@ -148,7 +148,7 @@ fn same_list<T>(a: &[Arc<Parsed<T>>], b: &[Arc<Parsed<T>>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
-/// The workload whose proxies a policy is about, if it is about one.
+/// Returns the workload whose proxies a policy selects, if it selects exactly one.
 fn workload_of(policy: &Policy) -> Option<&str> {
     let target = policy.target.as_ref().filter(|target| target.kind == TargetKind::Dataplane)?;
     target.labels.as_ref()?.get(labels::WORKLOAD).map(String::as_str)
@@ -176,7 +176,7 @@ impl MeshWorld {
         }
         if !Arc::ptr_eq(&self.silent, &inputs.silent) {
             let was = std::mem::replace(&mut self.silent, inputs.silent.clone());
-            // Ingresses that came or went concern everybody in any case.
+            // A new or removed ingress affects all proxies in any case.
             for address in self.addresses.iter() {
                 let has_changed = |(socket, _): &(_, _)| was.contains(socket) != self.silent.contains(socket);
                 let is_changed = self

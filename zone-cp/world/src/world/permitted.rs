@@ -1,7 +1,7 @@
 //! Indexes the MeshTrafficPermissions by the callers that they name, so that a sidecar starts with the services that it is expected to call.
 //!
-//! This is a guess, and it grants nothing. The proxies of other zones are not known here, so a policy is taken to be about the services whose name
-//! is the value of a label in its target. A policy for the whole mesh is about no service.
+//! This is a guess, and it grants nothing. The proxies of other zones are not known here, so a policy is assumed to apply to the services whose
+//! name is a label value in its target. A policy for the whole mesh names no service.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -11,7 +11,7 @@ use ursa_policy::{Destinations, Policies, Policy};
 
 use crate::changes::Topic;
 
-/// The services that a permission may be about.
+/// The services that a permission may apply to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     pub name: String,

@@ -49,7 +49,7 @@ impl Scope {
     }
 }
 
-/// By group and name.
+/// A map keyed by group and name.
 type Scoped<T> = RedBlackTreeMapSync<(Scope, Arc<str>), T>;
 
 fn within<T>(all: &Scoped<T>, scope: Scope) -> impl Iterator<Item = (&Arc<str>, &T)> {
@@ -68,7 +68,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// The proxies that a service selects, ordered by name; `None` for a service of another zone. It is another list whenever one of them changed.
+    /// Returns the proxies that a service selects, ordered by name; `None` for a service of another zone. The list gets a new pointer whenever one
+    /// of them changes.
     pub fn behind(&self, service: &str) -> Option<&List<Dataplane>> {
         self.behind.get(service)
     }

@@ -19,7 +19,7 @@ pub(super) struct InFlight {
 /// The subscriptions, known versions and rejections of one resource type on one stream.
 #[derive(Debug, Default)]
 pub(super) struct TypeState {
-    /// The first request came.
+    /// Whether the first request for this type has arrived.
     pub(super) subscribed: bool,
     pub(super) wildcard: bool,
     pub(super) names: Relative<()>,
@@ -38,13 +38,13 @@ pub(super) struct TypeState {
     /// The last response was such a part. New resources go next, so that neither starves the other.
     probed: bool,
     pub(super) in_flight: Option<InFlight>,
-    /// An answer is due even when empty: the first one of a wildcard, which a starting Envoy waits for.
+    /// Whether a response is due even if it is empty. A starting Envoy waits for the first response to a wildcard subscription.
     pub(super) owes_answer: bool,
     /// Endpoints to send again, because their cluster changed.
     pub(super) again: BTreeSet<Name>,
     /// A batch of changed clusters whose endpoints must all be sent again.
     pub(super) again_with: Arc<Batch>,
-    /// The client is known to lack nothing. Whatever may change that must reset it. Most events concern one type, and leave the others as they are.
+    /// Whether the client is known to lack nothing of this type. Any event that may change that must reset it. Most events affect only one type.
     pub(super) has_all: bool,
 }
 
@@ -61,7 +61,7 @@ impl TypeState {
             self.known.insert(name.clone(), None);
         }
         if !resources.is_empty() {
-            // Removals beside resources may have been left out as well. A NACK of nothing but removals has no remedy.
+            // Removals that were sent together with resources may have been ignored too. If only removals were rejected, nothing can be done.
             for (name, _) in sent.iter().filter(|(_, version)| version.is_none()) {
                 if kind.is_wildcard() {
                     self.known.insert(name.clone(), None);
@@ -115,7 +115,7 @@ impl TypeState {
         self.has_all = has_all;
     }
 
-    /// Nothing is to be sent, and nothing is to be noted.
+    /// Whether there is nothing to send or to record.
     pub(super) fn is_idle(&self) -> bool {
         self.has_all && !self.owes_answer && self.ahead.is_empty() && self.again_with.is_empty() && self.suspects.is_empty()
     }
@@ -134,7 +134,7 @@ impl TypeState {
         if ahead.is_empty() && !clusters.is_empty() {
             let endpoints = common.among(&clusters);
             if self.lacks_all(&endpoints, available) {
-                // Others are this client's own.
+                // The remaining endpoints belong to this client alone.
                 let are_all = endpoints.len() == clusters.len();
                 self.send_again(clusters.names().filter(|cluster| !are_all && !endpoints.contains(cluster)));
                 return endpoints;
@@ -159,7 +159,7 @@ impl TypeState {
         self.has_all &= self.again.is_empty();
     }
 
-    /// Sends again what lacked a socket, each in a response of its own.
+    /// Queues the listeners whose socket was in use again, each for its own response.
     pub(super) fn retry(&mut self) {
         self.has_all &= self.unbound.is_empty();
         for name in mem::take(&mut self.unbound) {
@@ -205,15 +205,15 @@ impl TypeState {
         held.collect::<BTreeSet<&Name>>().into_iter().cloned().collect()
     }
 
-    /// Names of which the client was told nothing yet, some of them twice.
+    /// Yields the names that the client has not been sent yet, possibly with duplicates.
     pub(super) fn untold<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
         let common = self.known.differing().map(|(name, _)| name).chain(&self.ahead.came);
         let names = common.chain(available.own().keys());
         names.filter(|name| !self.known.contains(name) && available.contains_key(name))
     }
 
-    /// Names whose newest version the client lacks and has not refused, sorted. Removals of what it holds are not here: for types asked by
-    /// name the client unsubscribes itself once nothing names them, and the machine does the others when it is their turn.
+    /// Returns the names whose newest version the client lacks and has not rejected, sorted. Removals are not included: the client itself
+    /// unsubscribes from unused named resources, and the machine removes the others in their turn.
     pub(super) fn missing(&self, available: &Resources) -> Vec<Name> {
         let names: BTreeSet<&Name> = self.lacking(available).collect();
         names.into_iter().cloned().collect()

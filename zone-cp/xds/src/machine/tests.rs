@@ -1,4 +1,4 @@
-//! What a stream keeps in memory, and shares with others. How it talks to an Envoy is tested from outside, in `tests/it/xds_machine.rs`.
+//! Tests what a stream keeps in memory and shares with others. `tests/it/xds_machine.rs` tests the protocol.
 
 use super::*;
 use crate::snapshot::{Batch, Resources, XdsResource};
@@ -20,7 +20,7 @@ fn of_versions(versions: [&str; 5]) -> ProxySnapshot {
     }
 }
 
-/// Asks for the first of a type by name; for all without names.
+/// Builds a request for the first `names` resources of a type, or for all if `names` is 0.
 fn ask(kind: XdsType, names: usize) -> Event {
     Event::Request(DeltaDiscoveryRequest {
         type_url: kind.type_url().into(),
@@ -77,7 +77,7 @@ fn clients_are_sent_one_list_of_what_changed_for_all() {
     });
     let sent: Vec<(XdsType, usize)> = one.iter().map(|(kind, batch)| (*kind, batch.len())).collect();
     let (clusters, endpoints, listeners) = ((XdsType::Cluster, 100), (XdsType::Endpoint, 100), (XdsType::Listener, 100));
-    // Endpoints follow their clusters, which the client takes as new ones.
+    // Endpoints are sent again after their clusters, because the client treats changed clusters as new.
     assert_eq!(sent, [clusters, endpoints, listeners, clusters, endpoints]);
     for ((_, one), (_, other)) in one.iter().zip(&other) {
         assert!(Arc::ptr_eq(one, other), "made twice");

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 pub const CLUSTER: &str = "system_quotas";
 /// Runtime key: percent of requests for which [`CLUSTER`] is asked; 0 unless the bootstrap sets it.
 pub const BY_OWN_CLUSTER: &str = "ursa.quotas.by_own_cluster";
-/// Runtime key: the same for the cluster of ADS; 100 unless the bootstrap sets it.
+/// Runtime key: percent of requests for which the cluster of ADS is asked; 100 unless the bootstrap sets it.
 pub const BY_ADS_CLUSTER: &str = "ursa.quotas.by_ads_cluster";
 
-/// The cluster, made from that of ADS: the same servers, trust and token.
+/// Builds the cluster from that of ADS, with the same servers, trust and token.
 pub fn beside(ads: &Value) -> Value {
     let mut cluster = ads.clone();
     cluster["name"] = CLUSTER.into();

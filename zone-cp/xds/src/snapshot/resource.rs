@@ -27,7 +27,7 @@ impl Deref for XdsResource {
 #[derive(PartialEq, Eq)]
 pub struct Encoded {
     pub name: Name,
-    /// Hash of our model of it, 16 hexadecimal digits.
+    /// Hash of the resource's plan, as 16 hexadecimal digits.
     pub version: Arc<str>,
     /// The protobuf message (the value of its `Any`): a part of `as_sent`.
     pub bytes: Bytes,
@@ -69,8 +69,8 @@ impl XdsResource {
         &self.as_sent
     }
 
-    /// The fields of the message, at any depth, whose text begins as a KRI does. Among them are the clusters that a listener or a route leads to.
-    /// A text follows its length, here of one or two bytes: <https://protobuf.dev/programming-guides/encoding/#length-types>
+    /// Yields the strings in the message, at any depth, that begin like a KRI. They include the clusters of a listener or route. Each string is
+    /// preceded by its length, here of one or two bytes: <https://protobuf.dev/programming-guides/encoding/#length-types>
     pub fn kris(&self) -> impl Iterator<Item = &str> {
         let bytes = &self.bytes[..];
         let begins = (2..bytes.len()).filter(|at| bytes[*at..].starts_with(b"kri_"));
@@ -93,7 +93,7 @@ impl fmt::Debug for XdsResource {
 
 impl fmt::Debug for Encoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Never the bytes: they may hold a private key.
+        // Do not print the bytes: they may hold a private key.
         write!(f, "XdsResource({}, {} bytes)", self.version, self.bytes.len())
     }
 }

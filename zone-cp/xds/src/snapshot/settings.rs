@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 /// The MeshMetric settings that a sidecar process gets, with their version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Settings {
-    /// Hash of the content; empty for nothing.
+    /// Hash of the content. Empty if there are no settings.
     pub version: Arc<str>,
     content: Value,
 }

@@ -24,7 +24,7 @@ const OWN: [(&str, &str); 3] = [("kuma.mesh", "mesh"), ("kuma.zone", "zone"), ("
 #[derive(Debug, Serialize)]
 struct Otel {
     cluster: String,
-    /// An `AnyValue`, or a text. All texts are as Envoy reads them.
+    /// The body: an `AnyValue` or a text. All texts in it are Envoy format strings.
     body: Value,
     attributes: Vec<(String, String)>,
 }
@@ -54,7 +54,7 @@ fn each_text(value: &mut Value, change: &dyn Fn(&str) -> String) {
         Value::String(text) => *text = change(text),
         Value::Array(items) => items.iter_mut().for_each(|item| each_text(item, change)),
         Value::Object(fields) => {
-            // A key of a list of keys is no text that is written.
+            // The keys of a key-value list are names, so they stay unchanged.
             let texts = fields.iter_mut().filter(|(name, _)| *name != "key");
             texts.for_each(|(_, value)| each_text(value, change));
         }
@@ -72,7 +72,7 @@ fn text(text: &str) -> AnyValue {
 fn any_value(value: &Value) -> AnyValue {
     let list = |value: &Value| value.get("values").and_then(Value::as_array).cloned().unwrap_or_default();
     let read = |name: &str, value: &Value| {
-        // 64 bits are a text in that form.
+        // Protobuf's JSON form writes 64-bit numbers as strings.
         let number = || value.as_i64().or_else(|| value.as_str()?.parse().ok());
         Some(match name {
             "stringValue" => any_value::Value::StringValue(value.as_str()?.into()),

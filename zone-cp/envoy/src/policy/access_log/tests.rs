@@ -16,7 +16,7 @@ fn file(plain: &str) -> Json {
     json!({"backends": [{"type": "File", "file": {"path": "/tmp/log", "format": {"type": "Plain", "plain": plain}}}]})
 }
 
-/// The logs of a handler: of what, and the text.
+/// Returns a handler's access logs, each as its filter and its text.
 fn logs(handler: &Handler) -> Vec<(String, String)> {
     let shown = handler.logs().iter().map(|log| {
         let sink = serde_json::to_value(&log.sink).unwrap();

@@ -1,4 +1,4 @@
-//! What routes ask the control plane for.
+//! Tests which rate limits the routes request from the control plane.
 
 use serde_json::json;
 use ursa_policy::Policies;
@@ -17,7 +17,7 @@ fn rate(num: u32) -> Value {
     json!({"http": {"requestRate": {"num": num, "interval": "1m"}}})
 }
 
-/// What an inbound's routes ask for: first those that are for a caller.
+/// Returns the limits that an inbound's routes request, those for a specific caller first.
 fn terms(policies: &Policies) -> Vec<Option<Terms>> {
     let mut inbound = made::inbound(policies, Some(HttpProtocol::Http1));
     let filters = inbound.routes().map(|(_, route)| serde_json::to_value(&route.filters).unwrap());

@@ -1,4 +1,4 @@
-//! Order of routes, catch-all, backends, names.
+//! Tests the order of routes, the catch-all route, backends and route names.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
-//! Which endpoints of a service a caller tries first, by `localityAwareness` of a MeshLoadBalancingStrategy and by `trafficDistribution` of a Service.
-//! In: the endpoints as all callers have them without a policy, own zone first. Out: the same endpoints, in the groups of one caller.
-//! Source: Kuma, `pkg/plugins/policies/meshloadbalancingstrategy/plugin/v1alpha1/{locality_aware,priority}.go`.
+//! Decides which endpoints of a service a caller tries first, by `localityAwareness` of a MeshLoadBalancingStrategy and by `trafficDistribution` of
+//! a Service. It takes the endpoints in their default order, own zone first, and regroups them for one caller. Source: Kuma,
+//! `pkg/plugins/policies/meshloadbalancingstrategy/plugin/v1alpha1/{locality_aware,priority}.go`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,15 +24,15 @@ const OVERPROVISIONING: u64 = 200;
 /// Upper limit of the factor, for thresholds near 0. Envoy multiplies it by the number of hosts, in 32 bits.
 const MOST_OVERPROVISIONING: u64 = 100_000;
 
-/// What one caller prefers among the endpoints of one destination.
+/// One caller's order of preference among the endpoints of one destination.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Order {
-    /// Within its zone, by falling preference.
+    /// The preferred groups within the caller's zone, best first.
     near: Vec<Near>,
     /// The caller's topology labels with their values, the most preferred first. Each is a priority before the rest of the caller's zone.
     nearest: Vec<(&'static str, String)>,
     far: Far,
-    /// Groups have weights: all of them, since Envoy sends nothing to one without.
+    /// Whether groups have weights. Then all need one, because Envoy sends nothing to a group without a weight.
     is_weighted: bool,
     overprovisioning: Option<u32>,
 }
@@ -48,12 +48,12 @@ struct Near {
 /// When the endpoints of other zones are used.
 #[derive(Clone, Debug, Default, PartialEq)]
 enum Far {
-    /// After the own zone's, as without a policy.
+    /// After the endpoints of the caller's zone. This is the default.
     #[default]
     Last,
-    /// Together with these.
+    /// Together with the endpoints of the caller's zone.
     Alike,
-    /// In the order of these rules, and never if none is about their zone.
+    /// In the order of these rules. A zone that no rule matches is never used.
     By(Vec<ToZone>),
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn compared(matched: &Matched, destinations: &Destinations, caller: &
 }
 
 impl Order {
-    /// `None`: as without a policy.
+    /// Returns the caller's order for a destination, or `None` if it is the default order.
     pub(crate) fn of(matched: &Matched, to: &Backend<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
         let order = Self::of_policy(matched, to, caller, zone);
         let topology = preferred_topology(to.destination.service_labels()).iter();
@@ -101,7 +101,7 @@ impl Order {
         let cross = locality.cross_zone.as_ref();
         let holds = |rule: &&Failover| rule.from.as_ref().is_none_or(|from| from.zones.iter().any(|z| **z == **zone));
         let far = match cross.map(|cross| &cross.failover) {
-            // A service of one zone is called there.
+            // A service that has only one zone is always called in that zone.
             _ if !to.destination.spans_zones() => Far::Last,
             Some(Some(rules)) => Far::By(rules.iter().filter(holds).map(|rule| rule.to.clone()).collect()),
             Some(None) => Far::Last,
@@ -160,7 +160,7 @@ impl Order {
                     );
                 }
             } else if let Some(priority) = self.priority(group) {
-                // As if there were no groups: each endpoint counts for itself.
+                // Weigh the group by its endpoints, so that each endpoint gets the same share as without groups.
                 let weight = group.endpoints.iter().fold(0, |sum: u32, e| sum.saturating_add(e.weight));
                 for endpoint in &group.endpoints {
                     put(rest_of_zone + priority, &group.zone, None, weight, endpoint);
@@ -198,7 +198,8 @@ fn leads_to(to: &ToZone, zone: &str) -> bool {
     }
 }
 
-/// Nine tenths of what the tag and all `after` it get together, with 1 for the endpoints that have none of them.
+/// Returns the default weight of an affinity tag: nine tenths of the total for this tag and the `after` tags that follow it. Endpoints without any
+/// of the tags have weight 1.
 fn default_weight(after: usize) -> u32 {
     let power = u32::try_from(after).ok().and_then(|after| 10_u32.checked_pow(after));
     power.and_then(|power| power.checked_mul(9)).unwrap_or(u32::MAX / 2)

@@ -1,4 +1,4 @@
-//! What of a policy is in clusters, and what in routes.
+//! Tests which settings of the policy go into clusters, and which into routes.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Who is let in, and by which versions.
+//! Tests which callers and TLS versions an inbound accepts.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Changes of what is in a listener or a route configuration: its network filters, HTTP filters and virtual hosts.
+//! Applies modifications inside a listener or route configuration: to network filters, HTTP filters and virtual hosts.
 
 use ursa_model::{
     envoy::{self, DynamicMessage, Field, ReflectMessage},
@@ -9,7 +9,7 @@ use super::{merge, text};
 
 const HTTP_MANAGER: &str = "envoy.filters.network.http_connection_manager";
 
-/// A list of messages in a message; empty if it has none.
+/// Returns a list field of a message, which is empty if it is not set.
 fn list<'a>(message: &'a mut DynamicMessage, field: &str) -> &'a mut [Field] {
     let list = message.get_field_by_name_mut(field).and_then(Field::as_list_mut);
     list.map_or(&mut [], Vec::as_mut_slice)
@@ -19,7 +19,7 @@ fn name_of(message: &Field) -> String {
     message.as_message().map(|message| text(message, "name")).unwrap_or_default()
 }
 
-/// The network filters of all chains.
+/// Applies a modification to the network filters of all chains.
 pub(super) fn of_listener(listener: &mut DynamicMessage, change: &Change<FilterMatch>) -> Result<(), String> {
     for chain in list(listener, "filter_chains").iter_mut().filter_map(Field::as_message_mut) {
         filters(chain, "filters", envoy::NETWORK_FILTER, change)?;
@@ -27,7 +27,7 @@ pub(super) fn of_listener(listener: &mut DynamicMessage, change: &Change<FilterM
     Ok(())
 }
 
-/// The HTTP filters of all chains that speak HTTP.
+/// Applies a modification to the HTTP filters of all HTTP chains.
 pub(super) fn of_http(listener: &mut DynamicMessage, change: &Change<FilterMatch>) -> Result<(), String> {
     for chain in list(listener, "filter_chains").iter_mut().filter_map(Field::as_message_mut) {
         let managers = list(chain, "filters").iter_mut().filter(|filter| name_of(filter) == HTTP_MANAGER);
@@ -49,7 +49,7 @@ fn unpack(filter: &DynamicMessage) -> Result<DynamicMessage, String> {
     )
 }
 
-/// Changes what is packed in a filter.
+/// Changes a filter's `typed_config`.
 fn in_config(filter: &mut DynamicMessage, change: impl FnOnce(&mut DynamicMessage) -> Result<(), String>) -> Result<(), String> {
     let mut config = unpack(filter)?;
     change(&mut config)?;
@@ -57,7 +57,7 @@ fn in_config(filter: &mut DynamicMessage, change: impl FnOnce(&mut DynamicMessag
     Ok(())
 }
 
-/// Changes a list of filters. One that is added before or after another is not added where that is missing.
+/// Changes a list of filters. A filter that is to be added before or after another one is skipped if that one is missing.
 fn filters(parent: &mut DynamicMessage, field: &str, kind: &str, change: &Change<FilterMatch>) -> Result<(), String> {
     let name = change.matching.as_ref().and_then(|matching| matching.name.as_deref());
     let is_meant = |filter: &Field| name.is_none_or(|name| name_of(filter) == name);
@@ -91,7 +91,7 @@ fn filters(parent: &mut DynamicMessage, field: &str, kind: &str, change: &Change
     Ok(())
 }
 
-/// As in Kuma, a patch of a filter is about its configuration alone.
+/// Patches a filter. As in Kuma, the patch applies only to the filter's configuration.
 fn patch(filter: &mut DynamicMessage, part: Option<&DynamicMessage>, change: &Change<FilterMatch>) -> Result<(), String> {
     let Some(part) = part else {
         return in_config(filter, |config| merge::patch(config, None, change.json_patches.as_deref()));
@@ -114,7 +114,7 @@ fn patch(filter: &mut DynamicMessage, part: Option<&DynamicMessage>, change: &Ch
     })
 }
 
-/// The virtual hosts of a route configuration.
+/// Applies a modification to the virtual hosts of a route configuration.
 pub(super) fn virtual_hosts(routes: &mut DynamicMessage, change: &Change<VirtualHostMatch>) -> Result<(), String> {
     let name = change.matching.as_ref().and_then(|matching| matching.name.as_deref());
     let is_meant = |host: &Field| name.is_none_or(|name| name_of(host) == name);

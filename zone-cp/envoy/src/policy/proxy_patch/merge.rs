@@ -7,7 +7,7 @@ use ursa_model::{
     kind::mesh_proxy_patch::JsonPatch,
 };
 
-/// Changes a message by a part of one, or by JSON patches.
+/// Patches a message, with a partial message or with JSON patches.
 pub(super) fn patch(message: &mut DynamicMessage, value: Option<&str>, patches: Option<&[JsonPatch]>) -> Result<(), String> {
     let name = message.descriptor().full_name().to_owned();
     if let Some(value) = value {
@@ -22,7 +22,8 @@ pub(super) fn patch(message: &mut DynamicMessage, value: Option<&str>, patches: 
     Ok(())
 }
 
-/// Lists grow, messages merge, everything else is replaced. So is a message that stands for one value, such as a duration.
+/// Merges one message into another. Lists are appended and nested messages are merged. Everything else is replaced, including messages that stand
+/// for one value, such as a duration.
 pub(super) fn merge(into: &mut DynamicMessage, part: &DynamicMessage) {
     for (field, value) in part.fields() {
         let is_value = |message: &DynamicMessage| message.descriptor().full_name().starts_with("google.protobuf.");

@@ -1,4 +1,4 @@
-//! What becomes of a proxy's resources.
+//! Tests how modifications change a proxy's resources.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +56,7 @@ fn apply_to(plan: &Plan) -> (ByType, Fallbacks, Vec<String>) {
     (resources, fallbacks, problems)
 }
 
-/// Messages hold maps, so the bytes of equal ones may differ.
+/// Returns the resources' versions. Bytes cannot be compared, because equal messages with maps may encode differently.
 fn versions(resources: &ByType) -> Vec<&str> {
     resources
         .values()

@@ -1,4 +1,4 @@
-//! Which requests and connections are counted, and how.
+//! Tests which requests and connections are limited, and how.
 
 use serde_json::{Value, json};
 use ursa_policy::Policies;

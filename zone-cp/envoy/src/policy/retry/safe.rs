@@ -1,10 +1,10 @@
-//! The retries that need no policy of the user's: they repeat a request only if it is idempotent or never reached the application.
+//! The default retries, which need no policy. They repeat a request only if it is idempotent or never reached the application.
 //!
-//! A retry policy of Envoy has one set of conditions for all methods, so a route is encoded twice: for idempotent methods, and for the others.
-//! A caller sees its own connection failures, also those behind a zone ingress, which closes the connection during the TLS handshake. If the
+//! A retry policy of Envoy has one set of conditions for all methods, so a route is encoded twice: for idempotent methods, and for the others. A
+//! caller sees its own connection failures, also those behind a zone ingress, which closes the connection during the TLS handshake. If the
 //! destination's sidecar or an egress cannot connect, the caller sees only a 503, so that proxy adds [`crate::plan::retry::UNDELIVERED_HEADER`].
-//! Source: Envoy, `wouldRetryFromReset` and `wouldRetryFromHeaders` in `source/common/router/retry_state_impl.cc`.
-//! Tests: `zone-cp/tests/it/envoy_retries.rs`.
+//! Source: Envoy, `wouldRetryFromReset` and `wouldRetryFromHeaders` in `source/common/router/retry_state_impl.cc`. Tests:
+//! `zone-cp/tests/it/envoy_retries.rs`.
 
 use std::time::Duration;
 

@@ -71,7 +71,7 @@ fn all_traffic_of_an_inbound() {
         panic!("it speaks HTTP")
     };
     assert_eq!(manager.request_headers_timeout, 5 * SECOND);
-    // Calls of gRPC may be as long as they like.
+    // gRPC calls may last indefinitely.
     let grpc = of(Some(HttpProtocol::Grpc)).cluster.http.unwrap();
     assert_eq!((grpc.idle_timeout, grpc.max_stream_duration), (None, None));
     let Handler::Tcp(tcp) = of(None).chain.handler else {
@@ -97,7 +97,7 @@ fn callers_have_routes_of_their_own_before_all_others() {
         .into_iter()
         .map(|(id, f)| (id, f.timeout.unwrap().as_secs(), f.idle_timeout.unwrap().as_secs()))
         .collect();
-    // No policy speaks of the others: they have what Kuma's generator writes.
+    // No policy names the other callers, so they get the values of Kuma's generator.
     assert_eq!(
         shown,
         [
@@ -127,7 +127,7 @@ fn a_route_has_timeouts_of_requests_and_the_rest_is_the_destination_s() {
         of(json!({"http": {"requestTimeout": "3s", "streamIdleTimeout": "11s"}})),
         [7, 3600, 3, 11]
     );
-    // Without one of its own a route keeps the destination's idle timeout, but not its timeout of requests.
+    // A route without its own value inherits the destination's idle timeout, but not its request timeout.
     assert_eq!(of(json!({"idleTimeout": "1s"})), [7, 3600, 15, 12]);
     assert_eq!(
         outbound(&policies(Kind::MeshTimeout, [("t", to_mesh(json!({"idleTimeout": "1s"})))]), None),

@@ -28,7 +28,7 @@ fn mesh() -> MeshWorld {
     }
 }
 
-/// What a listener of this name gets.
+/// Returns the tracing settings of a listener.
 fn tracing(tracer: &Tracer, direction: Direction, name: &str) -> Value {
     let listener = Listener {
         socket: Socket {

@@ -1,7 +1,7 @@
-//! Follows the requests by which an Envoy asks for the services that its application calls, and says when their connections may go on.
+//! Tracks an Envoy's requests for the services that its application calls, and decides when the waiting connections may continue.
 //!
-//! In: Envoy's requests, and its progress. Out: the [`Demand`] from which its configuration is built, and what its workload has called.
-//! Invariant: an address is released only after Envoy has answered a configuration that was built with it.
+//! In: Envoy's requests, and its progress. Out: the [`Demand`] from which its configuration is built, and what its workload has called. Invariant:
+//! an address is released only after Envoy has answered a configuration that was built with it.
 
 use std::{collections::BTreeMap, mem, net::Ipv4Addr};
 
@@ -14,7 +14,7 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{names::WANTED, snapshot::XdsType};
 
-/// Most addresses without a service that one Envoy is answered for. Each costs it a cluster.
+/// Maximum number of addresses without a service for which one Envoy gets an answer. Each costs the Envoy a cluster.
 pub(super) const MAX_VACANT: usize = 256;
 /// Most addresses that are remembered for one Envoy. A scan can ask for more than [`MAX_VACANT`] before the zone has stopped it, and a service may
 /// appear at any of them.

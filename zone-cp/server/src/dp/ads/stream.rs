@@ -61,7 +61,7 @@ pub(super) struct StreamTask<'a> {
     progress: Progress,
 }
 
-/// What was built last.
+/// The most recently built configuration.
 struct Built {
     snapshot: Arc<ProxySnapshot>,
     /// The revision that caused the build. `None` for the first build.

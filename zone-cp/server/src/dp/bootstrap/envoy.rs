@@ -1,4 +1,4 @@
-//! The content of a bootstrap: Envoy's node, its admin interface, and its way to the control plane. Source: Kuma, `pkg/xds/bootstrap`.
+//! Builds a bootstrap: Envoy's node, its admin interface, and its connection to the control plane. Source: Kuma, `pkg/xds/bootstrap`.
 
 use std::net::IpAddr;
 

@@ -1,8 +1,8 @@
-//! Labels that an Envoy takes out of the names of its metrics, beside its own. The names and labels that follow are a contract with dashboards; they are
-//! those of Kuma (`pkg/xds/bootstrap/template_v3.go`).
+//! Patterns by which Envoy extracts labels from the names of its metrics, in addition to its default ones. Dashboards rely on the resulting names
+//! and labels, which are Kuma's (`pkg/xds/bootstrap/template_v3.go`).
 //!
-//! Invariant: no pattern is slow. Envoy tries each one with every name, of which there are 250 for each service, before it is ready. It uses `std::regex`, which
-//! begins again at each character, even after `^`. Two things help:
+//! Invariant: no pattern is slow. Envoy tries each one with every name, of which there are 250 for each service, before it is ready. It uses
+//! `std::regex`, which begins again at each character, even after `^`. Two things help:
 //! - A pattern that begins with `^word\.` is tried only with names whose first part is `word`.
 //! - Any other one must fail within the first part of a name.
 //!
@@ -33,14 +33,14 @@ pub(super) fn all() -> Value {
 mod tests {
     use super::*;
 
-    /// The first part of the names that Envoy tries a pattern with; `None`: it tries all names.
+    /// Returns the first part of the names on which Envoy tries a pattern. `None` means that it tries all names.
     fn first_part(regex: &str) -> Option<&str> {
         let rest = regex.strip_prefix('^')?;
         let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?;
         (end > 0 && rest[end..].starts_with(r"\.")).then(|| &rest[..end])
     }
 
-    /// It begins at the start of a name, and either concerns few names or cannot run through a whole one.
+    /// Whether a pattern is fast: it is anchored at the start, and either applies to few names or cannot run through a whole name.
     fn is_quick(regex: &str) -> bool {
         let runs_on = regex.contains(".*") || regex.contains(".+");
         regex.starts_with('^') && (first_part(regex).is_some() || !runs_on)
@@ -62,7 +62,7 @@ mod tests {
                 "label {label}: {regex} makes Envoy start slowly; see the header of this file"
             );
         }
-        // Each one costs an Envoy with 1,000 services a second of processor time.
+        // Each pattern for all names costs an Envoy with 1,000 services a second of CPU time.
         let for_all_names: Vec<_> = TAGS.iter().filter(|(_, regex)| first_part(regex).is_none()).collect();
         assert!(for_all_names.len() <= 1, "Envoy tries these with every name: {for_all_names:?}");
     }

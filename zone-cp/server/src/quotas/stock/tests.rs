@@ -1,4 +1,4 @@
-//! Zones with a leader that counts, on a clock that the tests turn.
+//! Tests zones against a leader that counts their quota, on a simulated clock.
 
 use ursa_proto::peer::QuotaRequest;
 use ursa_sync::quotas::Ledger;
@@ -73,7 +73,7 @@ fn a_small_quota_is_used_up_exactly_wherever_requests_come() {
     let of_minute = terms(10, 60_000);
     let mut passed = 0;
     for now in (0..600).step_by(10) {
-        // First one of them alone, then the other.
+        // First only one zone sends requests, then only the other.
         let zone = if now < 60 { &mut a } else { &mut b };
         passed += u32::from(zone.passes(now, &of_minute, Some(&mut leader)));
     }
@@ -88,7 +88,7 @@ fn a_steady_stream_seldom_asks_and_is_never_refused_below_the_rate() {
     let of_second = terms(1000, 1000);
     let mut waited = 0;
     for now in 0..10_000 {
-        // 400 and 400 in a second.
+        // Each zone gets 400 requests per second.
         if now % 5 < 2 {
             for zone in [&mut a, &mut b] {
                 let stock = zone.stocks.all.get("q");
@@ -121,7 +121,7 @@ fn without_the_global_a_zone_keeps_to_its_share() {
     let (mut leader, mut a, mut b) = (Ledger::default(), Zone::new("a"), Zone::new("b"));
     let of_second = terms(100, 1000);
     for now in 0..3000 {
-        // 60 and 20 in a second.
+        // The zones get 60 and 20 requests per second.
         if now % 50 < 3 {
             assert!(a.passes(now, &of_second, Some(&mut leader)));
         }
@@ -135,11 +135,11 @@ fn without_the_global_a_zone_keeps_to_its_share() {
         (70..=80).contains(&a_alone) && (20..=30).contains(&b_alone),
         "{a_alone} and {b_alone}"
     );
-    // It is asked again each second, and counts as soon as it answers.
+    // The zone retries the leader each second, and uses its answers as soon as it responds.
     assert!(a.asked > 3);
     a.passes(9000, &of_second, Some(&mut leader));
     assert_eq!(a.stocks.away, None);
-    // A zone that never asked takes all; there is always something.
+    // A zone that never reached the leader uses the whole quota. A zone's share is never zero.
     assert_eq!(of(&mut Zone::new("c"), 0), 100);
     a.stocks.all.get_mut("q").unwrap().share = 0;
     assert!(of(&mut a, 20_000) >= 1);

@@ -1,4 +1,4 @@
-//! Single values at the edges of what is allowed, and beyond.
+//! Generates single values at and beyond the allowed limits.
 
 use proptest::{prelude::*, sample::select};
 use serde_json::{Map, Value, json};

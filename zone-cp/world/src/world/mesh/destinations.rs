@@ -58,7 +58,7 @@ impl MeshWorld {
         others
     }
 
-    /// Records changes of what all sidecars have although they get their destinations on demand.
+    /// Records changes of the directory data that every sidecar has, even one that gets its destinations on demand.
     pub(super) fn follow_directory(&mut self, custom_changes: u64, changes: &mut Changes) {
         if self.directory.custom_changes != custom_changes {
             changes.topics.insert(Topic::CustomNames);
@@ -93,7 +93,7 @@ impl MeshWorld {
         changes.topics.extend(names.into_iter().map(|name| Topic::Destination(name.into())));
     }
 
-    /// A service gets its first ready proxy, or loses its last one. For most callers that changes only endpoints, which have their own topics.
+    /// Handles a service that gets its first ready proxy, or loses its last one. For most callers that changes only endpoints, which have their own topics.
     fn follow_state(&mut self, before: &Arc<Parsed<MeshService>>, after: &Arc<Parsed<MeshService>>, changes: &mut Changes) {
         if !is_local(&after.resource) && (before.spec.state != after.spec.state || before.resource.labels != after.resource.labels) {
             changes

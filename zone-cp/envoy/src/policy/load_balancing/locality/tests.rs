@@ -23,7 +23,7 @@ fn endpoint(last: u8, node: &str) -> Endpoint {
     }
 }
 
-/// Two endpoints of east, west and north; the ingress of south does not answer.
+/// Returns two endpoints each in east, west and north, and a zone south whose ingress does not respond.
 fn endpoints() -> Endpoints {
     let group = |priority, zone: &str, endpoints| Group {
         zone: zone.into(),
@@ -78,7 +78,7 @@ fn arranged(order: &Order) -> Vec<(u32, String, Option<u32>, usize)> {
         .collect()
 }
 
-/// Without weights.
+/// Returns the arranged groups without their weights.
 fn zones(locality: Value) -> Vec<(u32, String)> {
     let groups = arranged(&order(locality, true).unwrap()).into_iter();
     groups

@@ -1,4 +1,4 @@
-//! Connects a stream's [`OnDemand`](super::OnDemand) with the rest of the zone: the memory of calls, and events.
+//! Connects a stream's [`OnDemand`](super::OnDemand) with the rest of the zone: it stores the workload's calls, and records events.
 
 use std::net::Ipv4Addr;
 
