@@ -66,8 +66,8 @@ impl Catalog {
         }
     }
 
-    /// Kinds whose content may differ between two views of the same control plane. Exact for the durable tier while its
-    /// history is kept; otherwise every kind.
+    /// Returns the kinds whose content may differ between two views of one control plane. The result is exact for the durable tier while its
+    /// history is kept. Otherwise it lists every kind.
     pub fn changed_kinds(&self, older: &Self) -> Vec<Kind> {
         let mut changed = std::collections::BTreeSet::new();
         if self.durable.history_id() != older.durable.history_id() {

@@ -181,11 +181,11 @@ pub struct Put {
 pub enum Expect {
     #[default]
     Any,
-    /// It must not exist.
+    /// The resource must not exist.
     Absent,
-    /// It must exist.
+    /// The resource must exist.
     Present,
-    /// It must exist with this version.
+    /// The resource must exist with this version.
     Version(u64),
 }
 

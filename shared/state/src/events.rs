@@ -101,7 +101,7 @@ reasons! {
     ResourceCreated: Normal,
     ResourceChanged: Normal,
     ResourceRemoved: Normal,
-    /// A resource is not used: the other end of zone sync rejected it, or it is invalid where it is.
+    /// A resource is not used: the other end of zone sync rejected it, or it is invalid on this control plane.
     ResourceRefused: Warning,
     /// In a zone: the zone's store rejected resources that the zone generates itself.
     ResourceNotStored: Warning,
@@ -219,7 +219,7 @@ pub struct Report {
     pub zone: String,
     pub revision: Option<u64>,
     pub message: String,
-    /// How often it happened since it was last reported.
+    /// Number of occurrences since the last report.
     pub times: u64,
 }
 
@@ -280,9 +280,9 @@ fn likeness(reason: &str, subject: &Subject, zone: &str, message: &str) -> u64 {
 pub struct Event {
     /// Increases with every event. An event that happens again gets a new id. It is the time in microseconds since 1970, as far as the clock allows.
     pub id: u64,
-    /// When it happened last.
+    /// Time of the last occurrence.
     pub time: Timestamp,
-    /// When it happened first.
+    /// Time of the first occurrence.
     pub first: Timestamp,
     pub count: u64,
     pub severity: Severity,
@@ -291,7 +291,7 @@ pub struct Event {
     pub subject: Subject,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
-    /// The node that noticed it.
+    /// The node that recorded the event.
     pub node: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,

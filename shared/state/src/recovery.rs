@@ -130,7 +130,7 @@ mod tests {
         let origin = view.origin().unwrap();
         assert_eq!((origin.history, origin.revision, origin.begins), (HistoryId(7), 3, GAP + 10));
         assert_eq!(view.past().oldest(), old().view().past().oldest());
-        // The past is that of the old one, and what was forgotten is in it.
+        // The new history keeps the old one's past revisions, which still contain the forgotten resources.
         let past = view.past();
         assert_eq!(past.view(3).unwrap().len(), 2);
         let mut state = state;

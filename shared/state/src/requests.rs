@@ -88,12 +88,12 @@ mod tests {
 
     #[test]
     fn a_busy_store_remembers_by_time_and_a_quiet_one_by_number() {
-        // 1,000 in a second.
+        // 1,000 requests per second.
         let busy = of(70_000, 1);
         assert!(busy.get(&RequestId(10_001)).is_some_and(|answer| answer.revision == 10_001));
         assert!(busy.get(&RequestId(9_000)).is_none(), "older than a minute");
         assert_eq!(busy.iter().count() as u64, REQUEST_MILLIS + 1);
-        // One in a minute.
+        // One request per minute.
         let quiet = of(10_000, 60_000);
         assert_eq!(quiet.iter().count(), MIN_REQUESTS);
         assert_eq!(busy.answers.size(), busy.order.size());

@@ -151,18 +151,18 @@ pub struct IdentityAuthority {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Authority {
-    /// SHA-256 of its certificate.
+    /// SHA-256 of the CA's certificate.
     pub fingerprint: String,
     /// Start of the validity period, in RFC 3339.
     pub not_before: String,
     pub not_after: String,
-    /// The id of the rotation that has made it.
+    /// The id of the rotation that created this CA.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rotation: Option<String>,
 }
 
 impl Authority {
-    /// Whether half of its life is over.
+    /// Whether half of the CA's lifetime has passed.
     pub fn is_aging(&self, now: Timestamp) -> bool {
         let time = |text: &str| Timestamp::parse_rfc3339(text).unwrap_or_default().0;
         now.0 >= time(&self.not_before).midpoint(time(&self.not_after))

@@ -106,7 +106,7 @@ mod tests {
         ]
     }
 
-    /// The tag may stand anywhere, as serde has it.
+    /// The tag may be at any position, as with serde's derived code.
     #[test]
     fn in_any_order_it_is_the_same() {
         for command in all() {

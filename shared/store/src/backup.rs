@@ -55,19 +55,19 @@ const CHUNK: usize = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Head {
-    /// Version of the program that wrote it.
+    /// Version of the program that wrote the backup.
     pub program: String,
     pub history: HistoryId,
     pub revision: Revision,
-    /// Oldest revision that can still be read from it.
+    /// Oldest revision that can still be read from the backup.
     pub oldest: Revision,
     /// Time of the newest change.
     pub changed: Timestamp,
     pub taken: Timestamp,
-    /// The node that wrote it, and that node's term.
+    /// The node that wrote the backup, and that node's term.
     pub node: u64,
     pub term: u64,
-    /// Members of its group.
+    /// Members of that node's group.
     pub members: BTreeMap<u64, String>,
     pub feature_level: u32,
     /// Number of resources of each kind.
@@ -96,7 +96,7 @@ pub enum Error {
     CutShort,
     #[error("the backup was changed or damaged ({0}): use another copy or another backup, this one cannot be trusted")]
     Damaged(String),
-    /// It is encrypted to other recipients, the recipients cannot be used, or there is no randomness.
+    /// The backup is encrypted to other recipients, the recipients cannot be used, or there is no randomness.
     #[error(transparent)]
     Sealed(age::Error),
     /// Error of the file or the connection.

@@ -60,7 +60,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The zone and kind of stream that it applies to.
+    /// The zone and kind of stream that the claim applies to.
     pub fn slot(&self) -> Slot {
         (self.zone.clone(), self.kind)
     }

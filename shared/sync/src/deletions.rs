@@ -75,9 +75,9 @@ pub struct Listed {
     pub kind: Kind,
     pub keys: Vec<ResourceKey>,
     pub wait: Wait,
-    /// When the first of them was found missing.
+    /// When the first of these resources was found missing.
     pub since: Timestamp,
-    /// When the first of them will be deleted, if the grace period decides and is running.
+    /// When the first of these resources will be deleted, if a running grace period decides that.
     pub ends: Option<Timestamp>,
     /// The peer has a stream. Only then does the grace period run, and only then can the deletions be confirmed.
     pub connected: bool,

@@ -40,7 +40,7 @@ pub fn hash(key: &ResourceKey, labels: &Labels, spec: &Value) -> Hash {
     digest.iter().take(16).fold(0, |hash, byte| hash << 8 | Hash::from(*byte))
 }
 
-/// The length comes first, so that different pairs of texts never give the same bytes.
+/// Hashes a text with its length first, so that different pairs of texts never give the same bytes.
 fn feed_text(hasher: &mut Sha256, text: &str) {
     hasher.update((text.len() as u64).to_be_bytes());
     hasher.update(text);
@@ -132,8 +132,8 @@ impl Sum {
         (self.refused == 0).then_some(self.total)
     }
 
-    /// Whether a receiver with this digest has everything that it does not refuse and, of what it refuses, either nothing or all of it unchanged
-    /// (stored before it began to refuse it).
+    /// Whether a receiver with this digest is in sync. It must have every resource that it does not refuse. Of the refused ones it must have either
+    /// none, or all unchanged (stored before it began to refuse them).
     pub(crate) fn is_held_by(self, sum: Hash) -> bool {
         sum == self.total || sum == self.total.wrapping_add(self.as_they_stand)
     }

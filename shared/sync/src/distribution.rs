@@ -37,10 +37,10 @@ const MAX_LOG: usize = 4096;
 /// The digests of one kind, by the features that a peer must have to see the entries.
 type Sums = BTreeMap<Features, Sum>;
 
-/// What is known of all entries of one kind.
+/// The last change and the digests of all entries of one kind.
 #[derive(Clone, Debug, Default)]
 struct OfKind {
-    /// Sequence number of their last change.
+    /// Sequence number of the last change of this kind.
     changed: u64,
     all: Sums,
     /// Digests of each zone's own entries, which are not sent back to it.
@@ -272,7 +272,7 @@ impl Distributor {
             return Some(self.current.clone());
         }
         let mut suspects = self.changed_keys(catalog, at.revision)?;
-        // Each zone that comes back changes its Zone.
+        // Each zone that reconnects changes its Zone resource.
         if suspects.iter().filter(|key| self.class.sends(key.kind())).count() > max_changes {
             return None;
         }

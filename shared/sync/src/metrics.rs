@@ -6,13 +6,13 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// A zone.
+/// The metric label for a zone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct ZoneLabel {
     pub zone_name: String,
 }
 
-/// A zone and a kind. A text that a peer sent never becomes a label.
+/// The metric labels for a zone and a kind. A text that a peer sent never becomes a label.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct KindLabel {
     pub zone_name: String,
@@ -51,7 +51,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers all of them.
+    /// Registers all metrics of zone sync.
     pub fn register(&self, registry: &mut Registry) {
         registry.register("kds_zone_active_connections", "Sync streams open now", self.active.clone());
         registry.register("kds_nack", "Responses refused, whole or in part", self.nacks.clone());

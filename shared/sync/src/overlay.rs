@@ -1,7 +1,7 @@
-//! What a running rollout puts in place of stored resources, for the zones that its waves have reached.
+//! The resources that a running rollout sends instead of the stored ones, to the zones that its waves have reached.
 //!
-//! Input: a catalog and a class of zones. Output: the encoded entries, once for all zones of the class. Pure. Zones need not know rollouts: they get
-//! ordinary resources. Only a wave with a share of the proxies needs [`Features::ROLLOUT_SHARES`]; other zones get nothing in such a wave.
+//! Input: a catalog and a class of zones. Output: the encoded entries, once for all zones of the class. Pure. Zones need not know rollouts: they
+//! get ordinary resources. Only a wave with a share of the proxies needs [`Features::ROLLOUT_SHARES`]; other zones get nothing in such a wave.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,7 +25,7 @@ pub(crate) struct Overlay {
     /// The waves that have begun.
     waves: Vec<Wave>,
     by_percent: BTreeMap<u8, Replacements>,
-    /// The stored resources that it replaces.
+    /// The stored resources that the rollout replaces.
     sources: Vec<ResourceKey>,
 }
 
@@ -63,12 +63,12 @@ impl Overlay {
         }
     }
 
-    /// `None`: nothing is replaced at this percentage.
+    /// Returns the replacements at this percentage, or `None` if nothing is replaced.
     pub(crate) fn at(&self, percent: u8) -> Option<&Replacements> {
         self.by_percent.get(&percent)
     }
 
-    /// Every name that it replaces for some zone.
+    /// Every name that the rollout replaces for some zone.
     pub(crate) fn names(&self) -> impl Iterator<Item = &WireKey> {
         self.by_percent.values().flat_map(BTreeMap::keys)
     }

@@ -61,7 +61,7 @@ pub struct Zones {
 }
 
 impl Zones {
-    /// Writes them as metadata of a response. Of very many zones only some are named.
+    /// Writes the zones into the metadata of a response. A very long list is truncated.
     pub fn write(&self, out: &mut MetadataMap) {
         for (header, zones) in [(BEHIND_HEADER, &self.behind), (SILENT_HEADER, &self.silent)] {
             let names: Vec<&str> = zones.iter().take(MAX_ZONES).map(ZoneName::as_str).collect();
@@ -71,7 +71,7 @@ impl Zones {
         }
     }
 
-    /// Reads them from a response. `None` if it does not contain them.
+    /// Reads the zones from the metadata of a response. `None` if it has none.
     pub fn read(metadata: &MetadataMap) -> Option<Self> {
         let names = |header| -> Option<Vec<ZoneName>> {
             let text = metadata.get(header)?.to_str().ok()?;
@@ -96,9 +96,9 @@ impl Features {
     pub const HG_MZ_SELECTOR: Self = Self(1 << 1);
     /// Wants producer policies of other zones.
     pub const PRODUCER_POLICY_FLOW: Self = Self(1 << 2);
-    /// Announced by Kuma, but not read by any version.
+    /// A feature that Kuma announces, but that no version reads.
     pub const ZONE_TOKEN: Self = Self(1 << 3);
-    /// Only in Kuma 2.14.
+    /// A feature that only Kuma 2.14 has.
     pub const OPTIONAL_TOP_LEVEL_TARGET_REF: Self = Self(1 << 4);
     /// Sends health checks.
     pub const ZONE_PING_HEALTH: Self = Self(1 << 5);
@@ -124,13 +124,13 @@ impl Features {
         (Self::REQUEST_RULES, "ursa-request-rules"),
     ];
 
-    /// What our own node metadata announces, zone and global alike.
+    /// The features that our node metadata announces, in a zone and at the global.
     pub const OURS_IN_NODE: Self =
         Self(Self::HASH_SUFFIX.0 | Self::HG_MZ_SELECTOR.0 | Self::PRODUCER_POLICY_FLOW.0 | Self::ZONE_TOKEN.0 | Self::PROGRESS.0)
             .with(Self::ROLLOUT_SHARES)
             .with(Self::GATEWAY_ROUTES)
             .with(Self::REQUEST_RULES);
-    /// What our zone's gRPC metadata announces.
+    /// The features that our zone's gRPC metadata announces.
     pub const OURS_IN_METADATA: Self = Self(Self::ZONE_PING_HEALTH.0 | Self::HASH_SUFFIX.0 | Self::PROGRESS.0);
 
     pub const fn contains(self, all: Self) -> bool {

@@ -69,7 +69,7 @@ pub enum SinkError {
     /// Not stored, because a disk accepts no writes. The same changeset may be proposed again, and succeeds once there is space.
     #[error("the store has no room: {0}")]
     NoSpace(String),
-    /// The store will never accept it.
+    /// The store will never accept the changeset.
     #[error("the store refused it: {0}")]
     Refused(String),
 }

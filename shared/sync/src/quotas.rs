@@ -26,6 +26,8 @@ const AGAIN_MS: (u64, u64) = (10, 1000);
 
 /// Grants quota to a zone, or to a node of the global.
 pub trait Quotas: Send + Sync + 'static {
+    /// Requests quota from the ledger.
+    ///
     /// # Errors
     /// The ledger is unreachable. The caller then keeps to its previous share.
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>>;
@@ -54,7 +56,7 @@ struct Used {
     before: u32,
     ahead: u32,
     demand: u32,
-    /// When it last asked, in milliseconds since 1970.
+    /// When the zone last asked, in milliseconds since 1970.
     asked: u64,
 }
 

@@ -183,7 +183,7 @@ impl Sender {
         &self.config.recipient
     }
 
-    /// The peer asked to resume and has exactly this content. To be called before the first event.
+    /// Resumes the stream from `held`, which is exactly what the peer has. Call it before the first event.
     pub fn resume(&mut self, held: Distribution) {
         self.resume = Some(Arc::new(held));
     }

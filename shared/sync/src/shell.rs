@@ -158,7 +158,7 @@ async fn passed(deadline: Option<Deadline>) {
 /// What the store refused of a batch; or, as an error that ends the stream, why nothing more can be stored.
 pub(crate) type Outcome = Result<Vec<(ResourceKey, String)>, String>;
 
-/// Stores batches.
+/// Stores the batches that a receiver produces.
 pub(crate) trait Applier: Send {
     /// The newest state of the store. Contains every batch whose outcome is known.
     fn catalog(&self) -> Catalog;

@@ -195,7 +195,7 @@ mod tests {
     use ursa_model::{Kind, Labels};
     use ursa_state::{HistoryId, Role};
 
-    /// Accepts at most three ops at once, and never the one named `big`.
+    /// A sink that accepts at most three ops at once, and never the one named `big`.
     struct Picky(Memory);
 
     impl Sink for Picky {
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(sink.0.view().global(), Some(global), "the revision comes with the last piece");
     }
 
-    /// Refuses this many proposals for lack of space.
+    /// A sink that refuses this many proposals for lack of space.
     struct Full(Memory, std::sync::atomic::AtomicU32);
 
     impl Sink for Full {
@@ -275,7 +275,7 @@ mod tests {
         store(&sink, vec![piece("a")], None, "", &cancel, None).await.unwrap_err();
     }
 
-    /// Loses the claim while the first piece is being stored.
+    /// A sink that loses the claim while the first piece is being stored.
     struct Losing(Memory, CancellationToken);
 
     impl Sink for Losing {
@@ -321,7 +321,7 @@ mod tests {
         memory.view().list(Kind::Mesh).map(|m| m.name().to_owned()).collect()
     }
 
-    /// Changes the guard's mesh while the first changeset is on its way.
+    /// A sink that changes the guard's mesh while the first changeset is on its way.
     struct Racing(Memory, std::sync::atomic::AtomicBool, Labels);
 
     impl Sink for Racing {

@@ -216,7 +216,7 @@ fn part(input: &mut impl Read) -> Result<Vec<u8>, Damaged> {
 mod tests {
     use super::*;
 
-    /// Blocks of every earlier program are read for ever.
+    /// Blocks that any earlier version wrote must stay readable.
     #[test]
     fn golden_change() {
         let change = PackedChange {

@@ -1,4 +1,4 @@
-//! The past against a model that keeps every state it ever was in.
+//! Compares the history with a model that keeps every past state.
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use crate::{
     change::GlobalRevision,
 };
 
-/// Small enough for a script to run through all of it.
+/// Limits that are small enough for a test script to reach all of them.
 const SMALL: Window = Window {
     recent: 4,
     recent_changes: 9,
@@ -123,7 +123,7 @@ fn operation(before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>) -> O
     }
 }
 
-/// Every question about every pair of revisions.
+/// Compares the state with the model, for every query and every pair of revisions.
 fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
     let view = state.view();
     let (past, newest) = (view.past(), view.revision());
@@ -162,7 +162,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
         if revision > past.oldest() {
             prop_assert_eq!((then.revision(), then.time()), (revision, time));
         }
-        // The mark of what is below the floor is forgotten.
+        // The global revision of a state below the floor is forgotten.
         prop_assert!(then.global() == global || then.global().is_none() && revision <= newest);
         for key in all_keys() {
             prop_assert_eq!(past.get(&key, at).unwrap(), content.get(&key).cloned());
@@ -253,7 +253,7 @@ proptest! {
         compare(&model, &restarted)?;
     }
 
-    /// Whatever is wrong with the bytes of a snapshot's history is an error, never a panic, and never another past.
+    /// Any damage to a snapshot's history gives an error, never a panic or a different history.
     #[test]
     fn damaged_snapshots_are_refused(script in prop::collection::vec(arb_command(), 30..50), at in any::<prop::sample::Index>(), cut in any::<bool>()) {
         let (_, state) = play(&script, &mut |_, _| ());
@@ -262,14 +262,14 @@ proptest! {
         if cut { damaged.truncate(at) } else { damaged[at] ^= 0x55 }
         if let Ok(state) = State::read_snapshot(damaged.as_slice()) {
             prop_assert!(!cut);
-            // The caller's checksum is what finds this; reading it must end in an answer all the same.
+            // Only the caller's checksum finds this damage. Reading the history must still return.
             let anything = |_: &ResourceKey| true;
             let past = state.view().past();
             let _ = past.log(past.oldest(), state.view().revision(), KeyFilter::Matching(&anything), false, 99);
         }
     }
 
-    /// Retention by count and age: what it takes is the oldest, and no more than asked for.
+    /// Retention by count and age removes the oldest revisions, and no more than requested.
     #[test]
     fn retention(script in prop::collection::vec(arb_command(), 1..50), revisions in 1..20u64, age in 0..30u64) {
         let (model, state) = play(&script, &mut |_, _| ());
@@ -279,7 +279,7 @@ proptest! {
         let floor = past.floor_for(Retention { revisions, age: long }, Timestamp(u64::MAX));
         let left = kept(floor.unwrap_or(past.oldest()));
         prop_assert!(left >= revisions.min(kept(past.oldest())) && left < revisions + SMALL.block as u64, "{left}");
-        // So few are never taken by age alone.
+        // With so few revisions, age alone removes none.
         let age = std::time::Duration::from_millis(age);
         prop_assert_eq!(past.floor_for(Retention { revisions: 99, age }, Timestamp(1_000_000)), None);
     }

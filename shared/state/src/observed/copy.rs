@@ -29,7 +29,7 @@ pub struct CopyAt {
 /// The node that keeps a copy up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// This node serves the zone, or was the last to.
+    /// This node serves the zone, or was the last node that served it.
     Here,
     /// Another node, which can be reached.
     Node(u64),
@@ -51,7 +51,7 @@ pub struct Copy {
 /// A message from one node to another about a zone's copy.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Update {
-    /// The whole copy.
+    /// The complete content of the zone's copy.
     Full {
         zone: Zone,
         at: CopyAt,
@@ -319,7 +319,7 @@ pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authorit
             }
             let holder = match current {
                 _ if held => Holder::Node(from),
-                // It is newer, and from the same holder, which can be reached.
+                // The update is newer, and comes from the same holder, which is reachable.
                 Some(current) if current.at.fence == at.fence => current.holder,
                 _ => Holder::Nobody,
             };

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::*;
 
-/// What a node believes to speak for.
+/// The zones that a node believes it serves.
 #[derive(Clone, Default)]
 struct Claims(Arc<Mutex<BTreeMap<String, u64>>>);
 
@@ -59,7 +59,7 @@ fn node(id: u64) -> (Observed, Claims) {
     (Observed::of_node(id, Arc::new(claims.clone())), claims)
 }
 
-/// What must be the same everywhere.
+/// The content that must be equal on all nodes.
 type Content = BTreeMap<ResourceKey, (serde_json::Value, Timestamp, Timestamp, u64)>;
 
 fn content(view: &ObservedView, zone: &str) -> Content {
@@ -107,7 +107,7 @@ fn the_newer_stream_wins_and_the_late_words_of_the_older_are_lost() {
 
     second.claim("east", 6);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
-    // Node 1 does not know yet, and writes.
+    // Node 1 does not know of the takeover yet, and writes.
     one.apply(Timestamp(3), [put("east", "a", 99)]);
     first.release("east");
     tell((1, &one), &two, &mut to_two);
@@ -115,7 +115,7 @@ fn the_newer_stream_wins_and_the_late_words_of_the_older_are_lost() {
     tell((2, &two), &one, &mut to_one);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
     assert_eq!(one.view().copy_of("east").unwrap().holder, Holder::Node(2));
-    // Now it knows.
+    // Now node 1 knows of the takeover.
     one.apply(Timestamp(4), [put("east", "a", 100), delete("east", "a")]);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
 }
@@ -131,7 +131,7 @@ fn a_clock_that_is_behind_does_not_lose_what_the_zone_says() {
     second.claim("east", 3);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
     assert_eq!(two.view().copy_of("east").unwrap().holder, Holder::Here);
-    // Node 1 comes back with what it had.
+    // Node 1 restarts with its old data.
     let (back, _) = node(1);
     back.merge(1, one.view().full("east", Timestamp(8)).unwrap());
     back.lost(1, Timestamp(8));
@@ -297,7 +297,7 @@ enum Step {
     Learn(usize),
     Put(usize, usize, u8, u32),
     Delete(usize, usize, u8),
-    /// A node puts what it has to tell on the way to another.
+    /// A node sends its pending updates to another node.
     Send(usize, usize),
     Deliver(usize, usize),
     /// A connection ends; what was on the way is lost. The receiver may or may not notice.
@@ -335,7 +335,7 @@ struct World {
     nodes: Vec<(Observed, Claims)>,
     links: BTreeMap<(usize, usize), Link>,
     checkpoints: Vec<Vec<Update>>,
-    /// Where a zone's newest stream is.
+    /// The node that has each zone's newest stream.
     truth: BTreeMap<&'static str, usize>,
     clock: u64,
     deleted: BTreeSet<&'static str>,
@@ -445,7 +445,7 @@ impl World {
         }
     }
 
-    /// All connections are made anew, everybody knows who serves what, everything arrives.
+    /// Reopens all connections, tells every node who serves each zone, and delivers all updates.
     fn heal(&mut self) {
         ZONES.iter().for_each(|zone| self.learn(zone));
         (0..NODES).for_each(|n| self.play(Step::HearOfDeletion(n)));
@@ -474,7 +474,7 @@ proptest! {
             world.play(step);
         }
         ZONES.iter().for_each(|zone| world.learn(zone));
-        // What the node of the newest stream has, if it holds the copy. It does after its next word at the latest.
+        // Expect the content of the node with the newest stream, if it holds the copy. It holds the copy after its next write at the latest.
         let mut wanted = BTreeMap::new();
         for (zone, n) in world.truth.clone() {
             world.nodes[n].0.apply(Timestamp(world.clock), [put(zone, "last", 1)]);

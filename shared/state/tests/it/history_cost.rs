@@ -1,5 +1,5 @@
-//! What history costs: run it with `cargo test --release -p ursa-state --test it history_cost -- --ignored --nocapture`.
-//! 100,000 resources of about half a KiB, then 1,000,000 changes of one each.
+//! Measures the cost of history. Run it with `cargo test --release -p ursa-state --test it history_cost -- --ignored --nocapture`. 100,000
+//! resources of about half a KiB, then 1,000,000 changes of one each.
 
 use std::{fs, time::Instant};
 

@@ -1,4 +1,4 @@
-//! Tests of the state from outside: any changesets against a plain model, and what history costs.
+//! Tests of the state's public interface: random changesets against a simple model, and the cost of history.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 mod history_cost;

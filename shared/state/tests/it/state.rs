@@ -1,5 +1,5 @@
-//! The state machine from outside: preconditions, atomicity, ownership, history, request ids, snapshots; and, over random
-//! scripts, that replicas agree and that every kept revision can be read again.
+//! Tests the state machine's public interface: preconditions, atomicity, ownership, history, request ids and snapshots. Random scripts check that
+//! replicas agree and that every kept revision can be read again.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -200,14 +200,14 @@ fn an_earlier_picture_knows_its_global_revision() {
     for then in &views {
         assert_eq!(node.state.view().at(then.revision()).unwrap().global(), then.global());
     }
-    // History that carries no mark says nothing against the one that is held.
+    // History without a global revision does not override the stored one.
     node.run(Command::Compact {
         floor: views[2].revision(),
     });
     assert_eq!(node.state.view().at(views[2].revision()).unwrap().global(), Some(mark(42)));
 }
 
-/// A busy store commits more in the seconds of a retry than it would remember by number.
+/// During one retry, a busy store commits more requests than the minimum number that it remembers.
 #[test]
 fn a_request_that_is_sent_again_is_known_after_many_others_and_after_a_restart() {
     let mut node = Node::new();
@@ -220,7 +220,7 @@ fn a_request_that_is_sent_again_is_known_after_many_others_and_after_a_restart()
     let bytes = snapshot(&node.state);
     let mut again = State::read_snapshot(bytes.as_slice()).unwrap();
     assert_eq!(again.apply(node.index + 1, &Command::Change(repeat)), first);
-    // Each replica forgets at the same entry, wherever it has its state from.
+    // Each replica forgets the request at the same entry, wherever its state came from.
     for index in node.index + 2..node.index + 60 {
         let late = Changeset::atomic(
             RequestId(u128::from(index)),
@@ -262,7 +262,7 @@ fn a_snapshot_of_another_format_is_refused() {
     assert!(State::read_snapshot(&b"{}"[..]).is_err());
 }
 
-/// What the first version wrote: a promise to read it for ever.
+/// A snapshot that the first version wrote. It must always stay readable.
 #[test]
 fn a_snapshot_of_the_first_format_is_read() {
     let object = r#"{"key":{"kind":"Mesh","name":"m"},"spec":{"value":2},"created":5,"modified":6,"version":2,"create_revision":2,"mod_revision":3}"#;
@@ -280,7 +280,7 @@ fn a_snapshot_of_the_first_format_is_read() {
     assert_eq!((view.revision(), view.past().oldest(), state.feature_level()), (3, 2, 1));
     assert_eq!(view.past().get(&mesh, 2).unwrap().unwrap().spec, json!({"value": 1}));
     assert_eq!(view.get(&mesh).unwrap().spec, json!({"value": 2}));
-    // What is written from then on is the newest format, with the same content.
+    // From then on the state is written in the newest format, with the same content.
     let again = State::read_snapshot(snapshot(&state).as_slice()).unwrap();
     assert_eq!((snapshot(&again), again.applied_index()), (snapshot(&state), 3));
 }

@@ -74,7 +74,7 @@ impl AsciiChart {
         self
     }
 
-    /// An empty text.
+    /// Returns an empty text.
     #[must_use]
     pub fn detailed(&self) -> impl fmt::Display {
         ""

@@ -51,7 +51,7 @@ pub(super) struct TickState {
     pub(super) leads: Option<u64>,
     /// Time since the last contact with a majority.
     pub(super) age: Duration,
-    /// It has started to hand over the lead, so it accepts no writes any more, no matter who answers.
+    /// Whether the node has started to hand over the lead. It then accepts no writes, no matter who answers.
     pub(super) handed_over: bool,
     /// A majority answers hellos. These do not renew the leader's lease.
     pub(super) answered: bool,

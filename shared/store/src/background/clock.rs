@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
     Leader {
-        /// Index of the last entry of its log.
+        /// Index of the last entry of the node's log.
         last_entry: Option<u64>,
         /// Time since a majority answered.
         unanswered: Duration,
@@ -23,7 +23,7 @@ pub(super) enum Role {
 pub(super) enum Action {
     Run,
     Stop,
-    /// Stop it, and send one heartbeat.
+    /// Stop the clock, and send one heartbeat.
     Heartbeat,
 }
 

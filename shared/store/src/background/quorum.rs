@@ -68,7 +68,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
         drop(store);
         if led != found.leads {
             if found.leads.is_some() {
-                // It was just elected, so a majority was in contact.
+                // This node was just elected, so a majority was in contact.
                 shared.contact.seen_ago(Duration::ZERO);
             }
             shared.replaced.store(false, Ordering::Release);

@@ -249,7 +249,7 @@ impl State {
         self.off_at.is_none_or(|at| self.ops <= at)
     }
 
-    /// For calls that have no effect if the power fails during them.
+    /// Checks a call that has no effect if the power fails during it.
     fn powered(&self) -> io::Result<()> {
         match self.power() {
             Power::On => Ok(()),
@@ -257,7 +257,7 @@ impl State {
         }
     }
 
-    /// For calls that change something without taking space.
+    /// Checks a call that changes something without taking space.
     fn writable(&self) -> io::Result<()> {
         match self.refuses {
             Some(ErrorKind::ReadOnlyFilesystem) => Err(ErrorKind::ReadOnlyFilesystem.into()),

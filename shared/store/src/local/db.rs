@@ -33,7 +33,7 @@ const FORMAT: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Table {
-    /// By id, big-endian.
+    /// Events, keyed by their id in big-endian order.
     Events = b'e',
     /// Single values by name, such as the revision up to which changes were reported as events.
     Marks = b'p',
@@ -111,7 +111,7 @@ pub(crate) struct Value<'a> {
 }
 
 impl Value<'_> {
-    /// Its size as computed by [`Db::size_of`].
+    /// The value's size as computed by [`Db::size_of`].
     pub(crate) fn size(&self) -> u64 {
         self.stored.len() as u64
     }

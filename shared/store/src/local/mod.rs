@@ -53,7 +53,7 @@ pub enum Error {
     Refused,
 }
 
-/// Name in the data folder.
+/// Name of the database's folder in the data folder.
 const DIR: &str = "local";
 /// Folder in which earlier versions had a copy of the replicated state. It is deleted.
 const BEFORE: &str = "cache";
@@ -85,7 +85,7 @@ struct Inner {
     state: RwLock<State>,
     /// Set once the existing database was opened or replaced, or could not be.
     opened: watch::Sender<bool>,
-    /// Number of times that it was emptied since the start.
+    /// Number of times that the database was emptied since the start.
     emptied: AtomicU64,
     refused: watch::Receiver<Option<Refused>>,
 }
@@ -170,8 +170,8 @@ impl Local {
         Db::open(&next, &self.0.keys)
     }
 
-    /// A new database with what is intact of the one at `path`, and its folder. `None` if that one cannot be read. An error is returned
-    /// only if the disk refuses writes.
+    /// Copies the intact values of the database at `path` into a new one, and returns it with its folder. `None` if the old one cannot be read. An
+    /// error is returned only if the disk refuses writes.
     fn rescued(&self, path: &Path) -> Result<Option<(Db, PathBuf)>, Error> {
         let next = marks::next(&self.0.dir);
         let (from, to, keys) = (path.to_owned(), next.clone(), self.0.keys.clone());

@@ -28,7 +28,7 @@ async fn count(local: &Local) -> usize {
     local.all(Table::Observed).await.unwrap().len()
 }
 
-/// After a clean close or under the same boot it is certainly whole. Otherwise what is intact is kept, and `emptied` tells of the doubt.
+/// After a clean close, or within the same boot, the database is complete. Otherwise its intact values are kept, and `emptied` reports the possible loss.
 #[tokio::test]
 async fn a_restart_keeps_everything_and_tells_of_doubts() {
     for (clean, boot, whole) in [
@@ -110,7 +110,7 @@ async fn any_damage_costs_the_content_and_nothing_else() {
     assert!(noticed > 0, "no damage was noticed");
 }
 
-/// Like a disk that refuses writes for a while.
+/// Simulates a disk that refuses writes for a while.
 #[tokio::test]
 async fn one_that_cannot_be_made_is_made_later() {
     let dir = tempfile::tempdir().unwrap();
@@ -133,7 +133,7 @@ fn report(reason: Reason, name: &str, message: &str) -> Report {
     Report::new(reason, Subject::named(Kind::Dataplane, "default", name), message)
 }
 
-/// Stores these reports and ends.
+/// Stores these reports, then stops the writer.
 async fn keep(local: &Local, keep: Keep, reports: impl IntoIterator<Item = Report>) -> EventLog {
     let log = EventLog::new(local.clone(), 7, keep);
     let (recorder, queue) = Recorder::new();
@@ -163,7 +163,7 @@ async fn what_happens_again_is_one_event_that_moves_to_the_newest_end() {
     assert!(first[0].id > first[1].id && first[0].node == 7);
     assert_eq!(*log.newest().borrow(), first[0].id);
 
-    // Also after a restart.
+    // This also holds after a restart.
     local.end().unwrap();
     let local = open(dir.path(), "another");
     let other = report(Reason::ProxyRefused, "a", "expired");

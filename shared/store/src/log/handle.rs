@@ -17,10 +17,10 @@ use crate::defects::{self, Defect};
 use crate::disk::{self, Disk};
 use crate::seal::Keys;
 
-/// Called once the job is durable, or when it is certain that it never will be. It runs on the writer's thread and must not block.
+/// A callback that runs once the job is durable, or when it is certain that it never will be. It runs on the writer's thread and must not block.
 pub type Done = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
-/// Kept until the writer has ended, for example the lock of the data folder. It makes sure that no other process writes before that.
+/// A value that is kept until the writer has ended, for example the lock of the data folder. That lock keeps other processes from writing earlier.
 pub type Guard = Box<dyn std::any::Any + Send>;
 
 /// Summary of the log.

@@ -96,10 +96,10 @@ impl Sealing {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Header {
     Good,
-    /// It is too short or damaged.
+    /// The header is too short or damaged.
     Bad,
     Newer(u32),
-    /// It is intact but names another file.
+    /// The header is intact but names another file.
     Number(u64),
 }
 

@@ -26,7 +26,7 @@ use crate::seal::{DataKey, Keys};
 pub(super) enum Op<E> {
     Append(Vec<E>),
     Vote(Vote),
-    /// Does not cause a sync, because a node learns again from the leader what is committed.
+    /// Records the commit mark. It causes no sync, because a node learns again from the leader what is committed.
     Committed(EntryId),
     Truncate(Option<EntryId>),
     Purge(EntryId),
@@ -73,7 +73,7 @@ impl From<io::Error> for WriteError {
     }
 }
 
-/// For calls that take space or change names, but never for a sync.
+/// Classifies the error of a call that takes space or changes names. Never use it for a sync.
 pub(super) fn refused_or_failed(error: io::Error) -> WriteError {
     if disk::is_refusal(&error) {
         WriteError::Refused(error)
@@ -84,7 +84,7 @@ pub(super) fn refused_or_failed(error: io::Error) -> WriteError {
 
 /// Describes the bytes in the buffer.
 pub(super) struct Batch {
-    /// Number of waiting jobs that it contains.
+    /// Number of waiting jobs in the batch.
     jobs: usize,
     placed: Vec<(EntryId, RecordPosition)>,
     sync: bool,
@@ -105,7 +105,7 @@ pub(super) struct Current {
     pub durable: u64,
     /// Length of the file. Everything after `written` is zeros.
     pub reserved: u64,
-    /// Its name is durable.
+    /// Whether the file's name is durable.
     pub named: bool,
 }
 

@@ -39,7 +39,7 @@ impl AckedIndex {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// Newest entry that it acknowledged to this node as the leader with this vote.
+    /// Newest entry that the member acknowledged to this node, with this node's vote as the leader.
     acked: Option<(Vote, EntryId)>,
     settled: Option<AckedIndex>,
     /// This process of the member lacks entries that it had acknowledged.
@@ -70,8 +70,8 @@ impl AckedIndexes {
         members.get(&node)?.acked.filter(|(by, _)| *by == vote).map(|(_, upto)| upto)
     }
 
-    /// `node`, in the process with `instance_id`, acknowledged the entries up to `upto` to the leader with this vote, which has committed
-    /// up to `committed`.
+    /// Records that `node`, in the process with `instance_id`, acknowledged the entries up to `upto` to the leader with this vote. That leader has
+    /// committed up to `committed`.
     pub(crate) fn ack(&self, node: u64, instance_id: Uuid, vote: Vote, upto: EntryId, committed: Option<EntryId>) {
         let mut members = self.members.lock();
         let member = members.entry(node).or_default();
@@ -107,7 +107,7 @@ impl AckedIndexes {
         }
     }
 
-    /// `node`, in the process with `instance_id`, lacks entries that it had acknowledged.
+    /// Records that `node`, in the process with `instance_id`, lacks entries that it had acknowledged.
     pub(crate) fn lacks(&self, node: u64, instance_id: Uuid, refusal: Refusal) {
         self.members.lock().entry(node).or_default().lacks = Some((instance_id, refusal));
     }

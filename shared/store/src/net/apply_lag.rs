@@ -17,7 +17,7 @@ struct Mark {
 pub(crate) struct ApplyLag(Mutex<Option<Mark>>);
 
 impl ApplyLag {
-    /// The leader has committed up to `committed`, and this node has applied up to `applied`.
+    /// Records that the leader has committed up to `committed`, and this node has applied up to `applied`.
     pub(crate) fn told(&self, committed: u64, applied: u64) {
         let mut mark = self.0.lock();
         if mark.is_none_or(|mark| mark.index <= applied) {

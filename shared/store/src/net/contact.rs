@@ -46,7 +46,7 @@ impl Contact {
         *self.0.borrow()
     }
 
-    /// There was contact at `at`.
+    /// Records a contact with a majority at `at`.
     fn seen(&self, at: Instant) {
         self.0.send_if_modified(|last| match last.0 {
             Some(known) if known < at => {
@@ -57,7 +57,7 @@ impl Contact {
         });
     }
 
-    /// There was contact `age` ago.
+    /// Records a contact with a majority `age` ago.
     pub(crate) fn seen_ago(&self, age: Duration) {
         if let Some(at) = Instant::now().checked_sub(age) {
             self.seen(at);

@@ -108,7 +108,7 @@ impl Dialer {
         } else if state.problem.as_ref() != Some(refusal) {
             let may_tell = || self.said.pass(&format!("{node}: {refusal}")).is_some();
             match (&state.problem, refusal) {
-                // Members that know the node already report this while others have yet to hear of it.
+                // This refusal is normal while some members know a new node and others have not heard of it yet.
                 (Some(Refusal::NotMember { .. } | Refusal::HasLeft { .. }), Refusal::NotMember { .. }) => {}
                 _ if !may_tell() => {}
                 (_, Refusal::NotMember { .. }) => {

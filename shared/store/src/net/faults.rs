@@ -22,7 +22,7 @@ pub enum Cut {
     Answers,
     /// Answers to a leader's appends and to its request to elect another leader. All other calls are answered.
     Appends,
-    /// Nothing, but answers are delayed by this time.
+    /// Nothing is lost, but answers are delayed by this time.
     Late(Duration),
     /// Answers arrive without the id of their sender.
     Nameless,

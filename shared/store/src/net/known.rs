@@ -34,7 +34,7 @@ use crate::folder::{self, Folder, WeakLock};
 
 /// Longest file in bytes. It describes a few members.
 const MAX_FILE: u64 = 1 << 20;
-/// Most members that are remembered. The ids are limited by the certificates of the CA, and this limits the file in any case.
+/// Maximum number of members that are remembered. The CA's certificates already limit the ids; this also bounds the file.
 const MAX_KNOWN: usize = 1024;
 /// Most own instance ids that one member may know. Normally there are two.
 pub(crate) const MAX_POSSIBLE: usize = 16;
@@ -52,7 +52,7 @@ pub(crate) struct Instance {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PresentedIdentity {
     pub(crate) instance: Instance,
-    /// Instance ids under which it may be known here; `None` from programs that do not store them.
+    /// Instance ids under which the member may be known here. `None` from programs that do not store them.
     pub(crate) past: Option<Vec<Uuid>>,
 }
 
@@ -71,7 +71,7 @@ struct Entry {
     met: Option<Met>,
     /// Own instance ids under which this member may know this node, oldest first.
     ours: Vec<Uuid>,
-    /// What it has acknowledged of its log.
+    /// The part of its log that the member has acknowledged.
     acked: Option<AckedIndex>,
 }
 
@@ -142,7 +142,7 @@ enum Judged {
 }
 
 fn judge(known: Option<&Met>, found: &PresentedIdentity) -> Judged {
-    // A program that does not store instance ids cannot be asked to.
+    // A program that does not store instance ids cannot be asked for an introduction.
     let later = match &found.past {
         Some(past) if !past.contains(&found.instance.instance_id) => Judged::Introduce,
         _ => Judged::Note,
@@ -191,9 +191,9 @@ fn possible(before: &[Uuid], known: Option<Uuid>, instance_id: Uuid) -> Vec<Uuid
 /// Whether `peers.json` must exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// There are no other members, so it may be missing.
+    /// There are no other members, so the file may be missing.
     Fine,
-    /// It is created now, so that its loss is noticed later.
+    /// The file is created now, so that its loss is noticed later.
     Made,
     /// The node has its place in a group, so the file must exist.
     Lost,
@@ -373,7 +373,7 @@ impl Known {
         Ok(())
     }
 
-    /// `true` if nothing has to be stored.
+    /// Checks a member's identity. Returns `true` if nothing has to be stored.
     fn admit(&self, node: u64, found: &PresentedIdentity) -> Result<bool, Refusal> {
         let known = self.entries.lock().get(&node).and_then(|entry| entry.met);
         match judge(known.as_ref(), found) {

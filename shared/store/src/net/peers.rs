@@ -53,9 +53,9 @@ pub struct PeerStatus {
     pub answered_ago: Option<Duration>,
     /// The round trip to the member, if it was measured in the last 10 s.
     pub round_trip: Option<Duration>,
-    /// The feature levels that it has announced.
+    /// The feature levels that the member has announced.
     pub levels: Option<Levels>,
-    /// Why its disk refuses writes, if it does.
+    /// Why the member's disk refuses writes, if it does.
     pub disk_refuses: Option<String>,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Shared {
     pub(crate) known: Known,
     /// Last entry of this node's log when it was opened.
     log_end: Option<EntryId>,
-    /// Feature levels: those that this node knows, that of the group as far as known, and those that the others have announced.
+    /// The feature levels: those of this node, that of the group as far as known, and those that the other members have announced.
     levels: Levels,
     level: watch::Receiver<u32>,
     pub(crate) announced: watch::Sender<BTreeMap<u64, Levels>>,
@@ -98,7 +98,7 @@ pub(crate) struct Shared {
     pub(crate) round_trips: Mutex<RoundTrips>,
     /// The clock of the Raft core, which knows the timings that apply now.
     pub(crate) clock: ScaledClock,
-    /// Since when this leader has had entries without committing one.
+    /// Since when this leader has had uncommitted entries without committing any.
     pub(crate) uncommitted_since: Mutex<Option<Instant>>,
     #[cfg(any(test, feature = "testing"))]
     pub(crate) faults: super::faults::Faults,
@@ -301,7 +301,7 @@ impl Peers {
         self.answered(node, class, method, Box::pin(ask), limit).await
     }
 
-    /// Sends a leader's append to `node` on its append stream. It waits as long as bytes move.
+    /// Sends a leader's append to `node` on its append stream. It keeps waiting as long as data is being transferred.
     ///
     /// # Errors
     /// See [`CallError`].

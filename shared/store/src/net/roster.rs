@@ -93,7 +93,7 @@ impl Roster {
         self.state.write().told.insert(by, members);
     }
 
-    /// `by` accepts this node.
+    /// Records that member `by` accepts this node.
     pub(crate) fn knows_me(&self, by: u64) {
         let stale = self.state.read().evicted_by.contains(&by);
         if stale {
@@ -101,7 +101,7 @@ impl Roster {
         }
     }
 
-    /// `by` does not accept this node. Returns whether more than half of the others say so now.
+    /// Records that member `by` does not accept this node. Returns whether more than half of the others now refuse it.
     pub(crate) fn evicted_by(&self, by: u64) -> bool {
         let mut state = self.state.write();
         state.evicted_by.insert(by);

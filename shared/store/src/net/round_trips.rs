@@ -10,7 +10,8 @@ use tokio::time::Instant;
 const SAMPLES: usize = 3;
 /// How long a measurement counts, and how long the scale stays after it was last needed. Members exchange hellos every 2 s.
 const MEMORY: Duration = Duration::from_secs(10);
-/// Round trips in a lease. The last acknowledged heartbeat is up to two old, a lost packet adds one, and a follower learns of it two later.
+/// Number of round trips that a lease must cover. The last acknowledged heartbeat is up to two round trips old, a lost packet adds one, and a
+/// follower learns of it two later.
 const ROUND_TRIPS_PER_LEASE: u32 = 5;
 /// The part of a lease that does not depend on distance: Linux waits at least 200 ms before it sends a lost packet again (`TCP_RTO_MIN`).
 const RETRANSMISSION: Duration = Duration::from_millis(250);

@@ -63,7 +63,7 @@ impl Service {
     async fn check(&self, certified: Option<PeerNode>, call: &Call, needs: Needs) -> Result<Store, Refusal> {
         let shared = &self.peers.shared;
         let sender = call.from.as_ref().ok_or_else(|| malformed("a call without a sender"))?;
-        // The outer layer lets no call through without one.
+        // The outer layer rejects every call without a certificate.
         let is = certified.ok_or_else(|| malformed("a call without a certificate"))?.id;
         if is != sender.node {
             return Err(Refusal::OtherCertificate { says: sender.node, is });

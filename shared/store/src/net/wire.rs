@@ -147,7 +147,7 @@ pub(crate) enum Proposed {
     NotLeader {
         leader: Option<u64>,
     },
-    /// It may or may not be committed.
+    /// The proposal may or may not be committed.
     Unknown {
         reason: String,
     },
@@ -213,12 +213,12 @@ impl Hello {
 pub(crate) struct HelloAnswer {
     /// The node has been admitted to the group.
     pub(crate) admitted: bool,
-    /// Its log has more than the first list of members, so there was a leader.
+    /// Whether the node's log has more than the first list of members, which means that there was a leader.
     pub(crate) founded: bool,
-    /// The members in its log, with addresses.
+    /// The members in the node's log, with their addresses.
     #[serde(default)]
     pub(crate) members: BTreeMap<u64, String>,
-    /// What members have acknowledged, as far as it knows.
+    /// What each member has acknowledged, as far as the node knows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) confirmed: BTreeMap<u64, AckedIndex>,
 }

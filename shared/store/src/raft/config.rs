@@ -82,8 +82,7 @@ pub(crate) fn config(timings: &Timings) -> Config {
         heartbeat_interval: ms(timings.heartbeat),
         election_timeout_min: ms(timings.election_min),
         election_timeout_max: ms(timings.election_max),
-        // Without it, a node that was cut off deposes a healthy leader when it returns: in 24 of 24 measured cases, and in none of 54 with
-        // it.
+        // Without pre-vote, a node that was cut off deposes a healthy leader when it returns: in 24 of 24 measured cases, and in none of 54 with it.
         enable_pre_vote: Some(true),
         // A leader may count an entry as committed when two followers have it, before its own disk has. If it lost that entry in a power
         // loss and continued to lead in the same term, it would write another entry at its index. A new term costs one vote. A group of one

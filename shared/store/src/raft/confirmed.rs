@@ -187,7 +187,7 @@ impl Confirmed {
         self.state.lock().epoch
     }
 
-    /// The log durably has the entries up to `last`, which were submitted at `epoch`. Fast, because the write stays in the page cache.
+    /// Notes that the log durably has the entries up to `last`, which were submitted at `epoch`. Fast, because the write stays in the page cache.
     pub(crate) fn has(&self, epoch: u64, last: EntryId) {
         let mut state = self.state.lock();
         if state.epoch == epoch && state.note.last < Some(last) {
@@ -196,7 +196,7 @@ impl Confirmed {
         }
     }
 
-    /// The log durably has this vote.
+    /// Notes that the log durably has this vote.
     pub(crate) fn voted(&self, vote: Vote) {
         let written = self.change(|note| note.vote = Some(vote));
         self.noted(written);
@@ -309,7 +309,7 @@ mod tests {
         let before = confirmed.epoch();
         confirmed.has(before, id(2, 7));
         confirmed.lower(Some(id(2, 4))).unwrap();
-        // Submitted before the truncation and durable only now, so it was truncated.
+        // This entry was submitted before the truncation and becomes durable only now, so the truncation removed it.
         confirmed.has(before, id(2, 9));
         drop(confirmed);
         let disk = disk.power_loss();

@@ -336,7 +336,7 @@ pub(super) fn to_meta(meta: &Meta) -> io::Result<SnapshotMetaOf<TypeConfig>> {
 #[derive(Clone, Copy)]
 enum Priority {
     Normal,
-    /// Nothing waits for it. It is written with low priority.
+    /// Nothing waits for the snapshot, so it is written with low priority.
     Low,
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct GroupState {
 pub(crate) enum Failed {
     NotLeader(Option<u64>),
     UnderWay,
-    /// It may still be made.
+    /// The outcome is unknown: the change may still take effect.
     Unknown(String),
 }
 

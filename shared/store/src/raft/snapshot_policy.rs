@@ -57,7 +57,7 @@ impl SnapshotPolicy {
         last <= SMALL || self.bytes >= last.saturating_mul(2) || much
     }
 
-    /// A snapshot is being made, or was received.
+    /// Resets the counts, because a snapshot is being made or was received.
     pub(super) fn reset(&mut self) {
         *self = Self::new(self.every);
     }

@@ -254,11 +254,11 @@ impl State {
 
 /// The available key-encryption keys.
 struct Keks {
-    /// The one that wraps the data keys from now on.
+    /// The key that wraps the data keys from now on.
     first: Kek,
-    /// The one in the folder.
+    /// The key in the data folder.
     own: Option<Kek>,
-    /// The one that wraps the stored data keys.
+    /// The key that wraps the stored data keys.
     wraps: Option<Kek>,
     has_ring: bool,
     rewrapped: bool,

@@ -40,7 +40,7 @@ const CHUNK: usize = 1 << 20;
 /// Describes what a snapshot covers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// Newest entry that it contains.
+    /// Newest entry that the snapshot contains.
     pub last: Option<EntryId>,
     /// Members of the group at that entry.
     pub members: StoredMembers,

@@ -54,13 +54,13 @@ pub enum Error {
     /// The file is incomplete or damaged.
     #[error("{} is damaged: {reason}", path.display())]
     Damaged { path: PathBuf, reason: String },
-    /// It was written by a newer program.
+    /// The snapshot was written by a newer program.
     #[error("{} has format {found}, this program knows up to {known}; run the version that wrote it, or a newer one", path.display())]
     Newer { path: PathBuf, found: u32, known: u32 },
-    /// The key that it was encrypted with is missing.
+    /// The key that encrypts the snapshot is missing.
     #[error("{} cannot be decrypted", path.display())]
     Key { path: PathBuf, source: seal::Error },
-    /// The document in it cannot be written or read.
+    /// The state document in the snapshot cannot be written or read.
     #[error("{}", path.display())]
     State { path: PathBuf, source: SnapshotError },
 }
@@ -308,7 +308,7 @@ impl Snapshots {
         self.tell_purgeable();
     }
 
-    /// The transfer to `node` has ended.
+    /// Records that the transfer to `node` has ended.
     pub(crate) fn end_sending(&self, node: u64, arrived: bool) {
         self.transfers.lock().end(node, arrived);
         self.drop_old();

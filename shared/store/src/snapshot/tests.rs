@@ -176,7 +176,7 @@ fn golden_file() {
     assert_eq!(&bytes[bytes.len() - 4..], b"END\n");
 }
 
-/// Behind a snapshot from the leader there is no log and no older snapshot.
+/// A node that gets a snapshot from the leader has no earlier log and no older snapshot.
 #[test]
 fn one_from_elsewhere_can_lose_a_file_too() {
     let elsewhere = SimDisk::new(2);

@@ -29,7 +29,7 @@ struct Transfer {
 pub(super) struct Transfers(BTreeMap<u64, Transfer>);
 
 impl Transfers {
-    /// A transfer to `node` starts or continues.
+    /// Records that a transfer to `node` starts or continues.
     pub(super) fn begin(&mut self, node: u64, path: &Path, last: EntryId) {
         let goes_on = self.0.get_mut(&node).filter(|transfer| transfer.path == path && !transfer.sent);
         match goes_on {
@@ -47,7 +47,7 @@ impl Transfers {
         }
     }
 
-    /// The transfer to `node` has ended or was interrupted.
+    /// Records that the transfer to `node` has ended or was interrupted.
     pub(super) fn end(&mut self, node: u64, sent: bool) {
         if let Some(transfer) = self.0.get_mut(&node) {
             transfer.sent = sent;

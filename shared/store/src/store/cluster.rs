@@ -33,7 +33,7 @@ use crate::raft::{Entry, Machine, Timings};
 
 /// Room for the largest proposal, or for the entries of one request, in a message.
 const MESSAGE_OVERHEAD: usize = 4 << 20;
-/// Leases that outlast a fail-over, which takes a lease, an election timeout, two votes and an entry.
+/// Number of leases that outlast a fail-over. A fail-over takes a lease, an election timeout, two votes and an entry.
 const FAILOVER_LEASES: u32 = 4;
 
 /// The certificate of this node, if it has other members.

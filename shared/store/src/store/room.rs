@@ -16,9 +16,9 @@ const SILENT_AFTER: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Room {
     Enough,
-    /// A majority can store it, but not this node. One of these should lead.
+    /// A majority can store the write, but this node cannot. One of these nodes should lead.
     Elsewhere(BTreeSet<u64>),
-    /// No majority can. Has the disks that refuse, with the reasons.
+    /// No majority can store the write. Lists the disks that refuse, with the reasons.
     Nowhere(String),
     /// Unknown, because some voters have not had the time to answer since this node leads.
     NotKnown(Deadline),

@@ -1,5 +1,5 @@
-//! Combines concurrent requests for the same thing. The first caller sends a request at once. Callers that arrive while it runs share the
-//! next one. So every caller gets the answer to a request that was sent after its call.
+//! Combines concurrent identical requests. The first caller sends a request at once. Callers that arrive while it runs share the next one. So every
+//! caller gets the answer to a request that was sent after its call.
 use std::future::Future;
 use std::sync::Arc;
 

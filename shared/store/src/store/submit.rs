@@ -524,7 +524,7 @@ mod tests {
     use super::*;
     use crate::Refusal;
 
-    /// "Nothing was changed" is reported only if the other side said so.
+    /// A caller is told that nothing was changed only if the other node said so.
     #[test]
     fn an_answer_that_does_not_count_is_a_doubt() {
         let refusal = Refusal::NotReady { node: 2 };

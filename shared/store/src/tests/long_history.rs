@@ -14,7 +14,7 @@ use ursa_test_kit::patience;
 use crate::disk::RealDisk;
 use crate::{OpenError, Store, StoreConfig, folder};
 
-/// Allowed memory in MiB. Half of it was measured.
+/// Allowed memory in MiB. The measured value was half of this.
 const MOST_MEMORY: u64 = 3 * 1024;
 /// Concurrent writers. They share syncs. Otherwise a million revisions would take an hour.
 const WRITERS: u64 = 256;

@@ -72,7 +72,7 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 /// Where the zone's token comes from.
 #[derive(Clone, Debug, Default)]
 pub enum Token {
-    /// No token: only a stock Kuma global accepts that.
+    /// The zone sends no token. Only a stock Kuma global accepts that.
     #[default]
     None,
     Text(Secret<String>),

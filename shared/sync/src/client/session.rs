@@ -46,7 +46,7 @@ use crate::{
     storing,
 };
 
-/// tonic's error for a response that is not gRPC, such as JSON of the REST API. It reads the first byte as a flag.
+/// tonic's error text for a response that is not gRPC, such as JSON from the REST API. tonic reads the first byte as the compression flag.
 const NO_GRPC: &str = "invalid compression flag";
 /// Room for all initial requests, so that they can be sent before the first answer comes.
 const REQUEST_QUEUE: usize = 128;

@@ -117,7 +117,7 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
     }
 }
 
-/// The zone by its label, or else the part of the name before the first dot: this is how zones without `hash-suffix` are stored.
+/// Returns the source zone from the label, or else the part of the name before the first dot, which is how zones without `hash-suffix` are stored.
 fn source_zone(resource: &Resource) -> Option<&str> {
     resource.zone().or_else(|| resource.name().split_once('.').map(|(zone, _)| zone))
 }

@@ -61,7 +61,7 @@ pub type WireKey = (Kind, Arc<str>);
 /// One resource in the form in which a class of peers gets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its key in the sender's store.
+    /// The resource's key in the sender's store.
     pub source: ResourceKey,
     /// `<name>.<mesh>` after mapping.
     pub name: Arc<str>,
@@ -69,18 +69,18 @@ pub struct Entry {
     pub version: Arc<str>,
     /// The encoded `KumaResource`.
     pub bytes: Bytes,
-    /// The zone that made it. It is not sent back there.
+    /// The zone that created the resource. The resource is not sent back there.
     pub from: Option<Arc<str>>,
-    /// Features that a peer must have to see it.
+    /// Features that a peer must have to get the resource.
     pub needs: Features,
-    /// Hash of what a receiver stores for it. Zero for kinds without a digest.
+    /// Hash of what a receiver stores for the resource. Zero for kinds without a digest.
     pub hash: digest::Stored,
 }
 
 /// One peer of a class, and what it may see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recipient {
-    /// Its zone; `None` for the global.
+    /// The peer's zone; `None` for the global.
     pub zone: Option<Arc<str>>,
     pub features: Features,
 }
@@ -155,7 +155,7 @@ pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
     changes.iter().filter_map(one).collect()
 }
 
-/// Label `kuma.io/kds-sync`; some kinds are sent only with it.
+/// Whether the resource is synced, by its label `kuma.io/kds-sync` or else by its kind's default. Some kinds are sent only with the label.
 fn sync_enabled(resource: &Resource) -> bool {
     let by_default = resource.kind().descriptor().flags.0 & kinds::KdsFlags::DISABLED_BY_DEFAULT == 0;
     match resource.label(KDS_SYNC) {

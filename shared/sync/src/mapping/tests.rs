@@ -338,7 +338,7 @@ fn a_zone_sends_its_own_resources_under_its_name() {
     labels.insert(ZONE.into(), "somewhere-else".into());
     labels.insert(ursa_model::labels::DELETION_GRACE.into(), "x".into());
     memory.put_with(own, labels, json!({"ports": []}));
-    // F5: a MeshTrust without labels counts as made here, under the hash of its stored name.
+    // A MeshTrust without labels counts as created here, under the hash of its stored name.
     memory.put_with(
         key(Kind::MeshTrust, "default", "identity-fx89fx8cww447z7x"),
         Labels::new(),

@@ -1,4 +1,4 @@
-//! What several zones get of a quota.
+//! Tests how several zones share a quota.
 
 use super::*;
 
@@ -75,14 +75,14 @@ fn a_zone_that_floods_leaves_others_their_part() {
         }
         assert!(window == 0 || got >= 29, "{got} of 30 in window {window}");
     }
-    // Both flood: half for each.
+    // Both zones flood the service, and each gets half.
     for (zone, want) in [("flood", 50), ("calm", 50)] {
         take(&mut ledger, START + 3 * SECOND, zone, with(0, 10_000));
         let now = START + 4 * SECOND;
         take(&mut ledger, now, "calm", with(0, 10_000));
         assert_eq!(take(&mut ledger, now, zone, with(1000, 10_000)).granted, want);
     }
-    // Who is silent for a second keeps nothing.
+    // A zone that has not asked for a second loses its reserve.
     let later = START + 6 * SECOND;
     assert_eq!(take(&mut ledger, later, "flood", with(1000, 10_000)).granted, 100);
 }

@@ -26,12 +26,12 @@ use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, Put, observed::
 use super::pending::{OfKind, Pending};
 use crate::scope::{KEPT_PREFIX, Site};
 
-/// Never deleted because an unproven peer lacks them.
+/// Kinds that are never deleted only because an unproven peer lacks them.
 const ROOT_KINDS: [Kind; 4] = [Kind::Mesh, Kind::MeshIdentity, Kind::MeshTrust, Kind::Secret];
 /// At most one in this many resources of a kind is deleted because an unproven peer lacks it.
 const HOLD_FRACTION: usize = 5;
 
-/// What carries out a pending deletion, unless the resource returns.
+/// The trigger that carries out a pending deletion, unless the resource returns first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// The end of the grace period.
@@ -56,8 +56,8 @@ pub struct Batch {
     /// Ops of the durable tier: upserts, then deletions.
     pub ops: Vec<Op>,
     pub observations: Vec<Observation>,
-    /// In a zone: the global's revision that this batch completes, if it is new. While deletions are pending, a value by which the global stays
-    /// unproven.
+    /// In a zone: the global's revision that this batch completes, if it is new. While deletions are pending, it is a placeholder that keeps the
+    /// global unproven.
     pub global: Option<GlobalRevision>,
     /// The revision of the peer's store that this batch completes. Only from a peer that reports progress, and while no deletion is pending.
     pub peer: Option<GlobalRevision>,

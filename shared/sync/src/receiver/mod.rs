@@ -143,9 +143,9 @@ pub struct Receiver {
     config: Config,
     /// Whether the first response of each type has arrived.
     first_seen: BTreeMap<Kind, bool>,
-    /// Received since the last marker.
+    /// The changes that were received since the last marker.
     open: Pending,
-    /// Complete; waits until the store is free.
+    /// Complete changes that wait until the store is free.
     ready: Pending,
     /// The answers to send once the batch is stored.
     storing: Option<Storing>,
@@ -273,7 +273,7 @@ impl Receiver {
         }
     }
 
-    /// The peer reports progress. A zone learns that from response headers, after the stream was opened.
+    /// Records that the peer reports progress. A zone learns that from response headers, after the stream was opened.
     pub fn peer_reports_progress(&mut self) -> Vec<Action> {
         if std::mem::replace(&mut self.config.progress, true) {
             Vec::new()
@@ -358,7 +358,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// The peer accepts what we reported as stored. This must be its first message.
+    /// Handles the peer's message that the stream resumes from our stored revision. This must be its first message.
     fn on_resumed(&mut self, text: &str, out: &mut Vec<Action>) -> Result<(), Close> {
         let at = revision::parse(text).filter(|at| self.config.known == Some(*at));
         let (Some(at), true) = (at, self.config.progress && self.first_seen.values().all(|seen| !seen)) else {

@@ -32,7 +32,7 @@ pub(super) struct Answer {
     pub(super) nonce: String,
     /// The response was the first of a complete set.
     pub(super) full: bool,
-    /// Names on the wire that it removed, or upserted in readable form.
+    /// The wire names that the response removed, or upserted in readable form.
     pub(super) named: Vec<String>,
     /// Name on the wire, and reason.
     pub(super) refused: Vec<(String, String)>,
@@ -54,9 +54,9 @@ pub(super) struct OfKind {
 pub(super) struct Pending {
     pub(super) kinds: BTreeMap<Kind, OfKind>,
     pub(super) answers: Vec<Answer>,
-    /// Set by a marker: the revision that this completes.
+    /// The global revision that these changes complete. A progress marker sets it.
     pub(super) global: Option<GlobalRevision>,
-    /// Set by a marker: the digests that should hold then.
+    /// The digests that must match once these changes are stored. A progress marker sets them.
     pub(super) digests: BTreeMap<Kind, Hash>,
     pub(super) bytes: usize,
 }
@@ -92,7 +92,7 @@ impl Pending {
         of_kind.upserts.insert(key, upsert);
     }
 
-    /// The response of this answer upserted or removed the resource.
+    /// Records that the response upserted or removed this resource.
     pub(super) fn names(&mut self, wire_name: String) {
         if let Some(answer) = self.answers.last_mut() {
             answer.named.push(wire_name);
@@ -122,7 +122,7 @@ impl Pending {
             .is_some_and(|k| k.upserts.contains_key(key) || k.removals.contains(key) || k.kept.contains(key))
     }
 
-    /// A marker arrived: everything so far completes `at`.
+    /// Records a progress marker: everything received so far completes `at`.
     pub(super) fn mark(&mut self, at: GlobalRevision, nonce: String, digests: BTreeMap<Kind, Hash>) {
         self.global = Some(at);
         self.digests = digests;

@@ -336,7 +336,7 @@ fn a_zone_touches_nothing_but_its_own_at_the_global() {
     );
 }
 
-/// As after `kumactl apply` of what another global exported, to which the zone was connected.
+/// Simulates `kumactl apply` of an export from the global to which the zone was connected before.
 #[test]
 fn a_zone_takes_over_what_was_imported_of_it() {
     let memory = Memory::new(Role::Global, 1);

@@ -73,7 +73,7 @@ pub struct Refused {
 }
 
 impl TypeState {
-    /// `held`: what the peer has already.
+    /// Creates the state of a type. `held` is the content that the peer already has.
     pub(super) fn beginning_with(held: Option<Arc<Distribution>>) -> Self {
         Self {
             sent: held,

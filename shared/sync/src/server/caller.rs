@@ -19,13 +19,13 @@ const MAX_INSTANCE: usize = 128;
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     pub(super) zone: ZoneName,
-    /// Empty for stock zones.
+    /// The id of the zone's process. Empty for stock zones.
     pub(super) instance: String,
-    /// Number of its session; 0 for stock zones.
+    /// Number of the zone's session; 0 for stock zones.
     pub(super) session: u64,
     /// Features from gRPC metadata. Those from node metadata come later.
     pub(super) features: Features,
-    /// What the zone has stored, by its own account: the revision, and the digest over all kinds.
+    /// The revision and the digest over all kinds that the zone says it has stored.
     pub(super) resume: Option<(GlobalRevision, Hash)>,
     pub(super) token: bool,
     /// The zone compresses its messages.

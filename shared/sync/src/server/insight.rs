@@ -30,7 +30,7 @@ const WRITE_BATCH: usize = 32;
 /// How often the time of the last health check is updated: as often as Kuma's zones call.
 const HEALTH: Duration = Duration::from_secs(300);
 
-/// What is counted.
+/// The events that a ZoneInsight counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Count {
     Sent,
@@ -82,7 +82,7 @@ impl Insights {
         }
     }
 
-    /// A GlobalToZoneSync stream began: opens a subscription and closes those that were left open. Returns its id.
+    /// Records the start of a GlobalToZoneSync stream: opens a subscription and closes those that were left open. Returns its id.
     pub(super) fn opened(&self, zone: &ZoneName, peer: &Peer, token: bool) -> String {
         let id = uuid::Uuid::new_v4().to_string();
         let now = Timestamp::now().rfc3339();
@@ -172,7 +172,7 @@ impl Insights {
         }
     }
 
-    /// The zone was sent more, or has stored more.
+    /// Records that the zone was sent more, or has stored more.
     pub(super) fn progressed(&self, zone: &ZoneName, progress: ZoneProgress) {
         let Some(history) = progress.stored.or(progress.sent).map(|at| at.history) else {
             return;
@@ -191,7 +191,7 @@ impl Insights {
         });
     }
 
-    /// A health check arrived. Ursa's zones send them often; the time that is shown is updated every [`HEALTH`].
+    /// Records a health check. Ursa's zones send them often, so the displayed time is updated only every [`HEALTH`].
     pub(super) fn health(&self, zone: &ZoneName) {
         let is_recent = |known: &Mutex<Zone>| known.lock().health.is_some_and(|fresh| !fresh.has_passed());
         if self.zones.read().get(zone).is_some_and(is_recent) {
@@ -249,7 +249,7 @@ impl Insights {
         Some(open.zone_instance_id).filter(|id| !id.is_empty())
     }
 
-    /// What another process, or an earlier one of this node, wrote.
+    /// Reads the insight that another node, or an earlier process of this node, wrote.
     fn stored(&self, zone: &ZoneName) -> ZoneInsight {
         let key = ResourceKey::new(Kind::ZoneInsight, "", zone.as_str()).ok();
         let view = self.observed.view();

@@ -63,7 +63,7 @@ type Open = BTreeMap<(ZoneName, Line), mpsc::Sender<Asked>>;
 pub struct ZoneLines(Arc<Mutex<Open>>);
 
 impl ZoneLines {
-    /// The questions for a stream that has just begun.
+    /// Registers a new stream of a zone, and returns its queue of questions.
     pub(super) fn open(&self, zone: &ZoneName, line: Line) -> mpsc::Receiver<Asked> {
         let (questions, asked) = mpsc::channel(MAX_QUESTIONS);
         let mut lines = self.0.lock();
@@ -239,7 +239,7 @@ pub(super) async fn run<E: Exchange>(
             answer = answers.message() => match answer {
                 Ok(Some(answer)) => {
                     let (id, outcome, extended) = E::read(answer);
-                    // Whoever asked may have given up.
+                    // The asker may have given up.
                     if let Some((asker, is_extension)) = open.remove(&id) {
                         let outcome = match outcome {
                             // The zone answered another question, so its error does not apply either.

@@ -48,7 +48,7 @@ async fn a_folder_once_met_is_the_only_one_ever_after() {
     known.meet(2, shown(instance(20, 3, 2), &[1, 2])).await.unwrap();
 }
 
-/// It is no mistake of the caller, and passes.
+/// A full disk is not the caller's mistake, and is temporary.
 #[tokio::test]
 async fn a_full_disk_is_said_to_be_one() {
     let disk = SimDisk::new(1);
@@ -153,7 +153,7 @@ async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
     for start in 1..400_u64 {
         let instance_id = u128::from(start) + 1000;
         let known = open(&disk);
-        // How far the process gets: nowhere; a first call; storing the id; the next call.
+        // The process stops at one of four points: before anything, after a first call, after storing the id, or after the next call.
         let away = draw(3) == 0;
         let reach = if away { 0 } else { draw(4) };
         let show = |known: &Known| PresentedIdentity {

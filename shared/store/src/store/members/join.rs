@@ -41,7 +41,7 @@ pub(crate) async fn run(peers: &Peers, token: &str, cancel: &CancellationToken) 
                 }) => {}
                 Ok(MemberAnswer::Objected { objection }) => return Err(objection),
                 Ok(MemberAnswer::NotLeader { leader, address }) => {
-                    // They may still take this node for the leader, if it led with the data folder that it had before.
+                    // The members may still take this node for the leader, if it led with its previous data folder.
                     if let Some(leader) = leader.filter(|leader| *leader != peers.node_id()) {
                         peers.learn(leader, &address);
                         next.push(leader);

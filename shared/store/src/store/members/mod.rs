@@ -46,7 +46,7 @@ pub enum MemberChange {
     Invite {
         /// An id that was never used. `None`: the leader chooses one.
         node: Option<u64>,
-        /// `host:port` at which the others will reach it.
+        /// `host:port` at which the other members will reach the new node.
         address: String,
         valid_ms: u64,
     },
@@ -206,7 +206,7 @@ pub(crate) enum MemberAnswer {
         leader: Option<u64>,
         address: String,
     },
-    /// Not now, or the outcome is unknown.
+    /// The change is not possible now, or its outcome is unknown.
     NotNow {
         reason: String,
     },

@@ -35,7 +35,7 @@ async fn only_the_leader_decides_early_and_only_in_its_term() {
     let late = old.propose_in(term, set("n", 100)).await;
     assert!(matches!(late, Err(NotEarly::Deposed)), "{late:?}");
     let next = group.store(new).clone();
-    // It has everything that the old leader acknowledged.
+    // The new leader has everything that the old leader acknowledged.
     let term = next.status().term;
     wait::until("the new leader has applied an entry of its term", async || {
         next.applied_term().filter(|applied| *applied == term).map(drop)

@@ -176,7 +176,7 @@ async fn a_muted_leader_with_the_longest_log_leads_again() {
     group.level().await;
 }
 
-/// The leader has applied it, so the caller must not be told that nothing was changed.
+/// The leader has applied the write, so the caller must not be told that nothing was changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_that_does_not_count_leaves_the_outcome_unknown() {
     let mut group = Group::new(3, patient());
@@ -201,7 +201,7 @@ async fn an_answer_that_does_not_count_leaves_the_outcome_unknown() {
 async fn a_leader_that_was_alone_for_long_leads_again() {
     let mut group = Group::of_three_with(timings()).await;
     let leader = group.leader().await;
-    // So that everything it has is committed before it is isolated.
+    // Write first, so that all of the leader's entries are committed before it is isolated.
     write(group.store(leader), "before", 1).await.unwrap();
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for id in &others {

@@ -46,7 +46,7 @@ impl Disks {
         }
         group.start_all().await;
         group.leader().await;
-        // A node must note a new member before it listens to it, which a full disk prevents. So all must have met.
+        // A node must store a new member before it listens to it, and a full disk prevents that. So wait until all members know each other.
         group
             .wait("all have met", || {
                 let met = |id: &u64| group.store(*id).status().peers.values().all(|peer| peer.answered_ago.is_some());
@@ -79,7 +79,7 @@ impl Disks {
         }
         self.group
             .wait("all take writes again", || {
-                // All nodes must have heard it of the others, because the leader decides by that.
+                // Every node must know the state of the other nodes' disks, because the leader decides by it.
                 let heard = |id| self.group.store(id).status().peers.values().all(|peer| peer.disk_refuses.is_none());
                 self.now.keys().all(|id| !self.refuses(*id) && heard(*id)).then_some(())
             })
@@ -130,7 +130,7 @@ async fn a_leader_whose_disk_is_read_only_is_replaced() {
     the_leaders_disk(READ_ONLY).await;
 }
 
-/// It still votes, hears the leader and answers calls.
+/// A follower with a full disk still votes, hears the leader and answers calls.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_disk_is_full_stays_part_of_the_group() {
     let disks = Disks::new().await;
@@ -182,7 +182,7 @@ async fn with_all_disks_full_writes_are_refused_at_once_and_reads_go_on() {
     for id in disks.now.keys() {
         disks.set(*id, FULL);
     }
-    // Submitted as long as any disk accepts something. What came too late waits.
+    // Writes are submitted as long as any disk accepts them. Later ones wait.
     let mut unsure = Vec::new();
     let mut refused = std::collections::BTreeSet::new();
     let mut last = 0;
@@ -209,7 +209,7 @@ async fn with_all_disks_full_writes_are_refused_at_once_and_reads_go_on() {
     let full = disks.now.keys().filter(|id| disks.refuses(**id)).count();
     assert!(full >= 2, "a majority");
     disks.well_again().await;
-    // Without a restart, and without another write.
+    // The waiting writes complete without a restart, and without another write.
     for one in unsure {
         wait::within("it gets through", one).await.unwrap().unwrap();
     }

@@ -196,7 +196,7 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     let text = stopped(&group.nodes[&new]).await;
     // The members still call the node that they know. That may be the first message it gets.
     assert!(text.contains("was used already") || text.contains("another data folder"), "{text}");
-    // Mistakes in invitations.
+    // Invalid invitations are refused.
     let invite = |node, address: &str, valid_ms| MemberChange::Invite {
         node: Some(node),
         address: address.to_owned(),
@@ -307,7 +307,7 @@ async fn a_member_moves_to_another_address() {
     };
     let error = group.change(1, wanted(&taken)).await.unwrap_err();
     assert_eq!(error, Objection::AddressTaken { address: taken, node: 2 });
-    // A node that moves is away for a while. With node 3 down, there is no majority without node 2.
+    // A node is unreachable while it moves. With node 3 down, there is no majority without node 2.
     let living = MemberChange::Move {
         node: 2,
         address: there.to_string(),

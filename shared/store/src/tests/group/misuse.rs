@@ -140,7 +140,7 @@ async fn a_wiped_node_takes_no_part() {
     let mut group = Group::of_three().await;
     let leader = group.leader().await;
     let (wiped, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // Acknowledged only by the leader and by the node that loses its folder afterwards.
+    // This write is acknowledged only by the leader and by the node that then loses its folder.
     group.node(other).kill().await;
     write(group.store(leader), "a", 1).await.unwrap();
     group.node(wiped).kill().await;
@@ -255,7 +255,7 @@ async fn a_backup_that_was_started_more_often_than_the_original() {
         assert!(text.contains("a restored backup"), "start {start}: {text}");
         group.node(3).kill().await;
     }
-    // Nothing was harmed, and the original is still the known one.
+    // No data was harmed, and the group still accepts the original node.
     write(group.store(1), "a", 3).await.unwrap();
     assert!([1, 2].iter().all(|id| group.nodes[id].tasks().stop_reason().is_none()));
     std::fs::rename(group.folder(3), &backup).unwrap();
@@ -272,7 +272,7 @@ async fn a_certificate_of_the_cluster_is_not_enough() {
 
     let mut group = Group::new(3, patient());
     let stranger = network::next_address();
-    // It knows all members, and none of them knows it.
+    // The node knows all members, and none of them knows it.
     let mut config = group.nodes[&3].config.clone();
     let dir = tempfile::tempdir().unwrap();
     (config.node_id, config.data_dir) = (4, dir.path().join("4"));

@@ -126,7 +126,7 @@ async fn the_others_know_what_a_node_had_that_has_lost_its_note_too() {
     }
 }
 
-/// It also holds when the member that knows most is gone by then.
+/// This also holds if the member that knows most is down by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     let (mut group, leader, cut_one, other) = with_follower().await;

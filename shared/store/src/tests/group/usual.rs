@@ -111,7 +111,7 @@ async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
     wait::until("the two have met", async || group.store(2).status().peers[&3].answered_ago).await;
     assert!([2, 3].iter().all(|id| !group.store(*id).is_founded()));
     group.node(1).start().await.unwrap();
-    // Until the earlier voters no longer decide as well, the group cannot do without node 1.
+    // The group needs node 1 until the old set of voters has stopped deciding too.
     wait::until("the three alone decide", async || {
         (group.store(1).status().voters == [[1, 2, 3].into()]).then_some(())
     })

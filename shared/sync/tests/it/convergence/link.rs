@@ -197,7 +197,7 @@ impl Link {
         }
     }
 
-    /// Not for stock peers, where the difference would not be noticed.
+    /// Corrupts a resource at the receiver. Does nothing for stock peers, which would not notice the difference.
     pub fn corrupt(&mut self, n: usize, gone: bool) {
         let deletions = self.held_by_target();
         let covered: Vec<_> = deletions.into_iter().filter(|(key, _)| is_covered(key.kind())).collect();

@@ -27,9 +27,9 @@ fn spec(kind: Kind) -> Value {
 #[derive(Default)]
 pub struct Rollouts {
     number: u32,
-    /// 1: west; 2: a tenth of east; 3: the rest. 0: none runs.
+    /// The current wave. 1 is west, 2 is a tenth of east, and 3 is the rest. 0 means that no rollout runs.
     wave: u32,
-    /// The number of the last one that has succeeded.
+    /// The number of the last rollout that succeeded.
     stored: Option<u32>,
 }
 

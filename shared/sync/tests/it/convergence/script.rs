@@ -30,7 +30,7 @@ pub enum Step {
     Up(usize),
     /// The batch that is being stored is stored.
     Stored,
-    /// It could not be stored.
+    /// The batch could not be stored.
     Failed,
     Retry,
     /// The grace period of the pending deletions ends.

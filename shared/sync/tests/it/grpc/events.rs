@@ -1,4 +1,4 @@
-//! A zone tells the global what happened in it.
+//! Tests that a zone reports its events to the global.
 
 use parking_lot::Mutex;
 use ursa_proto::peer::{EventReport, EventReports, events_client::EventsClient};

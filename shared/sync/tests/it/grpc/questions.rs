@@ -86,7 +86,7 @@ async fn a_stock_zone_answers_what_kuma_knows() {
         .await
         .unwrap()
         .into_inner();
-    // An answer to nothing that was asked, or that comes too late, ends nothing.
+    // An answer that is unrequested or too late does not end the stream.
     let answer = |id: String| StatsResponse {
         request_id: id,
         result: Some(stats_response::Result::Stats("a: 1".into())),
@@ -102,7 +102,7 @@ async fn a_stock_zone_answers_what_kuma_knows() {
         stats.send(answer(question.request_id)).await.unwrap();
     });
     assert_eq!(said, Some(Ok("a: 1".to_owned())));
-    // It does not see that it is asked for something else.
+    // A stock zone does not notice that the request carries another question.
     for result in [
         xds_config_response::Result::Config("{}".into()),
         xds_config_response::Result::Error("no such Dataplane".into()),

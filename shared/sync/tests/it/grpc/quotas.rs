@@ -6,7 +6,7 @@ use ursa_sync::quotas::{Ledger, Quotas};
 
 use super::*;
 
-/// Counts, and notes who asked.
+/// A ledger that records which zones asked.
 #[derive(Default)]
 struct Leader(Mutex<(Ledger, Vec<String>)>);
 
