@@ -1,5 +1,5 @@
-//! Compiles the .proto files with protox (no protoc on the machine) and writes the descriptor set beside the code:
-//! the model converts protobuf kinds to and from JSON by it.
+//! Compiles the .proto files with protox, so that protoc is not needed. Also writes the descriptor set, with which the model converts protobuf
+//! kinds to and from JSON.
 use std::{env, fs, path::PathBuf};
 
 #[allow(clippy::disallowed_methods, reason = "cargo tells a build script its folder by the environment")]

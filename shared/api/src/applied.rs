@@ -1,4 +1,4 @@
-//! Which zones have stored a revision.
+//! The answer to the question which zones have stored a revision.
 use serde::{Deserialize, Serialize};
 
 /// The answer of `GET /zones/_applied`.

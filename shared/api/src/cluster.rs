@@ -1,7 +1,7 @@
 //! The nodes of a control plane: `GET /cluster` and `GET /encryption`.
 use serde::{Deserialize, Serialize};
 
-/// Indexes of the log, as far as they are known.
+/// The indexes of the log. An index that is not known is `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Logs {
@@ -10,7 +10,7 @@ pub struct Logs {
     pub snapshot: Option<u64>,
 }
 
-/// The answer of `GET /cluster`: the state of the node that answers, and what it knows of the others.
+/// The answer of `GET /cluster`: the state of the node that answers, and its view of the others.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClusterView {
@@ -78,9 +78,9 @@ pub struct MemberView {
     pub this_node: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub leader: bool,
-    /// It was heard from within the last seconds, or is this node.
+    /// The member was heard from within the last seconds, or is this node.
     pub healthy: bool,
-    /// As the node itself reports it, like the next four fields.
+    /// The role that the member reports. The next four fields come from its report too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -94,7 +94,7 @@ pub struct MemberView {
     /// Entries between the newest that any member is known to have and the newest that this one has applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
-    /// The feature levels that its version supports, as it reports them.
+    /// The feature levels that the member's version supports, as the member reports them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub feature_levels: Option<FeatureLevels>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,18 +102,18 @@ pub struct MemberView {
     /// The round trip between this node and the member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub round_trip_ms: Option<u64>,
-    /// How far its clock is ahead of this node's; negative if it is behind.
+    /// How far the member's clock is ahead of this node's; negative if it is behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock_ahead_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreachable: Option<String>,
-    /// The error of the connection to it, or how its configuration differs.
+    /// The error of the connection to the member, or how its configuration differs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Its stream of observed state is open.
+    /// The member's stream of observed state is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_connected: Option<bool>,
-    /// The member through which it is heard, if there is no direct stream.
+    /// The node through which the member is heard, if there is no direct stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heard_through: Option<u64>,
 }
@@ -165,7 +165,7 @@ impl ClusterView {
 }
 
 impl MemberView {
-    /// What is wrong with the member, if anything is.
+    /// The member's fault, if it has one.
     pub fn fault(&self) -> Option<&str> {
         let known = self.problem.as_deref().or(self.unreachable.as_deref());
         known.or((!self.healthy).then_some("it does not answer"))

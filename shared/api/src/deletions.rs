@@ -16,18 +16,18 @@ pub struct DeletionList {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeletionsView {
-    /// The peer whose first full set lacked them: a zone, or `global` in a zone.
+    /// The peer whose first full set lacked the resources: a zone, or `global` in a zone.
     pub peer: String,
     pub kind: String,
     pub count: usize,
-    /// At most 100 of them, as `mesh/name`.
+    /// At most 100 of the missing resources, as `mesh/name`.
     pub names: Vec<String>,
-    /// Since when the first of them has been missing.
+    /// Since when the first of the resources has been missing.
     pub since: String,
-    /// `time`: they are deleted at `ends`; `operator`: only when an administrator confirms it.
+    /// `time` if the resources are deleted at `ends`, or `operator` if an administrator must confirm the deletion.
     pub waits_for: String,
-    /// When the first of them is deleted, unless it returns. Missing: an administrator must decide, the deletion was cancelled, or the peer
-    /// is not connected.
+    /// When the first of the resources is deleted, unless it returns. Missing: an administrator must decide, the deletion was cancelled, or the
+    /// peer is not connected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ends: Option<String>,
     /// Whether the peer has a stream. Only then does the time run, and only then can the deletions be confirmed.

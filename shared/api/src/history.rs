@@ -75,7 +75,7 @@ pub struct Valued<R = Value> {
 pub struct Entry {
     pub revision: u64,
     pub time: String,
-    /// Who made the changes. Only administrators get it.
+    /// Who made the changes. Only administrators see this field.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub actor: String,
     pub changes: Vec<Named>,
@@ -88,7 +88,7 @@ pub struct RolledBack<T> {
     pub history: String,
     /// The revision that was restored.
     pub to: u64,
-    /// The new revision. In a dry run, and if nothing had to be done, the newest one.
+    /// The new revision. After a dry run, or if nothing had to change, it is the newest existing one.
     #[serde(default)]
     pub revision: u64,
     #[serde(default)]

@@ -44,7 +44,7 @@ pub enum ProposeError {
     Unknown,
     #[error("the changeset has {bytes} bytes, more than {limit}")]
     TooLarge { bytes: usize, limit: usize },
-    /// There is no space to store it; nothing was changed. The text is shown to the client, and says what to do.
+    /// There is no space to store the changeset, and nothing was changed. The text is shown to the client, and says what to do.
     #[error("{0}")]
     NoSpace(String),
 }

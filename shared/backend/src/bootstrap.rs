@@ -106,7 +106,7 @@ impl From<InvalidKey> for Error {
     }
 }
 
-/// Creates what is missing.
+/// Creates the default resources that are missing.
 ///
 /// # Errors
 /// See [`Error::is_retryable`]; a caller retries those with a back-off.
@@ -218,8 +218,8 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
             ops.push(create(site, key, serde_json::json!({}), None));
         }
     }
-    // Only for a new control plane: an existing one may have nodes that do not know this kind. It applies the default generators without storing
-    // them.
+    // Store the default generators only at a new control plane. An existing one may have nodes that do not know this kind, and applies them without
+    // storing them.
     if is_new {
         for (name, spec) in hostname_generator::defaults(site.is_global()) {
             ops.push(create(site, ResourceKey::new(Kind::HostnameGenerator, "", name)?, spec, None));

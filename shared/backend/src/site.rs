@@ -2,7 +2,7 @@
 
 use ursa_model::{Kind, ZoneName, labels};
 
-/// The kind of a control plane. It decides which resources are read-only, and which labels are computed.
+/// The role of a control plane: global or zone. It decides which resources are read-only, and which labels are computed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Site {
     Global,

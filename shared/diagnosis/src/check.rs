@@ -21,7 +21,7 @@ use crate::{
 const LOST_FOR: u64 = 3600 * 1000;
 /// Maximum number of incidents that get a finding of their own.
 const INCIDENTS: usize = 20;
-/// From this many services on, destinations on demand save a sidecar more than a third of its memory.
+/// The number of services from which destinations on demand save a sidecar more than a third of its memory.
 const MANY_SERVICES: usize = 100;
 
 /// The answer of `GET /_health`.
@@ -30,7 +30,7 @@ pub struct Report {
     /// The worst verdict of the checks.
     pub verdict: Verdict,
     pub checks: Vec<Check>,
-    /// Empty at a zone control plane.
+    /// The health of each zone. Empty at a zone control plane.
     pub zones: Vec<Named>,
 }
 
@@ -43,7 +43,7 @@ pub struct Check {
 }
 
 impl Check {
-    /// Names these findings.
+    /// Attaches the name of a check to its findings.
     pub fn all(name: &str, findings: Vec<Finding>) -> impl Iterator<Item = Self> {
         let check = name.to_owned();
         findings.into_iter().map(move |finding| Self {

@@ -1,4 +1,4 @@
-//! Everything that a verdict rests on.
+//! The input of the diagnosis: resources, traffic and events.
 
 use ursa_model::{Kind, Resource, Timestamp, labels};
 use ursa_state::{Catalog, events::Event};
@@ -10,7 +10,7 @@ pub struct Evidence {
     pub catalog: Catalog,
     /// The zone of this control plane; `None` at a global one.
     pub here: Option<String>,
-    /// The mesh to look at; `None`: all.
+    /// The mesh to check. `None` stands for all meshes.
     pub mesh: Option<String>,
     pub now: Timestamp,
     /// Each zone's degraded edges and recent changes.
@@ -42,7 +42,7 @@ impl LostProxy {
         self.message.split_once(" of workload ")?.1.split(' ').next()
     }
 
-    /// Names it for people. Its Dataplane is gone, so only the hashed name and the workload are known.
+    /// The proxy's name for messages. Its Dataplane is gone, so only the hashed name and the workload are known.
     pub(crate) fn title(&self) -> String {
         match self.workload().filter(|_| !self.zone.is_empty()) {
             Some(workload) => format!("one of {workload} in {}", self.zone),
@@ -71,7 +71,7 @@ impl Evidence {
         }
     }
 
-    /// The resources of a kind in the mesh to look at.
+    /// The resources of a kind in the mesh that is checked.
     pub(crate) fn list(&self, kind: Kind) -> Vec<std::sync::Arc<Resource>> {
         match &self.mesh {
             Some(mesh) => self.catalog.list_in(kind, mesh),

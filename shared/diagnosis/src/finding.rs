@@ -12,12 +12,12 @@ pub enum Verdict {
     Ok,
     /// The result is not known, or the user may not see it.
     Unknown,
-    /// It works, but not always or not as one may expect.
+    /// The checked part works, but not always, or not as one may expect.
     Warning,
     Failed,
 }
 
-/// What a check has found, and what to do about it.
+/// The result of a check, with advice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     pub verdict: Verdict,

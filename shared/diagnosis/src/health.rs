@@ -19,9 +19,9 @@ use crate::{Evidence, listed};
 #[serde(rename_all = "camelCase")]
 pub enum State {
     Online,
-    /// A part of it does not work.
+    /// It works only in part.
     Degraded,
-    /// It is there, and calls to it fail.
+    /// It exists, but calls to it fail.
     Failing,
     Offline,
     /// A service has no proxy or no calls, and nothing shows a fault.
@@ -50,7 +50,7 @@ impl State {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
     pub state: State,
-    /// Why it is not online; empty if it is.
+    /// The reason for a state other than online. Empty if it is online.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
     /// When the reason came about, in RFC 3339. Shown after the reason, as in `it disconnected 24s ago`.
@@ -79,7 +79,7 @@ impl Health {
         }
     }
 
-    /// The state of anything in a zone that is not connected. Its proxies keep their configuration, so it may well work.
+    /// The state of anything in a zone that is not connected. Its proxies keep their configuration, so it may still work.
     pub(crate) fn in_disconnected_zone(zone: &str) -> Self {
         Self::new(State::Unknown, format!("zone {zone} is not connected"))
     }
@@ -108,7 +108,7 @@ pub fn is_zone_offline(catalog: &Catalog, here: Option<&str>, zone: &str) -> boo
     here.is_none() && zone_insight(catalog, zone).is_some_and(|insight| !insight.is_online())
 }
 
-/// The end of a proxy's certificate, if that has passed.
+/// The expiry of a proxy's certificate, if that time has passed.
 pub(crate) fn expired_at(insight: &DataplaneInsight, now: Timestamp) -> Option<&str> {
     let end = insight.mtls.as_ref()?.certificate_expiration_time.as_deref()?;
     (Timestamp::parse_rfc3339(end)? < now).then_some(end)
@@ -187,7 +187,7 @@ pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String>
     }
 }
 
-/// Judges all zones, by their connections and their ingresses. A zone control plane gives none.
+/// Judges all zones, by their connections and their ingresses. At a zone control plane the list is empty.
 pub fn of_zones(evidence: &Evidence) -> Vec<Named> {
     let zones = evidence.catalog.list(Kind::Zone).into_iter().filter(|_| evidence.here.is_none());
     let judge = |zone: std::sync::Arc<Resource>| {

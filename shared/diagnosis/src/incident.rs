@@ -26,7 +26,7 @@ mod tls;
 
 pub use changes::ChangedResource;
 
-/// A consequence begins at most this many seconds before its root is noticed.
+/// Maximum number of seconds by which an incident may begin before the incident that causes it is noticed.
 const ROOT_LATER: u64 = 20;
 
 /// The answer of `GET /traffic/alarms`.
@@ -136,7 +136,7 @@ impl Incident {
         (self.blame, self.advice) = (blame, advice.into());
     }
 
-    /// Whether at least half of the bad calls had a reason that `is_wanted`.
+    /// Whether at least half of the bad calls had a reason that `is_wanted` accepts.
     fn is_mostly(&self, is_wanted: impl Fn(Reason) -> bool) -> bool {
         let is_own = |reason: Reason| reason.is_refusal() == (self.alarm.what == Kind::Refused);
         let wanted = self.alarm.counts.calls_with(|reason| is_own(reason) && is_wanted(reason));
@@ -213,7 +213,7 @@ fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evide
     }
 }
 
-/// Finds for each incident the one that it is a consequence of: its service calls a service whose calls were bad no later.
+/// Finds the incident that directly causes each incident, if any. That is one of a service that its service calls, and that began no later.
 fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> Vec<Option<usize>> {
     let mut by_caller: BTreeMap<(&str, &Caller), Vec<usize>> = BTreeMap::new();
     for (index, Incident { alarm, .. }) in incidents.iter().enumerate() {

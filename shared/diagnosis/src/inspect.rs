@@ -43,7 +43,7 @@ fn rollouts_of(catalog: &Catalog, mesh: &str) -> Vec<Active> {
     catalog.durable.list_in(Kind::Rollout, mesh).filter_map(Active::of).collect()
 }
 
-/// The resources of a kind as a proxy has them that these rollouts have reached, in key order.
+/// The resources of a kind, in key order, for a proxy that these rollouts have reached.
 fn in_effect(catalog: &Catalog, kind: Kind, mesh: &str, rollouts: &[&Active]) -> Vec<Arc<Resource>> {
     let mut all = catalog.list_in(kind, mesh);
     for change in rollouts

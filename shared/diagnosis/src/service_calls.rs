@@ -12,7 +12,7 @@ use crate::{
     services::{ServiceHealth, Services, by_proxies},
 };
 
-/// The share of failed calls in the last minute, and the number of calls, from which a service without an alarm is degraded.
+/// The share of failed calls in the last minute, and the minimum number of calls, at which a service without an alarm counts as degraded.
 const DEGRADED: (f64, u64) = (0.05, 20);
 
 /// Describes the last minute's calls to a service, if they make it degraded even without an alarm. Some denials are normal, so half must be denied.
@@ -32,7 +32,7 @@ pub(crate) fn bad_calls(service: &ServiceHealth) -> Option<String> {
     }
 }
 
-/// Adds what the calls say. They are the better evidence, so they also decide for a service whose proxies are unknown.
+/// Updates a service's state from its calls. Calls are better evidence than connections, so they also decide for a service whose proxies are unknown.
 fn add_calls(service: &mut ServiceHealth, incident: Option<&Incident>) {
     let (state, calls) = match (incident, bad_calls(service)) {
         (Some(incident), _) => {

@@ -29,19 +29,19 @@ pub struct Services {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ServiceHealth {
     pub mesh: String,
-    /// The name under which this control plane stores it.
+    /// The name under which this control plane stores the service.
     pub name: String,
-    /// The name that it has in the traffic.
+    /// The service's name in traffic statistics.
     pub service: Callee,
     #[serde(flatten)]
     pub health: Health,
     /// `None` if its proxies are not known here.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxies: Option<Proxies>,
-    /// The workloads behind it, which make its own calls.
+    /// The workloads behind the service. They are the callers in its outgoing calls.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub workloads: BTreeSet<String>,
-    /// The calls to it in the last minute. `None` if there were none.
+    /// The calls to the service in the last minute. `None` if there were none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Figures>,
 }
@@ -49,7 +49,7 @@ pub struct ServiceHealth {
 /// The number of a service's proxies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proxies {
-    /// Connected, with a ready inbound.
+    /// Proxies that are connected and have a ready inbound.
     pub ready: usize,
     pub total: usize,
 }
@@ -62,7 +62,7 @@ pub fn by_published_state(state: ServiceState) -> Health {
     }
 }
 
-/// Fills in what the proxies of a MeshService say about it.
+/// Sets the state of a MeshService from its proxies.
 fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evidence, connections: &Connections<'_>) {
     let Evidence { catalog, here, now, .. } = evidence;
     let (spec, zone): (MeshService, _) = (resource.spec().unwrap_or_default(), &service.service.zone);

@@ -1,5 +1,5 @@
-//! The hash suffix that names synced resources. Source: Kuma, `pkg/kds/hash` (64-bit FNV-1a, Kubernetes' safe encoding).
-//! Not injective ("0" and "f" map to the same letter); it must be copied exactly all the same.
+//! The hash suffix that names synced resources. Source: Kuma, `pkg/kds/hash` (64-bit FNV-1a, Kubernetes' safe encoding). Not injective ("0" and "f"
+//! map to the same letter); it must still match Kuma's exactly.
 
 /// Longest name a resource may have, in bytes (a Kubernetes object name).
 pub const MAX_NAME: usize = 253;

@@ -399,7 +399,7 @@ pub fn refusal(command: &str) -> String {
 mod tests {
     use super::*;
 
-    /// A request has up to 2 MiB, and a format may have all of it.
+    /// A request may have 2 MiB, and a single format may be that long.
     #[test]
     fn a_long_text_takes_no_longer_than_its_length_explains() {
         let text = "%R(".repeat(600_000);
@@ -428,7 +428,7 @@ mod tests {
             "100%%",
             "%START_TIME%",
             "%START_TIME(%Y/%m/%dT%H:%M:%S.%3fZ)%",
-            // As Apache and nginx write it.
+            // The time format of Apache and nginx.
             "[%START_TIME(%d/%b/%Y:%H:%M:%S %z)%]",
             "%START_TIME_LOCAL(%a, %e %B %y %I:%M %p %Ez %E6S %*f %%)%",
             "a %REQ(x-y?:path):12% b",

@@ -1,4 +1,5 @@
-//! The labels by which a zone tells other zones the ready instances of a MeshService. A status does not reach other zones, in Kuma either.
+//! The labels by which a zone tells other zones the ready instances of a MeshService. Labels are needed because a status does not reach other
+//! zones, as in Kuma.
 //!
 //! An instance has an id of three letters or digits. A label value has at most 63 characters, so the ids fill several labels.
 use sha2::{Digest, Sha256};

@@ -112,7 +112,7 @@ impl Json {
         self.0.tree.get().map_or_else(|| serde_json::from_str(&self.0.text), T::deserialize)
     }
 
-    /// Its [`length`].
+    /// The value's [`length`].
     pub fn length(&self) -> u64 {
         *self.0.length.get_or_init(|| length(&self.value()))
     }
@@ -123,7 +123,7 @@ impl Json {
     }
 
     fn parse(&self) -> Value {
-        // It cannot fail: the text was written from a value that is not too deep.
+        // This cannot fail: the text was written from a value that is not too deep.
         serde_json::from_str(&self.0.text).unwrap_or_default()
     }
 }

@@ -82,8 +82,8 @@ pub enum Scope {
     Mesh,
 }
 
-/// Who may send this kind to whom; Kuma's six bits, so every rule can test a single one.
-/// Source: Kuma, `pkg/core/resources/model/resource.go`.
+/// The directions in which a kind is synced. These are Kuma's six bits, so every rule can test a single one. Source: Kuma,
+/// `pkg/core/resources/model/resource.go`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KdsFlags(pub u8);
 
@@ -136,7 +136,7 @@ pub enum Encoding {
 /// The storage tier of a kind, which determines the cost of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tier {
-    /// A Raft entry; survives everything.
+    /// Stored as a Raft entry, so it survives restarts and the loss of a node.
     Durable,
     /// Kept in memory and checkpointed; never a Raft entry.
     Observed,
@@ -216,8 +216,8 @@ pub struct Descriptor {
     pub policy: Option<PolicyInfo>,
     pub tier_global: Tier,
     pub tier_zone: Tier,
-    /// Parses, validates and canonicalises a spec that is stored already or comes from a peer: defaults are filled in, unknown fields
-    /// are dropped. Violations' fields are relative to the spec. What people write goes through [`Kind::written`].
+    /// Parses, validates and canonicalises a spec that is stored already or comes from a peer: defaults are filled in, unknown fields are dropped.
+    /// Violations' fields are relative to the spec. A spec that a user writes goes through [`Kind::written`].
     pub canonical: fn(Value) -> Result<Value, Violations>,
     written: fn(&Value) -> Result<Written, Violations>,
     /// Whether a stored spec can be read as the kind's type.
@@ -225,7 +225,7 @@ pub struct Descriptor {
     pub(crate) schema: fn() -> Value,
 }
 
-/// Defaults of a row, so that a row states only what is special.
+/// Creates a row with default values, so that each row of the table states only what differs.
 const fn row(
     kind: Kind,
     name: &'static str,
@@ -266,7 +266,7 @@ const fn row(
 
 macro_rules! kinds {
     ($( $kind:ident($spec:ty), $path:literal, [$singular:literal, $plural:literal], { $($field:ident : $value:expr),* $(,)? } ; )*) => {
-        /// A resource kind. Ordered by the table, which is the order of writing a set: a mesh before what lives in it.
+        /// A resource kind. Ordered by the table, which is the order in which a set is written: a mesh comes before its resources.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Kind { $($kind),* }
 

@@ -45,7 +45,7 @@ pub const EXPORTED: &str = "ursa.io/exported";
 /// With the value `true`, a MeshService stands for all Pods of a headless Service.
 pub const WHOLE_HEADLESS: &str = "ursa.io/whole-headless-service";
 
-/// Maximum number of labels a resource may carry, and so the bound on what a peer can make us keep.
+/// Maximum number of labels of a resource. It also limits the memory that a peer's resource can take.
 pub const MAX_LABELS: usize = 256;
 
 /// Where a resource was made.

@@ -1,6 +1,5 @@
-//! Texts of access logs: Envoy's commands, as in header values ([`crate::header_format`]), and Kuma's `%KUMA_…%`, which stand for the proxy and what
-//! its traffic goes to.
-//! Source: Kuma, `pkg/xds/envoy/listeners/v3/access_log_configurer.go`.
+//! Texts of access logs: Envoy's commands, as in header values ([`crate::header_format`]), and Kuma's `%KUMA_…%`, which stand for the proxy and the
+//! destination of its traffic. Source: Kuma, `pkg/xds/envoy/listeners/v3/access_log_configurer.go`.
 
 use crate::{
     header_format::{self, Reading},
@@ -76,7 +75,7 @@ pub fn validate(at: &str, text: &str, out: &mut Violations) {
 mod tests {
     use super::*;
 
-    /// A request has up to 2 MiB, and a format may have all of it.
+    /// A request may have 2 MiB, and a single format may be that long.
     #[test]
     fn a_long_text_takes_no_longer_than_its_length_explains() {
         assert_eq!(parts(&"%KUMA_MESH%".repeat(180_000)).len(), 360_001);

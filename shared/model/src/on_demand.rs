@@ -1,4 +1,4 @@
-//! Destinations on demand: what zones and sidecars agree on, and the answer of `GET /meshes/MESH/dataplanes/NAME/_destinations`.
+//! Destinations on demand: the constants that zones and sidecars share, and the answer of `GET /meshes/MESH/dataplanes/NAME/_destinations`.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ pub const FIRST_CALL: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Loaded {
-    /// `false`: the proxy has all that it may call, and `items` is empty.
+    /// Whether the proxy loads services on demand. If not, it has all services that it may call, and `items` is empty.
     pub on_demand: bool,
     pub items: Vec<LoadedService>,
 }
 
-/// A service that a proxy has got on demand, with all its ports.
+/// A service that a proxy has loaded on demand, with all its ports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadedService {
     /// The service's KRI, without a section.

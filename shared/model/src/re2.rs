@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 /// RE2's bound of a repetition, and of the product of nested ones.
 const MAX_REPEAT: u64 = 1_000;
-/// RE2's bound of nested groups is 1000.
+/// Maximum nesting of groups. RE2's own limit is 1000.
 const MAX_DEPTH: usize = 250;
 /// Maximum number of instructions, as estimated here: half of what RE2 can hold (87,000), since this is an estimate.
 const MAX_COST: u64 = 40_000;
@@ -171,7 +171,7 @@ impl Node {
     }
 }
 
-/// Instructions of a character by itself.
+/// The number of instructions for a single character.
 fn bytes(c: char) -> u64 {
     BYTE * u64::try_from(c.len_utf8()).unwrap_or(1)
 }
@@ -200,7 +200,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Up to the end, or a `)` that is left for the caller.
+    /// Parses up to the end of the pattern, or up to a `)`, which is left for the caller.
     fn alternatives(&mut self, depth: usize) -> Result<Node, Invalid> {
         if depth > MAX_DEPTH {
             return Err(Invalid::Nesting);
@@ -246,7 +246,7 @@ impl<'a> Parser<'a> {
                 '\\' => self.escaped()?,
                 _ => Some(Node::of(bytes(c))),
             };
-            // Flags and an empty quotation are nothing by themselves.
+            // Flags and an empty quotation produce no node.
             if let Some(node) = node {
                 done = done.and(last.replace(node).unwrap_or_default());
             }
@@ -254,7 +254,7 @@ impl<'a> Parser<'a> {
         Ok(done.and(last.unwrap_or_default()))
     }
 
-    /// The rest of `{n}`, `{n,}` or `{n,m}`; what is none of these is a text.
+    /// Parses the rest of `{n}`, `{n,}` or `{n,m}`. Anything else is literal text.
     #[allow(clippy::option_option, reason = "an upper bound may be absent")]
     fn counts(&mut self) -> Option<(u64, Option<u64>)> {
         let end = self.rest.bytes().take(MAX_COUNTS).position(|byte| byte == b'}')?;
@@ -277,7 +277,7 @@ impl<'a> Parser<'a> {
         Some(counts)
     }
 
-    /// After `(`. `None` for flags that stand alone.
+    /// Parses a group, after its `(`. Returns `None` for flags that stand alone.
     fn group(&mut self, depth: usize) -> Result<Option<Node>, Invalid> {
         if self.skip("?") && !self.name()? && self.flags()? {
             return Ok(None);
@@ -290,7 +290,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// `P<name>` or `<name>`.
+    /// Parses the name of a group: `P<name>` or `<name>`.
     fn name(&mut self) -> Result<bool, Invalid> {
         if !self.skip("P<") && !self.skip("<") {
             return Ok(false);
@@ -304,7 +304,7 @@ impl<'a> Parser<'a> {
         Ok(true)
     }
 
-    /// Flags up to `)` (then true) or `:`.
+    /// Parses flags up to `)` or `:`. Returns `true` if they end with `)`.
     fn flags(&mut self) -> Result<bool, Invalid> {
         let (mut negated, mut any) = (false, true);
         loop {
@@ -317,7 +317,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// After `\` outside of a class. `None` for an empty quotation.
+    /// Parses an escape outside of a class, after its `\`. Returns `None` for an empty quotation.
     fn escaped(&mut self) -> Result<Option<Node>, Invalid> {
         if self.skip("Q") {
             let (text, rest) = self.rest.split_once("\\E").unwrap_or((self.rest, ""));
@@ -336,7 +336,7 @@ impl<'a> Parser<'a> {
         Ok(Some(Node::of(BYTE)))
     }
 
-    /// `\d` and its like, `\pN`, `\p{Name}`; the backslash is gone already.
+    /// Parses a class such as `\d`, `\pN` or `\p{Name}`, after its backslash.
     fn named_class(&mut self) -> Result<Option<Node>, Invalid> {
         if ["d", "s", "w", "D", "S", "W"].iter().any(|class| self.skip(class)) {
             return Ok(Some(Node::of(NAMED_CLASS)));
@@ -404,7 +404,7 @@ impl<'a> Parser<'a> {
         Ok(char::from(value))
     }
 
-    /// After `[`.
+    /// Parses a character class, after its `[`.
     fn class(&mut self) -> Result<Node, Invalid> {
         let mut cost = if self.skip("^") { RANGE } else { BYTE };
         let mut first = true;
@@ -461,7 +461,7 @@ impl<'a> Parser<'a> {
 mod tests {
     use super::*;
 
-    /// A request has up to 2 MiB, and a pattern may have all of it.
+    /// A request may have 2 MiB, and a single pattern may be that long.
     #[test]
     fn a_long_pattern_takes_no_longer_than_its_length_explains() {
         assert_eq!(check(&"[:a".repeat(600_000)), Err(Invalid::Bracket));

@@ -150,12 +150,12 @@ fn is_snake_case_of(snake: &str, camel: &str) -> bool {
     rest == Some("")
 }
 
-/// See [`crate::kind::Descriptor::canonical`].
+/// Parses a stored spec or one from a peer. See [`crate::kind::Descriptor::canonical`].
 pub(crate) fn canonical<T: Spec>(kind: Kind, spec: &Value) -> Result<Value, Violations> {
     read::<T>(kind, spec, false).map(|read| read.spec)
 }
 
-/// See [`Kind::written`].
+/// Parses a spec that a user wrote. See [`Kind::written`].
 pub(crate) fn written<T: Spec>(kind: Kind, spec: &Value) -> Result<Written, Violations> {
     read::<T>(kind, spec, true)
 }

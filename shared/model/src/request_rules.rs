@@ -39,7 +39,8 @@ fn stricter(spec: &impl serde::Serialize) -> Fallback {
     serde_json::to_value(spec).map_or(Fallback::Withheld, Fallback::Stricter)
 }
 
-/// Drops what allows single requests, and denies all requests of a caller who is denied some. External authorization denies everybody.
+/// Removes the entries that allow single requests. A caller who is denied some requests is denied all of them. A rule with external authorization
+/// denies everybody.
 fn permission(mut policy: MeshTrafficPermission) -> Option<Fallback> {
     policy.rules.iter().find(|rule| rule.default.decides_requests())?;
     let mut denies_everybody = false;

@@ -169,7 +169,7 @@ pub struct Resource {
     pub spec: Json,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<Value>,
-    /// Deleted together with this resource.
+    /// The resource with which this one is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<ResourceKey>,
     pub created: Timestamp,

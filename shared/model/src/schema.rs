@@ -115,7 +115,7 @@ fn below(ask: fn(&Tracer<'_>), steps: &mut Vec<&'static str>) -> Option<Value> {
 }
 
 impl Kind {
-    /// The schema of its spec.
+    /// The schema of the kind's spec.
     pub fn schema(self) -> Value {
         (self.descriptor().schema)()
     }
@@ -144,7 +144,7 @@ mod tests {
         );
         let service = Kind::MeshService.schema();
         assert_eq!(at(&service, "/properties/ports/items/properties/port/type"), "integer");
-        // A Workload is a name alone.
+        // A Workload has only a name, so its schema is empty.
         for kind in crate::kind::ALL.iter().filter(|kind| **kind != Kind::Workload) {
             assert!(
                 kind.schema()["properties"].as_object().is_some_and(|fields| !fields.is_empty()),

@@ -21,7 +21,7 @@ pub enum Share {
 }
 
 impl Share {
-    /// `None`: the policy applies to all proxies.
+    /// The share of proxies that a policy applies to. `None` means all proxies.
     pub fn of(policy: &Resource) -> Option<Self> {
         policy.label(LABEL)?.parse().ok()
     }
@@ -35,7 +35,8 @@ impl Share {
     }
 }
 
-/// Uses only what is the same in the zone and at the global control plane, where the stored name has a suffix.
+/// The proxy's number, from 0 to 99. It depends only on values that are equal in the zone and at the global control plane, where the stored name
+/// has a suffix.
 fn number(dataplane: &Resource) -> u8 {
     let name = format!(
         "{}.{}",

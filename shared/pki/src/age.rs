@@ -27,7 +27,7 @@ pub const MAX_RECIPIENTS: usize = 64;
 pub enum Error {
     #[error("{given:?} is not an age recipient ({reason}): one looks like age1..., `global-cp backup keys` makes one")]
     NoRecipient { given: String, reason: String },
-    /// The text is not shown: it may be a key with a mistake in it.
+    /// The text is not an identity. It is not quoted, because it may be a mistyped key.
     #[error("there is no age identity in it ({reason}): a line of it looks like AGE-SECRET-KEY-1...")]
     NoIdentity { reason: String },
     #[error("between 1 and {MAX_RECIPIENTS} recipients are needed, not {0}")]

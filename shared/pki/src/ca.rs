@@ -138,7 +138,7 @@ pub struct CertificateAuthority {
     key_id: Option<Vec<u8>>,
     /// The certification path: this CA, then its issuers, as far as they were given.
     way: Vec<TrustedCa>,
-    /// Every self-signed CA that came with it.
+    /// The self-signed CAs that were loaded with this one.
     roots: Vec<TrustedCa>,
     trust_domain: Option<TrustDomain>,
     cert_pem: String,
@@ -254,7 +254,7 @@ impl CertificateAuthority {
         self.way.last().is_some_and(TrustedCa::is_root)
     }
 
-    /// Whether it is self-signed, so that no other CA is above it.
+    /// Whether this CA is self-signed, so that no other CA is above it.
     pub fn is_self_signed(&self) -> bool {
         self.way.first().is_some_and(TrustedCa::is_root)
     }

@@ -117,7 +117,7 @@ impl SpiffeId {
         &self.text[SCHEME.len() + self.domain_len..]
     }
 
-    /// Does it belong to `domain`?
+    /// Whether the id belongs to `domain`.
     pub fn is_member_of(&self, domain: &TrustDomain) -> bool {
         self.text[SCHEME.len()..][..self.domain_len] == *domain.0
     }

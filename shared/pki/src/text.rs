@@ -68,7 +68,7 @@ pub(crate) fn encode(label: &str, der: &[u8]) -> String {
     pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
-/// Is this label one of a private key, in whatever format, encrypted or not?
+/// Whether this is the label of a private key, in any format, encrypted or not.
 pub(crate) fn is_private_key(label: &str) -> bool {
     label.ends_with("PRIVATE KEY")
 }

@@ -42,7 +42,7 @@ pub const BACKDATE: Duration = Duration::seconds(5);
 /// "usually no more than a few minutes".
 pub const LEEWAY: Duration = Duration::minutes(5);
 
-/// What a token is for.
+/// The kind of a token's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// A proxy.
@@ -439,7 +439,7 @@ impl Revocations {
         self.0.extend(other.0.iter().cloned());
     }
 
-    /// Is that token revoked?
+    /// Whether the token with this id is revoked.
     pub fn contains(&self, jti: &str) -> bool {
         self.0.contains(jti)
     }

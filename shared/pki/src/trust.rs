@@ -140,8 +140,8 @@ impl TrustedCa {
         self.is_ca
     }
 
-    /// Is it self-signed? Envoy accepts a chain only if it ends in a self-signed certificate of the bundle: its SPIFFE validator
-    /// (`source/extensions/transport_sockets/tls/cert_validator/spiffe/spiffe_validator.cc`) gives BoringSSL the trust domain's
+    /// Whether the certificate is self-signed. Envoy accepts a chain only if it ends in a self-signed certificate of the bundle: its SPIFFE
+    /// validator (`source/extensions/transport_sockets/tls/cert_validator/spiffe/spiffe_validator.cc`) gives BoringSSL the trust domain's
     /// certificates as the store and does not allow partial chains, so that with an intermediate CA alone no certificate is accepted.
     pub fn is_root(&self) -> bool {
         self.is_root
@@ -227,17 +227,17 @@ impl Bundle {
         Ok(true)
     }
 
-    /// Is that certificate in it?
+    /// Whether the bundle contains this certificate.
     pub fn contains(&self, fingerprint: Fingerprint) -> bool {
         self.0.iter().any(|ca| ca.fingerprint == fingerprint)
     }
 
-    /// Do the two have a certificate in common?
+    /// Whether the two bundles have a certificate in common.
     pub fn shares_a_ca_with(&self, other: &Self) -> bool {
         other.0.iter().any(|ca| self.contains(ca.fingerprint))
     }
 
-    /// Whether it establishes trust. See [`TrustedCa::is_root`].
+    /// Whether the bundle has a root, without which it establishes no trust. See [`TrustedCa::is_root`].
     pub fn has_root(&self) -> bool {
         self.0.iter().any(|ca| ca.is_ca && ca.is_root)
     }
@@ -297,7 +297,7 @@ impl TrustBundles {
         self.0.len()
     }
 
-    /// No domain is known.
+    /// Whether there is no bundle.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -26,7 +26,7 @@ impl TokenFile {
         }
     }
 
-    /// Writes the token of this view, unless there is none or it is in the file.
+    /// Writes the token of this view, unless the view has none or the file already has it.
     ///
     /// # Errors
     /// The file cannot be written.

@@ -29,7 +29,7 @@ use ursa_runtime::{config, error::Chain, lease::within};
 use ursa_store::{Store, backup::Export};
 
 const ACCESS: &str = "a backup of the control plane";
-/// Enough for the largest allowed number of recipients.
+/// Maximum size of the request. It is enough for the largest allowed number of recipients.
 const MAX_BODY: usize = 64 * 1024;
 /// Bytes per piece of the answer, and how many pieces may wait for the client.
 const PIECE: usize = 256 * 1024;

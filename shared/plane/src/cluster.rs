@@ -69,7 +69,7 @@ fn join_token(cluster: &Cluster, data_dir: &Path) -> Result<Option<Secret<String
     Ok(Some(Secret::new(token)))
 }
 
-/// What the node does while its data folder is empty.
+/// Converts the configured action for an empty data folder to the store's type.
 pub(crate) fn first_start(cluster: &Cluster) -> ursa_store::FirstStart {
     match cluster.first_start {
         FirstStart::Found => ursa_store::FirstStart::Found,

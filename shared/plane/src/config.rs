@@ -34,7 +34,7 @@ pub struct Listen {
 }
 
 impl Listen {
-    /// On every interface.
+    /// Listens on this port on every interface.
     pub fn everywhere(port: u16) -> Self {
         Self { address: everywhere(port) }
     }
@@ -126,7 +126,7 @@ pub struct Cluster {
     pub ca_file: PathBuf,
 }
 
-/// What a node does on its first start.
+/// The action of a node whose data folder is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FirstStart {
@@ -216,7 +216,7 @@ impl Cluster {
     /// Advice about settings that are valid but probably not intended.
     pub fn advice(&self) -> Option<String> {
         let count = self.members.len();
-        // A node that joins need not know all of them.
+        // A node that joins may not list all members, so its count says nothing.
         (count.is_multiple_of(2) && self.first_start != FirstStart::Join).then(|| {
             format!(
                 "{count} members survive the loss of {} only, as {} do: an odd number is better",

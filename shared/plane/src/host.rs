@@ -71,7 +71,7 @@ pub struct HostConfig {
 
 /// A running control plane without its servers. The fields are handles.
 pub struct Host {
-    /// For servers and whatever serves clients, zones and proxies: the first to end.
+    /// Owns the servers and everything that serves clients, zones and proxies. These tasks end first.
     pub tasks: Tasks,
     pub readiness: Readiness,
     pub registry: SharedRegistry,
@@ -104,12 +104,12 @@ impl Drop for Failing {
     }
 }
 
-/// The store of a node, and what was made with it.
+/// The store of a node, and the parts that were created with it.
 struct Opened {
     tls: ServerTls,
     store: Store,
     timing: Timing,
-    /// For the other nodes, if there are any.
+    /// The listener for the other nodes, if there are any.
     peers: Option<TcpListener>,
 }
 
@@ -127,7 +127,7 @@ async fn open_store(config: &HostConfig, cluster: Option<&Cluster>, back: &Tasks
     store_config.timings.snapshot_every = config.store.snapshot_every;
     store_config.log.segment_bytes = config.store.segment_bytes;
     store_config.encryption = config.encryption.open()?;
-    // Before the store, which starts to exchange state with the other nodes.
+    // Bind this port before opening the store, which starts to exchange state with the other nodes.
     let peers = match cluster {
         Some(cluster) => {
             if let Some(advice) = cluster.advice() {
@@ -480,7 +480,7 @@ async fn ensure_defaults(tasks: &Tasks, plane: Plane, site: Site, dir: PathBuf, 
         match attempt {
             Ok(_) => break,
             Err(error) if error.is_retryable() => {
-                // The component that cannot store them logs the cause, as often as it changes.
+                // The store logs why it cannot write them, each time that the cause changes.
                 if !std::mem::replace(&mut told, true) {
                     info!(error = %Chain(&error), "the default resources cannot be read yet: waiting");
                 }

@@ -60,7 +60,7 @@ impl Owner {
     /// Records the owner of the folder, unless the stored resources are those of another control plane.
     ///
     /// # Errors
-    /// They are, or the file cannot be written.
+    /// The resources belong to another control plane, or the file cannot be written.
     pub(crate) fn claim(&self, dir: &Path, view: &View) -> Result<()> {
         if let Some(found) = self.stranger(view) {
             self.compare(found, dir)?;
@@ -157,7 +157,7 @@ mod tests {
         assert!(alpha.check(dir).unwrap_err().to_string().contains("remove it"));
     }
 
-    /// Folders of versions that wrote no such file.
+    /// Older versions did not write the owner's file.
     #[test]
     fn without_a_note_what_is_stored_says_whose_it_is() {
         let (of_alpha, of_global) = (

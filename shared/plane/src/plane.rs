@@ -16,7 +16,7 @@ use ursa_state::{
 use ursa_store::{Error, Store};
 use ursa_sync::{Sink, SinkError, Source};
 
-/// Works out the status of a resource.
+/// A function that computes the status of a resource.
 type Status = dyn Fn(&Resource) -> Option<Value> + Send + Sync;
 
 /// A second storage for resources besides the store: in Kubernetes, the API server.
@@ -232,7 +232,7 @@ impl Backend for Plane {
 
     fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, u64)>> {
         Box::pin(async move {
-            // An early answer would not wait for the copies.
+            // Offer no provisional view if there are copies, because a write on such a view would not wait for them.
             if self.copies.get().is_some() {
                 return None;
             }

@@ -24,7 +24,7 @@ use ursa_sync::{
 };
 use ursa_traffic::{Query, Window, picture::Missing};
 
-/// Bytes of a message besides the answer in it.
+/// The size of a message without its answer, in bytes.
 const REST: usize = 1024;
 
 /// Timeout for a zone's recent traffic. It is short, because the zone has the data in memory and an open GUI page polls for it.
@@ -55,7 +55,7 @@ pub(crate) struct ZoneQuestions {
     places: Arc<Semaphore>,
 }
 
-/// What the zone calls a Dataplane: in a cluster, the namespace belongs to the name. Source: Kuma, `pkg/kds/envoyadmin/kds_client.go`.
+/// The name of a Dataplane in its zone. In Kubernetes, it includes the namespace. Source: Kuma, `pkg/kds/envoyadmin/kds_client.go`.
 fn name_in_zone(dataplane: &Resource) -> NameInZone {
     let name = dataplane.display_name();
     NameInZone {

@@ -43,7 +43,7 @@ impl LeadersQuotas {
         tonic::service::Routes::new(service).into_axum_router().reset_fallback()
     }
 
-    /// What is granted, if this node leads.
+    /// Grants quotas, if this node is the leader.
     fn count(&self, request: &QuotaRequest) -> Option<Result<QuotaAnswer, Status>> {
         let status = self.store.status();
         let leads = status.leader == Some(status.node_id);

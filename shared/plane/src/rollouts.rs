@@ -37,7 +37,7 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     let rollouts = async {
         let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
         while let Some(lead) = next_look(&plane, &mut ticker, |view| Active::all(view).next().is_some()).await {
-            // A new leader watches each wave again.
+            // A new leader begins the bake time of each wave again.
             if std::mem::replace(&mut term, lead.1) != lead.1 {
                 supervisors.clear();
             }
@@ -68,7 +68,7 @@ async fn supervise(plane: &Plane, (catalog, term): &Lead, rollout: Active, mut s
     if let Some(zones) = plane.respondent()
         && let Some(step) = supervisor.look(&rollout, catalog, zones.as_ref(), now).await
     {
-        // Asking the zones took some time, which does not belong to the next wave.
+        // Asking the zones took some time, which must not count as a part of the next wave.
         let at = if step == Step::Watch { now } else { Timestamp::now() };
         commit(plane, *term, &key, &format!("{step:?}"), rollout.ops(&step, catalog, at)).await;
     }

@@ -1,4 +1,4 @@
-//! What a node shows of itself and of the cluster: `GET /cluster`, and the same as metrics.
+//! Serves a node's view of itself and of the cluster, as `GET /cluster` and as metrics.
 //!
 //! Every node answers, with or without a quorum. The state of another node comes only from its own reports, and from when they arrived.
 
@@ -28,7 +28,7 @@ use crate::{
 /// Sources of the answer.
 pub(crate) struct Parts {
     pub(crate) store: Store,
-    /// `None` in a zone.
+    /// The streams to the other nodes. `None` in a zone.
     pub(crate) group: Option<Group>,
     pub(crate) readiness: Readiness,
 }

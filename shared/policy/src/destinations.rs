@@ -1,7 +1,6 @@
-//! Where a proxy's requests can go.
-//! In: the services of a mesh. Out: [`Destination`]s, by KRI, labels or name. Invariant: whoever builds configuration asks a destination for
-//! its ports, identities and members, and never which kind it is.
-//! Source: Kuma, `pkg/xds/context/destination_index.go`.
+//! Indexes the destinations of a proxy's requests. In: the services of a mesh. Out: [`Destination`]s, by KRI, labels or name. Invariant: code that
+//! builds configuration asks a destination for its ports, identities and members, and never for its kind. Source: Kuma,
+//! `pkg/xds/context/destination_index.go`.
 
 use std::{borrow::Borrow, collections::BTreeSet, hash::Hash, slice, sync::Arc};
 
@@ -25,7 +24,7 @@ use crate::parsed::Parsed;
 
 mod references;
 
-/// Something that requests can go to.
+/// A destination of requests.
 #[derive(Clone, Debug)]
 pub enum Destination {
     /// A service of one zone. If it is in this zone and has joined the services of other zones, calls to it fail over to these.
@@ -61,7 +60,7 @@ impl Destination {
         }
     }
 
-    /// Its KRI, without section.
+    /// The destination's KRI, without a section.
     pub fn kri(&self) -> Kri {
         Kri::of(self.resource()).unwrap_or_default()
     }
@@ -74,7 +73,7 @@ impl Destination {
         }
     }
 
-    /// Whether other zones can serve it when the caller's zone cannot.
+    /// Whether other zones can serve the destination when the caller's zone cannot.
     pub fn spans_zones(&self) -> bool {
         matches!(self, Self::MultiZone(_) | Self::Service(_, Some(_)))
     }
@@ -87,12 +86,12 @@ impl Destination {
         }
     }
 
-    /// Whether it is a MeshService whose calls fail over to other zones.
+    /// Whether the destination is a MeshService whose calls fail over to other zones.
     pub fn is_joined(&self) -> bool {
         matches!(self, Self::Service(_, Some(_)))
     }
 
-    /// The labels that say how it wants to be called ([`ursa_model::service_labels`]). A MeshMultiZoneService has those of its oldest service.
+    /// The labels that configure calls to the destination ([`ursa_model::service_labels`]). A MeshMultiZoneService has those of its oldest service.
     pub fn service_labels(&self) -> &Labels {
         let service = self.service().or(self.members().first());
         &service.map_or(self.resource(), |service| &service.resource).labels
@@ -115,12 +114,12 @@ impl Destination {
         }
     }
 
-    /// Whether a section names this port of it, by name or number. An external service has one port, which every section means, as in Kuma.
+    /// Whether a section names this port of the destination, by name or number. As in Kuma, every section matches the single port of an external service.
     fn is_called(&self, port: &Port, section: &str) -> bool {
         section.is_empty() || self.outside().is_some() || port.name == section || port.port.to_string() == section
     }
 
-    /// The SPIFFE ids of the workloads behind it, sorted, each once.
+    /// The SPIFFE ids of the workloads behind the destination, sorted and without duplicates.
     pub fn spiffe_ids(&self) -> Vec<&str> {
         let all = self.members().iter().flat_map(|service| &service.spec.identities);
         let ids = all.filter(|id| id.kind == IdentityType::SpiffeId && !id.value.is_empty());
@@ -348,8 +347,8 @@ impl Destinations {
         used.map(|(label, _)| label)
     }
 
-    /// Returns the namespace in which a reference without one looks. A service looks in `home`. Other kinds belong to the whole mesh, so they look
-    /// everywhere, unless `home` has one of that name.
+    /// Returns the namespace to search for a reference that names none. For a service that is `home`. Other kinds belong to the whole mesh, so all
+    /// namespaces are searched, unless `home` has a resource of that name.
     fn namespace_for<'h>(&self, kind: Kind, name: &str, home: &'h str) -> &'h str {
         let is_at_home =
             |other: &Destination| other.resource().kind() == kind && other.resource().label(labels::K8S_NAMESPACE) == Some(home);
@@ -383,7 +382,7 @@ impl Destinations {
         self.all.values()
     }
 
-    /// The destination with this KRI; its section is not looked at.
+    /// The destination with this KRI. The KRI's section is ignored.
     pub fn get(&self, kri: &Kri) -> Option<&Destination> {
         let all = if kri.section.is_empty() {
             self.by_kri.get(kri)

@@ -49,7 +49,7 @@ pub struct InboundRules {
 }
 
 impl InboundRules {
-    /// From policies of one kind in rising precedence.
+    /// Builds the rules from policies of one kind, given in rising precedence.
     pub(crate) fn new<'a>(policies: impl IntoIterator<Item = &'a Policy>) -> Self {
         let mut rules = Vec::new();
         for policy in policies {
@@ -208,7 +208,7 @@ pub fn callers<'a>(kinds: impl IntoIterator<Item = &'a InboundRules>) -> Vec<&'a
     callers
 }
 
-/// Smaller is more specific.
+/// How specific a match is. A smaller value is more specific.
 fn specificity(matching: Option<&Match>) -> (u8, bool) {
     let spiffe_id = matching.and_then(|m| m.spiffe_id.as_ref()).map(|id| id.kind);
     let by_caller = match spiffe_id {

@@ -31,7 +31,7 @@ pub fn merge_patch(target: &mut Value, patch: &Value) {
     }
 }
 
-/// `appendModifications`, `appendMatch`, `appendProfiles`; not `appendix`.
+/// Whether lists with this key are concatenated, as `appendModifications`, `appendMatch` and `appendProfiles` are. `appendix` is not.
 fn is_appended(key: &str) -> bool {
     key.strip_prefix("append")
         .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_uppercase()))

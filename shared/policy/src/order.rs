@@ -17,7 +17,7 @@ use crate::{policy::Policy, select::Role};
 pub struct Rank<'a> {
     /// Mesh before Dataplane, and a Dataplane without section before one with. The number of labels does not count.
     top: (TargetKind, bool),
-    /// Made at the global, unknown, made in a zone.
+    /// The policy's origin, in rising precedence: the global, unknown, a zone.
     origin: u8,
     role: Role,
     /// Kind of the item's target; for a MeshService, without section before with. All equal for `rules` and whole policies.

@@ -96,7 +96,7 @@ impl ResourceRules {
     }
 }
 
-/// What the targets of `to` items may resolve to.
+/// The resources that the targets of `to` items can resolve to.
 pub(crate) struct Resolver<'a> {
     pub(crate) mesh: &'a str,
     pub(crate) destinations: &'a Destinations,

@@ -1,7 +1,7 @@
-//! A policy of any kind: what all of them have in common, read once and shared.
+//! A policy of any kind, with the parts that all kinds have in common. It is parsed once and shared.
 //!
-//! Configurations stay JSON, as they are stored and merged; whoever applies a kind reads the merged one as that kind's type. So nothing in
-//! this crate has to change for a new kind of policy.
+//! Configurations stay JSON, as they are stored and merged. The code that applies a kind parses the merged configuration as that kind's type. So
+//! nothing in this crate has to change for a new kind of policy.
 
 use std::{borrow::Borrow, collections::BTreeMap, sync::Arc};
 
@@ -67,7 +67,7 @@ impl Policy {
         self.resource.kind()
     }
 
-    /// Whether its target names this section of a proxy, or none.
+    /// Whether the policy's target names this section of a proxy, or no section.
     pub fn includes(&self, section: &str) -> bool {
         let named = self.target.as_ref().and_then(|target| target.section_name.as_deref());
         named.is_none_or(|named| named.is_empty() || named == section)
@@ -84,7 +84,7 @@ impl ToItem {
         let target = TargetRef::deserialize(item.get("targetRef").unwrap_or(&Value::Null))?;
         let conf = match item.get("default") {
             Some(conf) => conf.clone(),
-            // A list of routes stands beside the target, without a `default` around it.
+            // The rules of a route are next to the target, without a `default` around them.
             None => {
                 let mut conf = item.clone();
                 if let Value::Object(fields) = &mut conf {
@@ -142,7 +142,7 @@ impl Policies {
         for resource in list {
             let resource: &Arc<Resource> = resource.borrow();
             let is_same = |known: &&Arc<Policy>| Arc::ptr_eq(&known.resource, resource);
-            // Both are in key order, and mostly the same.
+            // The old and the new list are both in key order, and mostly equal.
             while !old.peek().is_some_and(is_same) && old.next_if(|known| known.resource.key <= resource.key).is_some() {}
             match old.next_if(is_same) {
                 Some(known) => next.push(known.clone()),

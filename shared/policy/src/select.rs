@@ -116,7 +116,7 @@ pub fn has_labels(proxy: &Resource, wanted: &Labels) -> bool {
     })
 }
 
-/// Who made a policy for whom (label `kuma.io/policy-role`), in rising precedence.
+/// The role of a policy (label `kuma.io/policy-role`), in rising precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     Unknown,

@@ -34,7 +34,7 @@ pub struct SharedRules {
 /// The policies of one kind.
 #[derive(Debug, Default)]
 struct Sorted {
-    /// In rising precedence.
+    /// The policies, in rising precedence.
     all: Vec<Arc<Policy>>,
     /// Indexes of the policies that target a single workload, by workload. In a large mesh, most policies do.
     by_workload: HashMap<String, Chosen>,

@@ -1,4 +1,4 @@
-//! Builders of resources for the tests of this crate, and of what others make of its results.
+//! Builders of resources, for the tests of this crate and of the crates that use its results.
 #![allow(dead_code, reason = "not every crate uses all of them")]
 
 use std::sync::Arc;

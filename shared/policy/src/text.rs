@@ -1,4 +1,4 @@
-//! KRIs as texts in serialised results, which are hashed.
+//! Serializes KRIs as texts, in results that are hashed.
 
 use std::collections::BTreeMap;
 

@@ -99,12 +99,12 @@ impl Admin {
         Self { address }
     }
 
-    /// Where it connects to.
+    /// The address that this client connects to.
     pub fn address(&self) -> &AdminAddress {
         &self.address
     }
 
-    /// Is Envoy serving?
+    /// Asks whether Envoy is serving.
     ///
     /// # Errors
     /// Envoy does not respond. An Envoy that is not ready is not an error.
@@ -179,7 +179,7 @@ impl Admin {
         self.get(&format!("/stats?filter={filter}")).await
     }
 
-    /// Connections of clients. Not counted: the admin interface itself, and listeners that only we and the control plane use.
+    /// Connections of clients. Not counted: the admin interface itself, and listeners that only this program and the control plane use.
     ///
     /// # Errors
     /// No answer, or not understood.
@@ -286,7 +286,7 @@ struct Stats {
     stats: Vec<Stat>,
 }
 
-/// Histograms have no name and value of this form.
+/// One statistic in Envoy's JSON. Histograms do not have a name and a value of this form.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stat {

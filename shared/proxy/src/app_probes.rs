@@ -51,7 +51,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum response size. The kubelet reads only 10 KiB.
 const MAX_ANSWER: usize = 64 * 1024;
 
-/// What a probe asks.
+/// The check that a probe asks for.
 #[derive(Debug, PartialEq, Eq)]
 enum Probe {
     Http { port: u16, path: String, has_tls: bool },

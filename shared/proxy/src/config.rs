@@ -14,7 +14,7 @@ use ursa_runtime::{telemetry, tls};
 use crate::bootstrap::ControlPlane;
 use crate::{host, token};
 
-/// What Envoy's `--log-level` takes.
+/// The levels that Envoy's `--log-level` accepts.
 pub const LOG_LEVELS: [&str; 8] = ["trace", "debug", "info", "warning", "warn", "error", "critical", "off"];
 /// Maximum drain time. More than a day is taken for a typo.
 const MAX_DRAIN: Duration = Duration::from_secs(24 * 3600);
@@ -324,7 +324,7 @@ mod tests {
         config.token_file = Some(token.clone());
         let text = config.load_files().err().map(|error| error.to_string()).unwrap_or_default();
         assert!(text.contains("ca.crt") && text.contains("token"), "{text}");
-        // As editors of some systems save it.
+        // Editors on some systems save the file with a byte-order mark.
         std::fs::write(&ca, "\u{feff}PEM").unwrap();
         let problem = |config: &ProxyConfig| config.load_files().err().map(|error| error.to_string()).unwrap_or_default();
         std::fs::write(&token, " \n").unwrap();

@@ -47,7 +47,7 @@ pub struct Total {
     pub hosts: Option<hosts::Hosts>,
     /// Calls that have ended, by outcome. Empty if the zone has not configured these counters, or the cluster gets only mirrored requests.
     pub outcomes: Outcomes,
-    /// Connections that this Envoy closed. Of a TCP connection, that is the one whose other side had ended first, or that timed out.
+    /// Connections that this Envoy closed. For TCP, Envoy does so if the other side of the proxied connection ended first, or after a timeout.
     pub closed_locally: u64,
     /// TCP connections that have been reported as calls, and have no outcome yet.
     pub counted_ahead: u64,
@@ -59,13 +59,13 @@ impl Total {
         self.counts.connections.saturating_sub(self.closed)
     }
 
-    /// Open TCP connections without those that are still being made: Envoy goes on with an attempt after its caller has left.
+    /// The open TCP connections, without those that are still being made. Envoy continues an attempt after its caller has left.
     fn established(&self) -> u64 {
         let ended_attempts = self.counts.latency.calls().saturating_add(self.counts.connect_failures);
         ended_attempts.saturating_sub(self.closed).min(self.open())
     }
 
-    /// What was counted since an earlier state of the same cluster. Keeps in `self` what the next difference needs.
+    /// Returns the counts since an earlier state of the same cluster. Stores in `self` the values that the next call needs.
     pub fn since(&mut self, before: &Self, name: &str) -> Counts {
         let mut counts = self.counts.since(&before.counts);
         // Without the earlier counters of the endpoints, their tries would include those of calls that are already reported.
@@ -128,7 +128,7 @@ pub async fn read(admin: &Admin, joined: &BTreeSet<String>) -> Result<Totals, Er
     Ok(totals)
 }
 
-/// What was read of an answer so far. Counters come before all histograms.
+/// The part of an answer that has been parsed so far. Counters come before all histograms.
 #[derive(Default)]
 struct Reading {
     totals: Totals,
@@ -149,7 +149,7 @@ impl Reading {
         self.unknown.map_or(Ok(self.totals), |line| Err(Error::Line { line }))
     }
 
-    /// `None`: the line has an unknown form.
+    /// Parses one line. Returns `None` if it has an unknown form.
     fn take(&mut self, line: &str) -> Option<()> {
         if let Some(buckets) = line.strip_prefix("  totals=") {
             self.buckets(buckets)?;
@@ -208,7 +208,7 @@ impl Reading {
         *number = number.saturating_add(value);
     }
 
-    /// `LOWER_BOUND,WIDTH:COUNT, …`, since Envoy's start.
+    /// Parses the buckets of a histogram, `LOWER_BOUND,WIDTH:COUNT, …`. They count since Envoy's start.
     fn buckets(&mut self, buckets: &str) -> Option<()> {
         let Some((total, metric)) = find(&mut self.totals, &self.histogram) else {
             return Some(());
@@ -243,7 +243,7 @@ fn find<'a, 'b>(totals: &'a mut Totals, name: &'b str) -> Option<(&'a mut Total,
 mod tests {
     use super::*;
 
-    /// As Envoy 1.40 answers.
+    /// An answer in the format of Envoy 1.40.
     const ANSWER: &str = "\
 cluster.kri_msvc_default_west__backend_http.external.upstream_rq_completed: 7
 cluster.kri_msvc_default_west__backend_http.upstream_cx_destroy: 2

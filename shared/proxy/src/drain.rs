@@ -15,7 +15,7 @@ pub enum Verdict {
     Wait,
     /// Nobody has been connected for the whole quiet period.
     Quiet,
-    /// The drain time is over; what is still open will be cut.
+    /// The drain time is over. Connections that are still open will be closed.
     TimeUp,
 }
 
@@ -29,7 +29,7 @@ pub struct DrainWatch {
 }
 
 impl DrainWatch {
-    /// `limit`: longest drain. `quiet`: how long nobody must have been connected to end it earlier.
+    /// Starts to watch a drain that lasts at most `limit`. It ends earlier when nobody has been connected for `quiet`.
     pub fn new(limit: Duration, quiet: Duration) -> Self {
         Self {
             limit,
@@ -38,7 +38,8 @@ impl DrainWatch {
         }
     }
 
-    /// `elapsed` since the drain began, never decreasing; `None` when Envoy could not be asked, which proves nothing.
+    /// Judges one sample. `elapsed` is the time since the drain began, and never decreases. The sample is `None` if Envoy could not be asked, which
+    /// proves nothing.
     pub fn observe(&mut self, elapsed: Duration, sample: Option<Connections>) -> Verdict {
         self.silent_since = match (sample, self.silent_since) {
             (Some(Connections { active: 0, total }), Some((since, before))) if total == before => Some((since, before)),

@@ -25,7 +25,7 @@ pub enum Error {
 /// A connection for requests that follow each other. Bytes move only while a request waits for its answer.
 pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
-    /// Never ends, so that it can be polled again for the next request.
+    /// Drives the connection. It never completes, so that it can be polled again for the next request.
     driver: BoxFuture<'static, ()>,
 }
 

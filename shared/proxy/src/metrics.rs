@@ -6,7 +6,7 @@ use prometheus_client::registry::Registry;
 /// Counters of one supervisor. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
-    /// Tries to get a bootstrap that failed.
+    /// Failed attempts to fetch the bootstrap.
     pub bootstrap_retries: Counter,
     /// 1 while Envoy says that it is live.
     pub envoy_live: Gauge,
@@ -15,7 +15,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers all of them.
+    /// Creates and registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "proxy_bootstrap_retries",

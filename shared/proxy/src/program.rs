@@ -30,11 +30,11 @@ use crate::readiness::{self, Phase};
 use crate::supervisor::{ProxySpec, Supervisor};
 use crate::token::Token;
 
-/// A proxy's own process records no stages; the route exists as in every program.
+/// Capacity of the ring of stages. A proxy's process records none, but has the route like every program.
 const STAGES: usize = 1;
 /// Key in the dynamic metadata. Source: Kuma.
 const HOST_IP: &str = "HOST_IP";
-/// The listeners for probes and diagnostics end at once; no client needs them for long.
+/// Shutdown time of the listeners for probes and diagnostics. It is short, because their requests are.
 const LATE_GRACE: Duration = Duration::from_secs(1);
 
 /// Why the process cannot start.
@@ -49,7 +49,7 @@ pub enum Error {
     /// The folder is in use or cannot be made.
     #[error(transparent)]
     WorkDir(#[from] lock::Error),
-    /// No temporary folder.
+    /// A temporary folder cannot be created.
     #[error("cannot make a temporary working folder; give one with --work-dir")]
     TempDir(#[source] std::io::Error),
     /// The async runtime cannot start.
@@ -74,7 +74,7 @@ pub struct Host {
     pub host_ip: Option<String>,
 }
 
-/// Starts what a program runs beside its Envoy: before Envoy starts, and until after its end.
+/// Starts the tasks that a program runs beside its Envoy. They begin before Envoy starts, and run until it has ended.
 pub type Companion = Box<dyn FnOnce(Beside) -> BoxFuture<'static, Result<(), Error>> + Send>;
 
 /// The parts of the process that a [`Companion`] may use.
@@ -151,7 +151,7 @@ pub fn run(
             mut token,
             token_is_bare,
         } = config.load_files()?;
-        // A stock control plane has Envoy read the file, and send all that is in it.
+        // Kuma's control plane makes Envoy read the file and send its whole content, so the file must contain only the token.
         let token_file = config.token_file.clone().filter(|_| config.token.is_none());
         config.token_file = config.token_file.filter(|_| token_is_bare);
         let metrics = Metrics::default();
@@ -334,7 +334,7 @@ impl Folder {
     fn open(configured: Option<&Path>) -> Result<Self, Error> {
         match configured {
             Some(path) => {
-                // The control plane puts sockets into it, for processes with other working folders.
+                // The path must be absolute: the control plane puts socket paths below it, and they are used by processes with other working folders.
                 let path = std::path::absolute(path).map_err(Error::TempDir)?;
                 let lock = DataLock::acquire(&path)?;
                 Ok(Self {

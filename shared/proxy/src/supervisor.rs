@@ -64,7 +64,7 @@ pub enum Error {
     /// The bootstrap cannot be written.
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: std::io::Error },
-    /// Neither Envoy nor we could use the socket.
+    /// The socket's path is too long for Envoy and for this program.
     #[error("the admin socket's path {} is longer than {MAX_SOCKET_PATH} bytes: use a shorter --work-dir", path.display())]
     SocketPath { path: PathBuf },
     /// Envoy cannot be started.
@@ -143,7 +143,7 @@ impl Supervisor {
             drop(watch);
 
             self.phase.send_replace(Phase::Terminating);
-            // It may have become live, and taken a request, since it was last asked.
+            // Envoy may have become live, and accepted a request, since the last check.
             if was_live || admin.ready().await.is_ok_and(|state| state.live) {
                 Box::pin(self.drain(&mut process, &admin)).await;
             }
@@ -153,7 +153,7 @@ impl Supervisor {
         })
     }
 
-    /// Everything before Envoy starts.
+    /// Does everything that must happen before Envoy starts.
     async fn prepare(&self, cancel: &CancellationToken) -> Result<(Launch, Bootstrap), Error> {
         let version = envoy::version(&self.envoy).await?;
         let cpuset_threads = !envoy::counts_its_cpus(&version);
@@ -183,14 +183,14 @@ impl Supervisor {
             return Err(Error::SocketPath { path: path.clone() });
         }
         let (node, grace) = (format!("{mesh}.{proxy}"), self.config.drain.stop_grace);
-        // Not earlier: an Envoy that was left behind serves until there is a configuration for the next one.
+        // End a leftover Envoy only now, so that it serves until the next one has a configuration.
         leftover::end(&self.work_dir, &node, grace).await;
         let path = self.work_dir.join(leftover::BOOTSTRAP);
         let write = |source| Error::Write {
             path: path.clone(),
             source,
         };
-        // It holds the token: 0600.
+        // The bootstrap contains the token, so its mode is 0600.
         ursa_runtime::fs::write_atomic(&path, bootstrap.yaml.as_bytes(), ursa_runtime::fs::PRIVATE).map_err(write)?;
         self.token.write(&self.work_dir).map_err(write)?;
         let log = LogFile::new(self.work_dir.join("envoy.log"));
@@ -292,7 +292,7 @@ impl Supervisor {
         }
     }
 
-    /// Has the control plane remove this proxy from all others before Envoy begins to refuse clients.
+    /// Asks the control plane to remove this proxy from the configuration of all others, before Envoy begins to refuse clients.
     async fn withdraw(&self, limit: Duration) -> Withdrawn {
         // The other half of the time is for open connections.
         let limit = self.config.drain.withdraw.min(limit / 2);
@@ -371,7 +371,7 @@ impl Watch<'_> {
         loop {
             let state = tokio::select! {
                 biased;
-                // First: once Envoy is gone there is nothing to drain.
+                // Check this first: once Envoy has ended, there is nothing to drain.
                 exit = process.ended() => return Err(self.supervisor.died(exit, self.live.is_some(), self.log)),
                 () = cancel.cancelled() => return Ok(self.live.is_some()),
                 state = async { ticker.tick().await; self.admin.ready().await } => state,

@@ -202,7 +202,7 @@ struct KumaArgs {
 }
 
 impl KumaArgs {
-    /// What the user should know about the flags that were given.
+    /// Returns the warnings about the given flags.
     fn warnings(&self) -> Vec<String> {
         let without_effect = [
             ("--verbose", &self.verbose),

@@ -36,7 +36,7 @@ pub struct Config {
     pub inbound_ports: Vec<Ports>,
     /// Capture every outbound connection, and without `inbound_ports` every inbound one, as in a Pod. Default false.
     pub capture_all: bool,
-    /// Capture the ports of the SSH server too: in a Pod nobody is locked out. Default false.
+    /// Capture the ports of the SSH server too. In a Pod that locks nobody out. Default false.
     pub redirect_ssh: bool,
     /// Inbound ports that are left alone.
     pub exclude_inbound_ports: Vec<Ports>,
@@ -296,7 +296,7 @@ impl Config {
         Dns {
             port: self.redirect_dns_port,
             capture,
-            // In a Pod it cannot be turned on later, because the containers lack the capability.
+            // In a Pod, the redirection of DNS cannot be turned on later, because the containers lack the capability.
             at_once: machine.listens(Protocol::Udp, self.redirect_dns_port) || self.capture_all && !machine.has_systemd(),
         }
     }

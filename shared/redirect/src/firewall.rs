@@ -27,14 +27,14 @@ pub struct Closed {
     pub remedy: String,
 }
 
-/// What a rule does with a new TCP connection to this machine.
+/// The effect of a rule on a new TCP connection to this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Effect {
-    /// Accepts it at these ports.
+    /// Accepts the connection at these ports.
     Ports(Vec<Ports>),
-    /// Accepts it if it was redirected.
+    /// Accepts the connection if it was redirected.
     Redirected,
-    /// Accepts it always, or under a condition that is not understood.
+    /// Accepts every connection, or has a condition that this parser does not understand.
     Open,
     /// Jumps to another chain, for all packets or only some. If `ports` is not empty, only for these ports.
     Jump {
@@ -161,7 +161,7 @@ fn has(ports: &[Ports], port: u16) -> bool {
     ports.iter().any(|range| range.contains(port))
 }
 
-/// The firewalls in what `nft -j list ruleset` prints, by their table.
+/// Reads the firewalls, by table, from the output of `nft -j list ruleset`.
 fn read_nftables(ruleset: &[Value]) -> BTreeMap<String, Firewall> {
     let text = |object: &Value, key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let place = |object: &Value| format!("table {} {}", text(object, "family"), text(object, "table"));
@@ -255,7 +255,7 @@ fn ports(right: &Value) -> Vec<Ports> {
     range.map(|(first, last)| Ports { first, last }).into_iter().collect()
 }
 
-/// The firewall in what `iptables-save -t filter` prints.
+/// Reads the firewall from the output of `iptables-save -t filter`.
 fn read_iptables(text: &str, program: &str) -> Firewall {
     let mut firewall = Firewall {
         command: program.to_owned(),
@@ -283,7 +283,7 @@ fn iptables_effect(rule: &[&str]) -> Option<Effect> {
     let ports: Vec<Ports> = ports.split(',').filter_map(|ports| ports.replace(':', "-").parse().ok()).collect();
     match target {
         "ACCEPT" => {}
-        // With a condition it drops only some.
+        // A rule with a condition drops only some packets.
         "DROP" | "REJECT" => return matches!(rule.first(), Some(&"-j")).then_some(Effect::Block),
         "RETURN" | "LOG" | "NFLOG" | "MARK" => return None,
         chain => {
@@ -351,14 +351,14 @@ mod tests {
         let states = |known: &str| json!([{"vmap": {"key": {"ct": {"key": "state"}}, "data": {"set": [[known, accept]]}}}]);
         assert_eq!(ports(&of_nftables("drop", &[states("established")])), [5678, 15006]);
         assert_eq!(of_nftables("drop", &[states("new")]), []);
-        // It may end in a rule that refuses, in place of a policy.
+        // A chain may end in a rule that refuses, in place of a policy.
         assert_eq!(of_nftables("accept", &known), []);
         let refuse = json!([{"counter": {"packets": 0}}, {"reject": {"type": "icmpx"}}]);
         assert_eq!(ports(&of_nftables("accept", &[&known[..], &[refuse]].concat())), [5678, 15006]);
         for (rule, left) in [
             (json!([port(json!(15006)), accept]), vec![5678]),
             (json!([about(json!({"ct": {"key": "status"}}), json!("dnat")), accept]), vec![5678]),
-            // A private network may come in everywhere.
+            // A private network is accepted at every port.
             (
                 json!([
                     about(json!({"payload": {"protocol": "ip", "field": "saddr"}}), json!("10.0.0.1")),
@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(closed(&opened), []);
         assert_eq!(closed(&rules.replace("INPUT DROP", "INPUT ACCEPT")), []);
         assert_eq!(closed(&format!("{rules}-A user -s 10.0.0.0/8 -j ACCEPT\n")), []);
-        // As `ufw limit ssh` writes it.
+        // `ufw limit ssh` writes these rules.
         let limit = format!("{rules}-A user -p tcp -m tcp --dport 22 -j limit\n-A limit -j ACCEPT\n");
         assert_eq!(ports(&closed(&limit)), [15006]);
         assert_eq!(closed(&limit.replace("--dport 22", "--dport 15006")), []);

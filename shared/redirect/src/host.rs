@@ -133,8 +133,8 @@ impl Host {
         Ok(objects.map(|objects| Table::read(&objects)))
     }
 
-    /// Virtual IPs need a route, or `connect()` fails before a rule is asked. Over loopback no call leaves the machine, even when the table is missing.
-    /// Without a source, calls come from the machine's own address, also after it has changed.
+    /// Adds routes for the virtual IPs. Without one, `connect()` fails before any rule applies. The routes use loopback, so no call leaves the
+    /// machine, even when the table is missing. Without a source, calls come from the machine's own address, also after that has changed.
     fn add_routes(&self, settings: &Settings, source: Option<Ipv4Addr>) -> Vec<Step> {
         let routed = self.machine.routed();
         let source = source.map(|source| source.to_string());

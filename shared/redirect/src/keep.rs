@@ -1,8 +1,8 @@
-//! Puts the redirection back when somebody removes it.
+//! Restores the redirection when somebody removes it.
 //!
-//! `nft flush ruleset` removes the tables of everybody. Debian's `nftables.service` runs it whenever it starts, stops and reloads, and so do other tools. Until
-//! the table is back, callers reach the application without their identity being checked. So this waits for the kernel's events, by `nft monitor`, and
-//! does not depend on which tool it was.
+//! `nft flush ruleset` removes the tables of everybody. Debian's `nftables.service` runs it whenever it starts, stops and reloads, and so do other
+//! tools. Until the table is back, callers reach the application without their identity being checked. So this waits for the kernel's events, by
+//! `nft monitor`, and does not depend on which tool it was.
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
@@ -40,7 +40,7 @@ impl Host {
             if self.table().map_err(Error::from)?.is_none() {
                 match install() {
                     Ok(()) => eprintln!("somebody removed the redirection of traffic to the sidecar: it is installed again"),
-                    // It was removed again while it was installed.
+                    // The table was removed again during the installation.
                     Err(_) if events.recv_timeout(ANSWER).is_ok() => continue,
                     Err(why) => return Err(why),
                 }

@@ -73,7 +73,7 @@ impl Machine {
         })
     }
 
-    /// Whether somebody in /etc/passwd has this id.
+    /// Whether a user in /etc/passwd has this id.
     pub fn has_user(&self, id: u32) -> bool {
         let passwd = self.read("etc/passwd");
         passwd.lines().any(|line| line.split(':').nth(2) == Some(&id.to_string()))

@@ -72,7 +72,7 @@ impl Others {
         sentences
     }
 
-    /// Reads what `nft -j list ruleset` prints, which has the rules of the newer iptables in it.
+    /// Reads the output of `nft -j list ruleset`, which includes the rules of the newer iptables.
     fn read_nftables(&mut self, ruleset: &[Value]) {
         let text = |object: &Value, key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
         let place = |object: &Value| format!("table {} {}", text(object, "family"), text(object, "table"));
@@ -94,7 +94,7 @@ impl Others {
         }
     }
 
-    /// Reads what `iptables-save -t nat` prints.
+    /// Reads the output of `iptables-save -t nat`.
     fn read_iptables(&mut self, text: &str) {
         for line in text.lines() {
             let words: Vec<&str> = line.split_whitespace().collect();

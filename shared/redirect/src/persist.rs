@@ -11,7 +11,7 @@ use crate::tools::Call;
 
 const UNIT: &str = "ursa-redirect.service";
 const UNITS: &str = "etc/systemd/system";
-/// What `systemctl enable` would make of the unit's `WantedBy=`.
+/// The folder in which `systemctl enable` would link the unit, because of its `WantedBy=`.
 const WANTS: &str = "sysinit.target.wants";
 const SETTINGS: &str = "etc/ursa/redirect.yaml";
 
@@ -41,7 +41,7 @@ impl Files {
         self.root.join(UNITS).join(WANTS).join(UNIT)
     }
 
-    /// Will there be a redirection after a reboot?
+    /// Whether the files exist, so that the redirection returns after a reboot.
     pub fn exist(&self) -> bool {
         self.unit().exists() && self.wanted().symlink_metadata().is_ok()
     }

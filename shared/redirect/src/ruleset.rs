@@ -17,11 +17,11 @@ const RULES: &str = include_str!("ursa.nft");
 const OFF: &str = include_str!("off.nft");
 const REFUSE: &str = include_str!("refuse.nft");
 
-/// Notes in the table, for this program alone.
+/// Notes that this program stores in the table for its own use.
 pub(crate) mod note {
     /// DNS is to be redirected once a resolver runs.
     pub(crate) const DNS: &str = "dns";
-    /// DNS to every address, not only to the nameservers.
+    /// DNS queries to every address are redirected, not only those to the nameservers.
     pub(crate) const ALL_DNS: &str = "dns-all";
     /// Redirection has ended; the table only serves connections that are still open.
     pub(crate) const OFF: &str = "off";
@@ -30,7 +30,7 @@ pub(crate) mod note {
     pub(crate) const VERSION: &str = "nft-";
 }
 
-/// What is redirected, where to, and what is left alone.
+/// The settings of the table: the traffic that is redirected, its destination ports, and the exceptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The users that the sidecar and its resolver run as. Their own traffic is never captured.
@@ -41,9 +41,9 @@ pub struct Settings {
     pub outbound_ports_of_users: BTreeMap<u32, u16>,
     /// Captured inbound ports, without overlaps, and the port of the sidecar that gets them.
     pub inbound: Vec<(Ports, u16)>,
-    /// Capture outbound connections to everywhere, not only to virtual IPs?
+    /// Whether all outbound connections are captured, and not only those to virtual IPs.
     pub capture_all: bool,
-    /// Capture IPv6?
+    /// Whether IPv6 is captured.
     pub ipv6: bool,
     /// The redirection of DNS queries.
     pub dns: Dns,
@@ -63,7 +63,7 @@ pub struct Settings {
     pub free_sources: Vec<Network>,
 }
 
-/// What happens to DNS queries.
+/// The settings for DNS queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dns {
     /// The port of the resolver.

@@ -42,17 +42,17 @@ pub struct Report {
     pub dns: Vec<String>,
     /// The resolver's port.
     pub dns_port: Option<u16>,
-    /// Is DNS to be redirected once the resolver runs?
+    /// Whether DNS will be redirected once the resolver runs.
     pub dns_wanted: bool,
-    /// What is left alone, by the names of the settings.
+    /// The exceptions from the redirection, by the names of their settings.
     pub left_alone: BTreeMap<&'static str, Vec<String>>,
     /// Whether the redirection survives a reboot.
     pub persistent: bool,
-    /// What is wrong, and what to do.
+    /// The problems that were found, each with its remedy.
     pub problems: Vec<String>,
 }
 
-/// Sets, the names of the settings that fill them, and what they mean.
+/// For each set of exceptions: its name, the setting that fills it, and its description.
 const LEFT_ALONE: [(&str, &str, &str); 10] = [
     ("ssh", "ssh_ports", "inbound to SSH, port"),
     ("free_from4", "exclude_inbound_ips", "inbound from"),

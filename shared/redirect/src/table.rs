@@ -20,7 +20,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Reads what `nft -j list table` prints.
+    /// Parses the output of `nft -j list table`.
     pub(crate) fn read(objects: &[Value]) -> Self {
         let mut sets = BTreeMap::new();
         let mut sum = Sum::new();
@@ -63,7 +63,7 @@ impl Table {
         entries.filter_map(|(key, value)| Some((key, value.parse().ok()?)))
     }
 
-    /// Whether this program left this note in it.
+    /// Whether this program stored this note in the table.
     pub(crate) fn has_note(&self, note: &str) -> bool {
         self.set("notes").iter().any(|there| there == note)
     }
@@ -83,7 +83,7 @@ impl Table {
         !is_noted || self.has_note(version) && !self.has_note(sum)
     }
 
-    /// Has redirection ended?
+    /// Whether the redirection of new connections has ended.
     pub(crate) fn is_off(&self) -> bool {
         self.has_note(note::OFF)
     }
@@ -122,7 +122,7 @@ fn text(value: &Value) -> String {
                 let part = |key: &str| prefix.get(key).map(text).unwrap_or_default();
                 format!("{}/{}", part("addr"), part("len"))
             } else if let Some(inner) = within("elem").and_then(|element| element.get("val")) {
-                // With a comment, counter or time.
+                // The element has a comment, a counter or a timeout.
                 text(inner)
             } else {
                 value.to_string()
@@ -146,7 +146,7 @@ impl Sum {
         }
     }
 
-    /// A rule or chain, without the numbers that the kernel gives it.
+    /// Adds a rule or a chain to the checksum, without the numbers that the kernel assigns.
     fn add_object(&mut self, object: &Value) {
         let entries = object.as_object().into_iter().flatten();
         let mut entries: Vec<_> = entries

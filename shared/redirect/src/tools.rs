@@ -9,7 +9,7 @@ use crate::ruleset::TABLE;
 
 /// Folders to search if a program is not on PATH. The PATH of an ordinary user or of a bare `env` lacks them.
 const SYSTEM_FOLDERS: [&str; 2] = ["/usr/sbin", "/sbin"];
-/// What the rules need of the kernel, beyond nf_tables itself.
+/// The kernel modules that the rules need, besides nf_tables.
 const MODULES: &str = "nft_chain_nat nft_redir nft_fib_inet nft_ct";
 
 /// Why an external program failed.
@@ -145,7 +145,7 @@ impl Call {
             .spawn()?;
         if let Some(mut input) = child.stdin.take() {
             match input.write_all(self.input.as_bytes()) {
-                // It ended before it read everything, and says why on its standard error.
+                // The program ended before it had read all input. Its standard error says why.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
                 written => written?,
             }
@@ -193,7 +193,7 @@ impl Tools {
         Error::Failed { command, stderr }
     }
 
-    /// What `nft -j list ...` prints, as a list of objects. `None`: there is no such table.
+    /// Runs `nft -j list ...` and returns its objects, or `None` if there is no such table.
     ///
     /// # Errors
     /// It cannot be read.
@@ -210,7 +210,7 @@ impl Tools {
         }
     }
 
-    /// Our table. `None`: there is none.
+    /// Lists Ursa's table. Returns `None` if it is missing.
     ///
     /// # Errors
     /// It cannot be read.

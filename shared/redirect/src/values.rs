@@ -1,4 +1,4 @@
-//! What users write in flags and settings files: ranges of ports, networks, and ports that are free for some users.
+//! The values of flags and settings files: ranges of ports, networks, and ports that are not redirected for some users.
 //!
 //! Each is checked when it is read, so whatever has one of these types may be written into a ruleset.
 use std::fmt;
@@ -48,7 +48,7 @@ impl<T: Copy + PartialOrd> Span<T> {
         }
     }
 
-    /// Whether the number is among them.
+    /// Whether the range contains the number.
     pub fn contains(&self, number: T) -> bool {
         self.first <= number && number <= self.last
     }
@@ -100,7 +100,7 @@ impl<T: fmt::Display + PartialEq> fmt::Display for Span<T> {
     }
 }
 
-/// What is left of `whole` without `without`, in order.
+/// Returns the parts of `whole` that `without` does not cover, in order.
 pub fn subtract(whole: Span<u128>, without: impl IntoIterator<Item = Span<u128>>) -> Vec<Span<u128>> {
     let mut without: Vec<_> = without.into_iter().collect();
     without.sort_unstable();
@@ -156,7 +156,7 @@ impl Network {
         self.first.is_ipv4()
     }
 
-    /// Its addresses as numbers.
+    /// The network's addresses, as numbers.
     pub fn span(&self) -> Span<u128> {
         let (first, bits) = match self.first {
             IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
@@ -288,7 +288,7 @@ impl fmt::Display for Interface {
 pub struct User(String);
 
 impl User {
-    /// The id, if it is one.
+    /// The id, if the user is given as a number.
     pub fn id(&self) -> Option<u32> {
         self.0.parse().ok()
     }

@@ -21,7 +21,7 @@ pub(crate) const OWN: &str = "mesh-system:";
 pub(crate) const AUTHENTICATED: &str = "mesh-system:authenticated";
 const ANONYMOUS: &str = "mesh-system:anonymous";
 const UNAUTHENTICATED: &str = "mesh-system:unauthenticated";
-/// Case-sensitive, as Kuma's.
+/// Prefix of the token in the Authorization header. It is case-sensitive, as in Kuma.
 const BEARER: &str = "Bearer ";
 
 /// A user of the API.

@@ -122,7 +122,7 @@ mod tests {
         assert!(two.contains("more than one document"), "{two}");
     }
 
-    /// The reasons themselves are tested where they are made.
+    /// The messages themselves are tested in the module that creates them.
     #[test]
     fn a_document_in_another_format_than_announced_is_told_with_the_header() {
         let header = "this looks like YAML: send it with the header `Content-Type: application/yaml`";

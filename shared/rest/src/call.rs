@@ -50,7 +50,7 @@ pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
 /// On reads: `true` answers from this node's own view, without asking the leader. The query parameter `stale` says the same.
 pub const STALE_HEADER: &str = "ursa-stale";
 
-/// Largest length in the draft's examples and in the APIs of large services.
+/// Maximum length of an idempotency key. It is the largest in the draft's examples and in the APIs of large services.
 const MAX_IDEMPOTENCY_KEY: usize = 255;
 
 /// The results of the gate's checks, as an extension of the request.

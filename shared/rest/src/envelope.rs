@@ -54,7 +54,8 @@ pub(crate) fn insight_of(kind: Kind) -> Option<(Kind, &'static str, &'static str
     }
 }
 
-/// With `has_labels` the labels are written even if there are none, where Kuma's OpenAPI requires them.
+/// Writes the fields that identify a resource. With `has_labels`, the labels are written even if there are none, because Kuma's OpenAPI requires
+/// them there.
 fn meta<M: SerializeMap>(map: &mut M, kind: &str, resource: &Resource, has_labels: bool) -> Result<(), M::Error> {
     map.serialize_entry("type", kind)?;
     if resource.kind().descriptor().scope == Scope::Mesh {

@@ -206,7 +206,7 @@ impl Error {
         Self::new(StatusCode::FORBIDDEN, "Not enrolled", detail)
     }
 
-    /// The token is not accepted. Only the audit log has the reason.
+    /// The token is not accepted. The reason is written only to the audit log.
     pub fn unauthenticated() -> Self {
         let mut error = Self::new(StatusCode::UNAUTHORIZED, "Invalid authentication data", "Unauthenticated");
         error.0.challenge = true;

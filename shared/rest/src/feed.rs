@@ -183,7 +183,7 @@ impl Batch {
     }
 }
 
-/// What comes after a position.
+/// The result of asking for the changes after a position.
 pub(crate) enum Next {
     Changed(Arc<Batch>),
     /// There are no changes up to this position.
@@ -279,7 +279,7 @@ impl Feed {
         self.newest.clone()
     }
 
-    /// What comes after a position in a history.
+    /// Returns the changes after a position in a history.
     pub(crate) fn after(&self, history: HistoryId, position: u64) -> Result<Next, Gone> {
         let log = self.log.lock();
         if self.tier == Tier::Durable && log.state.durable.history_id() != history {

@@ -110,7 +110,7 @@ pub(crate) trait Source: Send + 'static {
     fn end(&self, reason: &str) -> Bytes;
 }
 
-/// What a stream needs besides its source.
+/// The parts of a stream other than its source.
 pub(crate) struct Follower {
     pub(crate) permission: Permission,
     /// The concurrency permit, held until the stream ends.

@@ -39,7 +39,7 @@ pub(crate) async fn gate(State(shared): State<Arc<Shared>>, request: Request, ne
         && refused.is_none()
         && let Some(why) = shared.api.backend.refusing()
     {
-        // Refused at once: a node with a full disk may be behind, and would then wait in vain for a newest view.
+        // Refuse the write at once: a node with a full disk may be behind, and would wait in vain for the newest view.
         let catalog = shared.api.backend.catalog(Freshness::Stale).await;
         return match catalog {
             Ok(catalog) => with_revision(refuse_write(&shared, &request, &catalog, why).into_response(), &catalog),

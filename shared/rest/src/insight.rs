@@ -295,7 +295,7 @@ fn gateway_services(catalog: &Catalog) -> BTreeMap<(String, u8, String), (u32, u
     services
 }
 
-/// The older form: the number of resources of each kind with global scope.
+/// The older form of the statistics: the number of resources of each kind with global scope.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct GlobalInsights {

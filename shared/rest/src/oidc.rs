@@ -306,7 +306,7 @@ mod tests {
         ] {
             assert!(named(nobody.clone()).unwrap_err().contains("email"), "{nobody}");
         }
-        // In some directories people write their address themselves: it is not that of a binding for jane@example.com.
+        // In some directories users can edit their own address. An unverified one must not match a binding for jane@example.com.
         assert_eq!(
             named(json!({"email": "jane@example.com", "groups": "platform"})).unwrap(),
             "unverified:jane@example.com/platform,mesh-system:admin,mesh-system:authenticated"

@@ -1,4 +1,4 @@
-//! Refuses a write by hand to a resource that a Kubernetes cluster owns, unless it is forced. This prevents mistakes; roles decide who may write.
+//! Refuses a manual write to a resource that a Kubernetes cluster owns, unless it is forced. This only prevents mistakes: roles decide who may write.
 
 use ursa_model::{
     Kind, Origin, Resource,

@@ -211,7 +211,7 @@ impl Selection {
         ResourceKey::new(kind, &self.mesh, &self.name).ok()
     }
 
-    /// Everything that the caller may know about.
+    /// Whether the selection has no filter by kind or mesh.
     pub(crate) fn is_everything(&self) -> bool {
         self.kind.is_none() && self.mesh.is_empty()
     }

@@ -18,7 +18,7 @@ use ursa_state::{
 
 use crate::{call::Call, error::Error};
 
-/// Bytes of the hash that people see.
+/// Length in bytes of the hash that users see.
 const HASH_BYTES: usize = 6;
 
 #[derive(Debug, Serialize)]
@@ -47,7 +47,7 @@ impl Plan {
             spec: change.after.as_ref().map(|after| after.spec.to_value()),
         };
         let planned: Vec<Planned> = changes.iter().map(planned).collect();
-        // A new mesh gets new keys each time, and a hash of a secret would let people test guesses of it.
+        // Leave out the content of secrets: a new mesh gets new keys each time, and a hash would let people test their guesses of a secret.
         let content = |change: &Planned| {
             json!([
                 change.key,

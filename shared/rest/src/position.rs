@@ -10,7 +10,7 @@ pub(crate) struct Position {
     /// The default value means the control plane's current history.
     pub(crate) history: HistoryId,
     pub(crate) revision: Revision,
-    /// How many changes of the revision the client has; `None`: all.
+    /// How many changes of the revision the client has. `None` means all.
     pub(crate) part: Option<usize>,
 }
 

@@ -8,7 +8,7 @@ use ursa_state::Catalog;
 
 use crate::auth::User;
 
-/// The roles that somebody has.
+/// The roles of one user.
 #[derive(Debug, Default)]
 pub(crate) struct Roles(pub(crate) Vec<AccessRole>);
 

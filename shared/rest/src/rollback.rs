@@ -43,7 +43,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
         .filter(|d| d.key.kind() == Kind::Mesh && d.after.is_none())
         .map(|d| d.key.name().to_owned())
         .collect();
-    // Meshes come before what is in them.
+    // Meshes come before their resources.
     let mut leaving = BTreeSet::new();
     let mut deletes = Vec::new();
     for Change {

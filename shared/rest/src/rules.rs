@@ -35,7 +35,7 @@ const DEFAULT_MESH: &str = "default";
 const MAX_GLOBAL_NAME: usize = 253;
 /// Fields that a spec kind may have besides its spec.
 const BESIDE_SPEC: [&str; 5] = ["type", "mesh", "name", "labels", "spec"];
-/// Fields that answers have in addition: a resource that was read can be written back.
+/// Fields that only answers have. They are accepted, so that a resource that was read can be written back.
 const SHOWN: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
 
 /// A document that was read. Identity and labels are as written; the spec is canonical, and valid if nothing was found.
@@ -186,7 +186,7 @@ fn label_field(key: &str) -> String {
     format!("labels[\"{key}\"]")
 }
 
-/// The identity and labels of a document against the URL and the rules of this control plane (step 4 of a PUT).
+/// Checks the identity and labels of a document against the URL and the rules of this control plane (step 4 of a PUT).
 pub(crate) fn check_request(site: &Site, kind: Kind, mesh: &str, name: &str, document: &Document) -> Violations {
     let descriptor = kind.descriptor();
     let mut found = Violations::default();
@@ -333,7 +333,7 @@ pub(crate) fn check_workload(kind: Kind, document: &Document) -> Violations {
 pub(crate) fn check_token_secret(kind: Kind, mesh: &str, name: &str, spec: &Value) -> Violations {
     let mut found = Violations::default();
     if let Some(family) = token_family(kind, mesh, name)
-        // Missing data was reported before.
+        // Missing data has been reported already.
         && let Some(content) = serde_json::from_value::<Secret>(spec.clone()).ok().and_then(|s| s.bytes())
         && let Err(why) = family.check(name, &content)
     {

@@ -23,14 +23,14 @@ pub(crate) struct Listed {
 }
 
 impl Listed {
-    /// Its resources after a key, by mesh and name.
+    /// The list's resources after a key, sorted by mesh and name.
     pub(crate) fn after<'a>(&'a self, catalog: &'a Catalog, key: ResourceKey) -> impl Iterator<Item = &'a Arc<Resource>> {
         let there = catalog.after(key);
         let in_mesh = there.take_while(move |resource| self.mesh.is_empty() || resource.mesh() == self.mesh);
         in_mesh.filter(move |resource| self.filter.matches(resource))
     }
 
-    /// The key before its first resource.
+    /// The key before the list's first resource.
     pub(crate) fn first(&self) -> ResourceKey {
         ResourceKey::first(self.kind, &self.mesh)
     }

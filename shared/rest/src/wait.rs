@@ -76,7 +76,8 @@ pub(crate) fn zones(catalog: &Catalog, observed: &ObservedView, wanted: GlobalRe
         ZoneState {
             name: zone.name().to_owned(),
             online: enabled && insight.is_online(),
-            // Set for a zone that negotiated it, before it has stored anything. Stock zones send an instance id too.
+            // The progress is set as soon as a zone has negotiated reports, even before it has stored anything. The instance id would not do,
+            // because Kuma's zones send one too.
             reports: insight.ursa_progress.is_some(),
             sent: progress.and_then(|p| number(&p.sent)),
             stored,

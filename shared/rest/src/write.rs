@@ -36,7 +36,7 @@ pub(crate) struct Write {
     pub(crate) subject: String,
     pub(crate) ops: Vec<Op>,
     pub(crate) warnings: Vec<String>,
-    /// When the request had been read.
+    /// When the request had been read completely, in nanoseconds since 1970.
     pub(crate) received_ns: u64,
     pub(crate) id: WriteId,
     /// Set if the answer has to wait for the zones.
@@ -58,7 +58,7 @@ pub(crate) fn now_ns() -> u64 {
 pub(crate) struct WriteId {
     pub(crate) client: RequestId,
     pub(crate) store: RequestId,
-    /// Chosen by the client, so this may be a retry.
+    /// Whether the client chose the id, so that this may be a retry.
     pub(crate) chosen: bool,
 }
 
@@ -127,7 +127,7 @@ pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl
             Ok(response) => return Ok(response),
             Err(again) => again,
         },
-        // The first decision may be the reason why this one differs.
+        // The first proposal may have been committed, and so may have caused this error.
         Err(_) if let Some(subject) = &doubtful => return Err(unknown(call, subject, id)),
         Err(error) => {
             let mut response = error.into_response();
@@ -205,7 +205,7 @@ async fn try_commit(
     let mut response = match outcome {
         Ok(applied) => {
             record_stages(call, &applied, &subject, received_ns, committed_ns);
-            // Logged before the wait, which ends when the client disconnects.
+            // Write the audit log before the wait, which ends when the client disconnects.
             let after = call.api().backend.catalog(Freshness::Stale).await.ok();
             let status = answer(&applied, after.as_ref(), Vec::new()).status();
             audit::written(&call.caller, &call.method, &subject, applied.revision, status, &id.client);

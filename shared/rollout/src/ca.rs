@@ -23,7 +23,7 @@ pub fn active(view: &View) -> impl Iterator<Item = (&Arc<Resource>, CaRotation)>
     all.filter(|(_, rotation)| rotation.step.is_active())
 }
 
-/// The op that stores a rotation, if the stored one is still as in the view.
+/// Returns the op that stores a rotation. The op fails if the stored rotation has changed since the view.
 pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &View) -> Op {
     Op::Put(Put {
         key: key.clone(),
@@ -74,7 +74,7 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
                 zone.behind
             ));
         }
-        // A zone that has not got the identity yet makes its first CA now.
+        // A zone that has not received the identity yet will create its first CA.
         let Some(facts) = zone.identities.iter().find(|facts| facts.identity == identity && !facts.is_local) else {
             continue;
         };

@@ -15,13 +15,14 @@ use crate::{Baseline, Sample, Scope};
 
 /// Natural logarithm of the likelihood ratio that one test needs. Independent calls reach it by chance in fewer than 1 of 100,000 tests.
 const EVIDENCE: f64 = 10.0;
-/// A rise of failed or refused calls by this much pauses a rollout already at this evidence. Few earlier calls cannot give more.
+/// A rise of the share of failed or refused calls, and the lower evidence at which such a rise pauses a rollout. A small baseline cannot give more
+/// evidence.
 const SUSPICION: (f64, f64) = (0.10, 3.0);
 /// Minimum number of bad calls for a finding.
 const LEAST_BAD: f64 = 5.0;
-/// Calls that must be quick to show that slow ones were a brief stall.
+/// Minimum number of quick calls that show that slow ones were a brief stall.
 const LEAST_QUICK: f64 = 20.0;
-/// Calls that a baseline needs.
+/// Minimum number of calls in a baseline.
 const LEAST_BASELINE: u64 = 10;
 /// Without a baseline, calls are compared with this many assumed good calls.
 const ASSUMED_CALLS: f64 = 100.0;
@@ -39,7 +40,7 @@ const SLOW_TYPICAL: Slow = Slow {
 };
 /// A rise of slow calls by this much is a finding even if calls without the changes are slow too.
 const MOSTLY_SLOW: f64 = 0.5;
-/// Seconds of a sample whose calls may not be reported yet.
+/// The number of seconds at the end of a sample whose calls may not have been reported yet.
 const UNREPORTED: u64 = 4;
 
 /// A call is slow if it takes `factor` times the `quantile` of the earlier calls, and `milliseconds` longer.
@@ -131,7 +132,7 @@ struct Tally {
     with_changes: f64,
     bad: f64,
     expected: f64,
-    /// Calls that the prediction rests on.
+    /// The number of baseline calls from which the prediction was made.
     baseline: f64,
     /// Bad calls of edges without a baseline.
     unexplained: f64,
@@ -160,7 +161,7 @@ impl Tally {
     /// `share` of the edge's calls pass a proxy with the changes. Returns `None` if the measure cannot judge this edge.
     fn of(measure: Measure, now: &Counts, baseline: Option<&Counts>, share: f64) -> Option<Self> {
         let limit = match measure {
-            // Many such calls are normal for streams, so only a rise says something.
+            // Many such calls are normal for streams, so only a rise over the baseline counts.
             Measure::Inconclusive if baseline.is_none() => return None,
             // The latency of TCP is the time of a TLS handshake. It follows the load of the machine, and no policy delays it.
             Measure::Slow(_) if now.requests == 0 => return None,
@@ -265,7 +266,7 @@ pub struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Returns what got worse according to `gates`. Findings that blame the rollout come first, then single edges, then those with the most evidence.
+    /// Returns the findings of `gates`. Findings that blame the rollout come first, then single edges, then those with the most evidence.
     pub fn findings(&self, gates: &BTreeSet<Gate>) -> Vec<Finding> {
         let by_caller = self.baselines_of_callers();
         let mut findings = Vec::new();
@@ -395,7 +396,7 @@ impl Comparison<'_> {
     /// Finds callers whose call count fell below half. Calls vanish if their listener is gone, if they never end, or if a proxy that counts no
     /// outcomes answers them itself. A caller may also have ended its work.
     fn lost_calls(&self) -> Vec<Finding> {
-        // By caller: calls now, calls that the baseline predicts, calls of the baseline.
+        // For each caller: its calls now, the calls that the baseline predicts, and the baseline's own calls.
         let mut callers: BTreeMap<(&Caller, bool), [f64; 3]> = BTreeMap::new();
         let touched = |edge: &Edge| Some(self.scope.of_caller(edge)).filter(|exposure| *exposure > crate::scope::Exposure::Never);
         let Baseline { wave, last_seconds, .. } = self.before;

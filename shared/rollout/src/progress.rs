@@ -59,9 +59,9 @@ pub struct Calls {
     pub before: Figures,
     /// Calls in the same period as `with`, through proxies that get the changes later.
     pub without: Figures,
-    /// What looks worse, and has not stopped the rollout so far.
+    /// Findings of worse calls that have not stopped the rollout so far.
     pub findings: Vec<String>,
-    /// Zones that gave no numbers.
+    /// Zones that did not report their calls.
     pub missing: Vec<Missing>,
 }
 

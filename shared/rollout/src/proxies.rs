@@ -1,4 +1,4 @@
-//! What the zones report of the proxies that a rollout touches, and the gate `config`, which compares their refusals proxy by proxy.
+//! The zones' reports about the proxies that a rollout touches, and the gate `config`, which compares their refusals proxy by proxy.
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use crate::{Active, Scope};
 const BASELINE: u64 = 90;
 /// The shortest baseline from the zones' memory, in seconds.
 const SHORTEST_BASELINE: u64 = 30;
-/// A caller without calls in this many seconds before a wave had ended its work.
+/// A caller that made no calls in this many seconds before a wave is assumed to have finished its work.
 const LAST_SECONDS: u64 = 12;
 /// Length of the baseline in seconds when it comes from the zones' history, which has whole minutes.
 const SAVED_BASELINE: u64 = 300;
@@ -28,7 +28,7 @@ pub struct Sample {
     pub(crate) open: BTreeSet<Edge>,
 }
 
-/// The calls with which those of a wave are compared.
+/// The earlier calls with which a wave's calls are compared.
 #[derive(Clone, Debug, Default)]
 pub struct Baseline {
     /// The calls before the wave.
@@ -67,7 +67,7 @@ impl Baseline {
         }
     }
 
-    /// The calls of an edge before any of its proxies had the changes. Otherwise harm that an earlier wave has done would count as usual.
+    /// The calls of an edge before any of its proxies had the changes. Later calls would make the harm of an earlier wave look normal.
     pub(crate) fn of(&self, edge: &Edge) -> Option<&Counts> {
         let at_start = self.start.edges.get(edge).filter(|_| self.earlier.has_changes(edge));
         at_start.or_else(|| self.wave.edges.get(edge))
@@ -76,7 +76,7 @@ impl Baseline {
 
 /// The query for the calls before a time.
 fn before(rollout: &Active, time: Timestamp, now: Timestamp) -> Query {
-    // One more second, so that rounding lets no later call in.
+    // Add one second, so that rounding cannot include a later call.
     let ago = seconds(time, now) + 1;
     let window = match RECENT.saturating_sub(ago) {
         ..SHORTEST_BASELINE => SAVED_BASELINE,

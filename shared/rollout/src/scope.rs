@@ -33,14 +33,14 @@ use crate::Active;
 /// Whether a proxy, or a proxy at one end of an edge, has the changes, and since which wave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exposure {
-    /// The changes do not apply to it.
+    /// The changes never apply to the proxy.
     #[default]
     Never,
-    /// In a later wave.
+    /// The proxy gets the changes in a later wave.
     Later,
-    /// Since an earlier wave.
+    /// The proxy got the changes in an earlier wave.
     Earlier,
-    /// Since this wave.
+    /// The proxy got the changes in this wave.
     Now,
 }
 
@@ -55,7 +55,7 @@ impl Exposure {
 pub struct Scope {
     /// The workloads, with the exposure of their calls.
     callers: BTreeMap<Caller, Group>,
-    /// Names of the services that these calls go to. `None`: all.
+    /// Names of the services that the affected calls go to. `None` stands for all services.
     called: Option<BTreeSet<String>>,
     /// Services whose inbound handling changes. The keys have no port.
     services: BTreeMap<Callee, Group>,
@@ -228,7 +228,7 @@ impl Scope {
         scope
     }
 
-    /// Whether only other waves change a proxy. If no wave does, nothing tests the changes, and no wave may be skipped.
+    /// Whether this wave changes no proxy, although another wave does. If no wave changes one, nothing tests the changes, and no wave may be skipped.
     pub(crate) fn is_empty_wave(&self) -> bool {
         !self.changed.is_empty() && !self.changed.contains(&Exposure::Now)
     }

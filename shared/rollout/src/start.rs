@@ -26,13 +26,13 @@ const SHORTEST_BAKE: Duration = Duration::from_secs(5);
 /// Maximum bake time. Zones keep per-minute data, which the baseline needs, for one day.
 const LONGEST_BAKE: Duration = Duration::from_secs(12 * 3600);
 
-/// What a user asks for.
+/// A user's request for a rollout.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub mesh: String,
-    /// Empty: the name of the first resource.
+    /// The rollout's name. If it is empty, the name of the first resource is used.
     pub name: String,
-    /// See [`waves`].
+    /// The waves, in the format of [`waves`].
     pub waves: String,
     pub bake: Duration,
     pub min_calls: u64,

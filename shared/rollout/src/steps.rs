@@ -36,7 +36,7 @@ pub enum Step {
     Pause(String),
     /// The bake time of the wave begins again.
     Resume(String),
-    /// The next wave begins. After the last one, as [`Step::Commit`].
+    /// The next wave begins. After the last wave, this has the effect of [`Step::Commit`].
     Advance(String),
     /// The changes are stored, and all zones get them.
     Commit(String),
@@ -56,7 +56,7 @@ impl Active {
         view.list(Kind::Rollout).filter_map(Self::of)
     }
 
-    /// The resources that it changes.
+    /// The keys of the resources that the rollout changes.
     pub fn keys(&self) -> impl Iterator<Item = ResourceKey> {
         self.spec.changes.iter().filter_map(|change| change.key(self.resource.mesh()))
     }
@@ -110,7 +110,7 @@ impl Active {
             let insight: ZoneInsight = key.and_then(|key| catalog.get(&key)?.spec().ok()).unwrap_or_default();
             match &insight.ursa_progress {
                 _ if !insight.is_online() => !named.is_empty(),
-                // A zone of Kuma does not say what it has stored.
+                // A Kuma zone does not report which revision it has stored.
                 None => false,
                 Some(progress) => {
                     let stored = progress.stored.as_ref().and_then(|stored| stored.parse::<u64>().ok());
@@ -205,7 +205,7 @@ impl Active {
     }
 }
 
-/// The put of a resource that is deleted with its mesh.
+/// Returns the op that stores a resource as owned by its mesh, so that it is deleted with the mesh.
 fn owned(resource: &Resource, expect: Expect) -> Put {
     Put {
         key: resource.key.clone(),

@@ -1,4 +1,4 @@
-//! Timeouts that wait as long as a connection moves bytes. On a slow link, a large message takes longer than any fixed limit, and delays small ones.
+//! Timeouts that expire only when a connection moves no bytes. On a slow link, a large message takes longer than any fixed limit, and delays small ones.
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;

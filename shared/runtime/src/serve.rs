@@ -160,7 +160,7 @@ pub struct ConnectionInfo {
 #[derive(Clone, Debug, Default)]
 pub struct Ending(pub CancellationToken);
 
-/// What is known of the peer from the handshake.
+/// Facts about the peer from the TLS handshake.
 #[derive(Clone, Debug, Default)]
 pub struct PeerTls {
     /// SNI.
@@ -305,7 +305,7 @@ pub async fn accept(listener: &TcpListener, cancel: &CancellationToken) -> Optio
     }
 }
 
-/// The error concerns the one connection, not the listener.
+/// Whether an error of `accept` concerns only one connection, and not the listener.
 fn connection_is_gone(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)

@@ -42,7 +42,7 @@ pub enum OnExit {
     Shutdown,
     /// The task may end at any time. A panic still stops the process, because shared state may be half changed.
     Ignore,
-    /// It serves one peer (a connection, a stream). Its end, error or panic concerns that peer alone; the panic is logged and counted.
+    /// The task serves one peer (a connection, a stream). Its end, error or panic concerns that peer alone; the panic is logged and counted.
     Contain,
 }
 
@@ -76,7 +76,7 @@ impl fmt::Display for StopReason {
 /// How the process ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExitStatus {
-    /// Why it stopped.
+    /// Why the process stopped.
     pub reason: StopReason,
     /// Sorted names of the tasks that were still running at the end of the grace period.
     pub still_running: Vec<String>,
@@ -233,7 +233,7 @@ impl Tasks {
         );
     }
 
-    /// Why the process stops, once it does.
+    /// Why the process is stopping, or `None` while it runs.
     pub fn stop_reason(&self) -> Option<StopReason> {
         self.root.stop.lock().clone()
     }
@@ -310,7 +310,7 @@ impl Tasks {
         self.scope.tracker.wait().await;
     }
 
-    /// The future is boxed so that tokio's code for a task is compiled once, and not for every type of future.
+    /// Starts a task. The future is boxed so that tokio's code for a task is compiled once, and not for every type of future.
     fn start(&self, name: Cow<'static, str>, on_exit: OnExit, future: BoxFuture<'static, Ended>) {
         let registration = self.register_task(name);
         let owner = self.clone();

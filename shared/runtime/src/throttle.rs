@@ -43,7 +43,7 @@ impl Throttle {
         }))
     }
 
-    /// `Some(n)`: log it; it was suppressed `n` times since the last time. `None`: suppress it.
+    /// Returns `Some(n)` if the text should be logged, where `n` is how often it was suppressed since the last time. Returns `None` to suppress it.
     pub fn pass(&self, text: &str) -> Option<u64> {
         let Inner { period, capacity, logged } = &*self.0;
         let now = Instant::now();

@@ -133,7 +133,7 @@ impl ResolvesServerCert for Current {
 pub struct ServerTls {
     origin: Arc<CertificateSource>,
     current: Arc<Current>,
-    /// From the first load: the CA does not change while the process runs.
+    /// The CA's PEM from the first load. The CA does not change while the process runs.
     ca_pem: Arc<str>,
     chain_pem: Arc<str>,
 }

@@ -1,4 +1,4 @@
-//! Alarms for people: which service's calls got worse, since when, for whom, and which change did it.
+//! Builds the alarms that users see. An alarm says which service's calls got worse, since when, for which callers, and which change caused it.
 //!
 //! Input: the findings of zones. Output: [`Alarm`]s, worst first. A zone uses its own findings. A global control plane uses those of all zones,
 //! because a change to a service also affects its callers in other zones.
@@ -56,7 +56,7 @@ pub struct Alarm {
     /// The degraded edges, for the diagnosis.
     #[serde(skip)]
     pub edges: Vec<Edge>,
-    /// The sum of their counts.
+    /// The sum of the counts of `edges`.
     #[serde(skip)]
     pub counts: Counts,
 }

@@ -138,7 +138,7 @@ where
     let worse: Vec<_> = affected.iter().filter_map(|one| Some((one, since(&one.edge)?))).collect();
     let newest = worse.iter().map(|(_, (good, _))| *good).max().unwrap_or(0);
     let together: Vec<_> = worse.into_iter().filter(|(_, (_, bad))| bad + TOGETHER >= newest).collect();
-    // If a callee has a degraded callee of its own, the edge to it only passes that trouble on.
+    // If a callee's own calls are degraded, the edge to that callee only passes the trouble on.
     let suffering: HashSet<&S> = together.iter().map(|(one, _)| &one.caller).collect();
     let mut first: HashMap<&E, (u64, u64)> = HashMap::new();
     first.extend(
@@ -218,7 +218,7 @@ mod tests {
 
     const BEGAN: u64 = 1_800_000_000;
 
-    /// Edges 0 to 4 call "payments" and got worse, 5 to 9 call "shop" and are well.
+    /// Edges 0 to 4 call "payments" and got worse, 5 to 9 call "shop" and are healthy.
     fn health(edge: &u32) -> Option<Health> {
         let worse = *edge < 5;
         Some(Health {
@@ -271,7 +271,7 @@ mod tests {
         let found = find(&affected(0..5), &changes, health);
         assert_eq!((found.edges.len(), found.causes[2].touched, found.causes[2].worse), (5, 10, 5));
         assert!(revisions(&affected(0..5), &changes[3..5]).is_empty());
-        // It explains one edge of five.
+        // The change explains only one edge of five.
         assert!(revisions(&affected(0..5), &[change(1, BEGAN - 5, 0..1)]).is_empty());
         assert!(revisions(&[], &changes).is_empty());
     }
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn callers_of_callers_do_not_count() {
         let mut affected = affected(0..5);
-        // Of these, four only pass on what edge 4 suffers from.
+        // Four of the edges only pass on the trouble of edge 4.
         affected[4].caller = "payments".to_owned();
         affected[4].callee = "bank".to_owned();
         assert_eq!(revisions(&affected, &[change(1, BEGAN - 5, 4..5)]), [1]);

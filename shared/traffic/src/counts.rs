@@ -71,8 +71,8 @@ pub struct Counts {
     /// Failed and refused calls by their reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub reasons: BTreeMap<Reason, u64>,
-    /// Calls that count as good, and may have been cut short: the caller left during the answer, the service or a timeout ended a TCP connection
-    /// that had an answer, or a TCP service that never answers did not answer.
+    /// Calls that count as good, but may have been cut short. There are three cases: the caller left during the answer; the service or a timeout
+    /// ended a TCP connection after an answer; or a TCP service that never answers sent nothing.
     #[serde(skip_serializing_if = "is_zero")]
     pub inconclusive: u64,
     /// TLS handshakes that failed. `ssl.connection_error`, `ssl.fail_verify_error`, `ssl.fail_verify_san`.
@@ -158,7 +158,7 @@ impl Counts {
         }
     }
 
-    /// The number of calls whose reason `is_wanted`.
+    /// The number of calls with a reason that `is_wanted` accepts.
     pub fn calls_with(&self, is_wanted: impl Fn(Reason) -> bool) -> u64 {
         let wanted = self.reasons.iter().filter(|(reason, _)| is_wanted(**reason));
         wanted.fold(0, |sum, (_, calls)| sum.saturating_add(*calls))

@@ -68,7 +68,7 @@ const MIN_RESPONSES: u64 = 100;
 /// Calls that an edge needs after a change, before its health says something about the change.
 const SOME_CALLS: u64 = 10;
 
-/// What is wrong with the calls.
+/// The kind of trouble with an edge's calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Kind {
@@ -132,7 +132,7 @@ pub struct Trouble {
     pub recovering: Option<u64>,
 }
 
-/// What [`crate::cause`] needs to know about an edge.
+/// The facts about an edge that [`crate::cause`] needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Health {
@@ -187,7 +187,7 @@ struct Test {
     part_seconds: u64,
     /// Unknown until the first part is complete.
     usual: Option<f64>,
-    /// The usual share when the evidence began. A short history goes on learning during trouble.
+    /// The usual share when the evidence began. It is kept separately, because a short history continues to learn during trouble.
     usual_before: f64,
     evidence: f64,
     /// Start of the last step with calls and without evidence.

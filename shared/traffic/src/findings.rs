@@ -1,4 +1,4 @@
-//! What a zone reports about its degraded edges. [`crate::lookout`] writes it, and [`crate::alarms`] reads the findings of all zones.
+//! A zone's report of its degraded edges. [`crate::lookout`] writes it, and [`crate::alarms`] reads the findings of all zones.
 use serde::{Deserialize, Serialize};
 
 use crate::cause::{Others, Revision};
@@ -16,7 +16,7 @@ pub struct Findings {
     /// Number of edges that have calls but no baseline yet.
     #[serde(default)]
     pub new_edges: usize,
-    /// The other zones of which no ingress responds to this zone's control plane, each with its mesh.
+    /// The other zones in which no ingress responds to this zone's control plane, each with its mesh.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable_zones: Vec<(String, String)>,
 }
@@ -39,7 +39,7 @@ pub struct Noticed {
     pub seconds: Option<u64>,
 }
 
-/// A change, and what it touched in a zone.
+/// A change, and the edges and services that it touched in a zone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Touched {
     #[serde(flatten)]

@@ -310,7 +310,7 @@ impl Reading {
 mod tests {
     use super::*;
 
-    /// The begin of an hour.
+    /// The start of an hour.
     const HOUR: u64 = 1_800_000_000;
 
     fn flow(service: &str, requests: u64) -> Flow {

@@ -192,7 +192,7 @@ mod tests {
         both.add(&b);
         assert_eq!(both.calls(), 6);
         assert_eq!(both.since(&a), Some(b));
-        // A new Envoy begins anew: it has less, or lacks a bucket.
+        // A new Envoy counts from zero, so it has fewer calls in a bucket, or lacks the bucket.
         assert_eq!(a.since(&both), None);
         assert_eq!(Latency::default().since(&a), None);
     }

@@ -446,7 +446,7 @@ mod tests {
         let mut ledger = Ledger::default();
         assert!(take(&mut ledger, NOW, &report("web-1", 1, 5)));
         assert!(take(&mut ledger, NOW, &report("web-2", 1, 7)));
-        // Its answer was lost.
+        // The report is sent again, because its answer was lost.
         assert!(!take(&mut ledger, NOW + 1, &report("web-2", 1, 7)));
         assert_eq!(only(&ledger.window(NOW + 1, 60, |_| true)), (12, 4));
         assert!(ledger.window(NOW + 1, 60, |edge| edge.mesh == "other").flows.is_empty());

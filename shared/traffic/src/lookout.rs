@@ -58,7 +58,7 @@ impl Change {
     }
 }
 
-/// What a configuration update changed for one proxy.
+/// The parts of one proxy's configuration that an update changed.
 #[derive(Clone, Debug, Default)]
 pub struct Touch {
     pub mesh: String,

@@ -10,7 +10,7 @@ use crate::reason::Reason;
 /// Seconds between two checks.
 pub const STEP: u64 = 2;
 
-/// The least that a run of bad calls must have to be an outage.
+/// The minimum requirements for a run of bad calls to count as an outage.
 struct Rule {
     seconds: u64,
     bad_calls: f64,
@@ -28,7 +28,7 @@ const PARTIAL: Rule = Rule {
     bad_calls: 15.0,
 };
 const PARTIAL_RISE: f64 = 0.15;
-/// Calls before a run that give a usual share.
+/// Minimum number of calls before a run, for computing a usual share.
 const LEAST_BEFORE: f64 = 10.0;
 /// An outage ends when the share of bad calls has been within [`RECOVERED_RISE`] of the usual one for this many seconds.
 const RECOVERED_SECONDS: u64 = 20;
@@ -42,11 +42,11 @@ const ACCEPTED: u64 = 3600;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Outage {
     pub trouble: Trouble,
-    /// When it became as bad as it is, in seconds since 1970. That is after its start, if a partial outage has become total.
+    /// When the outage reached its present extent, in seconds since 1970. That is after its start, if a partial outage has become total.
     pub worst_since: u64,
 }
 
-/// What is known about an edge beside its recent calls.
+/// Facts about an edge besides its recent calls.
 #[derive(Clone, Copy, Debug)]
 pub struct Baseline {
     /// The usual share of bad calls, if the edge has a history.
@@ -163,7 +163,7 @@ impl Outage {
         self.trouble.share >= TOTAL_SHARE
     }
 
-    /// Whether it is partial, and has lasted so long that the baseline learns from its calls.
+    /// Whether the outage is partial, and has lasted so long that the baseline learns from its calls.
     pub fn may_become_usual(&self, now: u64) -> bool {
         now >= self.trouble.since + ACCEPTED && !self.is_total()
     }

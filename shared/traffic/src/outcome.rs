@@ -24,14 +24,14 @@ pub const PASSTHROUGH: &str = "passthrough";
 /// The listener of a gateway, which stands for no single service.
 pub const ABSENT: &str = "-";
 
-/// Prefix of the counters of calls, and the most that an Envoy keeps. A server can invent any number of gRPC statuses.
+/// The prefix of the counters of calls, and the maximum number that an Envoy keeps. A server can invent any number of gRPC statuses.
 pub const CALLS: (&str, u32) = ("ursa_calls", 50_000);
-/// Prefix of the counters of failures by instance, and the most that an Envoy keeps. Instances come and go, and their counters stay.
+/// The prefix of the counters of failures by instance, and the maximum number that an Envoy keeps. The counters of removed instances remain.
 pub const FAILURES: (&str, u32) = ("ursa_failures", 2_000);
 
 /// The start of the tag `call` of an HTTP request.
 pub const HTTP_RESULT: &str = "%RESPONSE_FLAGS% %GRPC_STATUS_NUMBER% %RESPONSE_CODE%";
-/// The values of [`HTTP_RESULT`] that begin like this are no failure of an instance.
+/// A value of [`HTTP_RESULT`] with one of these prefixes is not a failure of an instance.
 pub const HTTP_NO_FAILURE: [&str; 4] = ["-  2", "- 0 ", "-  3", "-  4"];
 /// The start of the tag `call` of a TCP connection.
 pub const TCP_RESULT: &str = "%RESPONSE_FLAGS% %DOWNSTREAM_LOCAL_CLOSE_REASON%";
@@ -144,7 +144,7 @@ fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> O
 
 /// Classifies a connection. A failed try leaves its flag even if a later one succeeds, so only the reason of the close shows that all failed.
 fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Outcome {
-    // Envoy's word is `tcp_initializion_failure`.
+    // Envoy misspells it as `tcp_initializion_failure`.
     if close.starts_with("tcp_initializ") {
         return Outcome::Unconnected(match () {
             () if has(flags, &["UO"]) => Reason::Overflow,
@@ -165,7 +165,7 @@ fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Ou
 /// Calls by their outcome.
 pub type Outcomes = BTreeMap<Outcome, u64>;
 
-/// What Envoy's cluster counters add to the outcomes of TCP connections.
+/// Facts about TCP connections that Envoy's cluster counters have, and the outcomes lack.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Connections {
     /// Connections that the application has opened in this period. A connection has an outcome only when it ends.

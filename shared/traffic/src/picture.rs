@@ -299,7 +299,7 @@ impl Figures {
 struct Sum {
     counts: Counts,
     open: u64,
-    /// What the rate gains if the calls of new edges are divided by the age of those edges, and not by the length of the window.
+    /// The increase of the rate that results from dividing the calls of new edges by the age of those edges, instead of the length of the window.
     extra_rate: f64,
 }
 

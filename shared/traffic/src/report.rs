@@ -14,7 +14,7 @@ use crate::counts::Counts;
 pub const MAX_BYTES: usize = 1024 * 1024;
 /// Maximum services per report. Above it, the services with the fewest calls are summed.
 pub const MAX_CLUSTERS: usize = 1000;
-/// Maximum number of clusters in [`Received::joined`]. A launcher reads answers of up to 64 KiB.
+/// Maximum number of clusters in [`Received::joined`]. A proxy reads answers of up to 64 KiB.
 pub const MAX_JOINED: usize = 200;
 /// The name of the entry that sums everything beyond a limit.
 pub const OTHERS: &str = "others";

@@ -39,7 +39,7 @@ fn is_host(proxy: &Resource, host: &str) -> bool {
         .is_ok_and(|spec| spec.networking.address == address.trim_matches(['[', ']']))
 }
 
-/// Returns the display name of the instance that has nearly all failures, if the service has others.
+/// Returns the display name of the instance that has nearly all failures, if the service has other instances too.
 pub(super) fn culprit(incident: &Incident, service: &ServiceHealth, evidence: &Evidence) -> Option<String> {
     let counts = &incident.alarm.counts;
     let proxies = Some(service).filter(|_| incident.alarm.what == detector::Kind::Failed && !counts.instances.is_empty());

@@ -1,5 +1,5 @@
-//! A MeshTrafficPermission for each port that was called, which allows just its callers; and the present rules that no call used.
-//! Invariant: a suggestion allows no caller that the present permissions refuse. A refused call is counted too, and must not become a permission.
+//! Suggests a MeshTrafficPermission for each port that was called, which allows only its callers. Also lists the existing rules that no call used.
+//! Invariant: a suggestion allows no caller that the existing permissions refuse. Refused calls are counted too, and must not become permissions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ use crate::{
 /// Maximum proxies per port whose permissions are evaluated. The proxies of one service usually have the same permissions.
 const MAX_PROXIES: usize = 3;
 
-/// Where calls are let in: one port of a service in one zone, or the egresses of a zone for one external service.
+/// A place where permissions are checked: one port of a service in one zone, or the egresses of a zone for one external service.
 struct Entrance {
     /// The labels that select its proxies.
     labels: Labels,
@@ -220,7 +220,7 @@ impl Entrance {
     }
 }
 
-/// What the present permissions allow and no call used.
+/// Finds the entries of the existing permissions that no call used.
 fn unused(state: &MeshState<'_>, entrances: &BTreeMap<Callee, Entrance>) -> Vec<Unused> {
     let mut by_id: BTreeMap<&str, Vec<(&str, &Entrance)>> = BTreeMap::new();
     for entrance in entrances.values() {

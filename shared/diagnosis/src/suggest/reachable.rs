@@ -1,5 +1,5 @@
-//! Suggests for each workload with redirected traffic the list of services that it has called. Each is a part of a Dataplane or of a Pod, and no
-//! resource of its own.
+//! Suggests for each workload with redirected traffic the list of services that it has called. Each suggestion is a part of a Dataplane or a Pod,
+//! and not a whole resource.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -37,12 +37,12 @@ pub fn timeouts(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
     found
 }
 
-/// The timeout in seconds and what it is made from, or why there is none.
+/// Returns the timeout in seconds and the figures that it is based on, or the reason why none is suggested.
 fn timeout(counts: &Counts) -> Result<(u32, String), String> {
     let answers = counts.latency.calls();
     let slow = counts.latency.quantile(QUANTILE).filter(|_| answers >= ENOUGH);
     let slow = slow.ok_or_else(|| format!("{answers} requests were timed, and {ENOUGH} are needed"))?;
-    // A request that timed out has no time.
+    // A request that timed out has no measured latency.
     if counts.timeouts > answers / 1000 {
         return Err(format!(
             "{} requests timed out, so their duration is unknown; raise the present timeout first",

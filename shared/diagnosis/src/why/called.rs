@@ -1,4 +1,4 @@
-//! The called side: which proxies stand for a service, whether they are connected, and whether their application takes calls.
+//! Checks the called side: which proxies serve a service, whether they are connected, and whether their application accepts calls.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::{
     name,
 };
 
-/// Where a call goes once it has left the caller's proxy.
+/// The destination of a call, after it has left the caller's proxy.
 pub(super) struct Target<'a> {
     pub(super) backend: Backend<'a>,
     /// The service's name in messages.
@@ -99,7 +99,7 @@ pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, b
     }
 }
 
-/// The proxies that take the call, with what is wrong with the others.
+/// Returns the proxies that accept the call, and the problems of the others.
 pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<Served>, Vec<Finding>) {
     // The gateway step has already checked the egresses.
     if target.is_outside() {

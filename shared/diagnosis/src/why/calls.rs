@@ -81,7 +81,7 @@ pub fn findings(ends: &Ends, evidence: &Evidence) -> Vec<Finding> {
     let incidents = incident::of(evidence).alarms.into_iter();
     let own = incidents.filter(|incident| incident.alarm.edges.contains(&ends.edge));
     let alarms = own.map(|mut incident| {
-        // The reader has just run that command.
+        // Do not advise the command that the user has just run.
         if let Some(rest) = incident.advice.strip_suffix(&incident.why_command()) {
             incident.advice = rest.trim_end_matches(['.', ' ']).to_owned();
         }

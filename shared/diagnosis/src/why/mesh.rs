@@ -31,7 +31,7 @@ pub(super) enum Connection {
     Unknown,
 }
 
-/// How a proxy proves who it is.
+/// How a proxy authenticates itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Security {
     /// No identity applies to the proxy: it uses plain text.
@@ -96,7 +96,7 @@ impl<'a> MeshState<'a> {
         }
     }
 
-    /// Whether its Envoy listens at the virtual IPs of services by itself.
+    /// Whether a proxy's Envoy binds its outbounds to the virtual IPs of services.
     pub(super) fn binds_outbounds(&self, proxy: &Resource) -> bool {
         self.insight(proxy).is_some_and(|insight| insight.binds_outbounds())
     }

@@ -37,17 +37,17 @@ pub use way::add_loading;
 pub enum Step {
     /// The caller has a proxy that is connected.
     Caller,
-    /// The name means a service, and the service has the port.
+    /// The name resolves to a service, and the service has the port.
     Name,
     /// The caller's proxy has an outbound for the service.
     Outbound,
-    /// The caller can prove who it is, if it has to.
+    /// The caller has an identity, if it needs one.
     Identity,
-    /// There is a way into another zone, or out of the mesh.
+    /// An ingress leads into the other zone, or an egress out of the mesh.
     Gateway,
     /// The service has proxies that are connected.
     Proxies,
-    /// The application behind them takes calls at the port.
+    /// The application behind the proxies accepts calls at the port.
     Port,
     /// The service lets the caller in.
     Permission,
@@ -64,7 +64,7 @@ pub enum Step {
     Other,
 }
 
-/// What is known about one step.
+/// The result of one step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finding {
     pub step: Step,
@@ -112,7 +112,7 @@ pub struct Ends {
     pub caller: Arc<Resource>,
     /// Cluster of the service at the caller.
     pub cluster: String,
-    /// `None`: this control plane cannot ask the other side.
+    /// The called side. `None` if this control plane cannot query it.
     pub called: Option<CalledEnd>,
     /// The name that these calls have in the traffic.
     pub edge: Edge,
@@ -123,7 +123,7 @@ pub struct Ends {
 #[derive(Clone, Debug)]
 pub struct CalledEnd {
     pub proxy: Arc<Resource>,
-    /// Name of the inbound in its statistics.
+    /// The name of the inbound in Envoy's statistics.
     pub inbound: String,
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Found<'a> {
 struct Written {
     kind: Option<Kind>,
     host: String,
-    /// Number or name.
+    /// The port's number or name.
     port: Option<String>,
 }
 

@@ -36,7 +36,7 @@ enum Decision {
     Denied(String),
     /// No policy allows the caller.
     Unlisted,
-    /// The caller shows no certificate.
+    /// The caller presents no certificate.
     Unproven,
     /// The proxy accepts no calls at all, for this reason.
     Closed(String),

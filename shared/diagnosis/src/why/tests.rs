@@ -1,4 +1,4 @@
-//! Each step of a call, at a global control plane that knows two zones. A case takes away or adds one thing.
+//! Tests each step of a call, at a global control plane that knows two zones. Each case removes or adds one thing.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
@@ -38,7 +38,7 @@ fn key(kind: Kind, name: &str) -> ResourceKey {
     ResourceKey::new(kind, mesh, name).unwrap()
 }
 
-/// Online, with a certificate.
+/// The insight of a proxy that is online and has a certificate.
 fn insight() -> Value {
     json!({"subscriptions": [{"connectTime": EARLIER}],
         "mTLS": {"issuedBackend": "kri_mid_default___identity_", "certificateExpirationTime": LATER}})
@@ -175,7 +175,7 @@ fn problems(explanation: &Explanation) -> Vec<&Finding> {
     explanation.steps.iter().filter(|finding| finding.verdict != Verdict::Ok).collect()
 }
 
-/// The call ends at this step, with this in the sentence and this in the advice.
+/// Asserts that the call ends at this step, and that the message and the advice contain these texts.
 #[track_caller]
 fn ends(explanation: &Explanation, step: Step, message: &str, advice: &str) {
     let failed = explanation.steps.iter().find(|finding| finding.verdict == Verdict::Failed);
@@ -365,7 +365,7 @@ fn permissions_are_named_and_a_missing_one_is_given_as_an_example() {
     mesh.delete(Kind::MeshTrafficPermission, "frontend");
     let explanation = mesh.why("frontend", "backend");
     ends(&explanation, Step::Permission, FRONTEND, "Apply one");
-    // The example helps, and no more than it has to.
+    // The example fixes the call, and allows nothing more.
     let example = problems(&explanation)[0].example.clone().unwrap();
     let written = Kind::MeshTrafficPermission.written(&example["spec"]).unwrap();
     mesh.store(Kind::MeshTrafficPermission, "example", Labels::new(), written.spec);
@@ -455,7 +455,7 @@ fn what_is_not_known_is_not_called_a_failure() {
         "{:#?}",
         away.steps
     );
-    // The control plane of a zone knows its own proxies alone.
+    // A zone control plane knows only its own proxies.
     let in_zone = mesh.at(Some("east"), "frontend", "backend-west");
     assert_eq!(
         problems(&in_zone).iter().map(|f| f.verdict).collect::<Vec<_>>(),

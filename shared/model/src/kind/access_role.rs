@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{resource::ResourceKey, validate::Violations};
 
-/// Maximum number of rules, and most items of each list in them.
+/// Maximum number of rules, and of items in each of their lists.
 const MAX_ITEMS: usize = 256;
 /// The value of a rule's `mesh` that matches every mesh.
 const EVERY_MESH: &str = "*";
@@ -108,7 +108,7 @@ pub struct TokenCondition {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tag {
-    /// `kuma.io/workload` is the workload of the token.
+    /// The tag's name. `kuma.io/workload` stands for the token's workload.
     pub name: String,
     pub value: String,
 }

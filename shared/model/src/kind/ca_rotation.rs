@@ -14,7 +14,7 @@ pub const LABEL: &str = "ursa.io/ca-rotation";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CaRotation {
-    /// Differs from that of each earlier rotation.
+    /// The id of the rotation, which differs from that of each earlier one.
     pub id: String,
     pub step: Step,
     /// Zones that shall issue with their new CA, each with the fingerprint of the root that all proxies trust.

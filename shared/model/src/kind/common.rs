@@ -48,7 +48,7 @@ impl TargetKind {
         }
     }
 
-    /// The resource kind of this name; `None` for one that does not exist here.
+    /// The resource kind that this target kind names. `None` if Ursa has no such kind.
     pub fn kind(self) -> Option<Kind> {
         self.as_str().parse().ok()
     }
@@ -197,7 +197,7 @@ pub fn validate_port(at: &str, port: u32, out: &mut Violations) {
     }
 }
 
-/// Bounds a list that a user writes, so that one resource cannot blow up every proxy's configuration.
+/// Limits the length of a list that a user writes, so that one resource cannot make every proxy's configuration huge.
 pub fn validate_len<T>(at: &str, list: &[T], max: usize, out: &mut Violations) {
     if list.len() > max {
         out.add(at, format!("must have at most {max} items"));
@@ -250,7 +250,7 @@ pub struct InlineSource {
 }
 
 impl SecureDataSource {
-    /// The name of its Secret, if it is one.
+    /// The name of the Secret, if the source is one.
     pub fn secret_name(&self) -> Option<&str> {
         let reference = self.secret_ref.as_ref().filter(|_| self.kind == DataSourceKind::Secret);
         reference.map(|reference| reference.name.as_str())

@@ -97,7 +97,7 @@ pub struct TcpProbe {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outbound {
-    /// Default 127.0.0.1.
+    /// The address to listen on. Default 127.0.0.1.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
     #[serde(default)]
@@ -261,13 +261,13 @@ impl Listener {
 }
 
 impl Dataplane {
-    /// Whether it has an ingress listener, and whether it has an egress listener.
+    /// Whether the Dataplane has an ingress listener, and whether it has an egress listener.
     pub fn zone_listeners(&self) -> (bool, bool) {
         let has = |kind| self.networking.listeners.iter().any(|l| l.kind == kind);
         (has(ListenerType::ZoneIngress), has(ListenerType::ZoneEgress))
     }
 
-    /// Whether it is a zone ingress or egress rather than a workload's proxy.
+    /// Whether the Dataplane is a zone ingress or egress, rather than a workload's proxy.
     pub fn is_zone_proxy(&self) -> bool {
         !self.networking.listeners.is_empty()
     }

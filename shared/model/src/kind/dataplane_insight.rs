@@ -25,7 +25,7 @@ pub struct DataplaneInsight {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mtls {
-    /// RFC 3339.
+    /// When the proxy's certificate expires, in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expiration_time: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -130,7 +130,7 @@ pub struct EnvoyVersion {
 }
 
 impl DataplaneInsight {
-    /// Whether the proxy's Envoy listens at the virtual IPs of services by itself.
+    /// Whether the proxy's Envoy binds its outbounds to the virtual IPs of services.
     pub fn binds_outbounds(&self) -> bool {
         let features = self.metadata.as_ref().and_then(|metadata| metadata.get("features")?.as_array());
         features.into_iter().flatten().any(|feature| feature == "feature-bind-outbounds")

@@ -26,7 +26,7 @@ pub struct Enrolment {
     /// Allows the machine to replace one that is online under this name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
-    /// The machine that used it.
+    /// The machine that used the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<Used>,
     /// The number of machines that may join, if it is more than one. Each gets an Enrolment of its own, whose `used` names it.

@@ -11,17 +11,17 @@ use super::{
 };
 use crate::{duration::GoDuration, validate::Violations};
 
-/// In a list of header names: all headers.
+/// The entry that stands for all headers in a list of header names.
 pub const ALL_HEADERS: &str = "*";
-/// Long enough for a new connection to a service in another zone.
+/// Default timeout of the check. It is long enough for a new connection to a service in another zone.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_HEADERS: usize = 64;
-/// The proxy holds a body in memory until the service has answered.
+/// Upper limit of `maxBodyBytes`. The proxy holds a body in memory until the service has answered.
 const MAX_BODY: u32 = 8 * 1024 * 1024;
 const MAX_PATH: usize = 1024;
 
-/// The service that decides about each request, and what it is told.
+/// The service that decides about each request, and the parts of the request that it gets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ExternalAuth {
@@ -61,7 +61,7 @@ impl ExternalAuth {
         self.timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.0)
     }
 
-    /// `at_gateway`: it belongs to a route of a gateway, which may name the gateway's own backends.
+    /// Validates the settings. With `at_gateway` they belong to a gateway's route, which may name the gateway's own backends.
     pub(crate) fn validate(&self, at: &str, at_gateway: bool, out: &mut Violations) {
         self.backend_ref.validate(&format!("{at}.backendRef"), at_gateway, out);
         if self.timeout().is_zero() || self.timeout() > MAX_TIMEOUT {

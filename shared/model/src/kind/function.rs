@@ -118,8 +118,8 @@ fn word(field: &'static str, text: String) -> Result<String, Refusal> {
     }
 }
 
-/// Hosts are `ID.lambda-url.REGION.on.aws` and `ID.execute-api.REGION.amazonaws.com`.
-/// Source: <https://docs.aws.amazon.com/lambda/latest/dg/urls-configuration.html>.
+/// Reads the settings for AWS. Hosts are `ID.lambda-url.REGION.on.aws` and `ID.execute-api.REGION.amazonaws.com`. Source:
+/// <https://docs.aws.amazon.com/lambda/latest/dg/urls-configuration.html>.
 fn aws(config: &mut Config, url: &HttpsUrl) -> Result<Cloud, Refusal> {
     let (service, region) = match url.host.split('.').collect::<Vec<_>>().as_slice() {
         [_, "lambda-url", region, ..] => ("lambda", Some(*region)),
@@ -135,7 +135,7 @@ fn aws(config: &mut Config, url: &HttpsUrl) -> Result<Cloud, Refusal> {
     })
 }
 
-/// Source: <https://cloud.google.com/run/docs/authenticating/service-to-service>.
+/// Reads the settings for Google Cloud. Source: <https://cloud.google.com/run/docs/authenticating/service-to-service>.
 fn google(config: &mut Config, url: &HttpsUrl) -> Result<Cloud, Refusal> {
     let audience = config.audience.take().unwrap_or_else(|| format!("https://{}", url.authority()));
     Ok(Cloud::Google {
@@ -143,7 +143,7 @@ fn google(config: &mut Config, url: &HttpsUrl) -> Result<Cloud, Refusal> {
     })
 }
 
-/// Source: <https://learn.microsoft.com/entra/identity-platform/v2-oauth2-client-creds-grant-flow>.
+/// Reads the settings for Azure. Source: <https://learn.microsoft.com/entra/identity-platform/v2-oauth2-client-creds-grant-flow>.
 fn azure(config: &mut Config, _: &HttpsUrl) -> Result<Cloud, Refusal> {
     let Some(scope) = config.scope.take() else {
         return refuse(".scope", "is required: the application ID URI of the function app and /.default");

@@ -48,7 +48,7 @@ pub enum Error {
 }
 
 impl HostnameGenerator {
-    /// Whether it names this destination.
+    /// Whether the generator gives this destination a name.
     pub fn selects(&self, resource: &Resource) -> bool {
         let selector = match resource.kind() {
             Kind::MeshService => &self.selector.mesh_service,
@@ -168,7 +168,8 @@ pub fn built_in() -> [(&'static str, Value); 6] {
     ]
 }
 
-/// The default generators of a control plane, by name. The global ones name resources that are synced into a zone; a zone's name its own resources.
+/// The default generators of a control plane, by name. The global's generators name the resources that are synced into a zone. A zone's generators
+/// name its own resources.
 pub fn defaults(is_global: bool) -> Vec<(&'static str, Value)> {
     let (global, zone) = ((labels::ORIGIN, "global"), (labels::ORIGIN, "zone"));
     let (kubernetes, universal) = ((labels::ENV, "kubernetes"), (labels::ENV, labels::UNIVERSAL));

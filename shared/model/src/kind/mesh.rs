@@ -77,10 +77,10 @@ impl OfflineZones {
 /// Which services a sidecar with redirected traffic gets, unless its Dataplane lists them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Destinations {
-    /// Every service of the mesh. A Mesh without the label [`DESTINATIONS`] has this.
+    /// Every service of the mesh. A Mesh without the label [`DESTINATIONS`] has this setting.
     #[default]
     All,
-    /// Each service at its first call. A new Mesh gets this.
+    /// Each service at its first call. A new Mesh gets this setting.
     OnDemand,
 }
 

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::validate::{Violations, one_of};
 
-/// Maximum number of endpoints, and most alternative names, of one service.
+/// Maximum number of endpoints, and of alternative names, of one service.
 const MAX_LIST: usize = 256;
 /// The largest priority number that Envoy accepts.
 const MAX_PRIORITY: u32 = 128;
@@ -54,7 +54,7 @@ fn tcp() -> String {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MatchType {
-    /// The names that HostnameGenerators give it. Kuma also stores an empty text for it.
+    /// The service is called by the names that HostnameGenerators give it. Kuma also stores an empty text for this value.
     #[default]
     #[serde(alias = "")]
     HostnameGenerator,
@@ -65,7 +65,7 @@ pub struct Endpoint {
     /// IP address or DNS name.
     pub address: String,
     pub port: u32,
-    /// 0, the default, is used first.
+    /// Endpoints with the lowest number are used first. Default 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u32>,
 }
@@ -126,7 +126,7 @@ pub struct Verification {
     /// Sent as SNI, and expected in the server's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
-    /// Names that the certificate may have instead.
+    /// Names that the certificate may have instead of `server_name`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subject_alt_names: Vec<SanMatch>,
     /// If absent, the CAs that the egress' machine trusts are used.

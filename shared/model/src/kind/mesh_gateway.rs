@@ -17,11 +17,11 @@ use crate::{
     validate::Violations,
 };
 
-/// Twice the Gateway API's limit.
+/// Maximum number of listeners: twice the Gateway API's limit.
 pub const MAX_LISTENERS: usize = 128;
 /// Maximum number of certificates of a listener; the Gateway API's limit.
 const MAX_CERTIFICATES: usize = 64;
-/// Maximum number of backends, and most endpoints of one.
+/// Maximum number of backends, and of endpoints of one backend.
 const MAX_BACKENDS: usize = 4096;
 const MAX_TRUSTED_HOPS: u32 = 16;
 const MAX_UPGRADES: usize = 32;
@@ -33,7 +33,7 @@ pub const ROUTE_ORDER: &str = "ursa.io/route-order";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshGateway {
-    /// The proxies of one workload. Their Dataplanes have `networking.gateway`.
+    /// Selects the proxies of one workload. Their Dataplanes have `networking.gateway`.
     pub target_ref: TargetRef,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_address: Option<ClientAddress>,
@@ -67,7 +67,7 @@ pub struct HttpOptions {
 pub enum PathHandling {
     /// `//` becomes `/`, and a path with `%2F` is redirected to the one with `/`.
     Normalized,
-    /// The backend gets both as they were sent, unless a rule that protects paths applies.
+    /// The backend gets `//` and `%2F` as they were sent, unless a rule that protects paths applies.
     Unchanged,
 }
 
@@ -76,7 +76,7 @@ impl HttpOptions {
         validate_len(&format!("{at}.upgrades"), &self.upgrades, MAX_UPGRADES, out);
         for (i, name) in self.upgrades.iter().enumerate() {
             let is_protocol = (1..=64).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_./+".contains(&c));
-            // A tunnel of HTTP would carry requests past routes and policies.
+            // An upgrade to HTTP would tunnel requests past routes and policies.
             if !is_protocol
                 || ["connect", "connect-udp", "h2", "h2c"]
                     .iter()
@@ -120,7 +120,7 @@ pub struct Listener {
     pub hostname: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Also take HTTP/3, at the same port of UDP.
+    /// Also accept HTTP/3, at the UDP port of the same number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub http3: bool,
 }
@@ -192,12 +192,12 @@ impl ClientAddress {
 }
 
 impl Listener {
-    /// Its host name as a pattern of [`hostname`].
+    /// The listener's host name, as a pattern of [`hostname`].
     pub fn host(&self) -> &str {
         self.hostname.as_deref().unwrap_or(hostname::ANY)
     }
 
-    /// Names of the Secrets with its certificates.
+    /// Names of the Secrets with the listener's certificates.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
         let sources = self.tls.iter().flat_map(|tls| &tls.certificates);
         sources.filter_map(SecureDataSource::secret_name)
@@ -242,7 +242,7 @@ impl Listener {
     }
 }
 
-/// Why a connection to a port could be for either of two listeners.
+/// Why two listeners cannot share a port: a connection could be meant for either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
     /// One listener expects TLS, and the other does not.

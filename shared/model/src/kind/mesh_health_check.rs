@@ -96,7 +96,7 @@ pub struct Http {
     pub path: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_headers_to_add: Option<AddedHeaders>,
-    /// Default 200 alone.
+    /// The statuses that count as healthy. Default: only 200.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_statuses: Option<Vec<u32>>,
 }

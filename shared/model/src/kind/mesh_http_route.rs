@@ -170,13 +170,13 @@ pub enum HeaderMatchType {
     Prefix,
 }
 
-/// What a rule does; absent fields are left to policies of lower precedence.
+/// The action of a rule. Absent fields are taken from policies of lower precedence.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleConf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filters: Option<Vec<Filter>>,
-    /// Absent or empty: the service that the request was for.
+    /// Where the requests go. If absent or empty, they go to the service that was called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_refs: Option<Vec<BackendRef>>,
     /// At a gateway: a request with a larger body gets 413.
@@ -224,7 +224,7 @@ pub enum FilterType {
     #[serde(rename = "URLRewrite")]
     UrlRewrite,
     RequestMirror,
-    /// Only at a gateway.
+    /// Answers CORS requests. Only the routes of a gateway can have this filter.
     #[serde(rename = "CORS")]
     Cors,
     /// Asks a service whether each request may pass. Only the routes of a gateway can have this filter.

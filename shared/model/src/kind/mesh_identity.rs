@@ -24,7 +24,7 @@ pub struct MeshIdentity {
     pub provider: Option<Provider>,
 }
 
-/// Absent selects nothing; empty `matchLabels` select all.
+/// Selects the proxies that get the identity. If absent it selects none, and empty `matchLabels` select all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentitySelector {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -74,7 +74,7 @@ pub struct SpireAgent {
 pub struct Extension {
     #[serde(default)]
     pub name: String,
-    /// Whatever the extension takes.
+    /// The extension's own configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<Value>,
 }
@@ -167,7 +167,7 @@ impl MeshIdentity {
         self.provider_of(ProviderType::Bundled)?.bundled.as_ref()
     }
 
-    /// Whether each zone makes its own CA for it.
+    /// Whether each zone generates its own CA for this identity.
     pub fn generates_ca(&self) -> bool {
         self.bundled().is_some_and(|bundled| bundled.ca.is_none())
     }
@@ -182,7 +182,7 @@ impl MeshIdentity {
         SignedCa::of(self.provider_of(ProviderType::Extension)?.extension.as_ref()?)
     }
 
-    /// Who creates the MeshTrust for its CA: the zone (`true`) or the operator. `None` if the identity has no CA in the zone.
+    /// Who creates the MeshTrust for the identity's CA: the zone (`true`) or the operator. `None` if the identity has no CA in the zone.
     fn trust_creation(&self) -> Option<bool> {
         match self.bundled() {
             Some(bundled) => Some(bundled.mesh_trust_creation != Some(TrustCreation::Disabled)),
@@ -190,12 +190,12 @@ impl MeshIdentity {
         }
     }
 
-    /// Whether each zone makes a MeshTrust of its CA.
+    /// Whether each zone creates a MeshTrust for the identity's CA.
     pub fn creates_trust(&self) -> bool {
         self.trust_creation() == Some(true)
     }
 
-    /// Whether the operator makes the MeshTrust of its CA.
+    /// Whether the operator must create the MeshTrust for the identity's CA.
     pub fn needs_given_trust(&self) -> bool {
         self.trust_creation() == Some(false)
     }
@@ -306,7 +306,7 @@ mod tests {
         for (spec, fields) in [
             (json!({}), vec![]),
             (bundled(json!({"ca": both})), vec![]),
-            // The status says that it may not issue: Kuma accepts it, and sends it to zones.
+            // This is valid, because Kuma accepts it and sends it to zones. Its status will say that it cannot issue certificates.
             (bundled(json!({"autogenerate": {"enabled": true}})), vec![]),
             (bundled(json!({})), vec!["provider.bundled.ca"]),
             (bundled(json!({"autogenerate": {"enabled": false}})), vec!["provider.bundled.ca"]),
@@ -349,14 +349,14 @@ mod tests {
             (json!({"spiffeID": {"path": "/app/{{ .Workload }}/{{ label \"team\" }}"}}), vec![]),
             (json!({"spiffeID": {"path": "app"}}), vec!["spiffeID.path"]),
             (json!({"spiffeID": {"path": "/app/"}}), vec!["spiffeID.path"]),
-            // The workload is not known yet where the trust domain is named.
+            // The template of a trust domain cannot use the workload.
             (
                 json!({"spiffeID": {"trustDomain": "{{ .Workload }}.local"}}),
                 vec!["spiffeID.trustDomain"],
             ),
             (json!({"spiffeID": {"trustDomain": "Shop.local"}}), vec!["spiffeID.trustDomain"]),
             (json!({"spiffeID": {"trustDomain": "shop.local/app"}}), vec!["spiffeID.trustDomain"]),
-            // All that is wrong is told at once.
+            // All violations are reported at once.
             (
                 json!({"spiffeID": {"path": "app"}, "provider": {"type": "Spire"}}),
                 vec!["provider.spire", "spiffeID.path"],

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{url::HttpsUrl, validate::Violations};
 
-/// Maximum number of providers, and most requirements.
+/// Maximum number of providers, and of requirements.
 pub const MAX_ITEMS: usize = 32;
 /// Maximum number of values of one claim.
 const MAX_VALUES: usize = 1024;
@@ -300,7 +300,7 @@ impl Provider {
         if self.name.is_empty() {
             out.add(format!("{at}.name"), "cannot be empty");
         }
-        // Without it Envoy takes tokens of every issuer whose keys are the same.
+        // Without an issuer, Envoy accepts the tokens of every issuer that has the same keys.
         if self.issuer.is_empty() {
             out.add(format!("{at}.issuer"), "cannot be empty");
         }

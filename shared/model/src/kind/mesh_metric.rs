@@ -72,7 +72,7 @@ pub struct Profile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProfileName {
     All,
-    /// What dashboards and alerts need.
+    /// The metrics that dashboards and alerts need.
     Basic,
     None,
 }

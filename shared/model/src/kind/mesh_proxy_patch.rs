@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{envoy, labels::Labels, validate::Violations};
 
-/// Maximum number of modifications of a policy, and most JSON patches of one.
+/// Maximum number of modifications of a policy, and of JSON patches of one modification.
 const MAX_ITEMS: usize = 256;
 /// Longest `value`, in bytes.
 const MAX_VALUE: usize = 64 * 1024;

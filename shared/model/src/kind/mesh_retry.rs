@@ -221,7 +221,7 @@ impl BackOff {
         if self.base_interval.is_none() && self.max_interval.is_none() {
             out.add(at, "must not be empty");
         }
-        // Envoy refuses a zero, so it is refused before it reaches every proxy.
+        // Envoy refuses an interval of zero, so refuse it here, before it reaches every proxy.
         for (field, interval) in [("baseInterval", self.base_interval), ("maxInterval", self.max_interval)] {
             if interval.is_some_and(|d| d.0.is_zero()) {
                 out.add(format!("{at}.{field}"), "must be greater than zero when defined");

@@ -58,7 +58,7 @@ pub fn is_behind(service: &Resource, selector: &Selector, dataplane: &Resource) 
 }
 
 impl DataplaneRef {
-    /// The display name of the Dataplane. In Kubernetes, the reference ends in the namespace, which is that of `neighbour`.
+    /// The display name of the Dataplane. In Kubernetes, the reference ends in the namespace of `neighbour`.
     fn display_name(&self, neighbour: &Resource) -> &str {
         let namespace = neighbour.label(crate::labels::K8S_NAMESPACE);
         let pod = namespace.and_then(|namespace| self.name.strip_suffix(namespace)?.strip_suffix('.'));
@@ -189,7 +189,7 @@ impl Port {
         self.target_port.clone().unwrap_or(TargetPort::Number(self.port))
     }
 
-    /// HTTP, HTTP/2 or gRPC.
+    /// Whether the port's protocol is HTTP, HTTP/2 or gRPC.
     pub fn is_http_like(&self) -> bool {
         matches!(self.app_protocol.as_str(), "http" | "http2" | "grpc")
     }

@@ -62,7 +62,7 @@ impl Conf {
         if self.connection_timeout.is_some_and(|d| d.0.is_zero()) {
             out.add(format!("{at}.connectionTimeout"), "must be greater than zero when defined");
         }
-        // As in Kuma, requestHeadersTimeout alone does not count: a stock zone would refuse what we accept.
+        // As in Kuma, requestHeadersTimeout alone does not count: a Kuma zone would refuse such a policy.
         if let Some(http) = &self.http
             && http.request_timeout.is_none()
             && http.stream_idle_timeout.is_none()

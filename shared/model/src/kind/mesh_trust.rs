@@ -41,7 +41,7 @@ pub struct MeshTrustStatus {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustOrigin {
-    /// KRI of the MeshIdentity that made it.
+    /// KRI of the MeshIdentity for which this MeshTrust was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kri: Option<String>,
 }

@@ -92,7 +92,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Whether zones are sent its changes in place of the stored resources.
+    /// Whether zones get the rollout's changes in place of the stored resources.
     pub fn is_active(self) -> bool {
         matches!(self, Self::Running | Self::Paused)
     }

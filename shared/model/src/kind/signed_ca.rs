@@ -12,7 +12,7 @@ use crate::{duration::GoDuration, validate::Violations};
 
 /// Default lifetime of a zone's CA. The zone renews it at half time, so the signer may be unreachable for 15 days.
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Proxies change to a new CA ten seconds after it was signed. The old one must last until then.
+/// Minimum lifetime of a zone's CA. Proxies change to a new CA ten seconds after it was signed, and the old one must last until then.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_NAME: usize = 253;
 const CONFIG: &str = "provider.extension.config";

@@ -1,5 +1,5 @@
-//! What the policies about logs and traces share: the reference to a MeshOpenTelemetryBackend, and addresses of collectors.
-//! Source: Kuma, `api/common/v1alpha1/targetref.go`, `ValidateBackendResourceRef` in `pkg/core/validators/common_validators.go`.
+//! The parts that the policies for logs and traces share: the reference to a MeshOpenTelemetryBackend, and addresses of collectors. Source: Kuma,
+//! `api/common/v1alpha1/targetref.go`, `ValidateBackendResourceRef` in `pkg/core/validators/common_validators.go`.
 
 use serde::{Deserialize, Serialize};
 

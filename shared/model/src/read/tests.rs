@@ -1,4 +1,4 @@
-//! What is told of documents that cannot be taken, and what is read in more than one form.
+//! Tests the messages for invalid documents, and values that are accepted in several forms.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::{
     wire,
 };
 
-/// Fields with their reasons, as people are told.
+/// Returns the violations of a spec as users see them: each field with its reason.
 fn told(kind: Kind, spec: Value) -> Vec<(String, String)> {
     let found = kind.written(&spec).expect_err("the document is refused");
     found.0.into_iter().map(|v| (v.field, v.reason)).collect()
@@ -109,7 +109,7 @@ fn a_value_of_the_wrong_form_is_told_in_plain_words() {
         ),
     ] {
         assert_eq!(told(kind, spec.clone()), [(field.to_owned(), reason.to_owned())], "{spec}");
-        // Peers are told the same, and so is the log.
+        // Peers and the log get the same violations.
         let found = (kind.descriptor().canonical)(spec).unwrap_err();
         assert_eq!((found.0.len(), found.0[0].field.as_str()), (1, field));
     }
@@ -144,7 +144,7 @@ fn all_that_is_wrong_is_told_with_what_is_allowed_there() {
     assert_eq!(found, want.map(|(field, reason)| (field.to_owned(), reason.to_owned())));
 }
 
-/// Also those with a type of their own, such as a duration, of which an empty text is none.
+/// This includes fields with a type of their own, such as a duration, for which an empty text is invalid.
 #[test]
 fn whatever_is_missing_is_told_of_each_item() {
     let rate = json!({"default": {"local": {"http": {"requestRate": {}}}}});
@@ -173,7 +173,7 @@ fn whatever_is_missing_is_told_of_each_item() {
         want.sort();
         assert_eq!(found, want, "{kind}");
     }
-    // What belongs to a type is not asked of an item that has none.
+    // An item without a `type` gets no violations for the fields of any type.
     let log = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"backends": [{}, {"type": "File", "file": {}}]}}]});
     let backend = |field: &str| (format!("to[0].default.backends{field}"), "is required".to_owned());
     assert_eq!(told(Kind::MeshAccessLog, log), [backend("[0].type"), backend("[1].file.path")]);
@@ -183,7 +183,7 @@ fn whatever_is_missing_is_told_of_each_item() {
 fn there_is_an_end_to_what_is_told() {
     let many = |item: Value| json!({"networking": {"address": "127.0.0.1", "inbound": vec![item; 1000]}});
     assert_eq!(told(Kind::Dataplane, many(json!({"port": "x"}))).len(), super::MAX_UNREAD);
-    // No blank takes the place of a document that is no object.
+    // A document that is not an object is not replaced by a blank.
     assert_eq!(
         told(Kind::Mesh, json!([])),
         [(String::new(), "must be an object, not a list".to_owned())]
@@ -192,7 +192,7 @@ fn there_is_an_end_to_what_is_told() {
     assert_eq!(told(Kind::Mesh, Value::Object(unknown)).len(), super::MAX_UNKNOWN);
 }
 
-/// The permission of a workload, with a typo, would be one for all.
+/// With a typo, a permission for one workload would apply to all of them.
 #[test]
 fn an_unknown_field_is_refused_at_any_depth_if_somebody_wrote_it() {
     let rules = json!([{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]}}]);
@@ -247,7 +247,7 @@ fn an_unknown_field_is_refused_at_any_depth_if_somebody_wrote_it() {
     ] {
         let reason = format!("unknown field, did you mean {near:?}?");
         assert_eq!(told(kind, spec.clone()), [(field.to_owned(), reason)], "{spec}");
-        // What is stored or comes from a peer is read all the same.
+        // A spec that is stored or comes from a peer is still accepted.
         canonical(kind, spec);
     }
     let free = json!({"targetRef": {"kind": "Dataplane", "labels": {"label": "a", "any/thing": "b"}}, "rules": rules});
@@ -291,7 +291,7 @@ fn fields_of_kuma_2_are_ignored_with_a_warning_unless_they_narrow_something() {
     assert_eq!(fields(Kind::MeshTrafficPermission, spec), ["targetRef.name", "targetRef.tags"]);
 }
 
-/// The compiled .proto files are asked what protobuf makes of it.
+/// The compiled .proto files show how protobuf itself reads each form.
 #[test]
 fn protobuf_s_json_forms_are_taken() {
     for (kind, written) in [
@@ -322,7 +322,7 @@ fn protobuf_s_json_forms_are_taken() {
     assert_eq!(read.spec["networking"]["inbound"][0]["port"], 8080);
 }
 
-/// A Dataplane that a zone takes and cannot send on would be missing at the global.
+/// A Dataplane that a zone accepts but cannot encode would be missing at the global.
 #[test]
 fn what_is_accepted_can_be_sent_to_a_peer() {
     let spec = json!({"networking": {

@@ -6,7 +6,7 @@ const MAX_NAME: usize = 64;
 /// Fields of Kuma 2 that Kuma 3 no longer has. Source: `reserved` in Kuma's `api/mesh/v1alpha1/{mesh,dataplane}.proto`, and the CRDs of
 /// 2.14 beside those of 3.0.
 pub(super) struct Former {
-    /// The type here that would have them.
+    /// The name of Ursa's type that would contain the fields.
     of: &'static str,
     fields: &'static [&'static str],
     /// Whether the fields are accepted and ignored, so that exports from Kuma 2 work. False if ignoring them would widen what the resource selects.

@@ -22,7 +22,7 @@ use super::{
 use crate::{duration, schema::Shape};
 
 pub(super) struct Reader<'a, 'de> {
-    /// `None`: a blank.
+    /// The value, or `None` for a blank.
     pub(super) value: Option<&'de Value>,
     pub(super) place: &'a FieldPath<'a, 'de>,
     pub(super) notes: &'a Notes<'de>,
@@ -145,7 +145,7 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
         match self.value {
             None => {
                 self.wants(Shape::Any)?;
-                // Types that take a number or a text take this as well.
+                // Types that accept a number or a text accept this blank too.
                 visitor.visit_u64(0)
             }
             Some(Value::Null) => visitor.visit_unit(),
@@ -312,7 +312,7 @@ struct Members<'a, 'de> {
     place: &'a FieldPath<'a, 'de>,
     notes: &'a Notes<'de>,
     of: Option<Type>,
-    /// `None`: the object is a blank.
+    /// The remaining members, or `None` if the object is a blank.
     entries: Option<map::Iter<'de>>,
     /// Required fields that are not there; they come last, as blanks.
     missing: Vec<&'de str>,

@@ -23,7 +23,7 @@ const WRAP: &[u8] = b"age-encryption.org/v1/X25519";
 const MAX_HEADER: usize = 64 << 10;
 /// Characters of a full line of a wrapped key.
 const LINE: usize = 64;
-/// Without padding; text with padding is refused.
+/// Base64 without padding. Text with padding is refused.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new()

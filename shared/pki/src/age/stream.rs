@@ -173,7 +173,7 @@ impl<R: BufRead> Read for Reader<R> {
                 return Ok(0);
             }
             self.next().inspect_err(|_| {
-                // A later read must not give out any of it either.
+                // A later read must not return any part of this chunk either.
                 self.given = self.chunk.len();
             })?;
         }

@@ -150,7 +150,7 @@ proptest! {
     }
 }
 
-/// Made by the crate `age` 0.11.
+/// The files were made by the crate `age` 0.11.
 #[test]
 fn files_of_another_program_are_opened() {
     let one = Identity::read_all(include_str!("tests/identity.txt")).unwrap();

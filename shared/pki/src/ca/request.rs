@@ -13,9 +13,9 @@ const MAX_COMMON_NAME: usize = 64;
 pub struct SigningRequest {
     /// PKCS#10. It has only names: Vault and cert-manager take the constraints and usages of a CA from their own parameters.
     pub csr_pem: String,
-    /// The subject in it.
+    /// The subject in the request.
     pub common_name: String,
-    /// The URI in it: the trust domain's SPIFFE ID.
+    /// The URI in the request: the trust domain's SPIFFE ID.
     pub uri: String,
 }
 

@@ -1,4 +1,4 @@
-//! Issued certificates are checked by rustls (what it accepts) and by x509-parser (what is in them).
+//! Checks issued certificates with rustls, for whether they are accepted, and with x509-parser, for their content.
 use super::*;
 use proptest::prelude::*;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -84,13 +84,13 @@ impl Company {
         }
     }
 
-    /// What an operator has in one file.
+    /// The chain, as an operator would have it in one file.
     fn chain(&self) -> String {
         format!("{}{}{}", self.mesh.cert_pem, self.issuing, self.root)
     }
 }
 
-/// Both as server and as client certificate, as in mutual TLS.
+/// Verifies the SVID as a server and as a client certificate, as mutual TLS does.
 fn verify(svid: &Svid, ca_pem: &str, at: OffsetDateTime) -> Result<(), rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add(der(ca_pem)).unwrap();

@@ -1,4 +1,4 @@
-//! What is issued is checked by rustls (what it accepts) and by x509-parser (what is in it).
+//! Checks issued certificates with rustls, for whether they are accepted, and with x509-parser, for their content.
 use super::*;
 use proptest::prelude::*;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -29,7 +29,7 @@ fn addresses(all: &[&str]) -> Vec<String> {
     all.iter().map(|a| (*a).to_owned()).collect()
 }
 
-/// Both as server and as client certificate, as in mutual TLS.
+/// Verifies the certificate as a server and as a client certificate, as mutual TLS does.
 fn verify(cert_pem: &str, ca_pem: &str, at: OffsetDateTime) -> Result<(), rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add(der(ca_pem)).unwrap();

@@ -112,7 +112,7 @@ mod tests {
 
     const NOW: i64 = 1_800_000_000;
 
-    /// A key of a provider: its public half as a set, and what signs.
+    /// Creates a provider's key. Returns its public half as a key set, and the signing key.
     fn provider(id: &str) -> (Value, EncodingKey) {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let point = pair.public_key_raw();
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn only_what_the_provider_signed_for_us_counts() {
         let ((one, key), (_, other)) = (provider("a"), provider("a"));
-        // A set may have keys that nobody here knows.
+        // A set may contain keys of unknown types.
         let keys = Keys::read(
             json!({"keys": [{"kty": "new"}, {"kty": "oct", "k": "AAAA", "kid": "b"}, one]})
                 .to_string()
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(with("aud", json!("x")), Err(Error::Audience("ursa".into())));
         assert!(matches!(with("exp", json!(NOW)), Err(Error::Expired(_))));
         assert!(matches!(with("exp", Value::Null), Err(Error::Malformed(_))));
-        // Signed with a text that everybody can read.
+        // This token is signed with a symmetric key that everybody can read.
         let shared = Header {
             kid: Some("b".into()),
             ..Header::new(Algorithm::HS256)

@@ -19,7 +19,7 @@ pub struct Family {
     revocations: String,
 }
 
-/// What a secret is for.
+/// The purpose of a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose<'a> {
     /// Signs tokens.

@@ -145,7 +145,7 @@ fn no_algorithm_but_rs256_is_accepted() {
             assert_eq!(check::<DataplaneClaims>(&token), Err(Error::BadAlgorithm(alg.to_owned())));
         }
     }
-    // The public key as an HMAC secret: the classic confusion.
+    // The algorithm confusion attack: the public key is used as an HMAC secret.
     let header = Header {
         kid: Some("1".into()),
         ..Header::new(Algorithm::HS256)

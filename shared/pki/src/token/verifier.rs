@@ -19,7 +19,7 @@ const MAX_CACHED: usize = 20_000;
 pub struct Verifier<C> {
     version: Version,
     known: Known,
-    /// By SHA-256 of the token.
+    /// The accepted tokens, by their SHA-256.
     accepted: Mutex<HashMap<[u8; 32], Validated<C>>>,
 }
 

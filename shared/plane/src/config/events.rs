@@ -37,7 +37,7 @@ impl Events {
         });
     }
 
-    /// `None`: no events are kept.
+    /// The retention of events, or `None` if no events are kept.
     pub(crate) fn keep(&self) -> Option<Keep> {
         (self.max_bytes > 0).then_some(Keep {
             max_age: Some(self.max_age).filter(|age| !age.is_zero()),

@@ -98,8 +98,8 @@ fn zone(change: &Change) -> &str {
     resource.and_then(|resource| resource.zone()).unwrap_or_default()
 }
 
-/// `None`: no event. That applies to observed resources, to resources that nobody may read, and to Dataplanes, whose proxies have events of
-/// their own.
+/// The reason of a change's event. There is none for observed resources, for resources that nobody may read, and for Dataplanes, whose proxies have
+/// events of their own.
 fn reason(change: &Change) -> Option<Reason> {
     let descriptor = change.key.kind().descriptor();
     if descriptor.internal || descriptor.read_only || change.key.kind() == Kind::Dataplane {

@@ -184,7 +184,7 @@ mod tests {
         assert_eq!(name(Kind::MeshIdentity, "identity-fx89fx8cww447z7x"), "identity");
         assert_eq!(name(Kind::MeshIdentity, "own"), hashed("default", "own", &["east"]));
         assert_eq!(name(Kind::MeshService, "pay-x"), hashed("default", "pay", &["west"]));
-        // One that was refused does not exist.
+        // A Dataplane that was refused does not exist.
         assert_eq!(name(Kind::Dataplane, "frontend-1"), "frontend-1-4794zvx24vxdvzb9");
         assert_eq!(name(Kind::Zone, "west"), "west");
     }

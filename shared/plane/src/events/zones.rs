@@ -30,7 +30,7 @@ use ursa_sync::{ClientStatus, Deletions, Denied, ZoneAuth, deletions::GLOBAL, re
 const PERIOD: Duration = Duration::from_secs(1);
 /// Interval at which connected proxies are checked for expired certificates.
 const CERTIFICATES: Duration = Duration::from_secs(60);
-/// A proxy that appears for the first time is reported only if it connected within this time. Otherwise its connection is not news.
+/// A proxy that appears for the first time is reported only if it connected within this time. An older connection causes no event.
 const NEW: Duration = Duration::from_secs(60);
 
 /// The event message for a zone with Kuma's control plane. Without the advice, its proxies' calls to other zones would fail silently.

@@ -1,5 +1,5 @@
-//! What a node tells the other nodes about itself: its configured periods once per connection, and its state every second. Both come from
-//! the store's status. A field that a peer leaves out is unknown, not zero.
+//! The report that a node sends to the other nodes about itself: its configured periods once per connection, and its state every second. Both come
+//! from the store's status. A field that a peer leaves out is unknown, not zero.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -16,10 +16,10 @@ pub struct NodeStatus {
     pub last_log: Option<u64>,
     pub applied: Option<u64>,
     pub snapshot: Option<u64>,
-    /// It answers linearizable reads.
+    /// The node answers linearizable reads.
     pub ready: bool,
     pub revision: u64,
-    /// How long it has led with entries and without committing one.
+    /// How long the node, as the leader, has had entries without committing one.
     pub commit_wait: Duration,
     /// Milliseconds by which its clock is ahead of this node's, less the time that the report took.
     pub clock_ahead_ms: Option<i64>,

@@ -19,7 +19,8 @@ impl ByClaims {
 }
 
 impl Authority for ByClaims {
-    /// The stream on which the zone sends its resources decides; until that has begun, the other one counts.
+    /// Returns the epoch of this node's claim on a zone, unless another node has a newer claim. The stream on which the zone sends its resources
+    /// decides. Until that has begun, the zone's other stream does.
     fn claimed(&self, zone: &str) -> Option<u64> {
         let mine = self
             .own

@@ -61,7 +61,7 @@ struct Document {
     resources: Vec<Resource>,
 }
 
-/// The saved rows of a zone are those that this view contains.
+/// The view whose resources are the saved rows of a zone.
 #[derive(Clone)]
 struct Written {
     view: ObservedView,
@@ -168,7 +168,7 @@ impl Checkpoint {
         }
     }
 
-    /// Writes once what is due.
+    /// Writes the rows that are due, once.
     async fn write(&mut self, view: ObservedView, limit: usize) -> anyhow::Result<()> {
         self.round += 1;
         let emptied = self.local.emptied();

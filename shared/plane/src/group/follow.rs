@@ -52,7 +52,7 @@ struct Away {
 }
 
 impl Group {
-    /// Receives from node `node` until cancelled. `channel` makes connections by itself.
+    /// Receives from node `node` until cancelled. `channel` reconnects by itself.
     pub fn follow(self, node: u64, channel: Channel, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut backoff = Backoff::new(RETRY.0, RETRY.1);
@@ -215,7 +215,7 @@ impl Group {
             .set(i64::from(peer.connected));
     }
 
-    /// Marks everything that this process of the node held as no longer confirmed.
+    /// Marks all observed state from this process of the node as no longer confirmed.
     fn gone(&self, node: u64, away: Option<Away>) {
         if let Some(away) = away {
             info!(raft_node = node, instance = %away.instance, "the node no longer vouches for the zones it served");

@@ -75,17 +75,17 @@ struct Metrics {
 /// State of the stream from another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerState {
-    /// Its stream to this node is open and has delivered a full copy.
+    /// The peer's stream to this node is open and has delivered a full copy.
     pub connected: bool,
-    /// When the last frame from it arrived.
+    /// When the last frame from the peer arrived.
     pub heard: Timestamp,
-    /// Identifies its process.
+    /// Identifies the peer's process.
     pub instance: String,
-    /// The state that it last reported.
+    /// The state that the peer last reported.
     pub status: Option<NodeStatus>,
-    /// How its configured periods differ from this node's, if they do.
+    /// How the peer's configured periods differ from this node's, if they do.
     pub differs: Option<String>,
-    /// The node through which its state is relayed while there is no direct stream.
+    /// The node that relays the peer's state while there is no direct stream.
     pub through: Option<u64>,
 }
 
@@ -110,8 +110,8 @@ struct Inner {
 }
 
 impl Group {
-    /// `claims` and `observed` belong to this process; the name in `claims` distinguishes it from earlier processes of the node. `about` is
-    /// what it reports to the other nodes.
+    /// Creates the group. `claims` and `observed` belong to this process; the name in `claims` distinguishes it from earlier processes of the node.
+    /// `about` supplies this node's reports to the others.
     pub(crate) fn new(node: u64, claims: Claims, observed: Observed, views: watch::Receiver<View>, about: About) -> Self {
         Self {
             inner: Arc::new(Inner {
@@ -138,7 +138,7 @@ impl Group {
         let _ = self.inner.pending_deletions.set(pending_deletions);
     }
 
-    /// Sets who passes questions of other nodes on to the zones that are connected here.
+    /// Sets the component that forwards the questions of other nodes to the zones that are connected here.
     pub(crate) fn serve_questions(&self, questions: ZoneQuestions) {
         let _ = self.inner.questions.set(questions);
     }
@@ -193,7 +193,7 @@ impl Group {
                 let view = views.borrow_and_update().clone();
                 let is_there = |zone: &str| ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| view.get(&key).is_some());
                 if swept {
-                    // Removed only if the Zone is missing twice in a row: it may be just being created.
+                    // Remove a copy only if its Zone is missing twice in a row, because the Zone may be about to be created.
                     let without: Vec<String> = observed
                         .view()
                         .copies()

@@ -157,7 +157,7 @@ impl Group {
                     }
                     let before = self.peers().get(&node).map(|peer| peer.instance.clone()).unwrap_or_default();
                     if !before.is_empty() && before != instance {
-                        // It is another process: nothing that the earlier one sent counts as confirmed.
+                        // The node has restarted, so nothing that its earlier process sent counts as confirmed.
                         self.inner.observed.lost(node, now);
                         self.inner.claims.node_gone(&before);
                     }

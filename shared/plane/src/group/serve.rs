@@ -26,7 +26,7 @@ const QUEUE: usize = 4;
 /// Time for sending the last updates when this process ends.
 const FINAL_UPDATES_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// Finds the id of the calling node from what the listener knows of the connection.
+/// A function that finds the id of the calling node in the extensions of its connection.
 pub type NodeOf = fn(&Extensions) -> Option<u64>;
 
 /// The gRPC service.
@@ -103,7 +103,7 @@ impl Service for Server {
         answer_pending_deletions(&self.group, request.get_ref()).map(Response::new)
     }
 
-    /// Whether the user may ask was checked by the API of the calling node.
+    /// Forwards another node's question to a zone. The API of the calling node has checked the user's permission.
     async fn ask_zone(&self, request: Request<ZoneQuestion>) -> Result<Response<ZoneAnswer>, Status> {
         (self.node_of)(request.extensions()).ok_or_else(|| Status::unauthenticated("no certificate of a node"))?;
         match self.group.inner.questions.get() {
@@ -170,7 +170,7 @@ async fn tell(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel
             () = tx.closed() => return "the peer is gone",
             changed = views.changed() => if changed.is_err() { return "the tier is gone" },
             changed = claims.changed() => match changed {
-                // Marked as changed again, so that the beginning of the loop sends them.
+                // Mark the claims as changed again, so that the start of the loop sends them.
                 Ok(()) => claims.mark_changed(),
                 Err(_) => return "the claims are gone",
             },
@@ -179,7 +179,7 @@ async fn tell(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel
     }
 }
 
-/// Sends the changes that come from the end of the zones' streams.
+/// Sends the changes that result from the end of the zones' streams.
 async fn send_final_updates(group: &Group, readable: &Readable, tx: &Sender, follower: &mut Follower) -> &'static str {
     let updates = follower.updates(&group.inner.observed.view(), Timestamp::now());
     let send = async {

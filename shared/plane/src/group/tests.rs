@@ -122,7 +122,7 @@ impl TestNode {
         assert!(waited.is_ok(), "node {}: {what}: {:#?}", self.id, self.view());
     }
 
-    /// Ends it like a killed process, without last updates.
+    /// Ends the node like a killed process, without last updates.
     async fn kill(self) {
         self.tasks.shutdown(Duration::from_secs(10)).await;
     }

@@ -67,7 +67,7 @@ impl Readable {
         Self(announced.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// An update without what the node cannot read.
+    /// Removes the kinds that the node cannot read from an update.
     pub(super) fn only(&self, mut update: Update) -> Update {
         let knows = |kind: Kind| self.0.contains(&kind);
         match &mut update {

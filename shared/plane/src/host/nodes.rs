@@ -53,7 +53,7 @@ async fn observe(tasks: &Tasks, group: &Group, observed: &Observed, local: Optio
     tasks.spawn("observed-sweep", OnExit::Shutdown, |cancel| sweeping.sweep(cancel));
 }
 
-/// Serves the other nodes: the store's own calls, and what they ask and tell about zones.
+/// Serves the other nodes: the store's own calls, and their requests and reports about zones.
 pub(super) fn serve(listener: TcpListener, store: &Store, group: Option<&Group>, quotas: &LeadersQuotas, events: &Recorder, back: &Tasks) {
     let told = FromZones {
         recorder: events.clone(),

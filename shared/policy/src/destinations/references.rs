@@ -37,7 +37,7 @@ pub fn labels_of_backend<'b>(backend: &'b BackendRef, namespace: &str, destinati
     ))
 }
 
-/// The port that a route's backend means; `None` when there is none. `namespace`: of the route, empty outside Kubernetes.
+/// Resolves a route's backend to a port, or to `None` if there is none. `namespace` is the route's, and empty outside Kubernetes.
 pub fn resolve_backend<'a>(backend: &BackendRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
     let wanted = labels_of_backend(backend, namespace, destinations)?;
     destinations.resolve(backend.kind.kind()?, &wanted, backend.section().as_deref().unwrap_or_default())
@@ -49,7 +49,7 @@ pub fn name_of_outbound(outbound: &OutboundRef) -> Option<String> {
     wanted.labels.get(labels::DISPLAY_NAME).cloned()
 }
 
-/// The port that an outbound of a Dataplane means; `None` when there is none. `namespace`: of the Dataplane.
+/// Resolves an outbound of a Dataplane to a port, or to `None` if there is none. `namespace` is the Dataplane's.
 pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
     let kind = outbound.kind.parse().ok()?;
     let home = destinations.namespace_for(kind, &outbound.name, namespace);
@@ -59,14 +59,14 @@ pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destination
 
 /// The labels and port of a Dataplane's reference. Labels win over the name; a name `service_namespace_svc_port` is Kuma's old tag.
 struct BackendSelector<'a> {
-    /// Never empty.
+    /// The labels that select the destination. There is at least one.
     labels: Cow<'a, Labels>,
     /// The port's number as text; empty when none is named.
     section: String,
 }
 
 impl<'a> BackendSelector<'a> {
-    /// `None`: it has neither labels nor a name. `home`: the namespace of the Dataplane, for a name without one.
+    /// Returns `None` if the reference has neither labels nor a name. `home` is the Dataplane's namespace, which applies to a name without one.
     /// Source: Kuma, `pkg/xds/context/backendref_normalization.go`.
     fn new(labels: &'a Labels, name: &'a str, namespace: &'a str, port: u32, home: &'a str) -> Option<Self> {
         let mut section = if port > 0 { port.to_string() } else { String::new() };
@@ -144,7 +144,7 @@ pub fn names_of_callable(dataplane: &Parsed<Dataplane>) -> Option<Vec<Option<Str
     Some(listed(dataplane)?.refs.iter().map(name).collect())
 }
 
-/// The ports that one of a proxy's `reachableBackends` means: of every destination that it selects, not only of the oldest.
+/// Resolves one of a proxy's `reachableBackends` to ports. It covers every destination that the entry selects, not only the oldest.
 fn listed_ports<'a>(listed: &ReachableBackendRef, home: &str, destinations: &'a Destinations) -> Vec<Backend<'a>> {
     let Ok(kind) = listed.kind.parse() else {
         return Vec::new();

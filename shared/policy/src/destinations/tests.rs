@@ -107,7 +107,7 @@ fn a_name_alone_means_one_s_own_namespace() {
         namespace(json!({"kuma.io/display-name": "a", "k8s.kuma.io/namespace": "one"}), "two").as_deref(),
         Some("one")
     );
-    // Other labels are taken as they are.
+    // A namespace in the labels is not replaced.
     assert_eq!(namespace(json!({"k8s.kuma.io/namespace": "two"}), "one").as_deref(), Some("two"));
 }
 

@@ -1,4 +1,4 @@
-//! Which identity wins, and what its templates give.
+//! Tests which identity is selected, and the ids that its templates produce.
 
 use serde_json::{Value, json};
 use ursa_model::kind::mesh_identity::{DOMAIN_VARIABLES, PATH_VARIABLES};
@@ -42,7 +42,7 @@ fn ids_by_default_and_by_template() {
     assert_eq!(id(&[], templates), Err(template::Error::NoLabel("team".into())));
 }
 
-/// What is refused as a typing error must be what has no value here.
+/// Every variable that validation accepts must have a value here.
 #[test]
 fn all_variables_that_may_be_written_have_a_value() {
     let all = |names: &[&str]| names.iter().map(|name| format!("{{{{ .{name} }}}}")).collect::<String>();

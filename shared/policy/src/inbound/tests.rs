@@ -1,4 +1,4 @@
-//! One rule per match, in the order of who is named how, and what they come to for one caller.
+//! Tests that each match gives one rule, the order of these rules, and their merged result for one caller.
 
 use serde_json::{Value, json};
 use ursa_model::Kind;

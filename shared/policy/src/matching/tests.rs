@@ -1,4 +1,4 @@
-//! Laws of matching as a whole: the order of listing does not matter, and what is not about a proxy does not touch it.
+//! Property tests of matching: the order of the policies does not matter, and a policy that does not select a proxy does not affect it.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ fn to_all(conf: Value) -> Value {
     json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]})
 }
 
-/// What MeshTimeouts say of connections to the backend in west.
+/// The timeout of connections to the backend in west, according to the MeshTimeouts.
 fn connect(matched: &Matched) -> Option<String> {
     let rule = matched.outbound[&Kind::MeshTimeout].get(&west())?;
     Some(rule.conf.get("connectionTimeout")?.as_str()?.to_owned())
@@ -117,7 +117,7 @@ fn the_defaults_of_a_new_mesh_are_about_every_proxy() {
     assert!(got.inbound["http"][&Kind::MeshTrafficPermission].is_empty());
 }
 
-/// A policy's name, labels and top-level target; some of them are about [`frontend`], some are not.
+/// A policy's name, labels and top-level target. Only some of these select [`frontend`].
 fn head() -> impl Strategy<Value = (String, Vec<(&'static str, &'static str)>, Value)> {
     let labels = prop_oneof![
         Just(vec![]),
@@ -205,7 +205,7 @@ fn together(all: &[Arc<Policy>]) -> Policies {
     all.iter().cloned().collect()
 }
 
-/// Whether a policy is about [`frontend`]. A route may be named by other policies without being about the proxy.
+/// Whether a policy selects [`frontend`]. Other policies may name a route that does not select the proxy.
 fn is_about(policy: &Arc<Policy>) -> bool {
     let selects = || !selects(&policy.resource, policy.target.as_ref(), &frontend()).unwrap().is_empty();
     policy.kind() == Kind::MeshHTTPRoute || (!is_shadow(&policy.resource) && selects())

@@ -1,4 +1,4 @@
-//! Merging, by example and by law.
+//! Tests of merging: examples and properties.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -100,7 +100,7 @@ fn route_rules_are_keyed_by_their_matches() {
         json!([rule("/a", Some("x"), Some("h")), rule("/b", None, None)])
     );
 
-    // Over policies the later list is the more important one: its rules come first, and take over what they share.
+    // Between policies, the later list has precedence: its rules come first, and replace those with the same matches.
     let low = json!([rule("/a", Some("x"), Some("h")), rule("/b", Some("x"), None)]);
     let high = json!([rule("/c", None, None), rule("/b", None, Some("i"))]);
     let want = json!([
@@ -109,7 +109,7 @@ fn route_rules_are_keyed_by_their_matches() {
         rule("/a", Some("x"), Some("h"))
     ]);
     assert_eq!(merge_lists(&[low.clone(), high.clone()]), want);
-    // The list that counts for each of them.
+    // Each merged rule names the list with the highest precedence that contributed to it.
     let merged = merge_rules([&low, &high].map(|list| list.as_array().unwrap().as_slice()));
     assert_eq!(merged.iter().map(|rule| rule.list).collect::<Vec<_>>(), [1, 1, 0]);
 

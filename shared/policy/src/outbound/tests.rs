@@ -1,4 +1,4 @@
-//! Which items make which rule, and which rule a lookup finds.
+//! Tests which items contribute to which rule, and which rule a lookup finds.
 
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ fn keys(matched: &Matched) -> Vec<String> {
     timeouts(matched).iter().map(|(kri, _)| kri.to_string()).collect()
 }
 
-/// What is said of a destination, or of a route to it.
+/// The merged configuration for a destination, or for a route to it.
 fn said(matched: &Matched, destination: &str, route: Option<&str>) -> Value {
     let rules = timeouts(matched);
     let rule = match route {
@@ -160,7 +160,7 @@ fn routes_have_rules_of_their_own() {
             &[("team", "a")],
             json!({"to": [{"targetRef": backend(&[], None), "rules": rules}]}),
         ),
-        // Not about the proxy, but other policies may name it all the same.
+        // This route does not select the proxy, but other policies may still name it.
         policy(
             Kind::MeshHTTPRoute,
             "s",
@@ -181,12 +181,12 @@ fn routes_have_rules_of_their_own() {
             "kri_msvc_default_west__backend_"
         ]
     );
-    // The mesh is folded into the route's rule, the service is not.
+    // The route's rule includes the mesh-wide configuration, but not the service's.
     let of_route = json!({"idleTimeout": "3s", "connectionTimeout": "1s"});
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___r_")), of_route);
     let of_destination = json!({"idleTimeout": "1s", "connectionTimeout": "7s"});
     assert_eq!(said(&got, WEST, None), of_destination);
-    // A KRI with the section of a rule is the same route; an unknown route has the destination's.
+    // A KRI with a rule's section finds the same route. An unknown route gets the destination's rule.
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___r_rule-0")), of_route);
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___t_")), of_destination);
 }

@@ -1,4 +1,4 @@
-//! What is read of a policy, and what is taken over.
+//! Tests how a policy is parsed, and that unchanged policies are reused.
 
 use serde_json::json;
 use ursa_model::labels;

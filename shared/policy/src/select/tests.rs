@@ -71,7 +71,7 @@ fn listeners_and_proxies_without_sections() {
     );
     assert!(!selects(&policy, None, &gateway).unwrap().is_empty());
 
-    // A job, which nobody calls: what it calls is a matter of policies all the same.
+    // Nobody calls a job, but policies still apply to its outgoing calls.
     let job = dataplane(&[], json!({"address": "127.0.0.1"}));
     assert!(selects(&policy, None, &job).unwrap().whole);
     let target = |value: Value| serde_json::from_value::<TargetRef>(value).unwrap();
@@ -93,10 +93,10 @@ fn zones() {
         (vec![zone, west], vec![zone, east], false),
         (vec![zone, west, ("kuma.io/policy-role", "producer")], vec![zone, east], true),
         (vec![zone, west, ("kuma.io/policy-role", "system")], vec![zone, east], false),
-        // No zone said on either side: it is about all.
+        // If the policy or the proxy names no zone, the policy applies.
         (vec![zone], vec![zone, east], true),
         (vec![zone, west], vec![zone], true),
-        // A proxy that is not of a zone (or synced to the global) is seen by all.
+        // Policies of all zones apply to a proxy that has no origin in a zone, or was synced to the global.
         (vec![zone, west], vec![east], true),
         (vec![zone, west], vec![global, east], true),
         (vec![global, west], vec![zone, east], true),

@@ -16,7 +16,7 @@ use crate::admin::AdminAddress;
 pub struct Bootstrap {
     /// The configuration, as the control plane wrote it.
     pub yaml: String,
-    /// Where it puts Envoy's admin interface.
+    /// The address of Envoy's admin interface in this configuration.
     pub admin: AdminAddress,
     /// `networking.address` of the Dataplane, when the control plane says it.
     pub address: Option<String>,
@@ -24,7 +24,7 @@ pub struct Bootstrap {
     pub control_planes: Vec<(String, u16)>,
     /// Requested features of the proxy that will not work, each with what to do about it. Empty from a stock control plane.
     pub warnings: Vec<String>,
-    /// The proxy serves one application, and is no gateway, ingress or egress. A stock control plane does not say so.
+    /// The proxy serves one application, and is no gateway, ingress or egress. Kuma's control plane does not report this.
     pub is_sidecar: bool,
 }
 
@@ -40,7 +40,7 @@ pub enum InvalidAnswer {
     /// The Envoy configuration is not valid YAML.
     #[error("its Envoy configuration is not valid YAML")]
     Yaml,
-    /// Without the admin interface we can neither ask for readiness nor drain.
+    /// The configuration has no admin interface, which is needed to check readiness and to drain.
     #[error("its Envoy configuration names no admin interface on a unix socket or IP address")]
     NoAdmin,
 }
@@ -72,7 +72,7 @@ struct Networking {
 /// Envoy's cluster of the control planes that it connects to.
 const CONTROL_PLANES: &str = "system_ads";
 
-/// The few fields of Envoy's bootstrap that concern us.
+/// The few fields of Envoy's bootstrap that this program reads.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct EnvoyBootstrap {
@@ -147,7 +147,7 @@ impl Bootstrap {
     /// # Errors
     /// It is not valid YAML, or has no admin interface.
     pub fn from_yaml(yaml: String, address: Option<String>) -> Result<Self, InvalidAnswer> {
-        // Without a snippet: the text around an error could be the token.
+        // The error must not quote the text around it, which could be the token.
         let options = serde_saphyr::options! { with_snippet: false };
         let parsed: EnvoyBootstrap = serde_saphyr::from_str_with_options(&yaml, options).map_err(|_| InvalidAnswer::Yaml)?;
         let control_planes = parsed.control_planes();

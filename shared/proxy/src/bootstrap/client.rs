@@ -49,7 +49,7 @@ pub struct ControlPlane(Arc<Address>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Address {
-    /// Without brackets when it is an IPv6 address.
+    /// The host. An IPv6 address has no brackets.
     host: String,
     port: u16,
     server_name: ServerName<'static>,
@@ -61,10 +61,10 @@ pub enum InvalidAddress {
     /// Not a URL.
     #[error("is not a URL such as https://zone-cp:5678")]
     Url,
-    /// The token would travel in the clear.
+    /// The scheme is not `https`, so the token would be sent unencrypted.
     #[error("must begin with https://, because the request carries the token")]
     Scheme,
-    /// The path is fixed.
+    /// The URL has a path. The path is fixed and cannot be configured.
     #[error("must have no path or user")]
     Path,
     /// Neither DNS name nor IP address.
@@ -98,7 +98,7 @@ impl FromStr for ControlPlane {
 }
 
 impl ControlPlane {
-    /// `host` has no brackets.
+    /// Creates an address. An IPv6 address in `host` must have no brackets.
     fn new(host: String, port: u16) -> Result<Self, InvalidAddress> {
         let server_name = ServerName::try_from(host.clone()).map_err(|_| InvalidAddress::Host)?;
         Ok(Self(Arc::new(Address { host, port, server_name })))
@@ -204,7 +204,7 @@ pub enum Failure {
     /// 404 with an empty body.
     #[error("it does not know this Dataplane yet: create it there, or give one with --dataplane-file")]
     UnknownDataplane,
-    /// 5xx, or asked to come back later.
+    /// The status is 5xx, or asks the client to try again later.
     #[error("it answered {0}: {1}")]
     Status(StatusCode, String),
 }
@@ -255,7 +255,7 @@ impl Servers {
 }
 
 impl Client {
-    /// `ca_pem`: the only CAs that are trusted. `retries` counts failed tries.
+    /// Creates a client that trusts only the CAs in `ca_pem`. `retries` counts failed tries.
     ///
     /// # Errors
     /// [`Error::Ca`].
@@ -298,13 +298,13 @@ impl Client {
         })
     }
 
-    /// Envoy connects to the control plane that gave its bootstrap, and to the other nodes of that zone.
+    /// Records the control planes that Envoy connects to: the one that gave the bootstrap, and the other nodes of its zone.
     fn learn(&self, origin: &ControlPlane, bootstrap: &Bootstrap) {
         let others = bootstrap.control_planes.iter().cloned();
         let others = others.filter_map(|(host, port)| ControlPlane::new(host, port).ok());
         let others = others.filter(|other| other != origin);
         let all = std::iter::once(origin.clone()).chain(others).collect();
-        // The CA has been read before.
+        // This cannot fail, because the same CA was parsed when the client was created.
         if let Ok(servers) = Servers::new(all, &self.ca_pem) {
             self.of_envoy.get_or_init(|| servers);
         }
@@ -430,7 +430,7 @@ impl Session {
     }
 }
 
-/// A server that requires a client certificate reports that only after the handshake.
+/// Classifies a failed exchange. A server that requires a client certificate reports that only after the handshake.
 fn exchange_failure(control_plane: &ControlPlane, error: http1::Error) -> Failure {
     match tls::cause(&error) {
         Cause::Protocol => Failure::OtherServer(control_plane.clone()),

@@ -15,7 +15,7 @@ use crate::readiness::Phase;
 
 /// Timeout for the TCP and TLS handshakes.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
-/// Minimum and maximum backoff after all control planes refused. A stock one always does, because it lacks these routes.
+/// Minimum and maximum backoff after all control planes refused. Kuma's control plane always refuses, because it lacks these routes.
 const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
 /// A protocol that a proxy and a control plane speak over one connection.

@@ -218,7 +218,7 @@ impl NamesFeed {
                 ANSWER_DEADLINE,
                 session.post(pauses.topic.path, self.request(version.as_deref()), MAX_ANSWER),
             );
-            // A control plane that holds the request is there.
+            // If a control plane holds the request open, the zone is reachable.
             let held = async {
                 hold.passed().await;
                 self.note_away(pauses.topic, false);

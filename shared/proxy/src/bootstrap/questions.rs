@@ -121,7 +121,7 @@ impl Questions {
 impl Exchange for Questions {
     type Interruption = Interruption;
     const NAME: &'static str = "questions";
-    /// The control plane knows a new proxy within a second.
+    /// Shortest and longest pause after a failure. The shortest is brief, because the control plane knows a new proxy within a second.
     const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
     fn is_refusal(interruption: &Interruption) -> bool {
@@ -213,7 +213,7 @@ mod tests {
         ] {
             assert_eq!(status(method, path).await, StatusCode::FORBIDDEN, "{method} {path}");
         }
-        // These are, and nobody is there.
+        // These requests are allowed, and fail only because no Envoy runs.
         for (method, path) in [("GET", "/stats?usedonly"), ("POST", "/logging?level=debug")] {
             assert_eq!(status(method, path).await, StatusCode::BAD_GATEWAY, "{method} {path}");
         }

@@ -48,7 +48,7 @@ pub struct BootstrapRequest {
     /// Port of `/ready`.
     #[serde(skip_serializing_if = "is_zero")]
     pub readiness_port: u32,
-    /// The name on the wire says the opposite of the meaning, for historical reasons: `true` = the probe proxy is ON.
+    /// Whether the probe proxy is on. For historical reasons, the field's name in JSON says the opposite.
     #[serde(rename = "appProbeProxyDisabled", skip_serializing_if = "is_false")]
     pub app_probe_proxy_enabled: bool,
     /// `linux`.
@@ -66,7 +66,7 @@ pub struct BootstrapRequest {
     /// How traffic is redirected to this proxy; not sent if it is not.
     #[serde(rename = "dataplaneConfig", skip_serializing_if = "Option::is_none")]
     pub transparent_proxy: Option<TransparentProxy>,
-    /// Does this host have IPv6? (Kuma's name; camelCase would give `ipv6Enabled` as well.)
+    /// Whether this host has IPv6. The field has Kuma's name, which is also its camelCase form `ipv6Enabled`.
     #[serde(rename = "ipv6Enabled")]
     pub ipv6_enabled: bool,
     /// A SPIRE agent on this host.
@@ -77,9 +77,9 @@ pub struct BootstrapRequest {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Version {
-    /// Our program, in the place of kuma-dp.
+    /// The build of this program, which takes the place of kuma-dp.
     pub kuma_dp: KumaDpVersion,
-    /// The Envoy.
+    /// The build of Envoy.
     pub envoy: EnvoyVersion,
 }
 
@@ -101,7 +101,7 @@ pub struct KumaDpVersion {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EnvoyVersion {
-    /// e.g. `1.40.0`.
+    /// The version, such as `1.40.0`.
     pub version: String,
     /// `revision/version/status/type/ssl`: five parts.
     pub build: String,

@@ -61,7 +61,7 @@ pub struct Traffic {
 /// The totals that were reported, and the report in flight.
 #[derive(Default)]
 struct State {
-    /// What the reports so far add up to.
+    /// The sum of all reports so far.
     known: Totals,
     since: Option<Instant>,
     /// A report that may or may not have arrived. It is resent unchanged, so that nothing is counted twice.
@@ -90,7 +90,7 @@ impl State {
         });
     }
 
-    /// Makes the next report, if there is something new. The one before must be confirmed.
+    /// Builds the next report, if there is something new. The previous report must have been confirmed.
     fn next(&mut self, mut now: Totals, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
         // The control plane counts connections as open only while reports confirm them.
@@ -269,7 +269,7 @@ mod tests {
         assert!(next(5, begin).is_none(), "nothing is new");
         let second = next(8, begin + Duration::from_secs(60)).unwrap();
         assert_eq!((second.number, requests(&second), second.seconds), (2, 3, 60));
-        // Envoy began anew.
+        // Envoy has restarted, so its counters begin at zero.
         assert_eq!(requests(&next(1, begin).unwrap()), 1);
     }
 }

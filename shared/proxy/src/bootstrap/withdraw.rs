@@ -31,7 +31,7 @@ pub struct DrainRequest {
     /// The dataplane token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_token: Option<String>,
-    /// Id of the run that ends.
+    /// The id of the run that is shutting down.
     pub instance: String,
 }
 
@@ -42,9 +42,9 @@ pub enum Withdrawn {
     Applied { proxies: u64 },
     /// The proxy is not withdrawn, because no other proxy can take its calls.
     Last,
-    /// It is withdrawn, but these proxies refused the new configuration or did not acknowledge it in time.
+    /// The proxy is withdrawn, but these proxies refused the new configuration or did not acknowledge it in time.
     Behind { proxies: Vec<String> },
-    /// It is withdrawn in its zone. The other zones did not confirm it in time, for this reason.
+    /// The proxy is withdrawn in its zone. The other zones did not confirm it in time, for this reason.
     Unconfirmed(String),
     /// The control plane does not have this route, or does not know this proxy.
     Unknown,

@@ -1,4 +1,4 @@
-//! Which zones the calls to a service of several zones went to. Envoy counts tries for each endpoint, and knows the zone of each.
+//! Counts the calls to a service of several zones by the zone that they went to. Envoy counts tries for each endpoint, and knows the zone of each.
 //!
 //! Source: Envoy, `source/server/admin/clusters_handler.cc`. Each line of the text is `CLUSTER::ADDRESS::NAME::VALUE`.
 use std::collections::BTreeMap;

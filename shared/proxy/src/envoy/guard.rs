@@ -26,7 +26,7 @@ pub struct Guarded {
     command: Vec<OsString>,
 }
 
-/// Becomes Envoy. Returns only the reason why that failed. To be called from `main` before any thread is started.
+/// Replaces this process with Envoy. Returns only if that fails. Call it from `main` before any thread is started.
 pub fn run_guarded(guarded: &Guarded) -> std::io::Error {
     let Some((envoy, arguments)) = guarded.command.split_first() else {
         return std::io::Error::other("no command");

@@ -90,7 +90,7 @@ fn folder_of(pid: Pid) -> Option<PathBuf> {
     folder_in(&arguments)
 }
 
-/// The folder of the bootstrap in a process's arguments, which end with a zero each.
+/// Finds the bootstrap's folder in a process's arguments. Each argument ends with a NUL byte.
 fn folder_in(arguments: &[u8]) -> Option<PathBuf> {
     let arguments: Vec<&[u8]> = arguments.split(|byte| *byte == 0).collect();
     let bootstrap = arguments.windows(3).find_map(|three| match three {
@@ -169,7 +169,7 @@ mod tests {
 
     use crate::envoy::{Launch, LogFile};
 
-    /// Something that looks like an Envoy with its bootstrap in `folder`, for the node `node`.
+    /// Starts a process that looks like an Envoy for the node `node`, with its bootstrap in `folder`.
     fn start(program: &Path, folder: &Path, node: &str) -> Child {
         std::fs::create_dir(folder).unwrap();
         let bootstrap = folder.join(BOOTSTRAP);
@@ -186,7 +186,7 @@ mod tests {
             guarded: false,
         };
         let process = Command::new(program).args(launch.arguments()).spawn().unwrap();
-        // It is there a moment before its arguments are.
+        // The process exists a moment before its arguments are visible.
         while folder_of(pid(&process)).is_none() {
             std::thread::yield_now();
         }
@@ -220,7 +220,7 @@ mod tests {
         let _lock = DataLock::acquire(&held).unwrap();
         end(&work_dir, "default.web-1", Duration::from_millis(500)).await;
         for mut process in ended {
-            // On a busy machine it takes a killed process more than that half second to be gone.
+            // On a busy machine, a killed process may need more than half a second to disappear.
             let ended = within(Duration::from_secs(10), gone(pid(&process))).await;
             assert!(ended.is_ok(), "{process:?}");
             process.wait().unwrap();

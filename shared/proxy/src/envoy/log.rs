@@ -21,17 +21,17 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    /// Nothing is touched before [`LogFile::rotate`] or [`LogFile::open`].
+    /// Does not touch the file: [`LogFile::rotate`] and [`LogFile::open`] do that.
     pub fn new(path: PathBuf) -> Self {
         Self { path }
     }
 
-    /// Its path, for `--log-path`.
+    /// The file's path, for `--log-path`.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Opens it for appending; made 0600 if missing. Envoy appends too, so lines do not overwrite each other.
+    /// Opens the file for appending, and creates it with mode 0600 if it is missing. Envoy appends too, so lines do not overwrite each other.
     ///
     /// # Errors
     /// It cannot be made.
@@ -39,7 +39,7 @@ impl LogFile {
         OpenOptions::new().create(true).append(true).mode(PRIVATE).open(&self.path)
     }
 
-    /// Renames it to `….1`, replacing the older one. Nothing to do if there is none.
+    /// Renames the file to `….1`, replacing the older one. Does nothing if the file is missing.
     ///
     /// # Errors
     /// The folder does not allow it.
@@ -52,12 +52,12 @@ impl LogFile {
         }
     }
 
-    /// Its size in bytes; 0 if it is not there.
+    /// The file's size in bytes, or 0 if it is missing.
     pub fn size(&self) -> u64 {
         std::fs::metadata(&self.path).map_or(0, |metadata| metadata.len())
     }
 
-    /// Its last lines on one line, joined by ` | `, each shortened, every one of `secrets` replaced.
+    /// Returns the file's last lines, shortened and joined by ` | `. Each of `secrets` is replaced.
     pub fn tail(&self, secrets: &[&str]) -> String {
         match self.last_bytes() {
             Ok(bytes) => quote(&String::from_utf8_lossy(&bytes), secrets),

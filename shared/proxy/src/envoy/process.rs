@@ -31,9 +31,9 @@ const SELF: &str = "/proc/self/exe";
 pub struct Launch {
     /// The Envoy binary; a bare name is looked for on PATH.
     pub envoy: PathBuf,
-    /// Path of its bootstrap.
+    /// Path of Envoy's bootstrap.
     pub bootstrap: PathBuf,
-    /// Its log; also takes what it writes to standard output and error.
+    /// Envoy's log, which also receives its standard output and error.
     pub log: LogFile,
     /// Sent on as `--drain-time-s`: how long old listeners drain after an update.
     pub drain_time: Duration,
@@ -56,7 +56,7 @@ impl Launch {
         let mut arguments: Vec<OsString> = vec![
             "--config-path".into(),
             self.bootstrap.clone().into(),
-            // Hot restart needs a base id of its own per Envoy of the machine; we replace processes, not binaries in place.
+            // Hot restart would need a unique base id for each Envoy of the machine. Ursa does not use it: an upgrade replaces the process.
             "--disable-hot-restart".into(),
             // The strategy `gradual` closes connections over the whole drain time, so old rules would apply for a second or more after each change.
             "--drain-strategy".into(),
@@ -106,13 +106,13 @@ impl Launch {
 /// Why Envoy does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The system refuses to start it.
+    /// The operating system could not start Envoy.
     #[error("cannot start Envoy at {}", envoy.display())]
     Spawn { envoy: PathBuf, source: std::io::Error },
     /// The system refuses another thread.
     #[error("cannot start the thread that watches Envoy")]
     Thread(#[source] std::io::Error),
-    /// The thread ended without a result: a panic, logged by its owner.
+    /// The thread panicked and returned no result. Its owner has logged the panic.
     #[error("the thread that watches Envoy ended")]
     Lost,
 }
@@ -138,14 +138,14 @@ impl fmt::Display for Exit {
     }
 }
 
-/// Sends signals to one Envoy as long as it lives. Clones are the same switch.
+/// Sends signals to one Envoy as long as it lives. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct KillSwitch {
     pid: Arc<Mutex<Option<Pid>>>,
 }
 
 impl KillSwitch {
-    /// Sends SIGKILL; nothing happens if it has ended.
+    /// Sends SIGKILL. Does nothing if Envoy has ended.
     pub fn kill(&self) {
         self.signal(Signal::SIGKILL);
     }
@@ -216,7 +216,7 @@ impl Process {
         Ok(Self { pid, switch, ended })
     }
 
-    /// Its process id.
+    /// Envoy's process id.
     pub fn pid(&self) -> i32 {
         self.pid.as_raw()
     }

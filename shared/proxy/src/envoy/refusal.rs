@@ -40,7 +40,7 @@ impl Refusals {
         text.lines().rev().find_map(reason)
     }
 
-    /// What was added since the last call, in whole lines.
+    /// Reads the whole lines that were appended since the last call.
     fn added(&mut self) -> io::Result<Vec<u8>> {
         let mut file = File::open(&self.log)?;
         let size = file.metadata()?.len();

@@ -18,13 +18,13 @@ const NAME: &str = "envoy";
 /// Why the Envoy cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum VersionError {
-    /// Not there, or not executable.
+    /// The file is missing, or not executable.
     #[error("cannot run Envoy at {} (give its path with --envoy; deploy/envoy/install.sh installs one)", path.display())]
     Run { path: PathBuf, source: std::io::Error },
-    /// It hangs.
+    /// The binary did not print its version in time.
     #[error("{} --version did not end within {DEADLINE:?}", path.display())]
     Timeout { path: PathBuf },
-    /// It is not an Envoy.
+    /// The output is not that of an Envoy.
     #[error("{} --version does not say revision/version/status/type/ssl but {printed:?}", path.display())]
     Format { path: PathBuf, printed: String },
 }

@@ -60,7 +60,7 @@ pub struct Collector {
     log_limit: Throttle,
 }
 
-/// What one source answered.
+/// The response of one source.
 struct Answer {
     source: String,
     /// The label of an application.
@@ -115,7 +115,7 @@ impl Collector {
             });
             make(&parts.into_iter().chain(own).collect::<Vec<_>>())
         });
-        // It fails only if the process is ending.
+        // This fails only if the process is shutting down.
         made.await.ok()
     }
 
@@ -259,7 +259,7 @@ fn parts<'a>(answers: &'a [Answer], settings: &Metrics, log_limit: &Throttle, en
         let _ = writeln!(up, "{UP}{{source=\"{}\"}} {}", exposition::escape(source), u8::from(read.is_ok()));
         match read {
             Ok(mut families) => {
-                // The first is Envoy.
+                // The first answer is Envoy's.
                 let began = if index == 0 { envoy_began } else { began(&families) };
                 if index == 0 {
                     profile.apply(&mut families);

@@ -67,7 +67,7 @@ pub struct Family<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sample<'a> {
     pub name: &'a str,
-    /// What is between the braces; [`labels`] reads it.
+    /// The text between the braces. [`labels`] parses it.
     labels: &'a str,
     pub value: f64,
     /// Milliseconds since 1970, if the sample has a timestamp.
@@ -142,7 +142,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// `None`: the line is not understood.
+    /// Parses one line. Returns `None` if it is invalid.
     fn read(&mut self, line: &'a str) -> Option<()> {
         // Prometheus treats a NUL byte as the end of the text.
         if line.contains('\0') {
@@ -197,7 +197,7 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    /// The metric of this name, which the next lines are about.
+    /// Returns the metric of this name, and makes it the current one for the next lines.
     fn family(&mut self, name: &'a str) -> Option<&mut Family<'a>> {
         if !is_name(name) {
             return None;

@@ -79,7 +79,7 @@ fn attribute(name: &str, value: String) -> KeyValue {
     }
 }
 
-/// What is the same for all metrics of a source.
+/// The values that all metrics of a source share.
 struct Context<'a> {
     own: &'a [KeyValue],
     part: &'a Part<'a>,
@@ -125,7 +125,7 @@ impl Context<'_> {
                 })
                 .collect();
         }
-        // The parts of a summary have names of their own.
+        // The sum and the count of a summary are cumulative. Their names differ from the summary's own.
         let grows = |name: &str| family.kind == Kind::Counter || (family.kind == Kind::Summary && name != family.name);
         let mut by_name: BTreeMap<&str, Vec<NumberDataPoint>> = BTreeMap::new();
         for sample in samples {

@@ -51,7 +51,7 @@ pub struct Pushes {
 struct Target {
     name: String,
     socket: PathBuf,
-    /// Empty: gRPC.
+    /// The collector's HTTP path, or empty for gRPC.
     http_path: String,
     interval: Duration,
 }

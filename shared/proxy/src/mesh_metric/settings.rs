@@ -127,7 +127,7 @@ pub struct Profiles {
     pub include: Option<Vec<Selector>>,
 }
 
-/// A profile.
+/// The name of a profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Named {

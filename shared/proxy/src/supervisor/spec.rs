@@ -46,7 +46,7 @@ pub struct ProxySpec {
     pub metrics_certificate: Option<(PathBuf, PathBuf)>,
     /// Bundle of CAs on this host; `None`: looked for at the usual places.
     pub system_ca_path: Option<PathBuf>,
-    /// May Envoy use IPv6? Only if this host has it, too.
+    /// Whether Envoy may use IPv6. It does so only if this host has IPv6.
     pub ipv6: bool,
     /// Memory limit in bytes; 0: that of the cgroup.
     pub max_memory_bytes: u64,
@@ -57,7 +57,7 @@ pub struct ProxySpec {
 }
 
 impl ProxySpec {
-    /// A Dataplane with everything else at Kuma's defaults.
+    /// Creates the spec of a proxy with Kuma's defaults.
     pub fn new(mesh: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
             mesh: mesh.into(),
@@ -97,7 +97,7 @@ impl ProxySpec {
         .collect()
     }
 
-    /// The request, as far as it depends on the proxy and its host.
+    /// Builds the parts of the request that depend on the proxy and its host.
     pub(super) fn request(&self, envoy: EnvoyVersion) -> BootstrapRequest {
         let (cert, key) = self.metrics_certificate.clone().unwrap_or_default();
         let system_ca = self.system_ca_path.as_deref().or_else(|| host::system_ca_path());
@@ -131,7 +131,7 @@ impl ProxySpec {
     }
 }
 
-/// This build. Commit and date are known when the release's build sets them.
+/// Describes this build. The commit and the date are set only in a release.
 fn build() -> KumaDpVersion {
     let known = |value: Option<&str>| value.unwrap_or("unknown").to_owned();
     KumaDpVersion {

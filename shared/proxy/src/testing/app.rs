@@ -13,7 +13,7 @@ pub const BODY: &str = "whole";
 
 /// An HTTP server that answers `/` at once, and `/slow` only after [`App::release`]. Ends with the [`Tasks`] it was started in.
 pub struct App {
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: SocketAddr,
     waiting: watch::Receiver<usize>,
     release: watch::Sender<bool>,
@@ -43,7 +43,7 @@ impl App {
         Self { address, waiting, release }
     }
 
-    /// Lets the requests for `/slow` go.
+    /// Lets the server answer the requests for `/slow`.
     pub fn release(&self) {
         self.release.send_replace(true);
     }

@@ -66,7 +66,7 @@ struct Script {
     is_silent: bool,
 }
 
-/// What is asked at `/names`, and the answer.
+/// The requests to `/names`, and the answer to them.
 struct NamesRoute {
     reply: watch::Sender<Reply>,
     requests: Mutex<Vec<Value>>,

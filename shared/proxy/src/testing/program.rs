@@ -44,7 +44,7 @@ impl Program {
         self.child.id().expect("a running program").cast_signed()
     }
 
-    /// What it has printed.
+    /// The program's output so far.
     pub fn output(&self) -> String {
         std::fs::read_to_string(&self.output).unwrap_or_default()
     }
@@ -60,7 +60,7 @@ impl Program {
     }
 }
 
-/// One GET over a connection of its own, closed when the answer is there. What came, if it breaks off early.
+/// Sends one GET over a new connection, and closes it after the answer. If the answer breaks off, returns the part that arrived.
 ///
 /// # Errors
 /// No connection, or it broke.

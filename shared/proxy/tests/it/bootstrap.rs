@@ -112,7 +112,7 @@ async fn a_refusal_ends_at_once_with_the_control_planes_words() {
 
 #[tokio::test]
 async fn without_a_token_the_command_that_makes_one_is_told() {
-    // The words of Kuma's control plane, which are about kuma-dp.
+    // This is the message of Kuma's control plane, which names kuma-dp.
     let words = "Dataplane Token is required. Generate token using 'kumactl generate dataplane-token > /path/file' and provide it via \
                  --dataplane-token-file=/path/file argument to Kuma DP";
     let fixture = Fixture::new([Reply::new(422, words)]).await;

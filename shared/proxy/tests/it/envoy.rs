@@ -33,7 +33,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Readiness is served, nothing runs.
+    /// Creates a supervisor that serves its readiness, and has not been started.
     async fn new(envoy: PathBuf, bootstrap: impl FnOnce(&std::path::Path) -> String, drain: Duration) -> (Self, Supervisor) {
         let (tasks, dir) = (Tasks::new(), tempfile::tempdir().unwrap());
         let work_dir = dir.path().join("w");
@@ -149,7 +149,7 @@ async fn a_running_request_is_not_cut_by_the_drain() {
     })
     .await;
     assert_eq!(admin.connections().await.unwrap().active, 1);
-    // A client that has not heard of the drain yet is still served, and told to close its connection.
+    // A client that does not know of the drain yet is still served, and is told to close its connection.
     let late = get(listen, "/").await.unwrap();
     assert!(late.contains("connection: close") && late.ends_with("whole"), "{late}");
     assert!(!running.is_finished(), "a request is on its way");

@@ -29,7 +29,7 @@ impl Fixture {
         }
     }
 
-    /// They all have the same CA.
+    /// Starts a fake control plane. All of them share one CA.
     async fn control_plane(&self, tasks: &Tasks) -> FakeControlPlane {
         FakeControlPlane::start(tasks, self.dir.path(), [Reply::new(503, "")]).await
     }

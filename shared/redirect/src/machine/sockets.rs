@@ -13,11 +13,11 @@ pub enum Protocol {
 /// A socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Socket {
-    /// Its own port.
+    /// The local port.
     pub(super) port: u16,
-    /// Is it bound to the loopback interface?
+    /// Whether the socket is bound to the loopback interface.
     pub(super) is_local: bool,
-    /// As in `include/net/tcp_states.h`.
+    /// The TCP state, numbered as in `include/net/tcp_states.h`.
     state: u8,
     /// The inode, which links the socket to the processes that have it open.
     pub(super) inode: u64,
@@ -54,7 +54,7 @@ impl Socket {
     }
 }
 
-/// Addresses are words of 32 bits in this machine's order.
+/// Whether an address of `/proc/net` is a loopback address. It is written as words of 32 bits in this machine's byte order.
 fn is_loopback(address: &str) -> bool {
     let mut bytes = Vec::with_capacity(16);
     for at in (0..address.len()).step_by(8) {

@@ -60,7 +60,7 @@ fn activated(line: &str) -> Option<u16> {
     (key.trim() == "ListenStream").then(|| value.parse().ok().or_else(|| port_of(value)))?
 }
 
-/// `host:port`; an IPv6 address with a port is in brackets.
+/// Returns the port of `host:port`. An IPv6 address with a port is in brackets.
 fn port_of(address: &str) -> Option<u16> {
     let (host, port) = address.rsplit_once(':')?;
     let is_whole = host.contains(':') && !host.ends_with(']');

@@ -7,9 +7,9 @@ use std::time::Duration;
 use clap::Parser;
 use ursa_redirect::Command;
 
-/// The variable that says what to do, a JSON list.
+/// The environment variable with the helper's task, as a JSON list.
 pub const TASK: &str = "URSA_REDIRECT_TASK";
-/// The whole name of the test that does it.
+/// The full name of the test function that runs the task.
 pub const NAME: &str = "agent::agent";
 /// Timeout that is long enough for a busy machine. A refused connection fails at once.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ struct Cli {
 fn agent() {
     let task: Vec<String> = serde_json::from_str(&std::env::var(TASK).expect("started by a test")).unwrap();
     let words: Vec<&str> = task.iter().map(String::as_str).collect();
-    // The test harness has printed before.
+    // Mark where the task's output begins, because the test harness prints first.
     println!("\n{BEGIN}");
     let code = match words[..] {
         ["serve", name, ref ports @ ..] => serve(name, ports),
@@ -47,7 +47,7 @@ const ONE_PORT: u16 = 40053;
 /// The line after which the output of a task begins.
 pub const BEGIN: &str = "--- task";
 
-/// Where queries over UDP are answered, on the machine that has the address.
+/// The addresses at which UDP queries are answered, each on the machine that has it.
 const ADDRESSES: [&str; 6] = ["127.0.0.1", "::1", "198.18.0.20", "198.18.0.21", "fd18::20", "198.18.1.2"];
 
 /// Answers over TCP and UDP, IPv4 and IPv6, with a name and the port; then repeats lines.
@@ -76,7 +76,7 @@ fn serve(name: &str, ports: &[&str]) -> ExitCode {
         }
     }
     println!("ready");
-    // Until the test closes it.
+    // Keep serving until the test closes standard input.
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     ExitCode::SUCCESS
 }
@@ -89,7 +89,7 @@ fn repeat(mut stream: &TcpStream, greeting: &str) {
     }
 }
 
-/// Prints who answers, or what went wrong.
+/// Calls an address, and prints the name of the server that answers, or the error.
 fn call(protocol: &str, to: SocketAddr) -> ExitCode {
     let connect = |patience| TcpStream::connect_timeout(&to, patience).and_then(|stream| greeting(&stream));
     let answer = match protocol {
@@ -106,7 +106,7 @@ fn call(protocol: &str, to: SocketAddr) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Keeps a connection. Prints who answers, and then every line that comes back.
+/// Keeps a connection open. Prints the name of the server that answers, and then every line that comes back.
 fn hold(to: SocketAddr) -> ExitCode {
     let stream = TcpStream::connect_timeout(&to, PATIENCE).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();

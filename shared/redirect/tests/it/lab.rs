@@ -48,7 +48,7 @@ pub struct OpenConnection {
     child: Child,
     input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
-    /// Who answered.
+    /// The server that answered.
     pub at: String,
 }
 
@@ -62,7 +62,7 @@ fn ip(arguments: &str) {
 }
 
 impl Lab {
-    /// `None` (and a line that says so): skip the test.
+    /// Creates the machines. If that is not possible here, prints why and returns `None`, and the test is skipped.
     pub fn new() -> Option<Self> {
         let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
         if !is_root {
@@ -158,20 +158,20 @@ impl Lab {
         self.on(machine).args(["sh", "-c", command]).output().unwrap()
     }
 
-    /// What a command on the machine with the sidecar prints.
+    /// Runs a command on the machine with the sidecar, and returns its output.
     pub fn vm(&self, command: &str) -> String {
         let output = self.run("vm", command);
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Begins to listen.
+    /// Starts a server on `machine`.
     pub fn serve(&mut self, machine: &str, name: &str, user: u32, ports: &str) {
         let task: Vec<&str> = ["serve", name].into_iter().chain(ports.split_whitespace()).collect();
         self.start(self.agent(machine, user, &task));
     }
 
-    /// Begins to listen on the machine with the sidecar, as a program of this name.
+    /// Starts a server on the machine with the sidecar, as a program of this name.
     pub fn serve_as(&mut self, program: &str, port: &str) {
         let path = self.dir().join(program);
         std::fs::copy(std::env::current_exe().unwrap(), &path).unwrap();
@@ -199,7 +199,7 @@ impl Lab {
         sidecar.wait().unwrap();
     }
 
-    /// Who answers `user` of `machine` at this address, as `name:port`, or what went wrong.
+    /// Calls this address as `user` of `machine`. Returns the server that answered, as `name:port`, or the error.
     pub fn call(&self, machine: &str, user: u32, protocol: &str, to: &str) -> String {
         let output = self.agent(machine, user, &["call", protocol, to]).output().unwrap();
         printed(&output).trim().to_owned()
@@ -244,7 +244,7 @@ impl Lab {
         (output.status.success(), text)
     }
 
-    /// As root, and it must succeed.
+    /// Runs `dataplane transparent-proxy ARGUMENTS` as root. The command must succeed.
     pub fn redirect(&self, arguments: &str) -> String {
         let (succeeded, text) = self.redirect_as(0, arguments);
         assert!(succeeded, "{arguments}: {text}");
@@ -266,7 +266,7 @@ impl Lab {
     }
 }
 
-/// What a task printed, without what the test harness says around it.
+/// Returns a task's output, without that of the test harness.
 fn printed(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stdout);
     text.split_once(&format!("{BEGIN}\n"))
@@ -280,7 +280,7 @@ impl Drop for Lab {
             let _ = server.kill();
             let _ = server.wait();
         }
-        // Programs that ours have started.
+        // Also end the processes that the test's programs have started.
         let left = format!("ip netns pids {} | xargs -r kill", self.namespace("vm"));
         let _ = Command::new("sh").args(["-c", &left]).output();
         for machine in ["vm", "peer", "behind"] {
@@ -296,12 +296,12 @@ impl OpenConnection {
         line.trim().to_owned()
     }
 
-    /// Does the connection still carry data both ways?
+    /// Whether the connection still carries data both ways.
     pub fn lives(&mut self) -> bool {
         self.again() == "still there"
     }
 
-    /// Sends once more. What comes back.
+    /// Sends once more, and returns the answer.
     pub fn again(&mut self) -> String {
         self.input.as_ref().unwrap().write_all(b"still there\n").unwrap();
         self.line()

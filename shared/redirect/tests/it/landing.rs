@@ -1,7 +1,7 @@
-//! Who calls what, and where the connection lands. Every rule of the table has a case.
+//! Tests where each kind of connection arrives. Every rule of the table has a case.
 use crate::lab::{APP, Lab, SIDECAR};
 
-/// Machine, user, protocol, address, who answers.
+/// A case: the calling machine and user, the protocol, the called address, and the server that must answer.
 type Case = (&'static str, u32, &'static str, &'static str, &'static str);
 
 fn check(lab: &Lab, cases: &[Case]) {
@@ -30,7 +30,7 @@ fn a_machine_captures_the_mesh_and_its_inbounds() {
             ("vm", APP, "tcp", "198.18.0.20:80", "peer:80"),
             ("vm", APP, "tcp", "[fd18::20]:80", "peer:80"),
             ("vm", APP, "udp", "198.18.0.20:53", "peer:53"),
-            // What stays on the machine.
+            // Connections within the machine.
             ("vm", APP, "tcp", "127.0.0.1:8080", "app:8080"),
             ("vm", APP, "tcp", "198.18.0.10:8080", "app:8080"),
             // Inbound: the application's port, and nothing else.
@@ -38,7 +38,7 @@ fn a_machine_captures_the_mesh_and_its_inbounds() {
             ("peer", 0, "tcp", "[fd18::10]:8080", "sidecar:15006"),
             ("peer", 0, "tcp", "198.18.0.10:8081", "app:8081"),
             ("peer", 0, "tcp", "198.18.0.10:22", "app:22"),
-            // What the machine only forwards.
+            // Connections that the machine only forwards.
             ("peer", 0, "tcp", "198.18.1.2:8080", "behind:8080"),
             // The sidecar calls out, its application, and a service on its own machine.
             ("vm", SIDECAR, "tcp", "198.18.0.20:8080", "peer:8080"),
@@ -47,7 +47,7 @@ fn a_machine_captures_the_mesh_and_its_inbounds() {
             ("vm", SIDECAR, "tcp", "198.18.0.10:8080", "sidecar:15006"),
             ("vm", SIDECAR, "tcp", "[fd18::10]:8080", "sidecar:15006"),
             ("vm", SIDECAR, "tcp", "198.18.0.10:8081", "app:8081"),
-            // Its resolver finds out whether the table is in force.
+            // The sidecar's resolver calls this address to find out whether the table is in effect.
             ("vm", SIDECAR, "tcp", "243.255.255.254:53", "sidecar:15053"),
         ],
     );
@@ -88,7 +88,7 @@ fn a_pod_captures_everything_but_what_is_excluded() {
             ("vm", 1001, "tcp", "198.18.0.20:80", "sidecar:16001"),
             ("vm", 1001, "tcp", "[fd18::20]:80", "sidecar:16001"),
             ("peer", 0, "tcp", "198.18.0.10:8082", "sidecar:16006"),
-            // Free destinations, ports and users.
+            // Excluded destinations, ports and users.
             ("vm", APP, "tcp", "198.18.0.21:80", "peer:80"),
             ("vm", APP, "tcp", "[fd19::2]:80", "behind:80"),
             ("vm", APP, "tcp", "198.18.0.20:8443", "peer:8443"),
@@ -112,7 +112,7 @@ fn a_pod_captures_everything_but_what_is_excluded() {
             ("vm", 1004, "udp from one port", "198.18.0.20:53", "peer:53"),
             ("vm", APP, "udp from one port", "[fd18::20]:53", "sidecar:15053"),
             ("vm", SIDECAR, "udp from one port", "[fd18::20]:53", "peer:53"),
-            // What stays on the machine.
+            // Connections within the machine.
             ("vm", APP, "tcp", "127.0.0.1:8080", "app:8080"),
             ("vm", APP, "tcp", "198.18.0.10:8080", "app:8080"),
             ("vm", APP, "tcp", "[::1]:8080", "app:8080"),
@@ -163,7 +163,7 @@ fn a_machine_without_ipv4_reaches_the_mesh() {
     );
 }
 
-/// Envoy asks the kernel where a redirected connection was meant for.
+/// Envoy asks the kernel for the original destination of a redirected connection.
 #[test]
 fn the_sidecar_learns_the_original_address() {
     const ASK: &str = "import os, socket, struct, sys

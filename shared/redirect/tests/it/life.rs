@@ -85,7 +85,7 @@ fn a_dry_run_prints_what_would_be_done() {
     lab.vm(&format!("sh {}", lab.file("install.sh", script).display()));
     let by_script = state();
     lab.redirect(INSTALL);
-    // But for the note that says how the table looked.
+    // The script has the same result as the command, except for the note with the table's checksum.
     assert_eq!(by_script, state());
     let script = lab.redirect("uninstall --dry-run");
     lab.vm(&format!("sh {}", lab.file("uninstall.sh", &script).display()));
@@ -132,7 +132,7 @@ fn dns_is_redirected_while_the_resolver_runs() {
     let text = lab.redirect("show");
     assert!(text.contains("DNS        to 127.0.0.53, 198.18.0.20, fd18::20 -> 15053"), "{text}");
 
-    // It does not. Nobody gets past the sidecar meanwhile.
+    // The resolver does not run. No caller bypasses the stopped sidecar.
     lab.stop_sidecar();
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "ConnectionRefused");
     assert!(lab.redirect("dns on").contains("nobody listens"));
@@ -154,13 +154,13 @@ fn it_comes_back_when_somebody_removes_it() {
     lab.begin(&format!("keep --config {}", settings.display()));
     let wait = |lab: &Lab| lab.vm("timeout 10 sh -c 'until nft list map inet ursa ports 2>&1 | grep -q 8080; do :; done'");
     wait(&lab);
-    // What Debian's nftables.service does when it starts and stops, and more than once.
+    // Debian's nftables.service removes the rules like this when it starts and stops. They must come back every time.
     for removal in ["flush ruleset", "delete table inet ursa", "flush ruleset"] {
         lab.vm(&format!("nft {removal}"));
         wait(&lab);
         assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "sidecar:15006", "{removal}");
     }
-    // Other settings are not undone.
+    // A later installation with other settings is not undone.
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8081");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "app:8080");
 }

@@ -1,4 +1,4 @@
-//! Others on the machine: the SSH server, other rules, and whoever changes the table.
+//! Tests with other programs on the machine: the SSH server, other rules, and changes to the table.
 use crate::lab::{APP, Lab};
 
 const INSTALL: &str = "install --kuma-dp-user 5678 --inbound-ports 8080";
@@ -16,7 +16,7 @@ fn ssh_is_never_captured() {
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:2200"), "sshd:2200");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:22"), "app:22");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:2222"), "sidecar:15006");
-    // Whatever else is in the table.
+    // SSH stays reachable even if the table captures every port.
     lab.vm("nft flush map inet ursa ports; nft add element inet ursa ports { 1-65535 : 15006 }");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:2200"), "sshd:2200");
 }
@@ -59,7 +59,7 @@ fn a_firewall_that_drops_redirected_connections_is_noticed() {
     lab.vm(remedy);
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "sidecar:15006");
     assert_eq!(ports(&closed()), [Some(5682), None]);
-    // Past the redirection nobody reaches the sidecar.
+    // Nobody can call the sidecar's port directly.
     assert_ne!(lab.call("peer", 0, "lost", "198.18.0.10:15006"), "sidecar:15006");
 }
 
@@ -75,7 +75,7 @@ fn a_changed_table_is_noticed() {
         report["state"].as_str().unwrap().to_owned()
     };
     assert_eq!(state(), "installed");
-    // What is meant to change.
+    // An intended change does not count as an alteration.
     lab.redirect("dns on");
     assert_eq!(state(), "installed");
     for change in [

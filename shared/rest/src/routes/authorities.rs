@@ -47,7 +47,7 @@ pub(super) async fn get(call: Call) -> Answer {
     let mut survey = survey(&call).await?;
     let shown = call.catalog.durable.list_in(Kind::CaRotation, call.mesh()?).filter_map(|stored| {
         let rotation: CaRotation = stored.spec().ok()?;
-        // A zone knows only its own facts.
+        // A zone has no data about the other zones.
         let is_decided_here = rotation.step.is_active() && call.api().site.is_global();
         let waits_for = ca::next(stored.name(), &rotation, &survey).err().filter(|_| is_decided_here);
         Some(Rotation {

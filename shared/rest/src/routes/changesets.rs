@@ -309,7 +309,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         outdated = plan::Plan::differs(&call, &changes, planned).await?;
     }
     if let Some(why) = &outdated {
-        // The first try of this request may be the cause. Only the store knows that.
+        // An earlier try of this same request may have made the change. Only the store knows that.
         let Some(op) = ops.first().filter(|_| id.chosen && !dry_run) else {
             return Err(Error::precondition_failed(why.clone()));
         };
@@ -354,7 +354,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     Ok(commit_with(&call, write, answer).await)
 }
 
-/// What ops would change.
+/// Returns the changes that the ops would make.
 pub(super) fn preview(call: &Call, ops: Vec<Op>) -> Result<Vec<Change>, Error> {
     let (_, changes) = call.catalog.durable.preview(ops).map_err(|(_, why)| Error::conflict(why))?;
     Ok(changes)

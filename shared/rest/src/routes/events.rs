@@ -228,7 +228,8 @@ struct Recorded {
 
 impl Source for Recorded {
     const NAME: &'static str = "events-follower";
-    /// Short, so that the GUI quickly notices a node that hangs. This is cheap, because there are at most [`MAX_FOLLOWERS`] streams.
+    /// Interval of keep-alives. It is short, so that the GUI quickly notices a node that hangs. This is cheap, because there are at most
+    /// [`MAX_FOLLOWERS`] streams.
     const ALIVE: Duration = Duration::from_secs(1);
 
     async fn next(&mut self) -> Result<Option<Bytes>, WhyEnded> {
@@ -236,7 +237,7 @@ impl Source for Recorded {
             // Sent at once, so that the client sees that it is connected.
             return Ok(Some(self.alive()));
         }
-        // Before the read, so that events that are recorded during it cause another read.
+        // Mark the receiver before the read, so that events that are recorded during the read cause another one.
         self.newest.mark_unchanged();
         let read = self.events.newer(self.filter.clone(), self.after, AT_ONCE).await;
         let (found, reached) = read.map_err(|_| "the events cannot be read at the moment: ask again")?;

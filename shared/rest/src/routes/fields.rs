@@ -37,7 +37,7 @@ impl Fields {
         self.left.remove(field).filter(|value| !value.is_null())
     }
 
-    /// Empty when it is absent.
+    /// Takes a text field. It is empty if the field is absent.
     pub(super) fn text(&mut self, field: &'static str) -> String {
         match self.take(field) {
             None => String::new(),
@@ -57,7 +57,7 @@ impl Fields {
         number
     }
 
-    /// False when it is absent.
+    /// Takes a boolean field. It is false if the field is absent.
     pub(super) fn flag(&mut self, field: &'static str) -> bool {
         match self.take(field) {
             None => false,
@@ -69,7 +69,7 @@ impl Fields {
         }
     }
 
-    /// Empty when it is absent.
+    /// Takes a list of texts. It is empty if the field is absent.
     pub(super) fn texts(&mut self, field: &'static str) -> Vec<String> {
         let texts = self.take(field).map_or_else(|| Some(Vec::new()), list_of_texts);
         texts.unwrap_or_else(|| {
@@ -78,7 +78,7 @@ impl Fields {
         })
     }
 
-    /// Empty when it is absent.
+    /// Takes a map of lists of texts. It is empty if the field is absent.
     pub(super) fn texts_by_key(&mut self, field: &'static str) -> BTreeMap<String, Vec<String>> {
         let by_key = match self.take(field) {
             None => Some(BTreeMap::new()),

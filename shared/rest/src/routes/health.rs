@@ -16,7 +16,7 @@ use crate::{
 
 /// A zone repeats the event `ClockDiffers` within this many milliseconds while the clock is wrong.
 const CLOCK_EVENTS: u64 = 5 * 60 * 1000;
-/// Maximum number of those events that are read.
+/// Maximum number of `ClockDiffers` events that are read.
 const MAX_CLOCK_EVENTS: usize = 100;
 
 pub(super) async fn get(call: Call) -> Answer {

@@ -17,7 +17,7 @@ use crate::{
     past::{self, Selection},
 };
 
-/// A change with its values. Those are left out for a caller who may see that the resource changes, but not its content.
+/// A change with its values. The values are left out for a caller who may see that the resource changed, but not its content.
 pub(super) fn valued(change: &Change, has_values: bool) -> Valued<Envelope<'_>> {
     let operation = match (&change.before, &change.after) {
         (None, _) => Operation::Create,

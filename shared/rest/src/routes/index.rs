@@ -21,7 +21,7 @@ use ursa_backend::bootstrap::cluster_id;
 #[serde(rename_all = "camelCase")]
 struct Index<'a> {
     hostname: &'a str,
-    /// kumactl works only with this product name.
+    /// The product's name. kumactl works only with this one.
     product: &'static str,
     version: &'a str,
     instance_id: &'a str,

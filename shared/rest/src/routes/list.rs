@@ -24,7 +24,7 @@ const TITLE: &str = "Could not retrieve resources";
 /// One page. `next` is always there, `items` is never null.
 #[derive(Serialize)]
 pub(super) struct Page<T> {
-    /// How many match, over all pages.
+    /// The number of matching items, over all pages.
     total: usize,
     items: Vec<T>,
     next: Option<String>,

@@ -146,7 +146,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
     }
     let no_method = async || Error::no_method();
     let gui = gui::router(shared.api.gui);
-    // Their handlers cannot work with provisional views.
+    // The handlers of the further routes cannot work with provisional views.
     let more = more
         .method_not_allowed_fallback(no_method)
         .layer(middleware::from_fn_with_state(shared.clone(), gate::gate));

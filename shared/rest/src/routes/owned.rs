@@ -19,7 +19,7 @@ pub(super) async fn get(call: Call) -> Answer {
     let (zone, view) = (call.param("name"), &call.catalog.durable);
     let kinds = ALL.iter().copied().filter(|kind| can_be_owned(*kind));
     let stored = kinds.flat_map(|kind| view.list(kind));
-    // A zone can put the label on its own resources, which are synced here.
+    // A zone can put the owner label on its own resources, which are synced here. These must not count as owned.
     let owned = stored.filter(|stored| crate::ownership::owner(stored) == Some(zone));
     let resources = owned.map(|stored| OwnedResource {
         key: stored.key.clone(),

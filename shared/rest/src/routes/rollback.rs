@@ -108,7 +108,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         id,
         wait,
     };
-    // Proposed even if there is nothing to do: only the store knows whether this is a retry.
+    // Propose even if there is nothing to do: only the store knows whether this is a retry.
     let answer = |applied: &Applied, after: Option<&Catalog>, warnings| answer(&call, to, applied, after, &skipped, warnings);
     Ok(commit_with(&call, write, answer).await)
 }
@@ -127,7 +127,7 @@ fn undo_rollouts(plan: &mut Plan, catalog: &Catalog, selection: &Selection, to: 
     }
 }
 
-/// What differs between now and `to`, as far as the caller may read it.
+/// The differences between now and `to`, as far as the caller may read them.
 fn differences(catalog: &Catalog, selection: &Selection, to: u64) -> Result<Vec<Change>, Error> {
     let (has, one) = (|key: &ResourceKey| selection.has(key), selection.key());
     let wanted = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);

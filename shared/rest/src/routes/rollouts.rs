@@ -116,7 +116,7 @@ async fn create(call: Call, body: Body) -> Answer {
         Err(start::Error::Invalid(found)) => return Err(Error::invalid(START, found)),
         Err(start::Error::Conflict(why)) => (ResourceKey::mesh_itself(mesh).map_err(Error::bad_request)?, Err(why)),
     };
-    // A new rollout replaces an ended one of its name, and with it the record of that one.
+    // A new rollout replaces an ended one of the same name, and so deletes the record of that rollout.
     if let Some(ended) = call.catalog.get(&key).filter(|_| ops.is_ok())
         && require_all(&call, ended).is_err()
     {
@@ -149,7 +149,7 @@ async fn progress(call: Call) -> Answer {
 enum Action {
     Pause,
     Resume,
-    /// To the next wave; with `all=true` to the end.
+    /// Begins the next wave, or with `all=true` completes the rollout.
     Promote,
     Abort,
 }

@@ -68,7 +68,7 @@ pub(super) async fn dataplane(call: Call, body: Body) -> Answer {
     issue(&call, family, mesh, claims, life, subject).await
 }
 
-/// What to do instead of asking for a token of this type. Kuma had types for zone proxies until 2.14; since 3.0 every proxy is a Dataplane.
+/// Returns the advice for a request for a token of this type. Kuma had types for zone proxies until 2.14; since 3.0 every proxy is a Dataplane.
 /// Source: Kuma, `pkg/tokens/builtin/server/webservice.go`, `DataplaneProxyType` in `api/mesh/v1alpha1/dataplane_helpers.go`.
 fn without_type(proxy_type: &str) -> &'static str {
     match proxy_type {

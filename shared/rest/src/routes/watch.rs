@@ -317,7 +317,7 @@ impl Source for Watcher {
 
     async fn next(&mut self) -> Result<Option<Bytes>, WhyEnded> {
         const LATE: &str = "the next changes are not available any more";
-        // Before the read, so that what comes during it causes another read.
+        // Mark the receiver before the read, so that changes during the read cause another one.
         self.newest.mark_unchanged();
         while let Stage::Listing(listing) = &self.stage {
             let total = listing.total;

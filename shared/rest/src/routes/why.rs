@@ -48,7 +48,7 @@ pub(super) async fn get(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &explanation.answer()))
 }
 
-/// Asks the caller's zone which services it has. `None` if it has all, or the zone does not say.
+/// Asks the caller's zone which services the proxy has loaded. `None` if it has all services, or if the zone does not answer that.
 async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
     proxy.spec.value().pointer("/networking/transparentProxying")?;
     let answer = call.api().backend.respondent()?.ask(proxy, Question::Destinations).await.ok()?;

@@ -107,7 +107,7 @@ async fn a_secret_has_at_most_a_mebibyte_of_base64() {
     assert!(refused.to_string().contains("must not be larger than 1 MiB"), "{refused}");
 }
 
-/// Otherwise an invalid key would be noticed only when the next token is requested, by another user.
+/// Without this check, an invalid key would be noticed only when another user requests the next token.
 #[tokio::test]
 async fn secrets_of_tokens() {
     let server = Server::global().await;
@@ -199,7 +199,7 @@ async fn a_broken_key_in_the_store_is_named() {
     }
     t.check().await;
 
-    // It prevents no control plane from starting, with or without an administrator's token.
+    // The invalid key does not prevent a control plane from starting, with or without an administrator's token.
     let made = bootstrap::ensure_defaults(&server.memory, &Site::Global, &bootstrap::Options::default()).await;
     assert_eq!(made.unwrap().admin_token.unwrap(), server.admin);
     let bare = Memory::new(&Site::Global);

@@ -115,7 +115,7 @@ async fn what_somebody_else_has_changed_meanwhile_stays() {
     server.put(path, mine.clone()).await.is(201);
     let read = server.get(path).await.is(200);
     let since = format!("?unchangedSince={}&history={}", read.revision(), read.header("ursa-history"));
-    // A change of another resource is none of this one.
+    // A change of another resource does not count as a change of this one.
     server
         .put("/meshes/default/meshtrafficpermissions/two", a_permission("default", "two"))
         .await
@@ -123,7 +123,7 @@ async fn what_somebody_else_has_changed_meanwhile_stays() {
     apply(&server, &format!("{since}&dryRun=true"), &mine.to_string()).await.is(200);
     mine["labels"] = json!({"team": "mine"});
     apply(&server, &since, &mine.to_string()).await.is(200);
-    // Now somebody else wants to write what they made of the first one.
+    // Another client now writes its own edit of the same old version.
     let theirs = a_permission("default", "one").to_string();
     for query in [format!("{since}&dryRun=true"), since.clone()] {
         let refused = apply(&server, &query, &theirs).await.is(412).json();

@@ -1,4 +1,4 @@
-//! Tokens that let one machine in, or a fleet of machines.
+//! Tests tokens that enrol one machine, or a fleet of machines.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ursa_state::observed::Observation;
@@ -36,7 +36,7 @@ async fn one_machine_becomes_a_zone() {
     redeem(&server, &token, "vm-1").await.is(200);
     let refused = redeem(&server, &token, "vm-2").await.is(403).json();
     assert!(refused["detail"].as_str().unwrap().contains("was used"), "{refused}");
-    // Who has the list does not have the tokens.
+    // The stored Enrolment does not reveal the token.
     let path = format!("/enrolments/{}", token["id"].as_str().unwrap());
     let stored = server.admin_get(&path).await.is(200).text();
     assert!(

@@ -113,7 +113,7 @@ async fn events_come_newest_first_in_pages_and_by_filter() {
     }
 }
 
-/// The global stores the proxies of zones under other names than their zones, and a zone the identities of the global.
+/// A synced resource has another stored name than at its origin: the proxies of zones at the global, and the global's identities in a zone.
 #[tokio::test]
 async fn a_subject_is_found_by_the_name_that_it_has_where_it_was_made() {
     let server = Server::global().await;

@@ -1,4 +1,4 @@
-//! People who come with an ID token of an identity provider, and what becomes of streams when a token or a role ends.
+//! Tests users with an ID token of an identity provider, and streams whose token expires or whose role is removed.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
@@ -6,7 +6,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use super::*;
 use crate::oidc::Settings;
 
-/// What signs for a provider, and a server that believes it.
+/// A provider's signing key, and a server that trusts it.
 struct Login {
     server: Server,
     key: EncodingKey,

@@ -1,4 +1,4 @@
-//! Resources that a Kubernetes cluster owns, and writes by hand to them.
+//! Tests manual writes to resources that a Kubernetes cluster owns.
 
 use super::{roles::timeout, *};
 

@@ -58,7 +58,7 @@ fn every_page_has_its_resources_and_the_total_whatever_was_written() {
                 prop_assert_eq!(wanted.len() as u64, all);
                 let (names, total) = read(&server, &format!("{LIST}?size={size}{filter}")).await;
                 prop_assert_eq!((&names, total), (&wanted, all));
-                // By counting, as clients of Kuma do.
+                // Page by offset, as Kuma's clients do.
                 let mut counted = Vec::new();
                 for offset in (0..wanted.len()).step_by(size) {
                     let page = server

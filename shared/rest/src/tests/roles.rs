@@ -1,4 +1,4 @@
-//! What AccessRoles allow to people who are no administrators, and what stays forbidden.
+//! Tests what AccessRoles allow to users who are not administrators, and what stays forbidden.
 
 use ursa_state::observed::Observation;
 
@@ -65,7 +65,7 @@ async fn whoever_may_delete_a_mesh_does_not_read_its_secrets_by_a_dry_run() {
     assert!(secret(&shown)["before"]["data"].is_string(), "an administrator may");
 }
 
-/// As Kong Mesh names them, one for each question.
+/// There is one access for each question, with the name that Kong Mesh uses.
 #[tokio::test]
 async fn a_role_may_allow_one_of_the_questions_to_a_proxy() {
     let (server, jane) = with_rules(json!([{"access": ["VIEW_STATS", "VIEW_CLUSTERS"]}])).await;
@@ -115,7 +115,7 @@ async fn a_role_allows_what_it_says_and_no_more() {
     ] {
         assert_eq!(jane.put(&server, &path, &body).await, 403, "{path} {body}");
     }
-    // Nor what somebody else has made for others, by saying that it is for these.
+    // She also cannot take over a policy for other services by changing its target to her own.
     server
         .put(&path("default", "bank"), timeout("default", "bank", "bank"))
         .await

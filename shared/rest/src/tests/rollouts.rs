@@ -1,4 +1,4 @@
-//! Rollouts, plans and CA rotations at the API: who may start them, and what they keep other writes from.
+//! Tests rollouts, plans and CA rotations at the API: who may start them, and which other writes they block.
 
 use super::{
     roles::{timeout, with_rules},

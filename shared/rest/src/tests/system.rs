@@ -72,7 +72,7 @@ async fn kinds_and_policies() {
     assert!(zone["resources"].as_array().unwrap().iter().all(|r| r["readOnly"] == true));
 }
 
-/// It writes a comment about them into what it exports, which it cannot read then.
+/// kumactl would write a comment about those kinds into its export, and then could not read that file.
 #[tokio::test]
 async fn kumactl_is_not_told_of_kinds_that_it_does_not_know() {
     let server = Server::global().await;
@@ -258,7 +258,7 @@ async fn defaults_are_made_once_and_in_one_piece() {
     assert_eq!((second.admin_token, second.cluster_id), (first.admin_token, first.cluster_id));
 }
 
-/// Its other nodes may be of an earlier version, to which the kind means nothing.
+/// The global's other nodes may run an earlier version, which does not know the kind.
 #[tokio::test]
 async fn a_global_that_exists_gets_no_hostname_generators() {
     let site = Site::Global;
@@ -291,7 +291,7 @@ async fn a_federated_zone_makes_only_itself_and_its_own_administrator() {
             "HostnameGenerator/local-universal-mesh-service",
         ]
     );
-    // Whoever deletes one of them does not get it back.
+    // A deleted generator is not created again.
     let one = ResourceKey::new(Kind::HostnameGenerator, "", "local-mesh-external-service").unwrap();
     let set = Changeset::atomic(RequestId(1), Timestamp::now(), vec![Op::delete(one)]);
     memory.propose(set).await.unwrap();
@@ -322,7 +322,7 @@ async fn a_mesh_that_was_not_made_here_gets_its_key_and_policies_once() {
     let of_default = server.get("/meshes/default/meshtimeouts").await.json()["total"].clone();
     assert_eq!((count("meshtimeouts").await, count("meshretries").await), (of_default, json!(0)));
     server.post("/tokens/dataplane", json!({"mesh": "shop", "name": "a"})).await.is(200);
-    // Whoever deletes a policy does not get it back.
+    // A deleted default policy is not created again.
     for policy in server.memory.now().list_in(Kind::MeshTimeout, "shop") {
         server.delete(&format!("/meshes/shop/meshtimeouts/{}", policy.name())).await.is(200);
     }

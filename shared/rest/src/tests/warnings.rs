@@ -1,4 +1,4 @@
-//! What is accepted and does not work as it is written is told in the answer.
+//! Tests the warnings in the answer to a write that is accepted but does not work as it is written.
 
 use super::{table::text, *};
 
@@ -46,7 +46,7 @@ async fn a_warning_is_a_condition_until_its_reason_is_gone() {
     let status = async || server.get(ROUTE).await.is(200).json()["status"].clone();
     let condition = json!({"type": "Effective", "status": "False", "reason": "Warnings", "message": warnings.join("\n")});
     assert_eq!(status().await, json!({"conditions": [condition]}));
-    // What was read can be written back.
+    // A resource that was read can be written back.
     let read = server.get(ROUTE).await.json();
     server.put(ROUTE, read).await.is(200);
     assert_eq!(

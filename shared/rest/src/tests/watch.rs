@@ -1,4 +1,4 @@
-//! Lists with `?watch`: what there is, then every change in order, also over broken connections.
+//! Tests lists with `?watch`: first the existing resources, then every change in order, also across broken connections.
 
 use std::collections::VecDeque;
 
@@ -98,7 +98,7 @@ async fn put(server: &Server, name: &str, team: &str) -> u64 {
     got.revision()
 }
 
-/// Puts several in one revision.
+/// Writes several resources in one revision.
 async fn put_all(server: &Server, names: &[&str], team: &str) -> u64 {
     let all: Vec<Value> = names
         .iter()

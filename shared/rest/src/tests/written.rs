@@ -401,7 +401,7 @@ async fn what_was_read_can_be_written_back() {
     assert_eq!(seen.into_iter().collect::<Vec<_>>(), writable.copied().collect::<Vec<_>>());
 }
 
-/// With the labels that its generator adds.
+/// The document includes the labels that the service's generator adds.
 #[tokio::test]
 async fn a_service_that_a_zone_derived_can_be_written_back() {
     let server = Server::zone().await;

@@ -126,7 +126,7 @@ impl<'a> Services<'a> {
             found.extend(self.about_backend(&at, &mirror.backend_ref, "no request is mirrored"));
         }
         let backends = conf.backend_refs.as_deref().unwrap_or_default();
-        // The redirect is the answer, so that no backend is asked.
+        // A redirect answers the request, so no backend is called.
         if backends.is_empty() || filters.iter().any(|filter| filter.kind == FilterType::RequestRedirect) {
             return found;
         }
@@ -189,7 +189,7 @@ impl<'a> Services<'a> {
     }
 }
 
-/// What keeps requests from a backend.
+/// The reason why requests cannot reach a backend.
 struct Unreachable {
     /// The faulty field of the backend, with a leading dot. Empty for the backend as a whole.
     field: &'static str,

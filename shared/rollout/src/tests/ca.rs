@@ -1,4 +1,4 @@
-//! What a CA rotation waits for.
+//! Tests the conditions that a CA rotation waits for.
 
 use ursa_model::kind::ca_rotation::{CaRotation, Step};
 use ursa_state::survey::{Authority, IdentityAuthority, Proxies, Survey, ZoneAuthorities};

@@ -1,4 +1,4 @@
-//! Which changes the gates roll back, and which they let pass.
+//! Tests which changes the gates roll back, and which they let pass.
 
 use futures::FutureExt;
 use serde_json::json;
@@ -45,7 +45,7 @@ fn of_60_bad_changes_57_are_taken_back_in_their_first_wave() {
         let began = mesh.now();
         let status = mesh.finish();
         stopped += usize::from(status.phase == Phase::TakenBack && status.wave == 1);
-        // The time that a good rollout takes.
+        // Run for as long as a good rollout takes.
         mesh.pass(900_u64.saturating_sub((mesh.now().0 - began.0) / 1000));
         (hurt, all) = (hurt + mesh.hurt, all + mesh.all);
         assert!(status.phase == Phase::Succeeded || mesh.get(Kind::MeshTimeout, "t").is_none());
@@ -63,7 +63,7 @@ fn of_60_good_changes_59_succeed() {
     for seed in 0..60 {
         let usual = usual(seed);
         let mut mesh = started(1000 + u64::from(seed), usual, Calls { latency: 22.0, ..usual });
-        // In every second one, an instance restarts and fails calls for three seconds.
+        // In every second mesh, an instance restarts and fails calls for three seconds.
         mesh.pass(10 * u64::from(seed));
         mesh.changed.failed = if seed % 2 == 0 { 0.3 } else { usual.failed };
         mesh.pass(3);

@@ -56,7 +56,7 @@ pub(super) struct Mesh {
     /// The sidecars count outcomes.
     pub(super) has_outcomes: bool,
     pub(super) offline: BTreeSet<&'static str>,
-    /// Calls with the changes that went worse than usual, and all calls since the rollout began.
+    /// The number of calls that the changes made worse. `all` counts all calls since the rollout began.
     pub(super) hurt: f64,
     pub(super) all: f64,
 }
@@ -122,7 +122,7 @@ fn of_zone(zone: &str, kind: Kind, name: &str, workload: &str) -> (ResourceKey, 
 }
 
 impl Mesh {
-    /// With six minutes of usual calls.
+    /// Creates a mesh with six minutes of usual calls.
     pub(super) fn new(seed: u64, usual: Calls) -> Self {
         let mut mesh = Self {
             state: State::default(),
@@ -195,7 +195,7 @@ impl Mesh {
         }
     }
 
-    /// Whether the changeset is committed.
+    /// Applies a changeset. Returns whether it was committed.
     pub(super) fn apply(&mut self, ops: Vec<Op>) -> bool {
         let index = self.state.applied_index() + 1;
         let set = Changeset::atomic(RequestId(index.into()), self.now(), ops);
@@ -225,7 +225,7 @@ impl Mesh {
         assert!(self.apply(ops));
     }
 
-    /// One second of calls.
+    /// Simulates one second of calls.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a small number of calls")]
     fn call(&mut self) {
         let rollout = self.rollout();
@@ -234,7 +234,7 @@ impl Mesh {
             let percent = rollout
                 .as_ref()
                 .map_or(0, |rollout| percent_in(rollout.spec.first_waves(rollout.status.wave), zone));
-            // A share gets the calls of that part of the seconds.
+            // A wave of `percent` % gets all calls of that share of the seconds.
             let is_changed = service == "payments" && self.seconds.len() * 37 % 100 < percent.into();
             let calls = if is_changed { self.changed } else { self.usual };
             let mut counts = Counts::default();
@@ -278,7 +278,7 @@ impl Mesh {
         self.seconds.push(second);
     }
 
-    /// Lets time pass, with a look of the supervisor each second.
+    /// Lets time pass. The supervisor checks the rollout each second.
     pub(super) fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.call();

@@ -1,4 +1,4 @@
-//! Which requests start a rollout.
+//! Tests which requests start a rollout.
 
 use serde_json::json;
 use ursa_model::Kind;

@@ -138,8 +138,8 @@ pub(super) fn of_process(problems: &mut Vec<String>) -> Vec<(String, String)> {
     variables
 }
 
-/// Whether Kubernetes set the variable. It describes every Service to the containers of a Pod in variables that begin with the Service's
-/// name: those of a Service `ursa-global` look like ours.
+/// Whether Kubernetes set the variable. Kubernetes describes every Service in variables that begin with the Service's name, so the variables of a
+/// Service `ursa-global` look like Ursa's settings.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_link = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
     let of_port = name.contains("_PORT_") && ["_TCP", "_UDP", "_SCTP"].iter().any(|protocol| name.contains(protocol));

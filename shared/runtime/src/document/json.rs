@@ -54,7 +54,7 @@ fn next(text: &str, error: &Error) -> Option<char> {
     line.get(error.column().checked_sub(1)?..)?.chars().next()
 }
 
-/// What is wrong, from the parser's message and the character at which it stopped.
+/// Describes a syntax error, from the parser's message and the character at which it stopped.
 fn syntax(told: &str, next: Option<char>) -> &'static str {
     let is = |begin: &str| told.starts_with(begin);
     match next {

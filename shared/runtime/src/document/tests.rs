@@ -35,7 +35,7 @@ fn is_told(parsed: Result<Value, String>, text: &str, wanted: &str) {
     assert_eq!(mismatch(parsed, text, wanted), None);
 }
 
-/// What differs from the message that is wanted.
+/// Compares the result with the expected message, and returns the difference.
 fn mismatch(parsed: Result<Value, String>, text: &str, wanted: &str) -> Option<String> {
     let Err(told) = parsed else {
         return Some(format!("{text:?} is read"));
@@ -43,7 +43,7 @@ fn mismatch(parsed: Result<Value, String>, text: &str, wanted: &str) -> Option<S
     if !told.contains(wanted) {
         return Some(format!("{text:?}: {told}"));
     }
-    // What is quoted is the user's own.
+    // Quoted parts come from the user's text, so they are not checked.
     let ours: String = told.split('`').step_by(2).collect();
     let foreign: Vec<_> = FOREIGN.iter().filter(|phrase| ours.contains(**phrase)).collect();
     (!foreign.is_empty()).then(|| format!("{text:?}: {foreign:?} in {told}"))
@@ -149,7 +149,7 @@ fn mistakes_in_yaml_are_told_with_the_way_out() {
         .filter_map(|(text, wanted)| mismatch(from_yaml(text), text, wanted))
         .collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
-    // A text in quotes, and one line away from the mistake, is no template that explains it.
+    // A placeholder in quotes is ordinary text, so it does not explain a mistake in the next line.
     is_told(from_yaml("a: '{{ x }}'\nb: 'x\n"), "quoted", "is not closed");
     for (text, value) in [
         ("", Value::Null),

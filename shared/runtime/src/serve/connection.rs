@@ -108,7 +108,7 @@ impl Connection {
             server,
             _slot,
         } = self;
-        // Without it each small frame waits for the peer's delayed ACK: 40 ms per step of an xDS exchange.
+        // Without `TCP_NODELAY`, each small frame waits for the peer's delayed ACK: 40 ms per step of an xDS exchange.
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%addr, %error, "cannot set TCP_NODELAY");
         }
@@ -191,7 +191,7 @@ where
     }
 }
 
-/// hyper's settings, and whether the protocol is known (else the first bytes decide, under a deadline).
+/// Returns hyper's settings, and whether the protocol is known. If it is not, the first bytes decide, within a deadline.
 fn builder(alpn: Option<&str>, server: &Server) -> (auto::Builder<StreamTasks>, bool) {
     let limits = &server.limits;
     let builder = auto::Builder::new(StreamTasks {

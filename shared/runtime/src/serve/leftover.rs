@@ -30,7 +30,7 @@ pub(super) struct Leftover(Arc<Mutex<Option<Incoming>>>);
 
 /// The body as the app sees it.
 struct Watched {
-    /// `None` once it has ended.
+    /// The body, or `None` once it has ended.
     inner: Option<Incoming>,
     left: Arc<Mutex<Option<Incoming>>>,
 }

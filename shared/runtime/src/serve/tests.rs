@@ -30,7 +30,7 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (tasks, metrics) = (Tasks::new(), limits.metrics.clone());
-        // The token of the process, as programs do: its cancellation must begin the draining, not cut connections.
+        // Use the token of the process, as the programs do. Its cancellation must begin the drain, and must not cut connections.
         let cancel = tasks.cancel_token();
         let (owner, stop) = (tasks.clone(), cancel.clone());
         let config = tls.server_config(&["h2", "http/1.1"]);
@@ -255,7 +255,7 @@ async fn silent_and_garbled_peers_hold_nobody_up() {
     assert_eq!(plain.tasks.panics(), 0);
 }
 
-/// A TLS 1.2 record that announces a ClientHello of 512 bytes, and its first ones.
+/// A TLS 1.2 record that announces a ClientHello of 512 bytes, and contains only its first bytes.
 const HALF_A_HELLO: [u8; 11] = [22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3];
 
 #[tokio::test]
@@ -382,7 +382,7 @@ async fn localhost_reaches_who_listens_everywhere_by_either_family() {
     }
 }
 
-/// HTTP/2 by hand, in plaintext: a library's client would not show what happens to a stream after its answer.
+/// A minimal HTTP/2 client, in plaintext. A library's client would not show what happens to a stream after its answer.
 struct Frames {
     stream: TcpStream,
 }
@@ -412,7 +412,7 @@ impl Frames {
         self.stream.write_all(&frame).await.unwrap();
     }
 
-    /// The head of a POST whose body follows.
+    /// Sends the headers of a POST whose body follows.
     async fn post(&mut self, stream: u32, path: &str) {
         let mut head = vec![0x83, 0x86, 0x04, u8::try_from(path.len()).unwrap()];
         head.extend(path.as_bytes());
@@ -431,7 +431,7 @@ impl Frames {
         (head[3], head[4], length)
     }
 
-    /// What happens to the one stream until a ping that is sent after its answer comes back.
+    /// Records the frames of the stream, until the reply to a ping that is sent after the stream's answer.
     async fn until_settled(&mut self) -> Vec<u8> {
         let mut seen = Vec::new();
         loop {

@@ -1,10 +1,10 @@
-//! What the end of a task does, and how the process stops.
+//! Tests the effect of a task's end, and how the process stops.
 use super::*;
 use tokio::time::Instant;
 
 const GRACE: Duration = Duration::from_secs(10);
 
-/// In place of the process's signals, which all tests of this process would receive.
+/// A source without signals. Real signals would reach all tests of this process.
 struct NoSignal;
 
 impl SignalSource for NoSignal {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 /// State while a family is read.
 struct Family<'a> {
     name: &'a str,
-    /// Kinds of descriptions, such as `# TYPE`, that it has.
+    /// The kinds of descriptions, such as `# TYPE`, that the family has had so far.
     described: BTreeSet<&'a str>,
     kind: &'a str,
 }

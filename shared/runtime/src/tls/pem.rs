@@ -49,7 +49,7 @@ pub(super) fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, String> 
     }
 }
 
-/// Describes what the text contains instead of what was expected.
+/// Describes the content of a text that lacks the expected section.
 fn instead(text: &str) -> String {
     let labels: Vec<&str> = text
         .lines()

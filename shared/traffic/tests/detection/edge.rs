@@ -1,4 +1,4 @@
-//! One edge: when trouble is noticed, and when it ends.
+//! Tests when the trouble of one edge is noticed, and when it ends.
 use ursa_traffic::Counts;
 use ursa_traffic::detector::{Kind, Level, Step, Trouble, Usual, Watch};
 
@@ -6,7 +6,7 @@ const NOW: u64 = 1_800_000_000;
 /// After so many seconds without a call, trouble ends.
 const SILENT: u64 = 300;
 
-/// An edge and its time.
+/// One edge, with a simulated clock.
 struct Calls {
     watch: Watch,
     now: u64,
@@ -38,7 +38,7 @@ impl Calls {
         self.watch.troubles().next()
     }
 
-    /// The time until there is such trouble, or none, in seconds.
+    /// Returns the seconds until the edge has trouble of this level. With `None`, until it has no trouble.
     fn until(&mut self, level: Option<Level>, calls: u64, failed: u64) -> u64 {
         let begin = self.now;
         while self.step(calls, failed).map(|trouble| trouble.level) != level {
@@ -59,7 +59,7 @@ fn trouble_is_a_notice_then_an_alarm_and_ends_soon() {
     assert!(trouble.usual < 0.01 && (trouble.share - 0.4).abs() < 1e-6, "{trouble:?}");
     assert_eq!(calls.watch.health().worse_since, Some((begin - 10, begin)));
     assert_eq!(calls.until(None, 100, 0), 60);
-    // It stays ended.
+    // The trouble does not come back.
     assert!((0..100).all(|_| calls.step(100, 0).is_none()));
     assert_eq!(calls.watch.health().worse_since, None);
 }

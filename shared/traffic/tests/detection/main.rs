@@ -1,4 +1,4 @@
-//! How well trouble is found, and its cause: quiet days and incidents of a mesh that is made up.
+//! Measures how well trouble and its cause are found, on quiet days and in incidents of a simulated mesh.
 //!
 //! `cargo test --release -p ursa-traffic --test detection -- --ignored --nocapture` prints the table for 1,000 edges.
 #![expect(
@@ -22,7 +22,7 @@ use crate::incident::KINDS;
 use crate::rules::RULES;
 use crate::run::{outcome, quiet_day};
 
-/// What is measured.
+/// The size of a measurement.
 struct Size {
     /// Quiet days, by the seeds of their meshes.
     days: std::ops::Range<u64>,
@@ -34,7 +34,7 @@ struct Size {
 
 #[derive(Default)]
 struct Table {
-    /// Per rule, on a quiet day.
+    /// The false reports of each rule on a quiet day.
     falsely: [f64; 4],
     incidents: usize,
     /// Seconds until each rule found an incident.
@@ -43,7 +43,7 @@ struct Table {
     ended: Vec<u64>,
     /// Notices that ended too early: their edge got another one in the same incident.
     again: usize,
-    /// Right answers and all: of incidents that no change caused, and of those that one did.
+    /// The number of right answers and of all answers: first for incidents that no change caused, then for those that a change caused.
     causes: [(usize, usize); 2],
 }
 
@@ -85,7 +85,7 @@ fn median(sorted: &[u64]) -> u64 {
 }
 
 impl Table {
-    /// Share of the right answers, of the worse of the two groups.
+    /// The share of right answers in the worse of the two groups.
     fn right(&self) -> f64 {
         self.causes
             .map(|(right, all)| right as f64 / all as f64)

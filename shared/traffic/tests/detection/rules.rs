@@ -11,7 +11,7 @@ pub const BEGIN: u64 = 1_800_000_000;
 /// Kinds of trouble, and the share of calls that the fixed limit allows: 5 % failed, 25 % refused, 5 % over 500 ms.
 const KINDS: [(Kind, f64); 3] = [(Kind::Failed, 0.05), (Kind::Refused, 0.25), (Kind::Slow, 0.05)];
 
-/// Which rules say that something is wrong, by kind of trouble.
+/// For each rule and kind of trouble, whether the rule reports it.
 pub type Verdict = [[bool; 3]; 4];
 
 pub struct Rules {

@@ -8,16 +8,16 @@ use crate::incident::{Commit, Incident, Kind, commits};
 use crate::mesh::{DAY, HOUR, LAG, Mesh};
 use crate::rules::{BEGIN, Rules, SECONDS};
 
-/// Steps until an edge has a past.
+/// The number of steps until an edge has a baseline.
 const WARM: u64 = HOUR + LAG;
-/// Steps after which the same trouble of a service is news again.
+/// The number of steps after which the same trouble of a service counts as a new report.
 const GAP: u64 = 30;
-/// Steps from an incident's first notice to the question for its cause.
+/// The number of steps from an incident's first notice until its cause is looked for.
 const ASKED: u64 = 2;
 /// Steps that are watched after an incident.
 const AFTER: u64 = 60;
 
-/// What each rule reports on a day without incidents, as people get it: one trouble per service and kind.
+/// Counts each rule's reports on a day without incidents. As for users, there is one report per service and kind of trouble.
 pub fn quiet_day(seed: u64, edges: usize) -> [usize; 4] {
     let mut mesh = Mesh::new(seed, edges, edges * 3 / 10);
     let mut rules = Rules::new(edges);
@@ -37,14 +37,14 @@ pub fn quiet_day(seed: u64, edges: usize) -> [usize; 4] {
     found
 }
 
-/// What became of one incident.
+/// The results for one incident.
 #[derive(Default)]
 pub struct Outcome {
-    /// Seconds until each rule found it, at an edge that it hit.
+    /// Seconds until each rule found the incident at an affected edge.
     pub found: [Option<u64>; 4],
-    /// Whether the change that caused it was named, or rightly none. `None`: there was no notice.
+    /// Whether the right change was named, or none if no change was the cause. `None` if there was no notice.
     pub is_right: Option<bool>,
-    /// Seconds from its end to that of the last notice.
+    /// Seconds from the incident's end to the end of the last notice.
     pub ended: Option<u64>,
     /// Edges that got another notice after the first had ended.
     pub again: usize,

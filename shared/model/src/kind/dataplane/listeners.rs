@@ -1,5 +1,5 @@
-//! Which inbounds and outbounds of a Dataplane get no listener, because something else listens at their address and port.
-//! These conflicts are only warnings, because Kuma accepts such a Dataplane (`pkg/core/resources/apis/mesh/dataplane_validator.go`).
+//! Finds the inbounds and outbounds of a Dataplane that get no listener, because something else listens at their address and port. These conflicts
+//! are only warnings, because Kuma accepts such a Dataplane (`pkg/core/resources/apis/mesh/dataplane_validator.go`).
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ impl<'a> Address<'a> {
         matches!(self, Self::Ip(ip) if ip.is_unspecified())
     }
 
-    /// The wildcard address is every address.
+    /// Whether two listeners would share an address. The wildcard address overlaps with every address.
     fn overlaps(&self, other: &Self) -> bool {
         self == other || self.is_wildcard() || other.is_wildcard()
     }
@@ -49,7 +49,7 @@ struct Listening<'a> {
     address: Address<'a>,
     /// Path of the field, such as `networking.outbound[0]`.
     field: String,
-    /// What connections to it reach.
+    /// Describes the destination of connections to this listener, for messages.
     reaches: &'static str,
 }
 

@@ -157,7 +157,7 @@ fn calls_itself(net: &Networking, inbound: &Inbound) -> bool {
     is_same_port && !inbound.service_address.is_empty() && [&net.address, &inbound.address].contains(&&inbound.service_address)
 }
 
-/// Envoy's admin listens on 127.0.0.1.
+/// Checks the admin port against the other ports. Envoy's admin interface listens on 127.0.0.1.
 fn validate_admin(net: &Networking, port: u32, out: &mut Violations) {
     let is_taken = |address: &str, taken: u32| {
         taken == port

@@ -1,4 +1,4 @@
-//! What a MeshAccessLog may say.
+//! Tests which MeshAccessLogs are valid.
 
 use serde_json::{Value, json};
 

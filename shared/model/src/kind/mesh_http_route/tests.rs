@@ -1,4 +1,4 @@
-//! Good and bad MeshHTTPRoutes, and numbers written as texts.
+//! Tests valid and invalid MeshHTTPRoutes, and numbers written as texts.
 
 use serde_json::{Value, json};
 

@@ -22,11 +22,11 @@ use crate::{
     validate::Violations,
 };
 
-/// Maximum number of items of `to`, and most rules of an item.
+/// Maximum number of items of `to`, and of rules of an item.
 const MAX_ITEMS: usize = 1024;
-/// Maximum number of matches of a rule, and most backends.
+/// Maximum number of matches of a rule, and of its backends.
 const MAX_BRANCHES: usize = 256;
-/// Maximum number of headers or query parameters of a match, and most filters of a rule.
+/// Maximum number of headers or query parameters of a match, and of filters of a rule.
 const MAX_PARTS: usize = 64;
 /// Maximum number of headers that one list of a modifier names; Kuma's bound.
 const MAX_MODIFIED: usize = 16;
@@ -62,7 +62,7 @@ pub fn validate_route_target(at: &str, target: &TargetRef, hostnames: &[String],
     is_gateway
 }
 
-/// Bounds a text that a user writes.
+/// Checks the length of a text that a user writes.
 pub fn validate_text(at: &str, text: &str, max: usize, out: &mut Violations) {
     if text.len() > max {
         out.add(at, format!("must not be longer than {max} bytes"));
@@ -113,7 +113,7 @@ impl HeaderMatch {
 }
 
 impl BackendRef {
-    /// `at_gateway`: it is a backend of a gateway's route.
+    /// Validates a backend. `at_gateway` says whether it belongs to a gateway's route.
     pub fn validate(&self, at: &str, at_gateway: bool, out: &mut Violations) {
         let target = TargetRef {
             kind: self.kind,
@@ -219,7 +219,7 @@ impl HeaderModifier {
 }
 
 impl PathRewrite {
-    /// `prefixes`: all matches of the rule are prefixes, so a prefix can be replaced.
+    /// Validates a rewrite. `prefixes` says whether all matches of the rule are prefixes, so that a prefix can be replaced.
     fn validate(&self, at: &str, prefixes: bool, out: &mut Violations) {
         if self.replace_prefix_match.is_some() && !prefixes {
             out.add(

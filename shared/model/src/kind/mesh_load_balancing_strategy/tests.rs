@@ -1,4 +1,4 @@
-//! Documents that are taken as they are, and bad ones.
+//! Tests valid and invalid MeshLoadBalancingStrategies.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! What a MeshProxyPatch may say.
+//! Tests which MeshProxyPatches are valid.
 
 use serde_json::{Value, json};
 

@@ -55,7 +55,7 @@ pub struct GrpcCall {
 }
 
 impl Access {
-    /// The conditions on the caller. They are empty if the entry is about every caller.
+    /// The conditions on the caller. They are empty if the entry applies to every caller.
     pub fn caller(&self) -> Match {
         Match {
             spiffe_id: self.spiffe_id.clone(),
@@ -90,7 +90,7 @@ impl Access {
         Some(RequestPath { kind, value })
     }
 
-    /// The requests in words, such as `GET /metrics` or `/api/*`. Empty if the entry is about all requests.
+    /// The requests in words, such as `GET /metrics` or `/api/*`. Empty if the entry applies to all requests.
     pub fn requests(&self) -> String {
         let path = self.request_path().map(|RequestPath { kind, value }| match kind {
             RequestPathType::Exact => value,

@@ -1,5 +1,5 @@
-//! The sidecar's part of destinations on demand. It asks the zone for names that it lacks (`POST /names/lookup`), and tells Envoy while the zone is
-//! unreachable, so that Envoy stops collecting addresses to ask for.
+//! The sidecar's part of destinations on demand. The sidecar asks the zone for names that it lacks (`POST /names/lookup`). It also tells Envoy when
+//! the zone is unreachable, so that Envoy stops collecting addresses to ask for.
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ use crate::readiness::Phase;
 const ZONE_IS_AWAY: &str = "ursa.zone_is_away";
 /// Time limit of a lookup. glibc and musl wait 5 s for an answer.
 const LOOKUP: Duration = Duration::from_secs(3);
-/// Time limit of one request on an open connection, which a firewall may have forgotten.
+/// Time limit of one request on an open connection, which a firewall may have dropped silently.
 const REQUEST: Duration = Duration::from_secs(1);
 /// Shortest and longest pause after all control planes have failed.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
-/// How long an answer is used again. A client asks for both IP families, and many ask before each call.
+/// How long an answer is cached. A client asks for both IP families, and many clients ask before each call.
 const CACHED: Duration = Duration::from_secs(1);
 const MAX_CACHED: usize = 1024;
-/// Most hostnames of failed lookups that the zone is told of.
+/// Maximum number of hostnames of failed lookups that are reported to the zone.
 const MAX_MISSED: usize = 20;
 /// Largest answer, in bytes. It has one record.
 const MAX_ANSWER: usize = 64 * 1024;

@@ -71,14 +71,14 @@ async fn ask(call: &Call, question: Question) -> Answer {
     let is_config = matches!(question, Question::Config { .. });
     let answer = respondent.ask(&dataplane.resource, question).await;
     let mut bytes = answer.map_err(|why| Error::no_answer(&why))?;
-    // kumactl prints it as it comes. What Envoy answers has line breaks already.
+    // Indent the configuration, because kumactl prints it unchanged. Envoy's own answers have line breaks already.
     if is_config && let Ok(config) = serde_json::from_slice::<serde_json::Value>(&bytes) {
         bytes = serde_json::to_vec_pretty(&config).map_or(bytes, Into::into);
     }
     Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], bytes).into_response())
 }
 
-/// The spellings that Go's `strconv.ParseBool` takes.
+/// Reads a boolean parameter, in any spelling that Go's `strconv.ParseBool` accepts.
 fn flag(call: &Call, name: &str, default: bool) -> Result<bool, Error> {
     match call.query.first(name) {
         "" => Ok(default),

@@ -143,7 +143,7 @@ fn from_callers(rules: &InboundRules, picture: &MeshPicture) -> Vec<Value> {
 /// An inbound or a listener.
 struct Section {
     section: String,
-    /// Empty if it has none.
+    /// The section's name. Empty if it has none.
     name: String,
     port: u32,
 }
