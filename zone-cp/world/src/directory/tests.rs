@@ -121,7 +121,7 @@ fn a_name_that_two_want_is_the_first_ones_and_goes_on_to_the_other() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever came, changed and went before: the same services have the same names and addresses.
+    /// Equal sets of services get equal names and addresses, whatever changes came before.
     #[test]
     fn names_follow_from_what_is_there(steps in proptest::collection::vec((0_u8..12, any::<bool>()), 1..40)) {
         let generators = vec![generator("all", 1, "meshService", "{{ .DisplayName }}.svc.mesh.local")];
