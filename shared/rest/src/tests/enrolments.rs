@@ -32,7 +32,7 @@ async fn one_machine_becomes_a_zone() {
     let got = redeem(&server, &token, "vm-1").await.is(200).json();
     assert_eq!(got["addresses"], json!(["grpcs://a.example.com:5685", "grpcs://[fd00::1]:5685"]));
     assert_eq!(got["token"].as_str().unwrap().split('.').count(), 3);
-    // An answer may get lost.
+    // A machine may repeat its request, because the answer may have been lost.
     redeem(&server, &token, "vm-1").await.is(200);
     let refused = redeem(&server, &token, "vm-2").await.is(403).json();
     assert!(refused["detail"].as_str().unwrap().contains("was used"), "{refused}");
