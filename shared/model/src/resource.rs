@@ -203,7 +203,7 @@ impl Resource {
         self.key.kind()
     }
 
-    /// Empty for kinds of global scope.
+    /// The name of the mesh. Empty for kinds of global scope.
     pub fn mesh(&self) -> &str {
         self.key.mesh()
     }

@@ -32,7 +32,7 @@ const BASELINE_AGAIN: u64 = 30;
 const LONGEST_PAUSE: u64 = 5;
 /// Seconds from the first report of slow calls until those of a brief stall are all reported.
 const STALL: u64 = 2;
-/// Seconds for which a wave with a short bake time may wait for the calls after a stall.
+/// Maximum seconds by which a short bake time is extended, to see whether slow calls become quick again.
 const AFTER_STALL: u64 = 8;
 /// Seconds before the volume gate applies. A sidecar with many services may report only every 30 s.
 const VOLUME_AFTER: u64 = 45;

@@ -299,7 +299,7 @@ impl Sides {
                 self.held.remove(key);
             }
             Written::Refused(why) => {
-                // If the resource changed in the meantime, the cluster may accept the new content.
+                // Record the refusal only if the resource is unchanged, because the cluster may accept newer content.
                 if view.get(key).map(|r| content_of(r)) == content {
                     self.catch_up(key);
                     self.refused.insert(key.clone(), why);

@@ -9,11 +9,11 @@ use crate::validate::one_of;
 /// A step down in a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step<'de> {
-    /// To a field that a type names.
+    /// A step to a named field of a struct.
     Field(&'de str),
-    /// To a member of a map, whose keys are free.
+    /// A step to an entry of a map, which may have any key.
     Key(&'de str),
-    /// To an item of a list.
+    /// A step to an item of a list.
     Item(usize),
 }
 

@@ -13,7 +13,7 @@ pub struct History {
     /// Revisions that are kept, 100 to 1,000,000; up to a hundredth more before they are dropped. Default 100,000: about 10 MiB of
     /// memory and of each snapshot for policies of half a KiB, and 30 MiB for the newest 10,000.
     pub max_revisions: u64,
-    /// Older revisions are dropped, but never the newest 1,000. At least a minute. Default 30days.
+    /// Older revisions are dropped, but never the newest 1,000. The value must be at least a minute. Default 30days.
     #[serde(with = "humantime_serde")]
     pub max_age: Duration,
 }

@@ -96,7 +96,7 @@ fn zones() {
         // If the policy or the proxy names no zone, the policy applies.
         (vec![zone], vec![zone, east], true),
         (vec![zone, west], vec![zone], true),
-        // Policies of all zones apply to a proxy that has no origin in a zone, or was synced to the global.
+        // Zones are compared only if both the policy and the proxy have the origin `zone`.
         (vec![zone, west], vec![east], true),
         (vec![zone, west], vec![global, east], true),
         (vec![global, west], vec![zone, east], true),

@@ -445,7 +445,7 @@ impl Shared {
         })
     }
 
-    /// Builds a request.
+    /// Builds a request to node `to`. It names the sender, and the data folder and process that the receiver is known to have.
     pub(crate) fn head(&self, to: u64, payload: Bytes) -> peer::Call {
         let known = self.known.instance_of(to);
         let bytes = |id: Option<Uuid>| id.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(id.as_bytes()));

@@ -122,7 +122,7 @@ impl Pending {
             .is_some_and(|k| k.upserts.contains_key(key) || k.removals.contains(key) || k.kept.contains(key))
     }
 
-    /// Records a progress marker: everything received so far completes `at`.
+    /// Records a progress marker, which says that all changes up to revision `at` have been received.
     pub(super) fn mark(&mut self, at: GlobalRevision, nonce: String, digests: BTreeMap<Kind, Hash>) {
         self.global = Some(at);
         self.digests = digests;

@@ -191,7 +191,7 @@ impl<'a> Planner<'a> {
         waiting()
     }
 
-    /// Explains why the global control plane lacks content that it has accepted.
+    /// Explains why a write that the global control plane accepted is not in effect: its rollout was undone, or somebody overwrote it.
     fn why_not_stored(&self, rollout: Option<&str>) -> Progress {
         let found = self.global.rollouts.iter().find(|known| Some(known.name.as_str()) == rollout);
         match rollout.filter(|_| found.is_none_or(|found| found.status.phase != Phase::Succeeded)) {
