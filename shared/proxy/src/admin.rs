@@ -1,5 +1,4 @@
-//! Client of Envoy's admin interface, which listens where the bootstrap says: on a unix socket with mode 0600, or with some stock control planes on a
-//! loopback port.
+//! Client of Envoy's admin interface, at the address in the bootstrap. That is a unix socket with mode 0600, or a loopback port with some Kuma control planes.
 //!
 //! Every call ends within [`DEADLINE`] and reads at most [`MAX_BODY`] bytes.
 //!
@@ -72,7 +71,7 @@ pub enum Error {
 /// Envoy's answer to `/ready`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// 200: it has its configuration and serves.
+    /// Whether the status is 200, which means that Envoy has its configuration and is serving.
     pub live: bool,
     /// Envoy's name for its state: `LIVE`, `DRAINING`, `PRE_INITIALIZING`, `INITIALIZING`.
     pub text: String,
@@ -81,9 +80,9 @@ pub struct State {
 /// Connections from clients, over all listeners that carry traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Connections {
-    /// Open now.
+    /// Number of connections that are open now.
     pub active: u64,
-    /// Opened since Envoy's start; shows connections too short to be seen open.
+    /// Number of connections opened since Envoy started. It includes connections that opened and closed between two polls.
     pub total: u64,
 }
 
@@ -117,20 +116,20 @@ impl Admin {
         })
     }
 
-    /// Makes `/ready` answer `503 DRAINING`, active health checks fail, and every HTTP answer close its connection
-    /// (`connection: close`, or GOAWAY). New connections are still accepted; idle ones are not closed.
+    /// Makes Envoy fail its health checks: `/ready` returns `503 DRAINING`, and every HTTP response closes its connection (`connection: close`, or
+    /// GOAWAY). Envoy still accepts new connections, and does not close idle ones.
     ///
     /// # Errors
-    /// No answer, or not 200.
+    /// Envoy does not respond, or the status is not 200.
     pub async fn fail_health_checks(&self) -> Result<(), Error> {
         self.post("/healthcheck/fail").await
     }
 
-    /// Starts the graceful drain of the inbound listeners, and keeps them open: without `skip_exit` Envoy closes them after its
-    /// drain time, and clients that still come would be refused instead of served.
+    /// Starts a graceful drain of the inbound listeners, and keeps them open. Without `skip_exit`, Envoy would close them after its drain time and
+    /// refuse late clients.
     ///
     /// # Errors
-    /// No answer, or not 200.
+    /// Envoy does not respond, or the status is not 200.
     pub async fn drain_listeners(&self) -> Result<(), Error> {
         self.post("/drain_listeners?inboundonly&graceful&skip_exit").await
     }
@@ -138,23 +137,23 @@ impl Admin {
     /// Makes Envoy reopen its log after the file was renamed.
     ///
     /// # Errors
-    /// No answer, or not 200.
+    /// Envoy does not respond, or the status is not 200.
     pub async fn reopen_logs(&self) -> Result<(), Error> {
         self.post("/reopen_logs").await
     }
 
-    /// Ends Envoy at once, cutting its connections.
+    /// Makes Envoy exit at once, which closes its connections.
     ///
     /// # Errors
-    /// No answer, or not 200.
+    /// Envoy does not respond, or the status is not 200.
     pub async fn quit(&self) -> Result<(), Error> {
         self.post("/quitquitquit").await
     }
 
-    /// The whole effective configuration, as JSON.
+    /// Returns Envoy's whole configuration as JSON.
     ///
     /// # Errors
-    /// No answer, or not 200, or larger than [`MAX_BODY`].
+    /// Envoy does not respond, the status is not 200, or the response exceeds [`MAX_BODY`].
     pub async fn config_dump(&self) -> Result<Bytes, Error> {
         self.get("/config_dump?include_eds").await
     }
@@ -170,19 +169,19 @@ impl Admin {
         self.call(method, path).await
     }
 
-    /// Statistics whose names match `filter` (an RE2 expression of letters, digits, `.`, `_`, `*`, `-`; anything else
-    /// percent-encoded by the caller), as text.
+    /// Returns, as text, the statistics whose names match the RE2 expression `filter`. The caller must percent-encode all characters except letters,
+    /// digits, `.`, `_`, `*` and `-`.
     ///
     /// # Errors
-    /// As [`Self::config_dump`].
+    /// Fails as [`Self::config_dump`] does.
     pub async fn stats(&self, filter: &str) -> Result<Bytes, Error> {
         self.get(&format!("/stats?filter={filter}")).await
     }
 
-    /// Connections of clients. Not counted: the admin interface itself, and listeners that only this program and the control plane use.
+    /// Counts the connections of clients. Skips the admin interface, and the listeners that only this program and the control plane use.
     ///
     /// # Errors
-    /// No answer, or not understood.
+    /// Envoy does not respond, or the response has an unexpected format.
     pub async fn connections(&self) -> Result<Connections, Error> {
         let body = self.get(CONNECTION_STATS).await?;
         count(&body).map_err(|source| Error::Answer {
@@ -313,7 +312,8 @@ fn count(body: &[u8]) -> Result<Connections, serde_json::Error> {
     Ok(sum)
 }
 
-/// `listener` is the stat prefix of the listener, or its address with `_` for `:`; then, for the finer counts, `.worker_3`.
+/// Whether a listener carries application traffic. `listener` is its stat prefix, or its address with `_` for `:`. Returns `false` for per-thread
+/// counters, whose names have a suffix such as `.worker_3`.
 fn carries_traffic(listener: &str) -> bool {
     let per_thread = listener
         .rsplit_once('.')

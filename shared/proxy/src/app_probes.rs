@@ -137,7 +137,7 @@ async fn ask(application: IpAddr, probe: &Probe, mut headers: HeaderMap) -> Resu
 /// Connects from the source address that Envoy uses for the application. Connections from other addresses are redirected to Envoy.
 pub(crate) async fn connect(application: IpAddr, port: u16) -> std::io::Result<TcpStream> {
     let (socket, from): (_, IpAddr) = match application {
-        // For tests, and where nothing is redirected.
+        // Tests and proxies without redirection use a loopback address, which needs no special source address.
         ip if ip.is_loopback() => return TcpStream::connect((ip, port)).await,
         IpAddr::V4(_) => (TcpSocket::new_v4()?, Ipv4Addr::new(127, 0, 0, 6).into()),
         IpAddr::V6(_) => (TcpSocket::new_v6()?, Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6).into()),

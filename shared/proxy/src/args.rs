@@ -158,7 +158,7 @@ pub struct ProxyArgs {
 }
 
 impl ProxyArgs {
-    /// Settings of the environment that are not configuration. (`$ENVOY_BIN` ranks below the config file, so it is no override.)
+    /// Returns the settings that come from the environment and are not part of the configuration. `$ENVOY_BIN` is here because the config file overrides it.
     pub fn host(&self) -> Host {
         Host {
             envoy: given_path(&self.envoy_default).cloned(),
@@ -166,11 +166,11 @@ impl ProxyArgs {
         }
     }
 
-    /// Reads the configuration `C` from the file, the environment and `overrides`; each overrides the one before. The problems of the
-    /// `proxy` part and those that `check` finds are reported together.
+    /// Reads the configuration `C` from the file, the environment and `overrides`; each overrides the one before. The problems of the `proxy` part
+    /// and those that `check` finds are reported together.
     ///
     /// # Errors
-    /// The file cannot be read, or anything is wrong.
+    /// The file cannot be read, or a setting is invalid.
     pub fn load<C>(
         &self,
         overrides: &Value,
@@ -226,7 +226,7 @@ impl ProxyArgs {
     }
 }
 
-/// Parses a path and accepts the empty text, which an empty variable of a unit file gives. clap's own parser refuses it.
+/// Parses a path, which may be empty. A unit file may set a variable to an empty value, and clap's own parser rejects that.
 fn path() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }

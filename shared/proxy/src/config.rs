@@ -39,14 +39,14 @@ pub struct ProxyConfig {
     pub app_probes: Vec<String>,
     /// The Envoy to run.
     pub envoy: EnvoyConfig,
-    /// Folder for the bootstrap, sockets and Envoy's log, made (0700) if missing. Unset: a temporary folder, removed at the end.
-    /// Keep the path short: a unix socket's path holds at most 107 bytes.
+    /// Folder for the bootstrap, sockets and Envoy's log, created with mode 0700 if missing. If unset, a temporary folder is used and removed at
+    /// exit. Keep the path short: a unix socket's path holds at most 107 bytes.
     pub work_dir: Option<PathBuf>,
     /// Settings for draining and stopping the proxy.
     pub drain: DrainConfig,
     /// Address of the readiness endpoint.
     pub readiness: ReadinessConfig,
-    /// Where `/ready`, `/healthy`, `/metrics` and `/stages` of our own process are served, in plaintext. Unset: nowhere.
+    /// Address that serves this process's `/ready`, `/healthy`, `/metrics` and `/stages`, in plaintext. If unset, they are not served.
     pub diagnostics_address: Option<SocketAddr>,
     /// Logging of our own process.
     pub telemetry: telemetry::Config,
@@ -58,7 +58,7 @@ pub struct ProxyConfig {
 pub struct ControlPlaneConfig {
     /// URLs of the zone control plane's proxy server, tried in turn. Default `https://localhost:5678`.
     pub addresses: Vec<String>,
-    /// PEM file of the CA that signed the control plane's certificate. Unset: the operating system's CAs.
+    /// PEM file of the CA that signed the control plane's certificate. If unset, the operating system's CAs are trusted.
     pub ca_cert_file: Option<PathBuf>,
     /// The CA as PEM text. Overrides `ca_cert_file`.
     pub ca_cert: Option<String>,
@@ -86,15 +86,16 @@ impl Default for ControlPlaneConfig {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct EnvoyConfig {
-    /// The binary; a bare name is looked for on PATH. Unset: `$ENVOY_BIN`, then `envoy` beside our own binary, then on PATH.
+    /// Path of the binary. A bare name is searched for on PATH. Default: `$ENVOY_BIN`, else `envoy` beside this program, else `envoy` on PATH.
     pub path: Option<PathBuf>,
     /// Envoy's log level. Default `info`.
     pub log_level: String,
     /// Envoy's `--component-log-level`, e.g. `upstream:debug,connection:trace`.
     pub component_log_level: Option<String>,
-    /// Number of worker threads. 0: one for each CPU that the process may use. Unset: for a sidecar two, or as many as its CPU limit; else 0.
+    /// Number of worker threads. 0 starts one for each CPU that the process may use. If unset, a sidecar uses its CPU limit, or two without a limit,
+    /// and other proxies use 0.
     pub concurrency: Option<u32>,
-    /// When Envoy's log has grown to this size it becomes `envoy.log.1` (one is kept). Default 32 MiB.
+    /// Size at which Envoy's log is rotated to `envoy.log.1`. Only one old file is kept. Default 32 MiB.
     pub log_max_bytes: u64,
 }
 
@@ -146,7 +147,7 @@ impl Default for DrainConfig {
 pub struct ReadinessConfig {
     /// Address to listen on. Default 127.0.0.1.
     pub address: IpAddr,
-    /// Port to listen on; 0 takes any free one, which the log names. Default 9902.
+    /// Port to listen on. With 0, a free port is chosen and logged. Default 9902.
     pub port: u16,
 }
 
@@ -163,13 +164,13 @@ impl Default for ReadinessConfig {
 pub struct Loaded {
     /// The control planes that are asked for the bootstrap.
     pub control_planes: Vec<ControlPlane>,
-    /// PEM of the CA that the operator gave; sent along, so that Envoy trusts the same. `None`: the operating system's CAs.
+    /// PEM of the configured CA. It is sent in the bootstrap request, so that Envoy trusts it too. With `None`, the operating system's CAs are used.
     pub given_ca: Option<String>,
     /// PEM of the CAs that the bootstrap connection trusts.
     pub trusted_ca: Vec<u8>,
     /// The dataplane token, without any surrounding text.
     pub token: Option<Secret<String>>,
-    /// The token's file holds nothing else, so that Envoy can read it too.
+    /// Whether the token file contains only the token, so that Envoy can read the file too.
     pub token_is_bare: bool,
 }
 
@@ -254,7 +255,7 @@ impl ProxyConfig {
         let (token, token_is_bare) = token.unzip();
         let trusted_ca = match (&given_ca, &self.control_plane.ca_cert_file, host::system_ca_path()) {
             (Some(text), ..) => Some(text.clone()),
-            (None, Some(_), _) => None, // noted above
+            (None, Some(_), _) => None, // the problem was recorded above
             (None, None, Some(path)) => read_ca(&mut problems, path),
             (None, None, None) => None,
         };

@@ -59,7 +59,7 @@ impl Total {
         self.counts.connections.saturating_sub(self.closed)
     }
 
-    /// The open TCP connections, without those that are still being made. Envoy continues an attempt after its caller has left.
+    /// Returns the number of open TCP connections, without those that are still connecting. Envoy continues to connect even after the caller has disconnected.
     fn established(&self) -> u64 {
         let ended_attempts = self.counts.latency.calls().saturating_add(self.counts.connect_failures);
         ended_attempts.saturating_sub(self.closed).min(self.open())
@@ -68,7 +68,7 @@ impl Total {
     /// Returns the counts since an earlier state of the same cluster. Stores in `self` the values that the next call needs.
     pub fn since(&mut self, before: &Self, name: &str) -> Counts {
         let mut counts = self.counts.since(&before.counts);
-        // Without the earlier counters of the endpoints, their tries would include those of calls that are already reported.
+        // Count tries by zone only if the endpoints' earlier counters are known. Otherwise the tries of calls that were already reported would count again.
         let none = hosts::Hosts::new();
         if let (Some(now), Some(then)) = (&self.hosts, before.hosts.as_ref().or(before.counts.is_empty().then_some(&none))) {
             hosts::add_since(&mut counts, now, then, self.counts.requests > 0);
@@ -82,7 +82,7 @@ impl Total {
             has_answered: self.counts.received_bytes > 0 || self.outcomes.contains_key(&Outcome::AnsweredConnection),
         };
         if name == PASSTHROUGH {
-            // These calls have no cluster counters, and may be of both kinds.
+            // Passthrough calls have no cluster counters, and may be HTTP requests or TCP connections.
             let mut requests = Counts::default();
             outcome::count_requests(&mut requests, &outcomes);
             outcome::count_connections(&mut counts, &outcomes, connections);
@@ -90,7 +90,7 @@ impl Total {
         } else if outcome::is_http(&self.outcomes) {
             outcome::count_requests(&mut counts, &outcomes);
         } else if self.outcomes.is_empty() {
-            // No connection has ended yet, so each try has counted as a call. The failed ones may be earlier tries of those that are open.
+            // No connection has ended yet, so each try has counted as a call. Failed tries may belong to connections that are now open.
             let failed_tries = if self.open() > 0 { counts.connect_failures } else { 0 };
             self.counted_ahead = self.open().saturating_add(failed_tries);
         } else {
@@ -154,7 +154,7 @@ impl Reading {
         if let Some(buckets) = line.strip_prefix("  totals=") {
             self.buckets(buckets)?;
         } else if line.starts_with(' ') || line.is_empty() || line.ends_with(": No recorded values") {
-            // The last interval and the quantiles of a histogram, or a histogram that Envoy has not merged yet.
+            // Skip a histogram's last interval and its quantiles, and histograms that Envoy has not merged yet.
         } else if let Some(name) = line.strip_suffix(':') {
             name.clone_into(&mut self.histogram);
         } else {

@@ -1,5 +1,5 @@
-//! Decides when an Envoy has drained: when nobody was connected for the whole quiet period, or when the time limit is over. Pure;
-//! [`crate::supervisor`] calls it.
+//! Decides when an Envoy has drained: when it had no connections for the whole quiet period, or when the time limit is reached. This module does no
+//! I/O; [`crate::supervisor`] calls it.
 //!
 //! The first moment without connections is not enough. After the drain has begun, other proxies still send requests until they have the new
 //! configuration, and an Envoy that ends in a pause between two requests refuses the second one. A connection that opens and closes between two
@@ -24,7 +24,7 @@ pub enum Verdict {
 pub struct DrainWatch {
     limit: Duration,
     quiet: Duration,
-    /// Since when there has been no connection, and the total at that time.
+    /// The time since which no connection has been open, and the total number of connections at that time.
     silent_since: Option<(Duration, u64)>,
 }
 
@@ -38,8 +38,8 @@ impl DrainWatch {
         }
     }
 
-    /// Judges one sample. `elapsed` is the time since the drain began, and never decreases. The sample is `None` if Envoy could not be asked, which
-    /// proves nothing.
+    /// Evaluates one sample of the connection counters. `elapsed` is the time since the drain began, and never decreases. Pass `None` if Envoy did
+    /// not respond, which restarts the quiet period.
     pub fn observe(&mut self, elapsed: Duration, sample: Option<Connections>) -> Verdict {
         self.silent_since = match (sample, self.silent_since) {
             (Some(Connections { active: 0, total }), Some((since, before))) if total == before => Some((since, before)),

@@ -19,7 +19,7 @@ const CPU: Controller = ["cpu", "cpu.cfs_quota_us", "cpu.max"];
 const SIDECAR_WORKERS: u32 = 2;
 /// cgroup 1 writes a number near 2^63 for "no limit".
 const NO_LIMIT: u64 = 1 << 60;
-/// One line per address; absent when the kernel has no IPv6.
+/// Lists the machine's IPv6 addresses, one per line. The file is missing if the kernel has no IPv6.
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 /// `::1`, as that file writes it.
 const IPV6_LOOPBACK: &str = "00000000000000000000000000000001";
@@ -29,12 +29,12 @@ pub fn system_ca_path() -> Option<&'static Path> {
     CA_BUNDLES.iter().map(Path::new).find(|path| path.is_file())
 }
 
-/// Memory that this process may use, in bytes; 0 = not limited. Envoy's overload manager works with it.
+/// Returns this process's memory limit in bytes, or 0 if there is none. Envoy's overload manager uses it.
 pub fn memory_limit() -> u64 {
     limits(MEMORY).min().unwrap_or(0)
 }
 
-/// The workers of a sidecar's Envoy: as many as its CPU limit allows, or two without one. Each costs memory and has its own connections.
+/// Returns the number of worker threads for a sidecar: its CPU limit, or two without a limit. Each worker costs memory and has its own connections.
 pub fn sidecar_workers() -> u32 {
     // This counts the CPUs that the process may run on, up to its limit.
     let cpus = std::thread::available_parallelism().map_or(1, |cpus| u32::try_from(cpus.get()).unwrap_or(u32::MAX));

@@ -1,5 +1,5 @@
-//! Sends HTTP/1.1 requests over a connection, one after the other, without a pool and without a task. Dropping the connection, or the future of a
-//! one-time exchange, closes it.
+//! Sends HTTP/1.1 requests over a connection, one after the other, without a pool and without a task. The connection closes when it is dropped, or
+//! when the future of a single request is dropped.
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, StatusCode};

@@ -43,6 +43,5 @@ pub use supervisor::{ProxySpec, Supervisor};
 /// Version of our programs, as told to the control plane and printed by `version`.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The Envoy that our configuration is made for: major and minor must match, otherwise a warning is logged.
-/// Moves together with `deploy/envoy/install.sh`.
+/// The Envoy release that our configuration targets. Another major or minor version causes a warning. Update it together with `deploy/envoy/install.sh`.
 pub const ENVOY_LINE: &str = "1.40";

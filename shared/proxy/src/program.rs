@@ -1,7 +1,7 @@
 //! The process around a proxy: sockets, working folder, tasks, signals.
 //!
-//! Readiness and diagnostics are served until Envoy has ended, so their tasks do not end with the cancellation that begins the drain. The same holds
-//! for a [`Companion`]. When [`run`] returns, no Envoy is left.
+//! Readiness and diagnostics are served until Envoy has ended, so their tasks do not end with the cancellation that begins the drain. This also
+//! applies to a [`Companion`]. When [`run`] returns, no Envoy is left.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,11 +30,11 @@ use crate::readiness::{self, Phase};
 use crate::supervisor::{ProxySpec, Supervisor};
 use crate::token::Token;
 
-/// Capacity of the ring of stages. A proxy's process records none, but has the route like every program.
+/// Capacity of the buffer behind `/stages`. A proxy records no stages, but serves the route like every program.
 const STAGES: usize = 1;
-/// Key in the dynamic metadata. Source: Kuma.
+/// Key of the host's IP address in the dynamic metadata. Source: Kuma.
 const HOST_IP: &str = "HOST_IP";
-/// Shutdown time of the listeners for probes and diagnostics. It is short, because their requests are.
+/// Shutdown time of the listeners for probes and diagnostics. It is short, because these requests finish quickly.
 const LATE_GRACE: Duration = Duration::from_secs(1);
 
 /// Why the process cannot start.
@@ -85,7 +85,7 @@ pub struct Beside {
     pub registry: SharedRegistry,
     /// The names of the mesh, from the control planes that give the bootstrap.
     pub names: NamesFeed,
-    /// The working folder, if it is kept from one run to the next.
+    /// The working folder, if it persists across runs. `None` for a temporary folder.
     pub kept_dir: Option<PathBuf>,
     /// The supervisor's current phase.
     pub phases: watch::Receiver<Phase>,
@@ -93,13 +93,13 @@ pub struct Beside {
 }
 
 impl Beside {
-    /// The proxy is not ready until the guards are dropped: it waits for `what`.
+    /// Marks the proxy as not ready until the guards are dropped. `what` names what the proxy waits for.
     pub fn not_ready(&self, what: &str) -> [ReadinessGuard; 2] {
         self.readiness.each_ref().map(|readiness| readiness.guard(what))
     }
 }
 
-/// `main` of a program with the `envoy-guard` command: logging, a runtime, and [`run`].
+/// Sets up logging and the async runtime, then calls [`run`]. Call it from the `main` of a program that has the `envoy-guard` command.
 ///
 /// # Errors
 /// The process cannot start.
@@ -107,7 +107,7 @@ pub fn start<C: Serialize>(config: &C, proxy: ProxyConfig, spec: ProxySpec, host
     start_with(config, proxy, spec, host, None)
 }
 
-/// As [`start`], with something that runs beside Envoy.
+/// Like [`start`], but also runs a companion beside Envoy.
 ///
 /// # Errors
 /// The process cannot start.
@@ -134,7 +134,7 @@ pub fn start_with<C: Serialize>(
 /// Runs the proxy until SIGTERM or SIGINT, or until it fails. The config must have been checked.
 ///
 /// # Errors
-/// The process cannot start. A proxy that fails later is an [`ExitStatus`] with a code other than 0.
+/// The process cannot start. If the proxy fails later, the result is an [`ExitStatus`] with a code other than 0.
 pub fn run(
     mut config: ProxyConfig,
     mut spec: ProxySpec,
@@ -218,7 +218,7 @@ pub fn run(
         stop_with(&late, &tasks);
 
         let status = tasks.run(grace).await;
-        switch.kill(); // a second signal, or a task that did not end in time: Envoy must not stay behind
+        switch.kill(); // Envoy may still run after a second signal, or if a task did not end in time
         late.shutdown(LATE_GRACE).await;
         drop(folder);
         Ok(status)
@@ -238,7 +238,7 @@ async fn change_token(client: &Client, spec: &ProxySpec, file: &Path) -> Result<
     given.map_err(Error::Bootstrap)
 }
 
-/// Starts the tasks that export metrics, report traffic and answer the control plane's questions.
+/// Starts the tasks that export metrics, report traffic and answer the control plane's admin queries.
 fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), folder: &Path, redirected: bool) {
     let Beside {
         tasks,
@@ -263,7 +263,7 @@ fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), fo
     tasks.spawn("traffic", OnExit::Ignore, |cancel| traffic.run(counted, cancel));
 }
 
-/// Makes a panic in a late task stop the process, as a panic in any other task does.
+/// Stops the process if one of the `late` tasks panics, as a panic in any other task does. The `late` tasks are those that outlive Envoy.
 fn stop_with(late: &Tasks, tasks: &Tasks) {
     let (failed, stopped, owner) = (late.cancel_token(), late.clone(), tasks.clone());
     tasks.spawn("late-tasks", OnExit::Ignore, |cancel| async move {
@@ -275,7 +275,7 @@ fn stop_with(late: &Tasks, tasks: &Tasks) {
     });
 }
 
-/// Serves the proxy's readiness, and what is configured of the application's probes and the diagnostics.
+/// Serves the proxy's readiness endpoint. Also serves the application's probes and the diagnostics, if they are configured.
 async fn serve_all(config: &ProxyConfig, late: &Tasks, ready: Router, diagnostics: Router) -> Result<(), Error> {
     let address = SocketAddr::new(config.readiness.address, config.readiness.port);
     let listener = listen(address, "readiness probes", "--readiness-address and --readiness-port").await?;
@@ -325,7 +325,7 @@ fn serve_late(late: &Tasks, name: &'static str, listener: TcpListener, router: R
 /// The proxy's working folder. Dropping it releases the lock, and removes a temporary folder.
 struct Folder {
     path: PathBuf,
-    /// Temporary folders are locked too: by the lock, the next run recognises that this one is still running.
+    /// The folder's lock. Temporary folders are locked too, so that the next run can tell whether this one is still running.
     _lock: DataLock,
     _temporary: Option<tempfile::TempDir>,
 }

@@ -17,7 +17,7 @@ use crate::admin::Admin;
 pub enum Phase {
     /// No Envoy yet.
     Starting,
-    /// Envoy runs. Whether it serves is asked at its admin interface.
+    /// Envoy is running. Its admin interface tells whether it is serving.
     Running(Admin),
     /// Draining: requests that still arrive are served, but clients should send no new ones.
     Terminating,
@@ -41,7 +41,7 @@ async fn ready(State((phase, beside)): State<(watch::Receiver<Phase>, Readiness)
         Phase::Running(admin) => match admin.ready().await {
             Ok(state) if state.live => (StatusCode::OK, "READY".to_owned()),
             Ok(state) => (StatusCode::SERVICE_UNAVAILABLE, format!("NOT_READY: Envoy is {}", state.text)),
-            // The detail (a path of this machine) is for our log, not for the network.
+            // Do not send the error to the client, because it contains a local path.
             Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY: Envoy does not answer".to_owned()),
         },
     };

@@ -1,8 +1,8 @@
 //! Supervises one Envoy from bootstrap to end.
 //!
-//! A second Envoy is never started. An Envoy that ends unexpectedly is an error, which quotes the end of its log. After the cancellation no
-//! connection is cut before the drain time is over or nobody is connected. The steps are those of kuma-dp's shutdown. When the drain ends is decided
-//! in [`crate::drain`].
+//! A second Envoy is never started. An Envoy that ends unexpectedly is an error, which quotes the end of its log. After the cancellation, Envoy keeps
+//! running until it has no connections or the drain time is over. The steps are those of kuma-dp's shutdown. When the drain ends is decided in
+//! [`crate::drain`].
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,14 +30,14 @@ mod spec;
 
 pub use spec::ProxySpec;
 
-/// Interval of checks until Envoy is live. This needs a timer, since Envoy does not report it; no change waits for it.
+/// Interval of checks until Envoy is live. Envoy does not announce that, so it is polled. No configuration change waits for this timer.
 const STARTING_PERIOD: Duration = Duration::from_millis(50);
 /// Interval of checks once Envoy is live. They serve only the log, the metric and log rotation: probes ask Envoy directly.
 const LIVE_PERIOD: Duration = Duration::from_secs(5);
 /// Interval of checks during a drain. Envoy does not report when its last connection closes, so it is polled. No change waits for this timer.
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
-/// Maximum drain time when no other proxy can take this one's calls. New calls keep arriving, and fail from its exit until the next run serves. So
-/// the drain only lets running requests finish.
+/// Maximum drain time when no other proxy can take this proxy's calls. New calls keep arriving, and they fail until the next run is serving. So the
+/// drain only waits for running requests.
 const LAST_PROXY_DRAIN: Duration = Duration::from_secs(5);
 /// Interval at which the withdrawal is repeated during a drain.
 const WITHDRAW_PERIOD: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ const DRAIN_REPORT: Duration = Duration::from_secs(5);
 const SILENT_LEVELS: [&str; 3] = ["error", "critical", "off"];
 /// Envoy's component that warns when the control plane refuses its stream.
 const STREAM_WARNINGS: &str = "config:warning";
-/// Longest path of a unix socket (`sun_path` holds 108 bytes, one of them the end).
+/// Maximum length of a unix socket's path. `sun_path` holds 108 bytes, including the final NUL.
 const MAX_SOCKET_PATH: usize = 107;
 
 /// Why a proxy ended.
@@ -89,12 +89,12 @@ pub struct Supervisor {
     pub client: bootstrap::Client,
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// Folder for everything that is written; exists.
+    /// The working folder, which receives all files that are written. It must exist.
     pub work_dir: PathBuf,
     /// PEM of the CA that the operator gave; it is sent in the request.
     pub given_ca: Option<String>,
     pub token: Token,
-    /// Owns the thread that watches Envoy. Must outlive the cancellation, because Envoy does.
+    /// Owns the thread that watches Envoy. It must outlive the cancellation, because Envoy keeps running during the drain.
     pub tasks: Tasks,
     /// Receives Envoy's pid, so that the caller can kill it.
     pub switch: KillSwitch,
@@ -240,7 +240,7 @@ impl Supervisor {
         }
     }
 
-    /// Drains Envoy: no connection is cut before the drain time is over or nobody is connected. If nobody else can take its calls, that time is short.
+    /// Drains Envoy until it has no connections or the drain time is over. The drain time is shortened if no other proxy can take the calls.
     async fn drain(&self, process: &mut Process, admin: &Admin) {
         let (mut limit, mut quiet) = (self.config.drain.time, self.config.drain.quiet);
         let began = Instant::now();
@@ -253,7 +253,7 @@ impl Supervisor {
             }
         }
         info!(?limit, ?quiet, "draining: waiting for connections to end");
-        // If Envoy cannot be told, it still serves, so its requests get the drain time anyway.
+        // Continue if these calls fail. Envoy still serves, so its requests get the drain time anyway.
         if let Err(error) = admin.fail_health_checks().await {
             warn!(error = %Chain(&error), "Envoy was not told to drain");
         }
@@ -294,7 +294,7 @@ impl Supervisor {
 
     /// Asks the control plane to remove this proxy from the configuration of all others, before Envoy begins to refuse clients.
     async fn withdraw(&self, limit: Duration) -> Withdrawn {
-        // The other half of the time is for open connections.
+        // Use at most half of the drain time, and leave the other half for open connections.
         let limit = self.config.drain.withdraw.min(limit / 2);
         let began = Instant::now();
         let outcome = self.client.withdraw(&self.drain_request(), limit).await;
@@ -351,7 +351,7 @@ struct Watch<'a> {
     admin: &'a Admin,
     log: &'a LogFile,
     began: Instant,
-    /// Whether Envoy was live at the last check; `None`: it has never been live.
+    /// Whether Envoy was live at the last check. `None` until it has been live once.
     live: Option<bool>,
     not_ready: Option<ReadinessGuard>,
     /// When it was last logged that Envoy is not live.

@@ -53,7 +53,7 @@ impl Token {
         Self(Arc::new(RwLock::new(token)))
     }
 
-    /// A copy, for a request.
+    /// Returns a copy of the current token.
     pub fn get(&self) -> Option<String> {
         self.0.read().as_ref().map(|token| token.expose().clone())
     }

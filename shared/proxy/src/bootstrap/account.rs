@@ -30,7 +30,7 @@ impl Client {
     /// Exchanges the token in `file` for a dataplane token. Retries as long as for the bootstrap, because the cluster may not know the Pod yet.
     ///
     /// # Errors
-    /// The control plane refuses it, or nobody answers in time.
+    /// The control plane rejects the token, or no control plane responds in time.
     pub(crate) async fn change_token(
         &self,
         mesh: &str,
@@ -44,7 +44,7 @@ impl Client {
             judge,
         };
         let body = || {
-            // Read anew each time: the kubelet renews it.
+            // Read the file for each attempt, because the kubelet renews the token.
             let token = fs::read_bounded(file, MAX_TOKEN).map_err(|source| Error::Account {
                 file: file.to_owned(),
                 source,

@@ -18,20 +18,20 @@ pub struct Bootstrap {
     pub yaml: String,
     /// The address of Envoy's admin interface in this configuration.
     pub admin: AdminAddress,
-    /// `networking.address` of the Dataplane, when the control plane says it.
+    /// `networking.address` of the Dataplane, if the control plane sent it.
     pub address: Option<String>,
     /// Host and port of each control plane that Envoy connects to: all nodes that share the zone.
     pub control_planes: Vec<(String, u16)>,
-    /// Requested features of the proxy that will not work, each with what to do about it. Empty from a stock control plane.
+    /// One warning for each requested feature that will not work, with advice. Kuma's control plane sends no warnings.
     pub warnings: Vec<String>,
-    /// The proxy serves one application, and is no gateway, ingress or egress. Kuma's control plane does not report this.
+    /// Whether the proxy is the sidecar of one application, not a gateway, ingress or egress. Kuma's control plane does not report this.
     pub is_sidecar: bool,
 }
 
 /// Why a 200 response of the control plane is not a valid bootstrap.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidAnswer {
-    /// No JSON of the expected shape.
+    /// The body is not JSON of the expected shape.
     #[error("it is not the JSON of a bootstrap answer")]
     Json,
     /// `bootstrap` is not base64, or not UTF-8.
@@ -81,7 +81,7 @@ struct EnvoyBootstrap {
 }
 
 impl EnvoyBootstrap {
-    /// Reads the control planes from the cluster that Ursa's bootstrap defines. A stock control plane lists only itself.
+    /// Reads the control planes from the cluster that Ursa's bootstrap defines. Kuma's control plane lists only itself.
     fn control_planes(&self) -> Vec<(String, u16)> {
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let clusters = list(&self.static_resources["clusters"]).into_iter();
@@ -103,7 +103,7 @@ struct EnvoyAdmin {
     address: EnvoyAddress,
 }
 
-/// Envoy reads both spellings of a field, the proto's and JSON's.
+/// An address in Envoy's bootstrap. Like Envoy, it accepts both the protobuf and the JSON spelling of field names.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct EnvoyAddress {

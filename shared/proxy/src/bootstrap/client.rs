@@ -67,7 +67,7 @@ pub enum InvalidAddress {
     /// The URL has a path. The path is fixed and cannot be configured.
     #[error("must have no path or user")]
     Path,
-    /// Neither DNS name nor IP address.
+    /// The host is neither a DNS name nor an IP address.
     #[error("its host is neither a DNS name nor an IP address")]
     Host,
 }
@@ -104,7 +104,7 @@ impl ControlPlane {
         Ok(Self(Arc::new(Address { host, port, server_name })))
     }
 
-    /// `host:port`, as in the Host header. The control plane tells Envoy to come back to this host.
+    /// Returns `host:port` for the Host header. The control plane writes this host into the bootstrap as the one that Envoy connects to.
     fn authority(&self) -> String {
         let Address { host, port, .. } = &*self.0;
         if host.contains(':') {
@@ -167,7 +167,7 @@ pub enum Error {
     /// The token of the Pod's account cannot be read.
     #[error("cannot read the account's token from {}", file.display())]
     Account { file: PathBuf, source: std::io::Error },
-    /// The process should stop.
+    /// The process was asked to stop.
     #[error("stopped before the control plane gave a bootstrap")]
     Cancelled,
 }
@@ -201,7 +201,7 @@ pub enum Failure {
     /// The attempt timed out.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
-    /// 404 with an empty body.
+    /// The control plane does not know the Dataplane: it returned 404 with an empty body.
     #[error("it does not know this Dataplane yet: create it there, or give one with --dataplane-file")]
     UnknownDataplane,
     /// The status is 5xx, or asks the client to try again later.
@@ -353,7 +353,7 @@ impl Client {
             let go_on = tokio::select! {
                 biased;
                 go_on = pause.wait(cancel) => go_on,
-                () = deadline.passed() => true, // the loop's head ends it
+                () = deadline.passed() => true, // the next iteration returns the error
             };
             if !go_on || self.control_planes().is_empty() {
                 return Err(Error::Cancelled);
@@ -382,7 +382,7 @@ impl Client {
         &self.of_envoy.get().unwrap_or(&self.configured).control_planes
     }
 
-    /// One request. Has no deadline of its own.
+    /// Sends one request on a new connection. The caller must set a timeout.
     pub(super) async fn exchange(
         &self,
         control_plane: &ControlPlane,
@@ -392,7 +392,7 @@ impl Client {
         self.connect(control_plane).await?.post(path, body, MAX_ANSWER).await
     }
 
-    /// Connects to a control plane whose certificate is signed by the CA. Has no deadline of its own.
+    /// Connects to a control plane whose certificate is signed by the CA. The caller must set a timeout.
     pub(super) async fn connect(&self, control_plane: &ControlPlane) -> Result<Session, Failure> {
         let Address { host, port, server_name } = &*control_plane.0;
         let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(Failure::Connect)?;
@@ -446,7 +446,7 @@ fn handshake_failure(control_plane: &ControlPlane, error: &std::io::Error) -> Fa
     }
 }
 
-/// Decides what an answer means for the next try.
+/// Interprets a bootstrap response as a success, a final error, or a failure to retry.
 fn judge(control_plane: &ControlPlane, status: StatusCode, body: &[u8]) -> Outcome<Bootstrap> {
     let control_plane = || control_plane.clone();
     match status {

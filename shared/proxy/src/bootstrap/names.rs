@@ -153,8 +153,8 @@ impl NamesFeed {
         (&self.mesh, &self.name)
     }
 
-    /// Waits until a control plane next answers a request for names without a new table. A failed connection, a timeout or a temporary
-    /// error such as 503 is no answer.
+    /// Waits until a control plane responds to a request for names without sending a new table. A failed connection, a timeout or a temporary error
+    /// such as 503 does not end the wait.
     pub async fn declined(&self) {
         self.declined.notified().await;
     }
@@ -274,7 +274,7 @@ impl NamesFeed {
     }
 }
 
-/// Interprets an answer; `None`: nothing has changed.
+/// Interprets a response. Returns `None` if nothing has changed.
 fn judge<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<Option<Answer<T>>, Interruption> {
     match status {
         StatusCode::OK => serde_json::from_slice(body).map(Some).map_err(|_| Interruption::Answer),

@@ -26,9 +26,9 @@ use crate::admin::Admin;
 use crate::readiness::Phase;
 use crate::token::Token;
 
-/// Route of the request for a question.
+/// Route on which the proxy polls for admin queries.
 const QUESTIONS: &str = "/questions";
-/// Route for answers. The question's id follows as a path segment.
+/// Route for the responses to admin queries. The query's id follows as a path segment.
 const ANSWERS: &str = "/answers";
 /// The admin requests that are relayed. None of them stops Envoy, closes connections or changes traffic.
 const ALLOWED: [(&str, &str); 5] = [
@@ -44,7 +44,7 @@ const QUESTION_DEADLINE: Duration = Duration::from_secs(65);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 /// An empty response that arrives sooner than this was not held, for example because the control plane is shutting down.
 const SHORTEST_HOLD: Duration = Duration::from_millis(200);
-/// Maximum size of a question. A typical one has less than 100 bytes.
+/// Maximum size of an admin query. A typical one has less than 100 bytes.
 const MAX_QUESTION: usize = 64 * 1024;
 
 #[derive(Serialize)]
@@ -79,7 +79,7 @@ pub(super) enum Interruption {
     NotHeld,
 }
 
-/// Answers questions about one proxy.
+/// Relays the control plane's admin queries to one Envoy.
 #[derive(Clone)]
 pub struct Questions {
     client: Client,
@@ -101,7 +101,7 @@ impl Questions {
         }
     }
 
-    /// Answers from Envoy's start until `cancel`. Reconnects whenever the control plane is lost.
+    /// Relays queries from Envoy's start until `cancel`. Reconnects whenever the control plane is lost.
     pub fn answer(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         let client = self.client.clone();
         Box::pin(exchange::run(self, client, phases, cancel))
@@ -162,11 +162,11 @@ async fn reply(session: &mut Session, admin: &Admin, question: &Question) -> Res
     let id: String = question.id.chars().filter(char::is_ascii_alphanumeric).collect();
     let path = format!("{ANSWERS}/{id}?status={}", status.as_u16());
     let sent = within(ANSWER_DEADLINE, session.post(&path, body, MAX_QUESTION)).await;
-    // Ignore the status: the asker may have given up, but the connection still works.
+    // Ignore the status: the client that sent the query may have timed out, but the connection still works.
     sent.unwrap_or(Err(Failure::Timeout(ANSWER_DEADLINE))).map(drop)
 }
 
-/// Envoy's answer, or why there is none.
+/// Sends an admin query to Envoy. Returns Envoy's response, or an error status with the reason.
 async fn ask(admin: &Admin, question: &Question) -> (StatusCode, Bytes) {
     let Question { method, path, limit, .. } = question;
     let refuse = |status, why: String| (status, Bytes::from(why));

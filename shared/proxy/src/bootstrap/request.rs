@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::transparent::TransparentProxy;
 
-/// Label that a workload's identity is made from, and its token is bound to.
+/// Label that names the workload. The proxy's identity is derived from it, and the token is bound to it.
 const WORKLOAD: &str = "kuma.io/workload";
 /// The listener types of a zone proxy, each with the tag that its token needs. An ingress publishes an address of the zone; an egress forwards
 /// traffic out of the mesh.
@@ -25,7 +25,7 @@ pub struct BootstrapRequest {
     pub mesh: String,
     /// Name of its Dataplane.
     pub name: String,
-    /// `dataplane`; zone proxies of Kuma 3 are Dataplanes too.
+    /// Always `dataplane`, because Kuma 3 treats zone proxies as Dataplanes too.
     pub proxy_type: String,
     /// The token itself.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -33,16 +33,16 @@ pub struct BootstrapRequest {
     /// Path of the token's file on this host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_token_path: Option<String>,
-    /// The Dataplane as JSON text, when the proxy brings its own.
+    /// The Dataplane resource as JSON, if the proxy registers itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_resource: Option<String>,
     /// Versions of this program and of Envoy.
     pub version: Version,
-    /// PEM of the CA that Envoy should check the control plane with; empty: the control plane's own choice.
+    /// PEM of the CA with which Envoy verifies the control plane. If it is empty, the control plane chooses the CA.
     pub ca_cert: String,
-    /// Anything the control plane should find in the node's metadata.
+    /// Extra entries for the metadata of the Envoy node, which the control plane reads.
     pub dynamic_metadata: BTreeMap<String, String>,
-    /// Port of our DNS server; 0 (not sent): none.
+    /// Port of this program's DNS server. 0 means that there is no server, and is not sent.
     #[serde(skip_serializing_if = "is_zero")]
     pub dns_port: u32,
     /// Port of `/ready`.
@@ -51,7 +51,7 @@ pub struct BootstrapRequest {
     /// Whether the probe proxy is on. For historical reasons, the field's name in JSON says the opposite.
     #[serde(rename = "appProbeProxyDisabled", skip_serializing_if = "is_false")]
     pub app_probe_proxy_enabled: bool,
-    /// `linux`.
+    /// Name of the operating system: `linux`.
     pub operating_system: String,
     /// The features that this program supports, by Kuma's names.
     pub features: Vec<String>,
@@ -63,7 +63,7 @@ pub struct BootstrapRequest {
     pub metrics_resources: MetricsResources,
     /// The operating system's CA bundle on this host.
     pub system_ca_path: String,
-    /// How traffic is redirected to this proxy; not sent if it is not.
+    /// The transparent proxy settings. Omitted if traffic is not redirected to this proxy.
     #[serde(rename = "dataplaneConfig", skip_serializing_if = "Option::is_none")]
     pub transparent_proxy: Option<TransparentProxy>,
     /// Whether this host has IPv6. The field has Kuma's name, which is also its camelCase form `ipv6Enabled`.
@@ -113,7 +113,7 @@ pub struct EnvoyVersion {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyResources {
-    /// Memory limit in bytes; 0: none.
+    /// Memory limit in bytes, or 0 for no limit.
     pub max_heap_size_bytes: u64,
 }
 
@@ -121,7 +121,7 @@ pub struct ProxyResources {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MetricsResources {
-    /// Path of the certificate; empty: none.
+    /// Path of the certificate. Empty if there is no certificate.
     pub cert_path: String,
     /// Path of its key.
     pub key_path: String,
@@ -131,7 +131,7 @@ pub struct MetricsResources {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SpireResources {
-    /// Path of its socket; empty: none.
+    /// Path of the agent's socket. Empty if there is no agent.
     pub socket_path: String,
 }
 

@@ -67,15 +67,15 @@ struct State {
     /// A report that may or may not have arrived. It is resent unchanged, so that nothing is counted twice.
     unconfirmed: Option<Report>,
     number: u64,
-    /// The new clusters whose first calls have already waited one reading for their latency.
+    /// New clusters that were left out of the last reading because their calls had no latency yet.
     postponed: BTreeSet<String>,
     /// The clusters of MeshServices that fail over to other zones, as the control plane has named them.
     joined: BTreeSet<String>,
 }
 
 impl State {
-    /// Leaves a new cluster out of one reading if its calls succeeded and have no latency yet, so that an edge does not appear without one.
-    /// Envoy merges its histograms only at each `stats_flush_interval`, while counters are current. Failures are never postponed.
+    /// Leaves a new cluster out of one reading if its calls succeeded and have no latency yet, so that the traffic graph does not show an edge
+    /// without latency. Envoy merges its histograms only at each `stats_flush_interval`, while counters are current. Failures are never postponed.
     fn postpone_calls_without_latency(&mut self, now: &mut Totals) {
         let postponed = std::mem::take(&mut self.postponed);
         now.retain(|name, Total { counts, outcomes, .. }| {

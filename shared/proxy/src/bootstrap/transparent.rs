@@ -1,4 +1,4 @@
-//! How traffic is redirected to a proxy, as the bootstrap request tells it: the control plane makes listeners for these ports.
+//! The transparent proxy settings in the bootstrap request. The control plane creates listeners for these ports.
 //!
 //! The JSON is Kuma's, in which every field is present. Source: `pkg/transparentproxy/config/dataplane/config_dataplane.go`; the ports:
 //! `pkg/transparentproxy/consts/consts.go`.

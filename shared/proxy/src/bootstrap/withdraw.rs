@@ -1,7 +1,7 @@
 //! Tells the zone control plane that this proxy is shutting down: `POST /drain`, an extension of Ursa.
 //!
 //! The answer says whether other proxies have stopped sending new requests here. Repeating the request is harmless, so it is sent until it succeeds
-//! or the time is over. A stock control plane answers 404 and is not asked again. The other side is `dp/drain.rs` in the zone control plane.
+//! or the time is over. Kuma's control plane answers 404 and is not asked again. The other side is `dp/drain.rs` in the zone control plane.
 use std::fmt;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use ursa_runtime::{Backoff, CancellationToken};
 
 use super::client::{Client, reason};
 
-/// Route of the request. The query says that the answer may have `last`; control planes that do not know it ignore it.
+/// Route of the request. The query allows the response to contain `last`. Older control planes ignore the query.
 const PATH: &str = "/drain?keep_last=true";
 /// Minimum and maximum backoff between rounds. It is short, because a control plane restarts quickly.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
@@ -50,7 +50,7 @@ pub enum Withdrawn {
     Unknown,
     /// The control plane refused the request, for this reason.
     Refused(String),
-    /// No control plane answered in time; the last failure.
+    /// No control plane responded in time. Contains the last failure.
     Failed(String),
 }
 

@@ -1,4 +1,4 @@
-//! Counts the calls to a service of several zones by the zone that they went to. Envoy counts tries for each endpoint, and knows the zone of each.
+//! Counts the calls to a multi-zone service by destination zone. Envoy counts tries for each endpoint, and knows the zone of each.
 //!
 //! Source: Envoy, `source/server/admin/clusters_handler.cc`. Each line of the text is `CLUSTER::ADDRESS::NAME::VALUE`.
 use std::collections::BTreeMap;
@@ -35,11 +35,11 @@ pub(super) fn path<'a>(clusters: impl Iterator<Item = &'a String>) -> Option<Str
     }
 }
 
-/// The endpoints by cluster. An Envoy that does not know the filter answers with all clusters.
+/// Parses the response into endpoints by cluster. An Envoy that does not support the filter returns all clusters.
 pub(super) fn parse(text: &str) -> BTreeMap<&str, Hosts> {
     let mut clusters: BTreeMap<&str, Hosts> = BTreeMap::new();
     for line in text.lines().filter(|line| line.starts_with(PREFIX)) {
-        // An IPv6 address has two colons in a row itself.
+        // Split from both ends, because an IPv6 address may contain `::` too.
         let parts = line.split_once("::").and_then(|(cluster, rest)| {
             let (rest, value) = rest.rsplit_once("::")?;
             Some((cluster, rest.rsplit_once("::")?, value))

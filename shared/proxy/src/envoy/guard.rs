@@ -2,7 +2,7 @@
 //! then becomes Envoy.
 //!
 //! Otherwise an Envoy that was left behind would keep serving, with nobody to drain it, and would share its ports with the next one (SO_REUSEPORT).
-//! The request (PR_SET_PDEATHSIG) has to be made by the child between fork and exec, which in a command of our own needs no `unsafe` code.
+//! The request (PR_SET_PDEATHSIG) has to be made by the child between fork and exec, and a separate subcommand can do that without `unsafe` code.
 //!
 //! The kernel watches the *thread* that forked, so that thread must run as long as Envoy; [`super::Process`] ensures it.
 use std::ffi::OsString;

@@ -1,7 +1,7 @@
 //! Finds Envoys that an earlier run of this proxy left behind, and ends them before the new one needs their ports.
 //!
-//! Only an Envoy whose program is gone is ended. It is recognised by the bootstrap file in its arguments: either in this run's folder, which no other
-//! program can hold, or in a temporary folder that nobody holds and that belongs to this proxy.
+//! Only an Envoy whose program is gone is ended. It is recognised by the bootstrap file in its arguments. That file must be in this run's locked
+//! working folder, or in an unlocked temporary folder of this proxy.
 //!
 //! Normally the kernel ends Envoy with its program ([`super::guard`]). It does not if the binary has privileges of its own, such as file capabilities
 //! (man 2 prctl, PR_SET_PDEATHSIG): then Envoy keeps serving after a `kill -9` of the program.
@@ -75,7 +75,7 @@ fn has_ended(pid: Pid) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, state)
 }
 
-/// All Envoys on this machine that were started as [`super::Launch`] does, each with its working folder.
+/// Lists all Envoys on this machine whose arguments match those of [`super::Launch`], each with its working folder.
 fn running() -> impl Iterator<Item = (Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     processes.filter_map(|process| {
@@ -133,7 +133,8 @@ fn node_in(folder: &Path) -> Option<String> {
     Some(bootstrap.node.id)
 }
 
-/// The property of an Envoy binary that keeps the kernel from ending Envoy with this program, and the command that removes it.
+/// Checks whether the binary has a privilege that stops the kernel from killing Envoy when this program exits. Returns the privilege and the command
+/// that removes it.
 pub fn outlives_us(envoy: &Path) -> Option<(&'static str, &'static str)> {
     let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
     let path = located(envoy)?;
@@ -150,7 +151,7 @@ fn has_capabilities(path: &Path) -> bool {
     rustix::fs::getxattr_query(path, CAPABILITIES).is_ok_and(|size| size > 0)
 }
 
-/// The file that is run for this name.
+/// Resolves the binary's name to a file. A bare name is searched for on PATH.
 fn located(envoy: &Path) -> Option<PathBuf> {
     if envoy.components().count() > 1 {
         return Some(envoy.to_owned());
@@ -249,7 +250,8 @@ mod tests {
         let file = dir.path().join("envoy");
         std::fs::write(&file, "").unwrap();
         assert!(!has_capabilities(&file));
-        // cap_net_bind_service=ep, as the kernel stores it: revision 2 and "effective", then what is permitted and inheritable, twice 32 bits.
+        // The kernel's encoding of cap_net_bind_service=ep. The first word is revision 2 with the "effective" flag. Then come the permitted and
+        // inheritable bits, low words first.
         let words: [u32; 5] = [0x0200_0001, 1 << 10, 0, 0, 0];
         let value: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
         match rustix::fs::setxattr(&file, CAPABILITIES, &value, rustix::fs::XattrFlags::empty()) {

@@ -1,5 +1,5 @@
-//! Envoy's log file: limited in size, with one older generation, and quoted when Envoy dies. Only this user can read it, since Envoy may print a
-//! refused bootstrap into it, including the token.
+//! Envoy's log file. It is rotated by size, one old file is kept, and its last lines are quoted when Envoy dies. Only this user can read it, since
+//! Envoy may print a refused bootstrap into it, including the token.
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,7 +21,7 @@ pub struct LogFile {
 }
 
 impl LogFile {
-    /// Does not touch the file: [`LogFile::rotate`] and [`LogFile::open`] do that.
+    /// Creates a handle without touching the file. [`LogFile::rotate`] and [`LogFile::open`] access the file.
     pub fn new(path: PathBuf) -> Self {
         Self { path }
     }
@@ -34,7 +34,7 @@ impl LogFile {
     /// Opens the file for appending, and creates it with mode 0600 if it is missing. Envoy appends too, so lines do not overwrite each other.
     ///
     /// # Errors
-    /// It cannot be made.
+    /// The file cannot be opened or created.
     pub fn open(&self) -> io::Result<File> {
         OpenOptions::new().create(true).append(true).mode(PRIVATE).open(&self.path)
     }
@@ -42,7 +42,7 @@ impl LogFile {
     /// Renames the file to `….1`, replacing the older one. Does nothing if the file is missing.
     ///
     /// # Errors
-    /// The folder does not allow it.
+    /// The file cannot be renamed.
     pub fn rotate(&self) -> io::Result<()> {
         let mut old = self.path.clone().into_os_string();
         old.push(".1");

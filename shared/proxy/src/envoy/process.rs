@@ -23,7 +23,7 @@ use ursa_runtime::{OnExit, Tasks};
 use super::guard::GUARD_COMMAND;
 use super::log::LogFile;
 
-/// The running program, even when its file was replaced meanwhile.
+/// Path of the running program. It works even if the program's file has been replaced.
 const SELF: &str = "/proc/self/exe";
 
 /// The command line of an Envoy.
@@ -41,7 +41,7 @@ pub struct Launch {
     pub log_level: String,
     /// `--component-log-level`.
     pub component_log_level: Option<String>,
-    /// Number of worker threads. `None`: one for each CPU that Envoy may use.
+    /// Number of worker threads. With `None`, Envoy starts one for each CPU that it may use.
     pub concurrency: Option<NonZeroU32>,
     /// Pass the flag that makes Envoy count the CPUs that it may use, for versions that do not do so by default: see
     /// [`super::counts_its_cpus`].
@@ -187,7 +187,7 @@ impl Process {
     /// Starts Envoy. `tasks` owns the thread that forks and waits. `switch` receives the process id.
     ///
     /// # Errors
-    /// It cannot be started. An Envoy that starts and then refuses its configuration ends instead: see [`Process::ended`].
+    /// Envoy cannot be started. If Envoy starts and then rejects its configuration, it exits: see [`Process::ended`].
     pub async fn start(tasks: &Tasks, launch: Launch, switch: KillSwitch) -> Result<Self, StartError> {
         let (started, start) = oneshot::channel();
         let (end, ended) = watch::channel(None);

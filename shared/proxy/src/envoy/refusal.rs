@@ -11,7 +11,7 @@ const STREAM: &str = " gRPC config stream to ";
 /// gRPC codes that mean a refusal: invalid argument, not found, already exists, permission denied, failed precondition, unimplemented,
 /// unauthenticated. Other codes mean a broken connection, or a control plane that is busy or shutting down. These are temporary, and Envoy retries.
 const REFUSALS: [u32; 7] = [3, 5, 6, 7, 9, 12, 16];
-/// Maximum bytes read per call. Only a log at level trace grows faster. Its end is enough then, because Envoy retries every two seconds.
+/// Maximum bytes read per call. Only a log at level trace grows faster. In that case reading its end is enough, because Envoy retries every two seconds.
 const MAX_READ: u64 = 256 * 1024;
 /// Longest part of a reason that is logged, in characters.
 const MAX_REASON: usize = 600;
@@ -33,7 +33,7 @@ impl Refusals {
         }
     }
 
-    /// The newest refusal since the last call. A log that cannot be read has none.
+    /// Returns the newest refusal since the last call, or `None` if there is none or the log cannot be read.
     pub fn newest(&mut self) -> Option<String> {
         let added = self.added().ok()?;
         let text = String::from_utf8_lossy(&added);
@@ -45,7 +45,7 @@ impl Refusals {
         let mut file = File::open(&self.log)?;
         let size = file.metadata()?.len();
         if size < self.read {
-            self.read = 0; // a new file, after the old one was renamed
+            self.read = 0; // the log was rotated, so this is a new file
         }
         if size == self.read {
             return Ok(Vec::new());
@@ -65,16 +65,16 @@ impl Refusals {
 /// The control plane's message in a line of Envoy's log, if the line is about a refusal.
 fn reason(line: &str) -> Option<String> {
     let (_, closed) = line.split_once(STREAM)?.1.split_once(" closed")?;
-    // `: 16, why`, or `since 40s ago: 16, why`.
+    // The text after "closed" is `: 16, reason` or `since 40s ago: 16, reason`.
     let (status, message) = closed.split_once(": ")?.1.split_once(", ")?;
     let status: u32 = status.parse().ok()?;
-    // Braces of the message itself are encoded.
+    // The first brace starts Envoy's details, because braces in the message are percent-encoded.
     let message = decode(message.split('{').next()?.trim());
     let message: String = message.chars().filter(|c| !c.is_control()).take(MAX_REASON).collect();
     (REFUSALS.contains(&status) && !message.is_empty()).then_some(message)
 }
 
-/// Envoy logs the message as it was sent, percent-encoded (gRPC over HTTP2, "Responses").
+/// Decodes a gRPC status message. Envoy logs it percent-encoded, as it was sent (gRPC over HTTP2, "Responses").
 fn decode(message: &str) -> String {
     let mut bytes = Vec::with_capacity(message.len());
     let mut rest = message.as_bytes();

@@ -41,7 +41,7 @@ pub fn find(configured: Option<&Path>, from_environment: Option<&Path>) -> PathB
 /// Asks the binary for its version.
 ///
 /// # Errors
-/// It cannot be run or is no Envoy.
+/// The binary cannot be run, or is not Envoy.
 pub async fn version(path: &Path) -> Result<EnvoyVersion, VersionError> {
     let output = Command::new(path).arg("--version").stdin(Stdio::null()).kill_on_drop(true).output();
     let output = within(DEADLINE, output)

@@ -102,7 +102,7 @@ impl Collector {
         drop(applications);
         let envoy_began = answers.first().map_or(0, |envoy| self.envoy_began(envoy));
         let mut own = String::new();
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut own, &self.registry.lock());
         let (log_limit, began) = (self.log_limit.clone(), self.began);
         let made = tokio::task::spawn_blocking(move || {

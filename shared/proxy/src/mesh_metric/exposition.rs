@@ -103,7 +103,7 @@ const MAX_QUOTED: usize = 80;
 /// Parses a text into metric families.
 ///
 /// # Errors
-/// The first line that is not understood.
+/// Returns the first invalid line.
 pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
     let mut reader = Reader {
         families: Vec::new(),
@@ -241,7 +241,7 @@ fn braces(text: &str) -> Option<(&str, &str)> {
     Some((inner, rest.trim_start().strip_prefix('}')?))
 }
 
-/// The first label: its name, its value as it is written, and what follows.
+/// Parses the first label. Returns its name, its value (still escaped), and the rest of the text.
 fn label(text: &str) -> Option<(&str, &str, &str)> {
     let (name, rest) = text.split_once('=')?;
     let name = name.trim();
@@ -345,7 +345,7 @@ pub fn write(parts: &[Part<'_>]) -> String {
 }
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    // Writing to a text cannot fail.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(out, "{text}");
 }
 

@@ -40,7 +40,7 @@ pub struct Site {
     pub phases: watch::Receiver<Phase>,
     /// The working folder.
     pub folder: PathBuf,
-    /// The machine redirects connections to the application to Envoy.
+    /// Whether inbound connections to the application are redirected to Envoy.
     pub redirected: bool,
 }
 
@@ -90,7 +90,7 @@ async fn follow(feed: NamesFeed, mut phases: watch::Receiver<Phase>, newest: wat
         started = phases.wait_for(|phase| !matches!(phase, Phase::Starting)) => started.is_ok(),
     };
     if !started {
-        return; // without ever having had an Envoy
+        return; // the supervisor ended before Envoy started
     }
     let changed = |settings: Settings| {
         let metrics = settings.observability.metrics;

@@ -1,6 +1,6 @@
-//! Converts metrics to OTLP, the format of OpenTelemetry. Pure.
-//! Source: Kuma, `app/kuma-dp/pkg/dataplane/metrics/metrics_format_mapper.go`; OpenTelemetry, `opentelemetry/proto/metrics/v1/metrics.proto`, and
-//! "Prometheus and OpenMetrics Compatibility".
+//! Converts metrics to OTLP, the format of OpenTelemetry. This module does no I/O. Source: Kuma,
+//! `app/kuma-dp/pkg/dataplane/metrics/metrics_format_mapper.go`; OpenTelemetry, `opentelemetry/proto/metrics/v1/metrics.proto`, and "Prometheus and
+//! OpenMetrics Compatibility".
 use std::collections::BTreeMap;
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
@@ -18,7 +18,7 @@ use super::exposition::{Family, Kind, Part, Sample, unescape};
 const SCOPE: &str = "kuma";
 /// Maximum number of data points in one OTLP metric. Larger metrics are split.
 const MAX_POINTS: usize = 1000;
-/// Size in bytes at which a request is closed. Its last metric may exceed it; collectors accept 4 MiB.
+/// Size in bytes at which a new request is started. The last metric may exceed this size, which is safe because collectors accept 4 MiB.
 const MAX_REQUEST: usize = 1024 * 1024;
 
 /// Builds the export requests for all of `parts`. `now` is in nanoseconds since 1970. `service` becomes `service.name`.
@@ -86,7 +86,7 @@ struct Context<'a> {
     now: u64,
 }
 
-/// The buckets of one series, with the bound and the count up to it.
+/// The histogram buckets of one series. Each has its upper bound and its cumulative count.
 #[derive(Default)]
 struct Buckets<'a> {
     first: Option<&'a Sample<'a>>,

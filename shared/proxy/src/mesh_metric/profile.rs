@@ -1,11 +1,11 @@
-//! Chooses among Envoy's metrics, of which there are thousands. Source: Kuma, `app/kuma-dp/pkg/dataplane/metrics/profiles.go`.
+//! Selects which of Envoy's thousands of metrics are exported. Source: Kuma, `app/kuma-dp/pkg/dataplane/metrics/profiles.go`.
 use regex::Regex;
 use tracing::warn;
 
 use super::exposition::Family;
 use super::settings::{Selector, Sidecar};
 
-/// The basic profile, for dashboards and alerts, has the metrics whose names contain one of these.
+/// The basic profile exports the metrics whose names contain one of these strings. It is meant for dashboards and alerts.
 const BASIC: [&str; 32] = [
     "rq_time",
     "cx_length_ms",
@@ -40,9 +40,9 @@ const BASIC: [&str; 32] = [
     "envoy_cluster_membership_healthy",
     "envoy_cluster_membership_total",
 ];
-/// The basic profile also has the metrics whose names begin with one of these.
+/// The basic profile also exports the metrics whose names begin with one of these prefixes.
 const BASIC_PREFIXES: [&str; 4] = ["envoy_server", "envoy_control_plane", "envoy_dns_filter", "envoy_dns_cares"];
-/// Labels that say what a series is about.
+/// Labels that name the Envoy resource of a series.
 const ENTITIES: [&str; 3] = ["envoy_cluster_name", "envoy_http_conn_manager_prefix", "envoy_listener_address"];
 /// Name prefix of the Envoy resources that the control plane adds for its own use.
 const SYSTEM: &str = "system_";
@@ -131,7 +131,7 @@ impl Profile {
             Base::None => false,
         };
         let any = |tests: &[Test]| tests.iter().any(|test| test.takes(name));
-        // The counters of outcomes have an internal format, and the zone exports what they count.
+        // Leave out the call outcome counters. Their format is internal, and the zone exports the same data.
         let of_base = of_base && !name.starts_with("envoy_ursa_");
         (of_base && !any(&self.exclude)) || any(&self.include)
     }

@@ -36,10 +36,10 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Bounds of the interval. A policy may ask for a shorter or a much longer one.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
-/// Longest answer of a collector.
+/// Maximum size of a collector's response.
 const MAX_ANSWER: usize = 64 * 1024;
 
-/// Counters of reports.
+/// Counters of successful and failed pushes.
 #[derive(Clone, Debug, Default)]
 pub struct Pushes {
     pub sent: Counter,

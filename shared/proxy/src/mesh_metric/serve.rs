@@ -1,4 +1,4 @@
-//! Serves the metrics at a unix socket. Envoy listens for Prometheus, with TLS where the policy says so, and passes its requests on.
+//! Serves the metrics at a unix socket. Envoy accepts Prometheus' requests, with TLS if the policy requires it, and forwards them to this socket.
 use std::convert::Infallible;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ pub fn listen(path: &Path) -> std::io::Result<UnixListener> {
     UnixListener::bind(path)
 }
 
-/// Answers until `cancel`.
+/// Serves scrape requests until `cancel`.
 pub async fn run(listener: UnixListener, collector: Arc<Collector>, tasks: Tasks, cancel: CancellationToken) {
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));

@@ -97,7 +97,7 @@ impl Source<'_> {
 #[serde(default, rename_all = "camelCase")]
 pub struct Backend {
     pub name: Option<String>,
-    /// `None` for a Prometheus backend, which scrapes.
+    /// Settings of an OpenTelemetry backend. `None` for a Prometheus backend, which scrapes the proxy.
     pub open_telemetry: Option<OpenTelemetry>,
 }
 

@@ -6,19 +6,19 @@ use crate::VERSION;
 use crate::bootstrap::{BootstrapRequest, EnvoyVersion, KumaDpVersion, MetricsResources, ProxyResources, TransparentProxy, Version};
 use crate::{host, token};
 
-/// Inbounds refuse ports that the Dataplane does not name. Nothing but Envoy's configuration is needed for it.
+/// Feature flag: inbounds refuse ports that the Dataplane does not list. It affects only Envoy's configuration.
 const STRICT_INBOUND_PORTS: &str = "feature-strict-inbound-ports";
-/// Each worker of Envoy has its own listening socket. Only Envoy's configuration is needed for it.
+/// Feature flag: each Envoy worker has its own listening socket. It affects only Envoy's configuration.
 const REUSE_PORT: &str = "feature-reuse-port";
-/// An extension of Ursa: the program logs why the control plane refuses the proxy.
+/// Feature flag of Ursa: the program logs why the control plane refuses the proxy.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
-/// An extension of Ursa: the program asks the zone for names that it lacks, and tells Envoy when the zone is unreachable.
+/// Feature flag of Ursa: the program asks the zone for names that it lacks, and tells Envoy when the zone is unreachable.
 const ON_DEMAND: &str = "feature-destinations-on-demand";
-/// Key in the dynamic metadata: tells runs of one proxy apart, so that a late request of an ended run cannot end the next one.
+/// Key of the run id in the dynamic metadata. With it, a late request from an earlier run cannot end the current run.
 const INSTANCE: &str = "ursa.io/instance";
-/// The request says how traffic is redirected here; otherwise the control plane looks for it in the Dataplane.
+/// Feature flag: the bootstrap request contains the transparent proxy settings. Without it, the control plane reads them from the Dataplane.
 const TRANSPARENT_PROXY: &str = "feature-transparent-proxy-in-dataplane-metadata";
-/// Outbound listeners are bound to real addresses.
+/// Feature flag: outbound listeners bind to real addresses.
 const BIND_OUTBOUNDS: &str = "feature-bind-outbounds";
 
 /// Identity and features of a proxy.
@@ -28,27 +28,27 @@ pub struct ProxySpec {
     pub mesh: String,
     /// Name of the Dataplane; with the mesh, the proxy's identity.
     pub name: String,
-    /// `dataplane`; the only type of Kuma 3.
+    /// Always `dataplane`, the only proxy type of Kuma 3.
     pub proxy_type: String,
-    /// The Dataplane as JSON text; `None`: it exists at the control plane.
+    /// The Dataplane resource as JSON. `None` if the control plane already stores the resource.
     pub dataplane: Option<String>,
     /// Random id of this run.
     pub instance: String,
-    /// Put into the node's metadata under `dynamicMetadata`.
+    /// Entries for `dynamicMetadata` in the metadata of the Envoy node.
     pub dynamic_metadata: BTreeMap<String, String>,
     /// Bind outbound listeners to real addresses.
     pub bind_outbounds: bool,
-    /// Strict inbound ports, see Kuma's feature of that name.
+    /// Whether inbounds refuse ports that the Dataplane does not list (Kuma's strict inbound ports).
     pub strict_inbound_ports: bool,
     /// Give each worker of Envoy its own listening socket.
     pub reuse_port: bool,
     /// Certificate and key of the metrics listener.
     pub metrics_certificate: Option<(PathBuf, PathBuf)>,
-    /// Bundle of CAs on this host; `None`: looked for at the usual places.
+    /// Path of this host's CA bundle. With `None`, the usual locations are searched.
     pub system_ca_path: Option<PathBuf>,
     /// Whether Envoy may use IPv6. It does so only if this host has IPv6.
     pub ipv6: bool,
-    /// Memory limit in bytes; 0: that of the cgroup.
+    /// Memory limit in bytes. With 0, the cgroup's limit is used.
     pub max_memory_bytes: u64,
     /// How traffic is redirected to this proxy, if it is.
     pub transparent_proxy: Option<TransparentProxy>,
@@ -78,8 +78,8 @@ impl ProxySpec {
         }
     }
 
-    /// The features that this program implements, and those that need nothing from it. The control plane relies on every feature in this
-    /// list.
+    /// Returns the features to announce: those that this program implements, and those that affect only Envoy's configuration. The control plane
+    /// relies on each of them.
     fn features(&self) -> Vec<String> {
         [
             (STRICT_INBOUND_PORTS, self.strict_inbound_ports),

@@ -20,6 +20,8 @@ pub struct App {
 }
 
 impl App {
+    /// Starts the server.
+    ///
     /// # Panics
     /// There is no free port.
     pub async fn start(tasks: &Tasks) -> Self {

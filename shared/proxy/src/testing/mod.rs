@@ -1,4 +1,4 @@
-//! Helpers for tests of proxies: a control plane that answers as told, over real TLS; a bootstrap without a control plane. Compiled into
+//! Helpers for tests of proxies: a fake control plane with scripted replies over real TLS, and a bootstrap that needs no control plane. Compiled into
 //! the tests of this crate, of `dataplane` and of `zone-ingress`; never into a library or program.
 #![allow(dead_code, unused_imports, reason = "each of them uses a part of it")]
 
@@ -62,7 +62,7 @@ impl Reply {
 struct Script {
     replies: VecDeque<Reply>,
     requests: Vec<(HeaderMap, Value)>,
-    /// `POST /drain` gets no answer.
+    /// Whether `POST /drain` is left without a response.
     is_silent: bool,
 }
 
@@ -86,10 +86,10 @@ pub struct FakeControlPlane {
 }
 
 impl FakeControlPlane {
-    /// Gives `replies` in turn, then repeats the last one. Its TLS files go into `dir`.
+    /// Starts a control plane that sends `replies` in order, then repeats the last one. Its TLS files go into `dir`.
     ///
     /// # Panics
-    /// Whatever fails.
+    /// Any step of the setup fails.
     pub async fn start(tasks: &Tasks, dir: &Path, replies: impl IntoIterator<Item = Reply>) -> Self {
         tls::install_provider();
         let server = ServerTls::load_or_create(dir, &tls::local_names()).expect("a TLS folder");
@@ -132,7 +132,7 @@ impl FakeControlPlane {
         self.script.lock().requests.clone()
     }
 
-    /// From now on `POST /names` gives these records. Before, it is answered with 404, as by a stock control plane.
+    /// Makes `POST /names` return these records. Until this is called, the route returns 404, like Kuma's control plane.
     pub fn give_names(&self, version: &str, records: &[(&str, &str)]) {
         let records: Vec<Value> = records.iter().map(|(name, ip)| json!({"name": name, "ips": [ip]})).collect();
         let body = json!({"version": version, "ttl": 30, "records": records});
@@ -149,7 +149,7 @@ impl FakeControlPlane {
         self.names.requests.lock().clone()
     }
 
-    /// From now on `POST /drain` is accepted and never answered. Before, it is answered with 404, as by a stock control plane.
+    /// Makes the server accept `POST /drain` and never respond. Until this is called, the route returns 404, like Kuma's control plane.
     pub fn leave_drains_unanswered(&self) {
         self.script.lock().is_silent = true;
     }
@@ -191,7 +191,7 @@ pub fn static_bootstrap(socket: &Path, listen: SocketAddr, upstream: SocketAddr)
     let address = |address: SocketAddr| json!({"socket_address": {"address": address.ip(), "port_value": address.port()}});
     let http = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
     let router = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
-    // JSON is YAML.
+    // Write the bootstrap as JSON, which is valid YAML.
     json!({
         "node": {"id": "default.test", "cluster": "test"},
         "admin": {"address": {"pipe": {"path": socket, "mode": 0o600}}},

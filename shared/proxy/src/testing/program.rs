@@ -1,4 +1,4 @@
-//! One of our programs as a process of a test.
+//! Runs one of our programs as a child process of a test.
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -63,14 +63,14 @@ impl Program {
 /// Sends one GET over a new connection, and closes it after the answer. If the answer breaks off, returns the part that arrived.
 ///
 /// # Errors
-/// No connection, or it broke.
+/// The connection cannot be opened, or breaks.
 pub async fn get(address: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream
         .write_all(format!("GET {path} HTTP/1.1\r\nhost: test\r\n\r\n").as_bytes())
         .await?;
     let mut answer = Vec::new();
-    // Envoy keeps a draining connection for 6 s when the client does not close it, so the end is not waited for.
+    // Do not wait for the connection to close. Envoy keeps a draining connection open for 6 s unless the client closes it.
     while !is_whole(&answer) && stream.read_buf(&mut answer).await? > 0 {}
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }

@@ -1,6 +1,6 @@
 //! Writes a shell script for a test and makes it executable.
 //!
-//! No file descriptor that allows writing to the script ever exists in this process. Another thread that forks at that moment would keep it
+//! A child process writes the script, so this process never has it open for writing. Otherwise a fork by another thread would inherit the descriptor
 //! until its exec, and running the script would fail with "text file busy".
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;

@@ -138,7 +138,7 @@ async fn an_answer_that_is_no_bootstrap_says_so() {
     assert!(told.ends_with("it is not the JSON of a bootstrap answer"), "{told}");
 }
 
-/// The port for zones speaks HTTP/2 alone.
+/// The zone sync port speaks only HTTP/2.
 #[tokio::test]
 async fn the_port_of_another_server_is_told_as_such() {
     let fixture = Fixture::new([]).await;
@@ -190,7 +190,7 @@ async fn a_control_plane_of_another_ca_is_not_believed() {
 async fn several_control_planes_are_tried_in_turn() {
     let fixture = Fixture::new([Reply::bootstrap(YAML)]).await;
     let dead = dead_url();
-    // A pause would take a minute: the second address is asked without one.
+    // The backoff is a minute, so the test proves that the second address is tried without waiting.
     let retry = Retry {
         backoff: Duration::from_secs(60),
         max_duration: Duration::from_secs(120),

@@ -139,7 +139,7 @@ async fn a_running_request_is_not_cut_by_the_drain() {
     let stats = admin.stats("server.live").await.unwrap();
     assert_eq!(String::from_utf8_lossy(&stats).trim(), "server.live: 1");
 
-    // A request is on its way while the proxy is asked to stop.
+    // Ask the proxy to stop while a request is in flight.
     let slow = tokio::spawn(get(listen, "/slow"));
     app.slow_request_arrived().await;
     cancel.cancel();
@@ -187,7 +187,7 @@ async fn the_drain_time_bounds_the_drain() {
     assert!(!cut.as_ref().is_ok_and(|answer| answer.contains("200")), "{cut:?}");
 }
 
-/// Open connections have half of the drain time, however long the control plane is silent.
+/// Open connections get half of the drain time, even if the control plane never responds.
 #[tokio::test]
 async fn a_control_plane_that_does_not_answer_leaves_time_for_those_who_are_connected() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {

@@ -197,7 +197,7 @@ async fn the_control_plane_that_gave_the_bootstrap_is_asked() {
     assert!(other.requests_for_names().is_empty());
 }
 
-/// The other nodes of a zone are known from the bootstrap alone.
+/// The proxy learns the other nodes of its zone from the bootstrap.
 #[tokio::test]
 async fn another_node_of_the_zone_is_asked_when_one_is_lost() {
     let fixture = Fixture::new();

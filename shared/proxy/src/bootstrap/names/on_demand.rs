@@ -1,5 +1,5 @@
-//! The sidecar's part of destinations on demand. The sidecar asks the zone for names that it lacks (`POST /names/lookup`). It also tells Envoy when
-//! the zone is unreachable, so that Envoy stops collecting addresses to ask for.
+//! Implements on-demand destinations in the sidecar. The sidecar asks the zone for names that it lacks (`POST /names/lookup`). It also tells Envoy
+//! when the zone is unreachable, so that Envoy stops collecting addresses to ask for.
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::{Names, NamesFeed};
 use crate::bootstrap::client::Session;
 use crate::readiness::Phase;
 
-/// The runtime value that Envoy's configuration reads.
+/// Key of the Envoy runtime value that says whether the zone is unreachable. Envoy's configuration reads it.
 const ZONE_IS_AWAY: &str = "ursa.zone_is_away";
 /// Time limit of a lookup. glibc and musl wait 5 s for an answer.
 const LOOKUP: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ const MAX_MISSED: usize = 20;
 /// Largest answer, in bytes. It has one record.
 const MAX_ANSWER: usize = 64 * 1024;
 
-/// The state of all lookups of a proxy. They take turns on one connection, which also limits their rate.
+/// The state of all lookups of a proxy. Lookups run one at a time on one connection, which also limits their rate.
 #[derive(Default)]
 pub(super) struct Lookups {
     turn: Mutex<Turn>,
@@ -46,7 +46,8 @@ struct Turn {
 }
 
 impl NamesFeed {
-    /// Asks the zone for a hostname in lower case. The answer has no record if there is no such name. `None`: the zone has not answered in time.
+    /// Asks the zone to resolve a lower-case hostname. The result has no record if the name does not exist. Returns `None` if the zone does not
+    /// respond in time.
     pub async fn look_up(&self, hostname: &str) -> Option<Names> {
         let answer = within(LOOKUP, Box::pin(self.look_up_until_answered(hostname))).await.ok();
         let mut missed = self.lookups.missed.lock();
@@ -98,7 +99,7 @@ impl NamesFeed {
         Some((session, serde_json::from_slice(&body).ok()?))
     }
 
-    /// Tells Envoy when the zone becomes unreachable, and when it is back. Then it tells the zone which lookups have failed. Runs until `cancel`.
+    /// Tells Envoy when the zone becomes unreachable or reachable again. Once the zone is reachable, reports the failed lookups to it. Runs until `cancel`.
     pub(crate) async fn watch_zone(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) {
         let mut changes = self.is_away.subscribe();
         while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
